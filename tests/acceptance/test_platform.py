@@ -108,7 +108,6 @@ def test_prometheus_reads_the_whole_and_each_service(platform):
 
 
 def test_a_second_boot_of_the_same_directory_is_refused_in_one_line(platform):
-    until(lambda: "executor" in platform.pids(), what="the executor is back")  # from a test before
     before = platform.pids()
     second = accord("up", "--data", str(platform.data), "--port", "0")
     assert second.returncode == 1

@@ -109,6 +109,9 @@ class RunningPlatform(Site):
             for task in client.list(status=[*OPEN]):
                 with suppress(Conflict):  # it has just ended
                     client.cancel(task.id)
+            # An executor that was just killed is listed as online for some seconds. Only a result is proof.
+            proof = client.wait(client.submit(execute=["true"]).id, timeout=90)
+            client.purge(proof.id)
 
     def _is_online(self) -> bool:
         status, found = self.get("/api/v1/executors")
