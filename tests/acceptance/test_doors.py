@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import json
+import resource
 import shutil
+import socket
 import subprocess
 import sys
 from collections.abc import Iterator
+from contextlib import ExitStack
 from pathlib import Path
 
 import httpx
@@ -28,6 +31,24 @@ def platform(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningPlatfo
     running.start()
     yield running
     running.stop()
+
+
+def test_thousands_of_silent_connections_keep_nobody_out(platform):
+    _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
+    there = ("127.0.0.1", int(platform.url.rpartition(":")[2]))
+    with ExitStack() as opened:
+
+        def connect(host):
+            return opened.enter_context(socket.create_connection(there, 60, (host, 0)))
+
+        first = connect("127.0.0.1")
+        silent = [connect("127.0.0.2") for _ in range(2100)]
+        assert silent[0].recv(1) == b""
+        # It is older than all of them, so it would be gone if they had only run out of time.
+        first.sendall(b"GET /api/v1/health HTTP/1.1\r\nHost: localhost:%d\r\n\r\n" % there[1])
+        assert first.recv(12) == b"HTTP/1.1 200"
+        assert platform.get("/api/v1/health")[0] == 200
 
 
 # -- SandboxFusion ---------------------------------------------------------------------------

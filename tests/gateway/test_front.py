@@ -7,7 +7,9 @@ import threading
 from collections.abc import Iterator
 from pathlib import Path
 
+import gevent
 import pytest
+from gevent.event import Event
 
 from accord.config import GatewaySettings, Settings
 from accord.gateway import front
@@ -96,6 +98,18 @@ def test_what_strangers_send_takes_a_bounded_part_of_its_memory(
 ) -> None:
     monkeypatch.setattr(front, "_ROOM", 1)
     with socket.socket() as client:
-        assert (
-            there._kept(client, REQUEST) == REQUEST
-        )  # goes on to the gateway, which wants a token
+        # goes on to the gateway, which wants a token
+        assert there._kept(client, "stranger", REQUEST) == REQUEST
+
+
+def test_who_reads_no_answers_loses_the_oldest_and_others_lose_nothing() -> None:
+    slow = front.SlowClients(35 << 20)
+
+    def wait(host: str) -> None:
+        with slow.waiting(host, None, 10 << 20):
+            Event().wait()
+
+    waiting = [gevent.spawn(wait, host) for host in ("ann", "eve", "eve", "eve", "bob")]
+    gevent.joinall(waiting, timeout=30, count=2)
+    assert [one.dead for one in waiting] == [False, True, True, False, False]
+    gevent.killall(waiting)

@@ -61,7 +61,6 @@ def serve(argv: list[str]) -> int:
         if chosen.service == "front":
             from accord.gateway.front import Front
 
-            _allow_files(settings.gateway)
             Front(settings).serve(uwsgi.hosts(settings.gateway.host))
         if chosen.service == "gateway":
             _become_uwsgi(settings.gateway)

@@ -15,9 +15,10 @@ import hashlib
 import itertools
 import os
 import re
+import resource
 from collections import Counter
-from collections.abc import Callable, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager, suppress
 
 import gevent
 from gevent import socket, ssl
@@ -32,13 +33,16 @@ from accord.tls.credentials import MARK, SOCKET, website_files
 
 PATHS = (b"/run_code", b"/common_evaluate_batch")
 """The addresses whose requests are kept."""
+_KEPT = tuple(b"POST %s " % path for path in PATHS)
 _PATIENCE = 15.0
 """Seconds for a client to begin, to agree on a key, and to say what it wants; also for a gateway to start."""
 _FAREWELL = 1.0
 """Seconds for a client to say that it has read all."""
 _PIECE = 64 << 10
-_MOST = 4
-"""Connections for each one that the gateway keeps. The others wait at the door."""
+_PLACE = 256 << 10
+"""Bytes as which a connection counts, beside its request or answer."""
+_SLOW_ROOM = 512 << 20
+"""Bytes of all connections for whose clients we wait."""
 _RELOAD = 60.0
 """Seconds between two looks whether there is a new certificate."""
 _PAUSE = 0.2
@@ -82,7 +86,7 @@ _clock = SystemClock()
 _numbers = itertools.count()
 
 
-def patience(body: bytes) -> float:
+def patience(body: bytes | bytearray) -> float:
     """Return for how many seconds the sender of a request to run a program waits, less a margin.
 
     >>> patience(b'{"code": "1", "compile_timeout": 5, "run_timeout": 2.5}'), patience(b"{}")
@@ -91,6 +95,42 @@ def patience(body: bytes) -> float:
     times = {name: float(seconds) for name, seconds in _TIMES.findall(body)}
     given = (times.get(name, _USUAL_TIME) for name in (b"compile", b"run"))
     return min(sum(given), _LAST) + 10.0 - _MARGIN
+
+
+class SlowClients:
+    """The connections for whose clients we wait. If they take more than ``room`` bytes, the address that has
+    the most loses its oldest. So nobody keeps others out by saying nothing, or by reading nothing.
+    """
+
+    def __init__(self, room: int) -> None:
+        self._free = room
+        self._taken: Counter[str] = Counter()
+        self._waiting: dict[str, dict[gevent.Greenlet, int]] = {}
+
+    @contextmanager
+    def waiting(self, host: str, seconds: float | None, size: int = 0) -> Iterator[None]:
+        """Wait for a client while ``size`` bytes are kept for it. Raises TimeoutError after ``seconds``."""
+        own = gevent.getcurrent()
+        self._waiting.setdefault(host, {})[own] = size = size + _PLACE
+        self._taken[host] += size
+        self._free -= size
+        while self._free < 0:
+            [(worst, _)] = self._taken.most_common(1)
+            oldest = next(iter(self._waiting[worst]))
+            self._leave(worst, oldest)
+            oldest.kill(block=False)
+        try:
+            with gevent.Timeout(seconds, TimeoutError):
+                yield
+        finally:
+            self._leave(host, own)
+
+    def _leave(self, host: str, one: gevent.Greenlet) -> None:
+        if size := self._waiting.get(host, {}).pop(one, 0):
+            self._free += size
+            self._taken[host] -= size
+            if not self._taken[host]:
+                del self._taken[host], self._waiting[host]
 
 
 class Front:
@@ -104,6 +144,8 @@ class Front:
         self._loaded: list[int] = []
         self._places = BoundedSemaphore(max(1, settings.gateway.held))
         self._entrances = BoundedSemaphore(_ENTRANCES * settings.gateway.processes)
+        self._most_files = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
+        self._slow = SlowClients(min(_SLOW_ROOM, self._most_files // 4 * _PLACE))
         self._taken = 0
         """Bytes of the requests that are kept now."""
         self._put_off: Counter[bytes] = Counter()
@@ -112,7 +154,8 @@ class Front:
     def serve(self, hosts: Sequence[str]) -> None:
         """Answer for ever. Raises OSError where the certificate cannot be used."""
         self._load()
-        places = Pool(self._settings.processes * self._settings.concurrency * _MOST)
+        resource.setrlimit(resource.RLIMIT_NOFILE, (self._most_files,) * 2)
+        places = Pool(self._most_files // 2)  # each has a second connection, to the gateway
         for host in hosts:
             there = host, self._settings.port
             StreamServer(there, self._answer, spawn=places, backlog=1024).start()
@@ -133,19 +176,35 @@ class Front:
             self._loaded = found
 
     def _answer(self, client: socket.socket, peer: tuple[str, int]) -> None:
-        with suppress(OSError):  # the client has gone, or does not speak TLS
-            with gevent.Timeout(_PATIENCE, TimeoutError):
-                agreed = self._agreed(client, peer[0])
-                begun = _head(agreed) if agreed and self._settings.doors else b""
-            if agreed is None:
-                return
-            if begun.startswith(tuple(b"POST %s " % path for path in PATHS)):
-                begun = self._kept(agreed, begun)
-            if begun or not self._settings.doors:
-                _connect(agreed, peer[0], begun)
+        host = peer[0]
+        # the client has gone, or does not speak TLS
+        with suppress(OSError), ExitStack() as opened:
+            with self._slow.waiting(host, _PATIENCE):
+                if (agreed := self._agreed(client, host)) is None:
+                    return
+                begun = _head(opened.enter_context(agreed))
+            if self._settings.doors and begun.startswith(_KEPT):
+                begun = self._kept(agreed, host, begun)
+            if begun:
+                self._connect(agreed, host, begun)
             if isinstance(agreed, ssl.SSLSocket):
-                with gevent.Timeout(_FAREWELL, False):
+                with self._slow.waiting(host, _FAREWELL):
                     agreed.unwrap()
+
+    def _connect(self, client: socket.socket, host: str, begun: bytes) -> None:
+        """Pass on what client and gateway say to each other, until the gateway has said all."""
+        with socket.socket(socket.AF_UNIX) as inner:
+            inner.bind(MARK + f"{host}/{os.getpid()}/{next(_numbers)}".encode())
+            with self._slow.waiting(host, _PATIENCE):
+                _reach(inner)
+            inner.sendall(begun)
+            asking = gevent.spawn(_copy, client, inner)
+            try:
+                while piece := inner.recv(_PIECE):
+                    with self._slow.waiting(host, None):  # a reader may pause, as a pager does
+                        client.sendall(piece)
+            finally:
+                asking.kill()
 
     def _agreed(self, client: socket.socket, host: str) -> socket.socket | None:
         """Return the connection as it is to be read; None where the client was sent elsewhere."""
@@ -158,24 +217,34 @@ class Front:
         client.sendall(_elsewhere(client.recv(_PIECE)))
         return None
 
-    def _kept(self, client: socket.socket, begun: bytes) -> bytes:
+    def _kept(self, client: socket.socket, host: str, begun: bytes) -> bytes:
         """Answer a request as soon as there is a result. Return what was read of one that cannot be kept."""
         head = begun.partition(b"\r\n\r\n")[0]
         length = _LENGTH.search(head)
-        size = int(length[1]) if length else _LARGEST + 1
-        if size > _LARGEST or self._taken + size > _ROOM:
+        if length is None or int(length[1]) > _LARGEST:
             return begun
-        self._taken += size
+        size = len(head) + 4 + int(length[1])
+        request = bytearray(begun)  # to which a byte is added without copying the others
+        self._taken += _PIECE + len(request)  # only what has come counts: a promise costs nothing
         try:
-            if request := _whole(client, begun, len(head) + 4 + size):
-                answer = self.result(request, patience(request), client.sendall)
-                with gevent.Timeout(_FETCHED, TimeoutError):
-                    client.sendall(answer)
+            with self._slow.waiting(host, _PATIENCE):
+                while len(request) < size and self._taken <= _ROOM:
+                    if not (piece := client.recv(_PIECE)):
+                        return b""
+                    request += piece
+                    self._taken += len(piece)
+            if self._taken > _ROOM:
+                return bytes(request)
+            answer = self.result(request, patience(request), client.sendall)
+            with self._slow.waiting(host, _FETCHED, len(answer)):
+                client.sendall(answer)
         finally:
-            self._taken -= size
+            self._taken -= _PIECE + len(request)
         return b""
 
-    def result(self, request: bytes, patient: float, tell: Callable[[bytes], object]) -> bytes:
+    def result(
+        self, request: bytes | bytearray, patient: float, tell: Callable[[bytes], object]
+    ) -> bytes:
         """Return the gateway's answer, or 504 shortly before the client gives up. It does not ask again after
         its last attempt, so that one is told that somebody is there for as long as it takes.
         """
@@ -231,17 +300,6 @@ def _answer_of(request: bytes) -> bytes:
     return answer
 
 
-def _whole(client: socket.socket, begun: bytes, size: int) -> bytes:
-    """Return a request of that size; b"" where the client has gone."""
-    found = bytearray(begun)  # to which a byte is added without copying the others
-    with gevent.Timeout(_PATIENCE, TimeoutError):
-        while len(found) < size:
-            if not (piece := client.recv(_PIECE)):
-                return b""
-            found += piece
-    return bytes(found)
-
-
 def _head(client: socket.socket) -> bytes:
     """Return what a client says, at least to the end of the headers; b"" where it has gone."""
     found = b""
@@ -268,28 +326,15 @@ def _elsewhere(request: bytes) -> bytes:
     )
 
 
-def _connect(client: socket.socket, host: str, begun: bytes) -> None:
-    """Pass on what client and gateway say to each other, until the gateway has said all."""
-    with socket.socket(socket.AF_UNIX) as inner:
-        inner.bind(MARK + f"{host}/{os.getpid()}/{next(_numbers)}".encode())
-        with gevent.Timeout(_PATIENCE, TimeoutError):
-            _reach(inner)
-        inner.sendall(begun)
-        asking = gevent.spawn(_copy, client, inner)
-        _copy(inner, client)
-        asking.kill()
-
-
 def _reach(inner: socket.socket) -> None:
     """Connect to the gateway, which may just be started again."""
     while inner.connect_ex(SOCKET):
         gevent.sleep(_PAUSE)
 
 
-def _copy(source: socket.socket, target: socket.socket) -> None:
+def _copy(client: socket.socket, inner: socket.socket) -> None:
     with suppress(OSError):  # one of them has gone, which ends the other
-        while piece := source.recv(_PIECE):
-            target.sendall(piece)
-    if target.family == socket.AF_UNIX:
-        with suppress(OSError):
-            target.shutdown(socket.SHUT_WR)
+        while piece := client.recv(_PIECE):
+            inner.sendall(piece)
+    with suppress(OSError):
+        inner.shutdown(socket.SHUT_WR)
