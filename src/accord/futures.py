@@ -35,7 +35,7 @@ from typing import Any, NamedTuple, TypeVar, cast
 import cloudpickle
 
 from accord.client import Client, Conflict, Invalid, Unavailable, Unreachable, spec
-from accord.client.environments import installed, pack
+from accord.client.environments import OWN_VERSION, create, installed, target_of
 from accord.client.following import Following
 from accord.client.model import OPEN
 from accord.client.specs import Uploaded
@@ -128,10 +128,10 @@ class Executor(futures.Executor):
 
     ``url`` and ``token`` are those of ``accord.client.Client``. ``files`` are put into the folder in which
     the functions run. ``progress`` shows a bar in a terminal or notebook. All else is what a task takes, such
-    as ``limits={"wall": 3600}``, ``requires``, ``env``, ``network`` or ``redundancy``. Executors need the
-    Python version of the caller. The packages that functions use are installed for them; ``environment``
-    names others, or is None where the executors have them. Raises AccordClientError where no platform
-    answers.
+    as ``limits={"wall": 3600}``, ``requires``, ``env``, ``network`` or ``redundancy``. The packages that
+    functions use are installed for them, and the caller's Python if the executors have another one.
+    ``environment`` names other packages, or is None where the executors have them. Raises AccordClientError
+    where no platform answers, and RuntimeError if ``environment`` has another version of Python.
     """
 
     def __init__(
@@ -150,8 +150,11 @@ class Executor(futures.Executor):
         self._options = options
         self._uploads: set[str] = set()
         """SHA-256 of what is there. It stays as long as a task names it."""
-        version = _python_version(self._client)
-        self._options["requires"] = {"language_version": version, **options.get("requires", {})}
+        self._target = target_of(self._client)
+        if "environment" in options:
+            self._check_python(options["environment"])
+        if not self._target.missing and not options.get("environment"):
+            options["requires"] = {"language_version": OWN_VERSION, **options.get("requires", {})}
         self._files = {path: self._shared(content) for path, content in (files or {}).items()}
         self._own = self._own_files()
         self._environments: dict[frozenset[str], str | None] = {}
@@ -257,9 +260,21 @@ class Executor(futures.Executor):
 
     # -- contents ------------------------------------------------------------------------
 
+    def _check_python(self, environment: str | None) -> None:
+        """Raise RuntimeError if functions would meet another version of Python, which cannot read them."""
+        versions = {one["name"]: one["python"] for one in self._client.environments()}
+        if environment is None and self._target.missing:
+            why = "no executor has it. Leave out environment=None, and it is brought along"
+        elif (other := versions.get(environment)) and other != OWN_VERSION:
+            why = f"{environment} is for {other}. Create it again with --python {OWN_VERSION}"
+        else:
+            return
+        self._client.close()
+        raise RuntimeError(f"Your functions need Python {OWN_VERSION}, but {why}.")
+
     def _environment(self, modules: frozenset[str]) -> str | None:
         """Return the name of an environment that has some modules as they are here. It is made once."""
-        if not modules or "environment" in self._options:
+        if not (modules or self._target.missing) or "environment" in self._options:
             return None
         with self._making:
             if modules not in self._environments:
@@ -267,21 +282,21 @@ class Executor(futures.Executor):
             return self._environments[modules]
 
     def _made(self, packages: Sequence[str], versions: str) -> str | None:
-        if not packages:
+        if not packages and not self._target.missing:
             return None
-        python = self._options["requires"]["language_version"]
-        name = f"functions-{hashlib.sha256(f'{python} {versions}'.encode()).hexdigest()[:12]}"
+        about = f"{self._target} {versions}"
+        name = f"functions-{hashlib.sha256(about.encode()).hexdigest()[:12]}"
         if any(one["name"] == name for one in self._client.environments()):
             return name
         sys.stderr.write(
-            f"Accord installs {', '.join(packages)} for your functions. This is done once, and may take "
-            "some minutes.\n"
+            f"Accord installs {', '.join(packages) or 'Python'} for your functions. This is done once, "
+            "and may take some minutes.\n"
         )
         with tempfile.TemporaryDirectory(prefix="accord-env-") as folder:
-            constraints, archive = Path(folder, "versions.txt"), Path(folder, "archive")
+            constraints = Path(folder, "versions.txt")
             constraints.write_text(versions)
-            pack(["--quiet", *packages, "-c", str(constraints)], python, archive)
-            self._client.put_environment(name, archive, python)
+            wanted = ["--quiet", *packages, "-c", str(constraints)] if packages else []
+            create(self._client, name, wanted, self._target)
         return name
 
     def _own_files(self) -> dict[str, Content]:
@@ -540,21 +555,3 @@ def _is_own(module: ModuleType) -> bool:
 def _source_of(module: str) -> bytes:
     found = sys.modules.get(module) or __import__(module, fromlist=["_"])
     return Path(str(found.__file__)).read_bytes()
-
-
-def _python_version(client: Client) -> str:
-    """Return the version of this Python. Raises RuntimeError where no executor has it."""
-    version = f"{sys.version_info.major}.{sys.version_info.minor}"
-    offered = {
-        told.removeprefix("Python ")
-        for executor in client.executors()
-        for language, told in executor.languages.items()
-        if language.partition("@")[0] == "python"
-    }
-    if offered and not any(f"{told}.".startswith(f"{version}.") for told in offered):
-        raise RuntimeError(
-            f"This is Python {version}, and the executors have Python {', '.join(sorted(offered))}. "
-            f"Functions need the same version on both sides. Run this program with one of those, or let "
-            f"the administrator add Python {version} to an executor."
-        )
-    return version

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import tempfile
 from pathlib import Path
 from typing import Annotated
 
@@ -11,9 +10,8 @@ from typer import Argument, Option, Typer
 from accord.cli.failure import USAGE, CliError
 from accord.cli.options import Json, Token, Url
 from accord.cli.output import print_found
-from accord.cli.target import connect, tell
-from accord.client import Client
-from accord.client.environments import pack
+from accord.cli.target import connect
+from accord.client import environments
 from accord.core.limits import amount
 
 app = Typer(help="Keep Python packages for your programs.", no_args_is_help=True)
@@ -33,7 +31,10 @@ def create(
     ] = None,
     python: Annotated[
         str | None,
-        Option(help="The version of Python, such as 3.11. Default: that of the executors."),
+        Option(
+            help="The version of Python, such as 3.12. Default: yours. If no executor has it, the "
+            "environment brings it along."
+        ),
     ] = None,
     url: Url = None,
     token: Token = None,
@@ -52,23 +53,12 @@ def create(
         *(packages or ()),
         *(word for file in requirements or () for word in ("-r", str(file))),
     ]
-    if not wanted:
+    if not wanted and not python:
         raise CliError("Name packages, or a file that lists them: -r requirements.txt", USAGE)
-    with connect(url, token) as client, tempfile.TemporaryDirectory(prefix="accord-env-") as folder:
-        version = python or _version(client)
-        archive = Path(folder, "archive")
-        pack(wanted, version, archive)
-        tell(f"Uploading {amount(archive.stat().st_size)}")
-        client.put_environment(name, archive, version)
+    with connect(url, token) as client:
+        target = environments.target_of(client, python or environments.OWN_VERSION)
+        environments.create(client, name, wanted, target)
     print(name)
-
-
-def _version(client: Client) -> str:
-    """Return the version of the executors' Python, such as 3.11. Raises CliError."""
-    told = [one.languages["python"] for one in client.executors() if "python" in one.languages]
-    if not told:
-        raise CliError("No executor has Python now. Name the version with --python, such as 3.11.")
-    return ".".join(told[0].removeprefix("Python ").split(".")[:2])
 
 
 @app.command(name="list")

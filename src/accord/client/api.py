@@ -271,11 +271,19 @@ class Client(CourseMethods):
         found: Sequence[Mapping[str, Any]] = page["items"]
         return found
 
-    def put_environment(self, name: str, archive: str | Path | IO[bytes], python: str = "") -> None:
+    def put_environment(
+        self,
+        name: str,
+        archive: str | Path | IO[bytes],
+        python: str = "",
+        *,
+        interpreter: bool = False,
+    ) -> None:
         """Keep Python packages as an environment. ``archive`` is a .tar.gz file of a folder with them, and
-        ``python`` the version that they need, such as 3.11. Tasks name it: ``environment="sci"``.
+        ``python`` the version that they need, such as 3.11. With ``interpreter``, the folder has this
+        Python as ``.python/bin/python3``. Tasks name it: ``environment="sci"``.
         """
-        document = {**self.upload(archive), "python": python}
+        document = {**self.upload(archive), "python": python, "interpreter": interpreter}
         path = f"{_ENVIRONMENTS}/{quote(name, safe='')}"
         self._http.json("PUT", path, repeat=True, json=document)
 

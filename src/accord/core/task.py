@@ -373,6 +373,8 @@ class Environment(msgspec.Struct, frozen=True, kw_only=True):
     """A tar archive, compressed by gzip."""
     python: str = ""
     """The version of Python that they are for, such as 3.11."""
+    interpreter: bool = False
+    """True if the archive has this Python, as ``.python/bin/python3``."""
 
 
 class Environments(msgspec.Struct, frozen=True, kw_only=True):

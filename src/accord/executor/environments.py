@@ -20,21 +20,29 @@ from accord.core.task import Environment
 from accord.executor.disk_cache import SingleFlight
 from accord.executor.inputs import Inputs
 from accord.executor.jobs import Job
-from accord.executor.libraries import save_files
+from accord.executor.libraries import mount_of, save_files
 from accord.executor.toolchains import environment
 from accord.ports.clock import Clock
 from accord.ports.sandbox import Command, Mount, Sandbox
 
-PLACE = "/env"
+_PLACE = "/env"
 """Where programs see it."""
 _MOST_FILES = 200_000
 _UNPACK = (
     "tar xz && { find . -name '*.pyc' | grep -q . || "
-    "python3 -m compileall -q -j 0 --invalidation-mode unchecked-hash . || true; }"
+    "PATH=$PWD/.python/bin:$PATH python3 -IB -m compileall -q -j 0 "
+    "--invalidation-mode unchecked-hash . || true; }"
 )
 """Programs cannot write there, so Python would compile the packages anew for each of them."""
 
 _log = logs.get("executor.environments")
+
+
+def variables(mount: Mount, path: str) -> dict[str, str]:
+    """Return the variables by which programs find an environment. ``path`` is their usual PATH."""
+    # Without the dot, a box without namespaces would take a folder below /tmp for one of its own.
+    place = mount.target or f"/.{mount.source}"
+    return {"PYTHONPATH": place, "PATH": f"{place}/.python/bin:{path}"}
 
 
 class EnvironmentFolder:
@@ -56,17 +64,20 @@ class EnvironmentFolder:
         """Folders with their sizes in bytes, the one that was used last at the end."""
         self._used: Counter[str] = Counter()
         """The number of boxes that show a folder."""
-        shutil.rmtree(
-            folder, ignore_errors=True
-        )  # nobody knows what an earlier process had finished
+        # nobody knows what an earlier process had finished
+        shutil.rmtree(folder, ignore_errors=True)
 
     def take(self, wanted: Environment, slot: int, job: Job) -> Mount:
         """Return the mount of an environment, which is fetched if need be. Give it back with ``release``.
 
         Raises Invalid where it cannot be unpacked, SandboxError, and what ``Inputs.chunks`` raises.
         """
-        if self._sandbox.isolation().level in ("none", "landlock"):
-            raise SandboxError("This executor cannot show environments, because it cannot mount.")
+        mount = mount_of(self._sandbox, self._folder, _PLACE)
+        if mount is None:
+            raise SandboxError(
+                "This executor cannot show environments, because it cannot mount. Run it as an "
+                "ordinary user, or see 'accord doctor'."
+            )
         digest = wanted.archive.digest
         while (found := self._taken(digest)) is None:
             with self._calls.join(digest, job.stop) as call:
@@ -74,7 +85,7 @@ class EnvironmentFolder:
                     if digest not in self._there:
                         self._fetch(wanted, slot, job)
                     call.done = True
-        return Mount(source=found, target=PLACE)
+        return Mount(source=found, target=mount.target)
 
     def release(self, mount: Mount) -> None:
         """Say that a box does not show it any more."""

@@ -8,6 +8,7 @@ from __future__ import annotations
 import functools
 import hashlib
 import importlib.resources
+import itertools
 import os
 import re
 import shutil
@@ -23,6 +24,7 @@ from accord.core.executor import MOST_SLOTS
 from accord.core.languages import AIDS, Preset, Words
 from accord.core.limits import MIB, Limits
 from accord.executor.disk_cache import SingleFlight
+from accord.executor.sandbox.archive import can_run
 from accord.executor.toolchains import Toolchain, environment
 from accord.ports.clock import Clock
 from accord.ports.sandbox import Box, Command, Kept, Mount, Sandbox
@@ -70,12 +72,12 @@ class Libraries:
     @functools.cached_property
     def mounts(self) -> tuple[Mount, ...]:
         """What each box shows of them; nothing where programs could not read it."""
-        itself = self._sandbox.isolation().level in ("none", "landlock")
-        if os.geteuid() == 0 and itself:
-            return ()  # programs would see the folder itself, which only root may
+        mount = mount_of(self._sandbox, self._folder, SHOWN)
+        if mount is None:
+            return ()
         self._folder.mkdir(parents=True, exist_ok=True)
         self._folder.chmod(0o755)
-        return (Mount(source=str(self._folder), target="" if itself else SHOWN),)
+        return (mount,)
 
     def of(
         self,
@@ -170,6 +172,15 @@ class Libraries:
             shutil.rmtree(path, ignore_errors=True)
 
 
+def mount_of(sandbox: Sandbox, folder: Path, place: str) -> Mount | None:
+    """Return the mount that shows a folder of the executor at ``place``, or at its own path in boxes without
+    namespaces. None if programs could not read it there, because only root may.
+    """
+    if sandbox.isolation().level not in ("none", "landlock"):
+        return Mount(source=str(folder), target=place)
+    return None if os.geteuid() == 0 else Mount(source=str(folder))
+
+
 @functools.cache
 def aid(name: str) -> bytes:
     """Return a file of Accord that a compile step needs."""
@@ -216,8 +227,10 @@ def save_files(box: Box, folder: Path, most_files: int, most_bytes: int) -> int:
         target = folder / item.path
         target.parent.mkdir(parents=True, exist_ok=True)
         with target.open("wb") as file:
-            file.writelines(item.chunks)
+            first = next(item.chunks, b"")
+            file.writelines(itertools.chain([first], item.chunks))
             total += file.tell()
-    for path in (folder, *folder.rglob("*")):
-        path.chmod(0o755 if path.is_dir() else 0o644)
+        target.chmod(0o755 if can_run(first) else 0o644)
+    for path in (folder, *filter(Path.is_dir, folder.rglob("*"))):
+        path.chmod(0o755)
     return total

@@ -44,7 +44,7 @@ from accord.core.task import INLINE_STREAM, Step, env_of, quorum_of, secrets_of
 from accord.core.user import AUDITOR
 from accord.executor.compile_cache import CompileCache
 from accord.executor.disk_cache import SharedCall, Stopped
-from accord.executor.environments import PLACE, EnvironmentFolder
+from accord.executor.environments import EnvironmentFolder, variables
 from accord.executor.inputs import Inputs
 from accord.executor.jobs import Job, JobTable, StopReason, without_result
 from accord.executor.libraries import Libraries, aid
@@ -380,7 +380,8 @@ class ReplicaRun:
             argv = ("bash", "-c", 'umask "$0" && exec "$@"', mask, *argv)
         own = {"ACCORD_TASK": self._task.id, "ACCORD_REPLICA": str(self._assignment.number)}
         live = _live() if step.live or self._spec.live_input else {}
-        packages = {"PYTHONPATH": PLACE} if self._spec.environment else {}
+        path = self._toolchain.env["PATH"]
+        packages = variables(self._environment, path) if self._environment else {}
         env = environment(
             self._toolchain.env, go_limit(step.limits), live, own, packages, env_of(step)
         )

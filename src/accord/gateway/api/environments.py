@@ -38,6 +38,9 @@ class EnvironmentIn(BaseModel):
     python: str = Field(
         default="", max_length=20, description="The version of Python that it is for, such as 3.11."
     )
+    interpreter: bool = Field(
+        default=False, description="True if the archive has this Python, as .python/bin/python3."
+    )
 
 
 class EnvironmentOut(BaseModel):
@@ -45,6 +48,7 @@ class EnvironmentOut(BaseModel):
 
     name: str
     python: str
+    interpreter: bool
     sha256: str
     size: int = Field(description="Bytes of its archive.")
 
@@ -57,7 +61,11 @@ class EnvironmentsOut(BaseModel):
 
 def _out(one: Environment) -> EnvironmentOut:
     return EnvironmentOut(
-        name=one.name, python=one.python, sha256=one.archive.digest, size=one.archive.size
+        name=one.name,
+        python=one.python,
+        interpreter=one.interpreter,
+        sha256=one.archive.digest,
+        size=one.archive.size,
     )
 
 
@@ -74,7 +82,9 @@ def put(path: EnvironmentPath, body: EnvironmentIn) -> Response:
     caller().need(Role.SUBMITTER)
     user = caller().user
     archive = pending_blobs(user).named(body.sha256, "sha256")
-    new = Environment(name=path.name, archive=archive, python=body.python)
+    new = Environment(
+        name=path.name, archive=archive, python=body.python, interpreter=body.interpreter
+    )
     gateway().judicator.put_environment(user, new)
     return answer(_out(new))
 

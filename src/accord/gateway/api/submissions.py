@@ -134,7 +134,8 @@ class Intake:
         """Return the document with the environment as it is now, and with its version of Python."""
         found = self.blobs.environment(document["environment"])
         needs = document.get("requires") or {}
-        if document.get("language") in ("python", "python3") and isinstance(needs, dict):
+        python = document.get("language") in ("python", "python3")
+        if python and not found.interpreter and isinstance(needs, dict):
             needs = {"language_version": found.python, **needs}
         return {**document, "environment": found, "requires": needs}
 
