@@ -277,9 +277,11 @@ class Executor(futures.Executor):
         if not (modules or self._target.missing) or "environment" in self._options:
             return None
         with self._making:
-            if modules not in self._environments:
-                self._environments[modules] = self._made(*installed(modules))
-            return self._environments[modules]
+            for known, name in self._environments.items():
+                if modules <= known:
+                    return name
+            name = self._environments[modules] = self._made(*installed(modules))
+            return name
 
     def _made(self, packages: Sequence[str], versions: str) -> str | None:
         if not packages and not self._target.missing:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 import os
 import subprocess
 import sys
@@ -17,6 +18,7 @@ import pytest
 from accord.client import Client, Invalid
 from accord.futures import Executor, RemoteFuture, TaskFailed
 from tests.support.platforms import RunningPlatform, clean_env
+from tests.support.waiting import until
 
 PATIENCE = 120.0
 
@@ -150,3 +152,16 @@ def test_what_the_platform_refuses_is_told_by_each_call(platform: RunningPlatfor
         refused = executor.submit(halved, 2)
         with pytest.raises(Invalid, match="wall"):
             refused.result(PATIENCE)
+
+
+def test_the_caller_is_told_why_nothing_begins(
+    platform: RunningPlatform, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("accord.client.following._PATIENCE", 0.0)
+    monkeypatch.setattr(sys, "stderr", said := io.StringIO())
+    executor = Executor(platform.url, requires={"tags": ["quantum"]})
+    try:
+        executor.submit(halved, 2)
+        until(lambda: "quantum" in said.getvalue(), what="the reason is told")
+    finally:
+        executor.abort()

@@ -4,9 +4,12 @@ import re
 import subprocess
 import sys
 from pathlib import Path
+from typing import Any
 
 import pytest
+import typer
 
+from accord.cli.app import app
 from accord.core.replica import ErrorClass, Outcome, ReplicaState, Verdict
 from accord.core.task import ISOLATION_LEVELS
 from accord.core.view import OPEN, Reason, Status
@@ -44,6 +47,19 @@ def test_every_link_leads_somewhere(page):
     for target in re.findall(r"\]\(([^)#\s]+)", text):
         if not re.match(r"[a-z]+:", target):
             assert (page.parent / target).exists(), f"{page.name} links to {target}"
+
+
+def test_every_command_that_is_named_exists():
+    top = typer.main.get_command(app)
+    for page in [*PAGES, *(ROOT / "src").rglob("*.py"), *(ROOT / "src").rglob("*.html")]:
+        text = page.read_text(encoding="utf-8")
+        for words in re.findall(r"(?:^|[`'>]|\$ |bin/)accord((?: [a-z]+\b)+)", text, re.MULTILINE):
+            command: Any = top
+            for word in words.split():
+                if word == "serve" or not hasattr(command, "commands"):  # cli.main takes that one
+                    break
+                assert word in command.commands, f"{page.name} names accord{words}"
+                command = command.commands[word]
 
 
 def test_every_status_is_in_the_diagram_and_final_ones_end_there():

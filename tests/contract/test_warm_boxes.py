@@ -20,6 +20,7 @@ from accord.executor.sandbox import code_bundle, proc_accounting
 from accord.executor.sandbox.accounting import UsageTotal
 from accord.executor.sandbox.box_kinds import may_mount
 from accord.executor.sandbox.boxes import LinuxBox, LinuxSandbox
+from accord.executor.sandbox.landlock_launch import OLDEST_LANDLOCK, landlock_version
 from accord.executor.sandbox.pool import RunningBox, gone
 from accord.ports.sandbox import Command, Mount
 from tests.conformance.sandbox_suite import (
@@ -255,9 +256,9 @@ for path in ("oom_score_adj", "autogroup", "timerslack_ns", "coredump_filter", "
 
 CHANGES = {
     "nothing": "",
-    "reading": "open('main').read(); os.listdir('/box/lib'); os.readlink('link')",
-    "a new file": "open('/box/new', 'w'); open('/box/lib/new', 'w').write('x')",
-    "a new tree": "os.makedirs('/box/lib/a/b'); open('/box/lib/a/b/c', 'w')",
+    "reading": "open('main').read(); os.listdir('lib'); os.readlink('link')",
+    "a new file": "open('new', 'w'); open('lib/new', 'w').write('x')",
+    "a new tree": "os.makedirs('lib/a/b'); open('lib/a/b/c', 'w')",
     "writing": "open('main', 'r+').write('x')",
     "writing in a folder": "open('lib/part', 'r+').write('x')",
     "a mapping": "m = mmap.mmap(os.open('main', 2), 0); m[0]; m[:1] = b'x'; os._exit(0)",
@@ -265,7 +266,7 @@ CHANGES = {
     " os.kill(os.getpid(), 9)",
     "cutting without opening": "os.truncate('main', 2); os.truncate('main', 4)",
     "a mode": "os.chmod('main', 0o777)",
-    "the mode of the work directory": "os.chmod('/box', 0o777)",
+    "the mode of the work directory": "os.chmod('.', 0o777)",
     "the mode of a folder": "os.chmod('lib', 0)",
     "the time of a change": "os.utime('main', (7, 7))",
     "an attribute": "os.setxattr('lib/part', 'user.left', b'x')",
@@ -276,31 +277,46 @@ CHANGES = {
     "a second name": "os.link('main', 'lib/x'); open('lib/x', 'r+').write('x')",
     "a second name that is gone again": "os.link('main', 'lib/x'); open('lib/x', 'r+').write('x');"
     " os.unlink('lib/x')",
+    "a second name elsewhere": "os.link('main', '../tmp/x'); open('../tmp/x', 'r+').write('x')",
+    "a hint for the disk": "fcntl.fcntl(os.open('main', 0), 1036, struct.pack('Q', 3))",
+    "a generation": "fcntl.ioctl(os.open('main', 0), 0x40087602, struct.pack('l', 7))",
     "a removed file": "os.unlink('main')",
     "more than the kernel tells of": "[os.close(os.open(str(n), 64)) for n in range(20000)];"
     " os.chmod('main', 0)",
 }
 """Programs by what they do with the files of a case."""
 FILES = """
-import os
-for path in ("/box", "/box/lib", "/box/main", "/box/lib/part", "/box/link"):
+import fcntl, os
+print(fcntl.fcntl(os.open("main", 0), 1035, bytes(8)))
+for path in (".", "lib", "main", "lib/part", "link"):
     about = os.lstat(path)
     print(path, oct(about.st_mode), os.listxattr(path), about.st_nlink, about.st_atime)
-    print(sorted(os.listdir(path)) if path.endswith(("x", "b")) else (about.st_mtime, open(path).read()))
-os.system("lsattr -d /box/main /box/lib/part")
+    print(sorted(os.listdir(path)) if path.endswith((".", "b")) else (about.st_mtime, open(path).read()))
+os.system("lsattr -d main lib/part; lsattr -v main | grep '^7 '")
 """
 
 
+@pytest.fixture(scope="module", params=["bwrap", "bwrap-root", "landlock"])
+def any_kind(request):
+    if request.param == "bwrap-root" and not may_mount():
+        pytest.skip("it takes root that may mount")
+    if request.param == "landlock" and landlock_version() < OLDEST_LANDLOCK:
+        pytest.skip("this kernel has no such Landlock")
+    made = make("poll" if request.param == "bwrap" else "auto", request.param)
+    yield made
+    made.close()
+
+
 @pytest.mark.parametrize("what", CHANGES)
-def test_the_next_case_finds_the_files_as_they_were_after(what, sandbox, tmp_path):
+def test_the_next_case_finds_the_files_as_they_were_after(what, any_kind, tmp_path):
     saved = tmp_path / "saved"
-    with opened(sandbox) as box:
+    with opened(any_kind) as box:
         bash(box, "mkdir lib; echo -n text > main; echo -n part > lib/part; ln -s main link")
         saved.write_bytes(b"".join(box.save(10, MIB)))
     found = []
     for program in ("", PREFIX + "import mmap\n" + CHANGES[what], ""):
         with saved.open("rb") as file:
-            box = sandbox.open(0, DISK, user=USER, saved=file.fileno())
+            box = any_kind.open(0, DISK, user=USER, saved=file.fileno())
         found.append(python(box, FILES + program, last=True).out)
         box.close()
     assert found[0].count(b"\n") >= 8, found
@@ -332,9 +348,9 @@ while libc.readdir(folder):
     assert found[0] == found[2] != b""
 
 
-def test_files_that_no_case_has_touched_are_not_copied_again(own, tmp_path, monkeypatch):
+def test_files_that_no_case_has_touched_are_not_copied_again(any_kind, tmp_path, monkeypatch):
     saved = tmp_path / "saved"
-    with opened(own) as box:
+    with opened(any_kind) as box:
         bash(box, "echo text > main")
         saved.write_bytes(b"".join(box.save(10, MIB)))
     copies: list[None] = []
@@ -348,11 +364,11 @@ def test_files_that_no_case_has_touched_are_not_copied_again(own, tmp_path, monk
         ("", 2),
     ):
         with saved.open("rb") as file:
-            box = own.open(0, DISK, user=USER, saved=file.fileno())
+            box = any_kind.open(0, DISK, user=USER, saved=file.fileno())
         bash(box, script, last=True)
         box.close()
         assert len(copies) == copied
-    with opened(Reused(own)) as box:
+    with opened(Reused(any_kind)) as box:
         assert bash(box, "ls").out == b""
 
 

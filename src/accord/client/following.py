@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 import threading
 from collections.abc import Iterator
 from typing import Any
@@ -17,6 +18,8 @@ _REST = 0.1
 """Seconds between two looks if there are more."""
 _SHORTEST = 0.05
 """Seconds to wait for the oldest task after a look that found news."""
+_PATIENCE = 10.0
+"""Seconds after which the user is told why no task begins."""
 
 
 class Following:
@@ -31,6 +34,8 @@ class Following:
         """The id of the first task that has not."""
         self._open = 0
         self._wait = _SHORTEST
+        self._patience: float | None = _PATIENCE
+        """Seconds that are left of it. None if a task has begun, or the user was told."""
 
     def look(self) -> Iterator[dict[str, Any]]:
         """Yield results as ``Client.batch_results`` does, those of open tasks too. A task that ended before
@@ -38,6 +43,8 @@ class Following:
         """
         self._oldest, self._open, passed = "", 0, 0
         for line in self._client.batch_results(self._batch, after=self._before):
+            if line["status"] != "pending":
+                self._patience = None
             if line["status"] in OPEN:
                 self._oldest = self._oldest or line["id"]
                 self._open += 1
@@ -57,6 +64,17 @@ class Following:
         self._wait = _SHORTEST if news else 2 * self._wait
         if self._oldest and longest > 0:
             self._wait = min(self._wait, longest)
-            self._client.get(self._oldest, self._wait)
+            if self._client.get(self._oldest, self._wait).status == "pending":
+                self._tell_why()
         if self._open > _FEW:
             threading.Event().wait(min(_REST, longest))
+
+    def _tell_why(self) -> None:
+        if self._patience is None:
+            return
+        self._patience -= self._wait
+        if self._patience <= 0:
+            sys.stderr.write(
+                f"accord: No task has begun yet. {self._client.explain(self._oldest)}\n"
+            )
+            self._patience = None

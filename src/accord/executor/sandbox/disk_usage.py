@@ -42,8 +42,6 @@ class Disk:
 
     in_memory = True
     """True if files are part of what a control group counts as memory."""
-    own = True
-    """True if no file can have a second name outside of its place."""
 
     def look(self, roots: Sequence[int], *, fresh: bool) -> Sequence[DiskUsage]:  # noqa: ARG002 - it is
         """Return how full each place is. With ``fresh`` an answer of some milliseconds ago will not do."""
@@ -61,8 +59,6 @@ def _told(about: os.statvfs_result) -> DiskUsage:
 
 class CountedDisk(Disk):
     """Folders of a file system that others use too, so every file is visited. ``most`` is in bytes."""
-
-    own = False
 
     def __init__(self, init: int, most: int, *, in_memory: bool) -> None:
         self.in_memory = in_memory

@@ -58,10 +58,9 @@ class RunningBox:
 
     def stay(self, saved: int) -> None:
         """Keep the files for the next case that were copied from ``saved`` just now, if that can be done."""
-        if self.started.disk.own:
-            with contextlib.suppress(OSError):  # then the next case gets a new copy
-                self.staying = StayingFiles(self.started.roots[0], saved)
-                self._full = self._files()
+        with contextlib.suppress(OSError):  # then the next case gets a new copy
+            self.staying = StayingFiles(self.started.roots[0], saved)
+            self._full = self._files()
 
     def is_ready(self, saved: int | None) -> bool:
         """Return whether it is as new, or has what is ``saved`` there. Empty it if it has something else."""

@@ -25,10 +25,12 @@ _DATAGRAM = 2
 """The bit that the types SOCK_DGRAM and SOCK_RAW have, SOCK_STREAM and SOCK_SEQPACKET not."""
 _TTY_INJECTION = (0x5412, 0x541C)
 """TIOCSTI and TIOCLINUX put characters into somebody's terminal (CVE-2017-5226)."""
-_FILE_FLAGS = (0x4008_6602, 0x401C_5820)
-"""FS_IOC_SETFLAGS and FS_IOC_FSSETXATTR set flags as chattr does, which would stay for the next program."""
-_ON_SHARED_FILES = (1024, 1026, 1040)
-"""F_SETLEASE and F_SETDELEG delay everybody who opens the file. F_NOTIFY tells who uses a folder."""
+_FILE_FLAGS = (0x4008_6602, 0x401C_5820, 0x4008_7602, 0x4008_6604)
+"""FS_IOC_SETFLAGS, FS_IOC_FSSETXATTR and both SETVERSION mark a file as chattr does. The marks would stay for
+the next program."""
+_ON_SHARED_FILES = (1024, 1026, 1036, 1040)
+"""F_SETLEASE and F_SETDELEG delay everybody who opens the file. F_NOTIFY tells who uses a folder.
+F_SET_RW_HINT leaves a number at a file for the next case."""
 
 
 class Architecture(msgspec.Struct, frozen=True, kw_only=True):

@@ -57,7 +57,9 @@ class Wiper:
             if os.listdir(self._queues):  # noqa: PTH208 - pathlib is slow to import
                 raise Dirty("a message queue is left")
             for path, mode in _TERMINALS.items():
-                os.chmod(path, mode)  # noqa: PTH101 - as above
+                # Without a user namespace they are root's, and neither we nor programs can change them.
+                if stat.S_IMODE(os.stat(path).st_mode) != mode:  # noqa: PTH116 - as above
+                    os.chmod(path, mode)  # noqa: PTH101 - as above
         if self._read() != self._new:
             raise Dirty("something of System V or a socket is left, or the network was used")
 
