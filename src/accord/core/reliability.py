@@ -142,7 +142,7 @@ def after_sent(record: Reliability, now: float, count: int = 1) -> Reliability:
     """So many replicas were sent to it (S4). Not for one that is only sent again."""
     day = _day(record.executor, now)
     begun = record.sent_today if record.day == day else 0
-    return replace(record, sent_today=begun + count, day=day)
+    return replace(record, sent_today=max(0, begun + count), day=day)
 
 
 @functools.lru_cache(maxsize=16384)
@@ -219,10 +219,14 @@ def after_error(record: Reliability, policy: TrustPolicy, now: float) -> Reliabi
     Not for what was aborted on the task's own behalf, nor for input that nobody could run. A quota
     that had grown falls back to the policy's, and the successes by which it grew no longer count
     as begun: else one error after thousands of them would be the end of the day.
+
+    In quarantine only a probe counts as another failure. What fails before it is due was sent earlier: a disk
+    that is full for a second makes dozens fail, and each would double the pause.
     """
     quota = _quota(record, policy)
     grown = max(0, quota - policy.daily_quota)
-    failures = record.failures + 1
+    waits = quarantined(record, policy, now)
+    failures = record.failures + (not waits)
     return replace(
         record,
         consecutive_valid=0,
@@ -230,7 +234,7 @@ def after_error(record: Reliability, policy: TrustPolicy, now: float) -> Reliabi
         quota=max(1, min(quota, policy.daily_quota) - 1),
         sent_today=max(0, record.sent_today - grown),
         failures=failures,
-        quarantined_until=_next_probe(failures, policy, now),
+        quarantined_until=record.quarantined_until if waits else _next_probe(failures, policy, now),
     )
 
 
@@ -335,6 +339,8 @@ class Kind(enum.StrEnum):
     TIMEOUT = "timeout"
     SENT = "sent"
     """A replica was sent to it."""
+    EXCUSED = "excused"
+    """A replica ended without a result, and not by its fault. It does not use up the quota."""
     ACQUITTED = "acquitted"
     """It was found invalid, and an audit says that it was right."""
     RELEASED = "released"
@@ -366,12 +372,15 @@ class Lesson(msgspec.Struct, frozen=True, kw_only=True):
 
 def lessons(before: Task, after: Task) -> tuple[Lesson, ...]:
     """Return what the change from ``before`` to ``after`` says of executors, each thing once."""
-    if len(after.replicas) == 1 and len(before.replicas) == 1:  # thousands of these a second
-        return _between(after, before.replicas[0], after.replicas[0])
-    was = {r.number: r for r in before.replicas}
+    old, new = before.replicas, after.replicas
+    if len(old) == len(new) == 1 and old[0].number == new[0].number:  # thousands of these a second
+        return _between(after, old[0], new[0])
+    was = {r.number: r for r in old}
     found: list[Lesson] = []
-    for replica in after.replicas:
-        found += _between(after, was.get(replica.number), replica)
+    for replica in new:
+        found += _between(after, was.pop(replica.number, None), replica)
+    handed_back = (r for r in was.values() if r.state is ReplicaState.IN_PROGRESS)  # they are gone
+    found += [_lesson(after, replica, Kind.EXCUSED) for replica in handed_back]
     return tuple(found + _proved(before, after))
 
 
@@ -440,6 +449,7 @@ def _valid(record: Reliability, lesson: Lesson, _policy: TrustPolicy, _now: floa
 
 _LEARNT: Mapping[Kind, Callable[[Reliability, Lesson, TrustPolicy, float], Reliability]] = {
     Kind.VALID: _valid,
+    Kind.EXCUSED: lambda record, _lesson, _policy, now: after_sent(record, now, -1),
     Kind.CONFIRMED: lambda record, _lesson, _policy, _now: after_confirmed(record),
     Kind.INVALID: _invalid,
     Kind.ERROR: lambda record, _lesson, policy, now: after_error(record, policy, now),
@@ -457,6 +467,7 @@ _LEARNT: Mapping[Kind, Callable[[Reliability, Lesson, TrustPolicy, float], Relia
 def _kinds(earlier: Replica | None, replica: Replica) -> list[Kind]:
     """A program's own end is no fault of its executor, nor is what was aborted or handed back."""
     kinds = []
+    was_out = earlier is not None and earlier.state is ReplicaState.IN_PROGRESS
     if earlier is None or earlier.outcome is not replica.outcome:
         if replica.outcome is Outcome.SUCCESS:
             kinds.append(Kind.SUCCESS)
@@ -464,6 +475,8 @@ def _kinds(earlier: Replica | None, replica: Replica) -> list[Kind]:
             kinds.append(Kind.TIMEOUT)
         elif _is_error(replica):
             kinds.append(Kind.ERROR)
+        elif was_out and replica.outcome is not Outcome.VALIDATE_ERROR:
+            kinds.append(Kind.EXCUSED)
     if _is_valid(replica) and (earlier is None or earlier.validity is not replica.validity):
         kinds.append(Kind.VALID)
     return kinds

@@ -39,7 +39,7 @@ PAUSE = 1.0
 """Seconds between two passes that are begun for bad lessons: each reads all that is known."""
 
 # a set would ask each for its hash, which takes long
-_GOOD = (Kind.SUCCESS, Kind.VALID, Kind.CONFIRMED)
+_GOOD = (Kind.SUCCESS, Kind.VALID, Kind.CONFIRMED, Kind.EXCUSED)
 _Key = tuple[ExecutorName, str]
 _Learnt = tuple[Lesson, float]
 """A lesson and when it was learnt."""

@@ -11,7 +11,7 @@ from accord.core.documents import Reader, encode
 from accord.core.ids import ExecutorName, RegistrationId
 from accord.core.policy import Policy
 from accord.core.reliability import Average, Kind, Reliability, TrustPolicy
-from accord.core.replica import ErrorClass, Outcome, Validity
+from accord.core.replica import ErrorClass, Outcome, Replica, Validity
 from tests.support.builders import (
     NOW,
     a_failure,
@@ -232,8 +232,12 @@ def test_a_probe_that_succeeds_lets_it_back():
 
 
 def test_probes_that_fail_double_the_pause_up_to_the_longest():
-    pauses = [failed(n).quarantined_until - NOW for n in (5, 6, 7, 50, 5000)]
-    assert pauses == [60.0, 120.0, 240.0, 3600.0, 3600.0]
+    record, pauses = failed(5), []
+    for _ in range(5000):
+        due = record.quarantined_until
+        record = failed(1, record, due)
+        pauses.append(record.quarantined_until - due)
+    assert [pauses[n] for n in (0, 1, 50, -1)] == [120.0, 240.0, 3600.0, 3600.0]
 
 
 def test_a_success_between_ends_the_run():
@@ -322,15 +326,41 @@ def test_a_report_teaches_success_then_validity():
         (over(0, validity=Validity.INVALID), [Kind.SUCCESS]),  # by nobody's word
         (over(0, validity=Validity.INCONCLUSIVE), [Kind.SUCCESS]),
         (over(0, validity=Validity.TOO_LATE), [Kind.SUCCESS]),
-        (over(0, Outcome.ABORTED), []),
-        (over(0, Outcome.DIDNT_NEED), []),
-        (over(0, Outcome.DETACHED), []),
-        (over(0, Outcome.CLIENT_ERROR, error_class=ErrorClass.BAD_INPUT), []),
+        (over(0, Outcome.ABORTED), [Kind.EXCUSED]),
+        (over(0, Outcome.DIDNT_NEED), [Kind.EXCUSED]),
+        (over(0, Outcome.DETACHED), [Kind.EXCUSED]),
+        (over(0, Outcome.CLIENT_ERROR, error_class=ErrorClass.BAD_INPUT), [Kind.EXCUSED]),
     ],
 )
 def test_what_an_end_teaches(replica, learnt):
     found = reliability.lessons(a_task(replicas=(sent(0),)), a_task(replicas=(replica,)))
     assert [lesson.kind for lesson in found] == learnt
+
+
+@pytest.mark.parametrize(
+    "end",
+    [
+        over(0, Outcome.ABORTED),
+        over(0, Outcome.CLIENT_ERROR, error_class=ErrorClass.BAD_INPUT),
+        Replica(number=1),
+    ],
+    ids=["cancelled", "bad input", "handed back"],
+)
+def test_no_user_can_use_up_the_quota_of_an_executor(end):
+    found = reliability.lessons(a_task(replicas=(sent(0),)), a_task(replicas=(end,)))
+    record = a_record()
+    for _ in range(POLICY.daily_quota):
+        record = reliability.after_sent(record, NOW)
+        for lesson in found:
+            record = reliability.learnt(record, lesson, POLICY, NOW)
+    assert reliability.room(record, POLICY, NOW, slots=1, running=0) == 1
+
+
+def test_dozens_that_fail_at_once_cost_only_the_first_pause():
+    record = a_record()
+    for _ in range(32):
+        record = reliability.after_error(record, POLICY, NOW)
+    assert reliability.room(record, POLICY, NOW + POLICY.quarantine_first, slots=2, running=0) == 1
 
 
 UNREADABLE = over(0, Outcome.VALIDATE_ERROR, validity=Validity.INVALID)
