@@ -193,3 +193,9 @@ def test_a_task_waits_for_another_and_finds_its_files(client):
     assert client.wait(second.id).stdout == "42\n"
     assert client.wait(last.id).reason == "dependency_failed"
     assert f"{third.id} ended as run failed" in client.explain(last.id)
+
+
+def test_a_list_of_tasks_may_be_larger_than_a_request(client):
+    task = {"execute": {"command": ["true"]}, "cases": [{"stdin": "7 " * 10_000}] * 10}
+    batch = client.create_batch(tasks=[task] * 25, name="large")
+    assert (batch.name, client.wait_batch(batch.id).counts["success"]) == ("large", 25)

@@ -274,7 +274,7 @@ def run_until_stopped(settings: Settings, started: Callable[[Platform], None]) -
             if not ended.is_set():
                 started(platform)
             ended.wait()
-            tell("Stopping. Press Ctrl-C again to stop at once.")
+            tell("Stopping. Press Ctrl-C again to stop at once")
         finally:
             platform.stop()
 

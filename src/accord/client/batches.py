@@ -11,7 +11,7 @@ from accord.client.errors import AccordClientError
 from accord.client.events import parse_frames
 from accord.client.model import Batch
 from accord.client.specs import plain
-from accord.client.transport import Transport, fresh_key, listed, waited
+from accord.client.transport import LARGEST_REQUEST, Transport, fresh_key, listed, waited
 
 _PATH = "/api/v1/batches"
 _LINES = "application/x-ndjson"
@@ -68,8 +68,12 @@ class BatchMethods:
             **more,
         }
         given = {field: value for field, value in document.items() if value is not None}
-        headers = {"Idempotency-Key": key or fresh_key()}
-        return self._batch("POST", _PATH, headers=headers, json=self._http.fitting(given))
+        sent = self._http.fitting(given)
+        if tasks and len(json.dumps(sent)) > LARGEST_REQUEST:
+            return self.stream_batch(key=key, **sent)
+        return self._batch(
+            "POST", _PATH, headers={"Idempotency-Key": key or fresh_key()}, json=sent
+        )
 
     def stream_batch(
         self,

@@ -35,8 +35,9 @@ _PIECE = 1 << 20
 _STORED = 10 << 20
 """Bytes that a gateway stores in a second at least, once it has them all."""
 
-_LONGEST_DOCUMENT = 2 << 20
-"""Bytes of a document; a gateway takes twice as much."""
+LARGEST_REQUEST = 4 << 20
+"""Bytes of a document that a gateway takes."""
+_LONGEST_DOCUMENT = LARGEST_REQUEST // 2
 _LONGEST_TEXT = 32 << 10
 """Characters. Only contents may be longer, and those may be uploaded."""
 _SHORT_TEXT = 200
@@ -46,11 +47,13 @@ _OF_CASES = ("stdin", "expected")
 T = TypeVar("T")
 
 
-def _trusted() -> ssl.SSLContext | bool:
+def _trusted(url: str) -> ssl.SSLContext | bool:
     """Return the certificates to trust: those of ``SSL_CERT_FILE``, else those that are widely known."""
     file = os.environ.get("SSL_CERT_FILE")
     import ssl  # with httpx
 
+    if url.startswith("http://"):  # none: to read them takes as long as ten tasks
+        return ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     return ssl.create_default_context(cafile=file) if file else True
 
 
@@ -75,7 +78,7 @@ class Transport:
                     headers=headers,
                     timeout=self._timeout,
                     trust_env=False,
-                    transport=self._connections(verify=_trusted()),
+                    transport=self._connections(verify=_trusted(self.url)),
                 )
             return self._client
 
