@@ -23,7 +23,7 @@ from accord.cli import mapping, progress
 from accord.cli.failure import CliError
 from accord.cli.mapping import Arguments, Flight, MapJob, filled, job_task, maker, tagged
 from accord.cli.progress import PlainLines, ProgressState
-from accord.cli.templates import finishing, parameters, template
+from accord.cli.templates import check_used, finishing, parameters, template
 from accord.client import AccordClientError, Batch, Client, Unreachable, spec
 from accord.core.parameters import Range
 from tests.support.clock import FakeClock
@@ -581,3 +581,9 @@ def test_the_exit_code_of_map_is_bounded_as_in_parallel():
     for failed, code in [(0, 0), (3, 3), (100, 100), (101, 101), (5000, 101)]:
         found = mapping.guarded(Ran(failed), None, Arguments([]), progress.Display())  # type: ignore[arg-type]
         assert found == code
+
+
+def test_a_placeholder_without_a_parameter_is_told(capsys):
+    check_used({"execute": {"command": "echo {n} {k} ${HOME}"}}, ["n"])
+    [line] = capsys.readouterr().err.splitlines()
+    assert "{k} has no parameter" in line

@@ -198,10 +198,14 @@ def check_used(task: Mapping[str, Any], names: Sequence[str]) -> None:
     """
     written = list(names_in(json.dumps({**task, "source": None}, default=repr)))
     unused = [name for name in names if name not in written]
+    unknown = [one for one in written if one not in names]
     if not unused:
+        for name in dict.fromkeys(unknown):  # no error, since awk '{print}' looks the same
+            complain(
+                f"{{{name}}} has no parameter, and stays as it is. To fill it: --param {name}=…"
+            )
         return
     name = unused[0]
-    unknown = [one for one in written if one not in names]
     meant = f" There is {{{unknown[0]}}}, but no parameter {unknown[0]}." if unknown else ""
     place = f"-a '{{{name}}}'" if task.get("language") else f"{{{name}}} in the command"
     raise CliError(f"The template does not use the parameter {name}.{meant} Write {place}.", USAGE)
