@@ -316,3 +316,21 @@ def test_lines_that_are_not_shown_are_not_compared(monkeypatch: pytest.MonkeyPat
     assert found is not None
     assert (len(found.rows), found.more) == (25, True)
     assert len(asked) < 50
+
+
+BLANK_LINES = """
+import socket
+from accord.gateway.requests import lines_of
+gevent.setswitchinterval(3600)  # else the loop also looks for data when some time has passed
+one, other = socket.socketpair()
+waiting = gevent.spawn(other.recv, 1)
+gevent.sleep(0)
+one.send(b"x")
+list(lines_of([b"", b"\\n" * 5000].pop))
+assert waiting.dead
+"""
+
+
+def test_others_are_heard_while_blank_lines_are_read() -> None:
+    argv = [sys.executable, "-c", ALONE.format(BLANK_LINES)]
+    assert subprocess.run(argv, stdout=subprocess.PIPE, timeout=60, check=True).stdout == b"done\n"

@@ -146,3 +146,26 @@ def test_nobody_gets_an_attempt_at_a_problem_back_by_a_door(opened: Site) -> Non
     judge(opened, 40, Verdict.WRONG_ANSWER)
     assert opened.call("DELETE", f"/submissions/{task}", token=token).status_code == 403
     assert opened.get(f"/api/v1/tasks/{task}", token=token).status_code == 200
+
+
+def test_no_other_type_of_body_lifts_the_bound_of_a_document(opened: Site) -> None:
+    sent = {
+        "data": '{"method": "ping"}' + " " * 70_000,
+        "token": opened.token("ann", Role.SUBMITTER),
+    }
+    kinds = ("text/plain", "application/x-ndjson", "multipart/form-data")
+    assert [opened.post("/mcp", content_type=k, **sent).status_code for k in kinds] == [
+        202,
+        415,
+        415,
+    ]
+
+
+def test_long_lists_are_refused_before_each_item_takes_time(opened: Site) -> None:
+    token, wrong = opened.token("ann", Role.SUBMITTER), [1] * 300
+    for path, fields in (
+        ("/api/v2/execute", {"version": "1." * 300, "files": wrong, "args": wrong}),
+        ("/run_code", {"fetch_files": wrong}),
+    ):
+        refusal = opened.post(path, json={**CODE, **fields}, token=token).json or {}
+        assert len(refusal["errors"]) == len(fields)

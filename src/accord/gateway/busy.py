@@ -34,7 +34,7 @@ def let_others(user: str | None = None) -> None:
     if _is_shared():
         entrance.pause()
         with _rounds[_user() if user is None else user]:
-            gevent.sleep(0)
+            gevent.idle(_TURN)  # after sleep(0), the loop looks for new data only every 50th time
 
 
 class Entrance:

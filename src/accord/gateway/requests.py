@@ -47,6 +47,8 @@ LONGEST_LINE = 1 << 20
 _LINGER = 10.0
 """Seconds for which the rest of a body that nobody wants is read before it is answered."""
 _PIECE = 64 * 1024
+_AT_ONCE = 1000
+"""Blank lines that are read within a millisecond."""
 _REPEATABLE = frozenset({"status", "label"})
 LARGEST_DOCUMENT = 4 << 20
 """Bytes of a JSON document or a form. Files beside it and blobs may be larger."""
@@ -214,6 +216,14 @@ class Request(flask.Request):
         """The types that the caller accepts; bounded, since the library's time is quadratic."""
         return parse_accept_header(self.headers.get("Accept", "")[:_LONGEST_ACCEPT], MIMEAccept)
 
+    def get_data(self, *args: Any, **options: Any) -> Any:
+        """Return the whole body. Raises UnsupportedMediaType for a long stream, or a long form
+        with files: their bounds are not for what lies in memory.
+        """
+        if self.mimetype in {LINES, "multipart/form-data"} and _is_long(self):
+            raise UnsupportedMediaType(f"{self.mimetype} does not work here. Send another type.")
+        return super().get_data(*args, **options)
+
     def get_json(self, force: bool = False, silent: bool = False, cache: bool = True) -> Any:  # noqa: ARG002, FBT001, FBT002  # the signature is the library's
         """Return the body as JSON. Raises BadRequest or UnsupportedMediaType, also where ``silent``."""
         if not (self.is_json or force):
@@ -359,8 +369,11 @@ def _sized(environ: Environ) -> _SizedBody | None:
 
 def is_large(request: flask.Request) -> bool:
     """Return whether the body takes much memory: a document, or a form, whose fields do beside its files."""
-    kept = math.isfinite(_largest_of(request.environ, 0))
-    return kept and (_CHUNKED in request.environ or (request.content_length or 0) > _SMALL)
+    return math.isfinite(_largest_of(request.environ, 0)) and _is_long(request)
+
+
+def _is_long(request: flask.Request) -> bool:
+    return _CHUNKED in request.environ or (request.content_length or 0) > _SMALL
 
 
 def check_length(request: flask.Request) -> None:
@@ -406,6 +419,8 @@ def lines_of(read: Callable[[], bytes]) -> Iterator[tuple[int, bytes]]:
             yield from _line(number, bytes(begun))
             begun.clear()
             number += 1
+            if not number % _AT_ONCE:
+                let_others()
         begun += rest  # not copied at each piece: a line may come byte by byte
         _check_line(number, begun)
     yield from _line(number, bytes(begun))

@@ -42,7 +42,7 @@ from accord.core.task import (
     Task,
 )
 from accord.gateway.api.uploads import FilePart, PendingBlobs, SubmissionContents, is_content
-from accord.gateway.busy import let_others
+from accord.gateway.busy import apart, let_others
 
 SHORT = tuple(name for name in Step.__struct_fields__ if name != "command")
 """Fields of the execute step that may stand beside it."""
@@ -141,7 +141,7 @@ class Intake:
 
     def _with_pack(self, found: Submission) -> Submission:
         """Return the submission with its cases in a blob, which is sent. Equal cases make one blob."""
-        check_cases(found.cases, self._settings.caps)
+        apart(lambda: check_cases(found.cases, self._settings.caps))
         tests = TestSet(cases=found.cases)
         with tempfile.SpooledTemporaryFile(_IN_MEMORY) as file:
             for number, piece in enumerate(packed(tests, self.blobs.read)):

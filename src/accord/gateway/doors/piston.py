@@ -7,7 +7,7 @@ import signal
 from typing import Any
 
 from flask import Blueprint, Response, request
-from pydantic import BaseModel
+from pydantic import BaseModel, Field
 
 from accord.core.errors import Invalid
 from accord.core.languages import PRESETS, preset
@@ -52,10 +52,10 @@ class Execute(BaseModel):
     """A request to run a program. Times are in milliseconds, and limits of -1 are none."""
 
     language: str
-    version: str = "*"
-    files: list[File]
+    version: str = Field(default="*", max_length=100)
+    files: list[File] = Field(max_length=256)
     stdin: str = ""
-    args: list[str] = []
+    args: list[str] = Field(default=[], fail_fast=True)
     compile_timeout: float = 10_000
     run_timeout: float = 3_000
     compile_memory_limit: int = -1

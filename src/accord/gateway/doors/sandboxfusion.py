@@ -20,7 +20,7 @@ from accord.core.checking import place_of
 from accord.core.errors import Invalid
 from accord.core.languages import preset
 from accord.core.replica import CaseResult, Result, StepResult, Verdict
-from accord.core.task import Task
+from accord.core.task import MOST_CASES, Task
 from accord.core.view import result_of
 from accord.gateway.api.cases import case_results
 from accord.gateway.api.tasks import json_answer
@@ -86,7 +86,7 @@ class RunCode(BaseModel):
     run_timeout: float = Field(default=10, gt=0)
     memory: float | None = Field(default=None, alias="memory_limit_MB")
     files: dict[str, str | None] = {}
-    fetch_files: list[str] = []
+    fetch_files: list[str] = Field(default=[], max_length=100)
 
 
 @door.post("/run_code")
@@ -164,7 +164,7 @@ class TestCases(BaseModel):
     """The tests of a problem, in one of three forms."""
 
     type: str
-    input: list[Any] = []
+    input: list[Any] = Field(default=[], max_length=MOST_CASES)
     output: list[Any] = []
     fn_name: str | None = None
     test: str = ""
