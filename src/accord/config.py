@@ -75,7 +75,7 @@ class JudicatorSettings(msgspec.Struct, frozen=True, kw_only=True):
     """Seconds after which an uploaded blob is deleted if no task uses it."""
     upload_space: int = 16 << 30
     """Bytes on disk for uploads that are not finished. One user can use half of them, so this also limits
-    the size of an upload."""
+    the size of an upload. Executors have as many again for results."""
     user_storage: int = 0
     """Bytes that one user can store: tasks, results and files together. 0: a quarter of the disk."""
     disk_reserve: int = 0

@@ -22,7 +22,13 @@ from accord.cli.options import checked, seconds, size, typed
 from accord.cli.output import print_table
 from accord.cli.platform import free_ports
 from accord.cli.tasks import agreement, await_, replica_row
+from accord.cli.users import new_token
 from accord.client import Client, Executor, Task, Unauthenticated
+from accord.core.ids import UserName
+from accord.core.user import Role
+from accord.judicator.courses import CourseBook
+from tests.support.clock import FakeClock, FakeIds
+from tests.support.memory import MemoryStore
 
 
 @pytest.fixture
@@ -542,3 +548,11 @@ def test_checks_that_make_no_sense_are_explained(accord, tmp_path, monkeypatch, 
     code, _, err = accord("submit", "main.py", "--url", "http://127.0.0.1:1", *options)
     assert code == 2
     assert said in err
+
+
+def test_no_teacher_keeps_a_token_for_a_name_that_an_administrator_gives_away():
+    store, dean = MemoryStore(FakeClock()), UserName("dean")
+    CourseBook(store, FakeIds()).enrol("algo", "tom", [dean, UserName("sam")], False)
+    new_token(store, dean, Role.TEACHER)
+    alive = {(one.user, one.course) for one in store.tokens() if one.alive(store.now())}
+    assert alive == {("dean", ""), ("sam", "algo")}

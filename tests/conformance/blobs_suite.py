@@ -12,6 +12,7 @@ from functools import partial
 
 from accord.core.errors import Invalid, NotFound
 from accord.core.ids import Digest, UserName
+from accord.core.user import LEAST_FILE
 from accord.ports.blobs import Blobs
 from accord.ports.clock import Clock
 from tests.support.clock import FakeClock
@@ -56,10 +57,10 @@ class BlobsSuite:
         assert self.blobs.stored() == {}
         digest, _ = self.blobs.put([b"12345"], ANN)
         self.blobs.put([b"12345"], ANN)
-        self.blobs.put([b"123"], BOB)
+        self.blobs.put([bytes(LEAST_FILE + 3)], BOB)
         self.blobs.put([b"of nobody"])
         self.blobs.allow(digest, BOB)
-        assert self.blobs.stored() == {ANN: 5, BOB: 8}
+        assert self.blobs.stored() == {ANN: LEAST_FILE, BOB: 2 * LEAST_FILE + 3}
 
     def test_what_is_released_counts_as_put_at_that_time(self) -> None:
         gone, kept = self.blobs.put([b"1"], ANN)[0], self.blobs.put([b"2"], ANN)[0]
@@ -68,7 +69,7 @@ class BlobsSuite:
         assert self.blobs.sweep([], now - 1, GRACE) == 0
         assert self.blobs.sweep([kept], now + 1, GRACE) == 1
         assert [self.is_there(digest) for digest in (gone, kept)] == [False, True]
-        assert self.blobs.stored() == {ANN: 1}
+        assert self.blobs.stored() == {ANN: LEAST_FILE}
 
     def test_what_others_may_name_or_was_put_since_is_not_released(self) -> None:
         shared, again = self.blobs.put([b"1"], ANN)[0], self.blobs.put([b"2"], ANN)[0]

@@ -6,8 +6,11 @@ from typing import Any
 
 import pytest
 
+from accord.core.course import table_of
+from accord.core.errors import Invalid
 from accord.core.replica import Verdict
 from accord.core.user import Role
+from accord.judicator import courses
 from tests.gateway.site import Site
 from tests.gateway.test_problems import SUM, judge, put, submit
 
@@ -139,3 +142,35 @@ def test_scores_are_a_table_of_people_by_problems_and_by_tests(
     assert found[0]["problems"]["sum"] == {"score": 40, "attempts": 1, "task": task["id"]}
     assert [row["user"] for row in scores(zoe)["items"]] == ["zoe"]
     assert scores(zoe, "?problem=sum")["code"] == "forbidden"
+
+
+def test_the_name_of_a_deleted_course_brings_neither_its_tokens_nor_its_problems(
+    guarded: Site, teachers: dict[str, str]
+) -> None:
+    tina, tom = teachers["tina"], teachers["tom"]
+    put(guarded, tina, audience={"courses": ["algo"]})
+    enrol(guarded, tina, "sam")
+    guarded.call("DELETE", f"{COURSES}/algo", token=tina)
+    guarded.pass_time(1)
+    again = {"people": ["sam"], "again": True}
+    for _ in ("without a course", "with his own"):
+        assert guarded.post(f"{COURSES}/algo/people", json=again, token=tom).status_code == 422
+        change(guarded, tom)
+    assert guarded.get("/api/v1/problems/sum", token=tom).status_code == 404
+
+
+@pytest.mark.parametrize(("bound", "most"), [("MOST", 4), ("LARGEST", 4000)])
+def test_one_teacher_leaves_room_for_the_courses_of_others(
+    guarded: Site, teachers: dict[str, str], monkeypatch: pytest.MonkeyPatch, bound: str, most: int
+) -> None:
+    monkeypatch.setattr(courses, bound, most)
+    people = [f"{number:060}" for number in range(10)]
+    change(guarded, teachers["tom"], people=people)
+    for name, status in (("tom", 422), ("tina", 200)):
+        asked = {"json": {"people": people}, "token": teachers[name]}
+        assert guarded.call("PUT", f"{COURSES}/more", **asked).status_code == status
+
+
+def test_a_wide_heading_makes_no_huge_table_of_short_lines() -> None:
+    with pytest.raises(Invalid, match="cells"):
+        table_of("," * 2000 + "\na" * 2000)

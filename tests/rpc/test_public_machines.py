@@ -11,10 +11,11 @@ import pytest
 from accord.clock import SystemClock
 from accord.core.errors import AccordError, Forbidden, Invalid
 from accord.core.ids import Digest, ExecutorName, UserName
-from accord.core.replica import Content
+from accord.core.replica import Content, StepResult, content
 from accord.core.task import Redundancy, Secret, Source, Task, Tests
+from accord.core.user import Space
 from accord.core.view import Query, Status
-from accord.judicator import connections, permissions
+from accord.judicator import connections, storage
 from accord.judicator.permissions import Permissions
 from accord.ports.reports import Finished, Held, Report
 from accord.ports.store import Chunk
@@ -174,8 +175,8 @@ def test_it_reads_the_files_of_its_own_task(lab: Lab) -> None:
     assert client.read_blob(blob.digest, 0, 4) == b"data"
 
 
-def test_it_cannot_fill_the_disk(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(permissions, "UPLOADED", 100)
+def test_it_cannot_fill_the_disk(lab: Lab) -> None:
+    lab.store.disk = Space(free=200 << 10, size=200 << 10)  # an eighth is room for one file
     first, second = lab.client("ada-1", "ada"), lab.client("ada-2", "ada")
     first.write_blob("a", 0, b"x" * 60)
     with pytest.raises(Forbidden, match="machines of ada have uploaded"):
@@ -231,3 +232,26 @@ def test_the_machines_of_a_stranger_fit_into_the_list_of_all(
     with pytest.raises(Forbidden, match="ada has 1 machines"):
         lab.remote("ada-2", "ada")
     lab.remote("bob-1", "bob")
+
+
+def test_its_results_name_only_files_that_it_has_uploaded(lab: Lab) -> None:
+    data = b"of somebody else" * 999
+    end = a_result(execute=StepResult(exit_code=0, stdout=lab.stored(data)))
+    lab.public(user=UserName("eve"))
+    guessing, honest = lab.remote("eve-1", "eve"), lab.remote("bob-1", "bob")
+    guessing.finish(*guessing.take(), end=end)
+    assert lab.judicator.blob_size(content(data).digest, "eve") is None
+    lab.clients[-1].write_blob("1", 0, data)
+    digest, size = lab.clients[-1].commit_blob("1")
+    honest.finish(*honest.take(), end=end)
+    assert lab.judicator.blob_size(digest, "eve") == size
+
+
+def test_the_uploads_of_a_stranger_leave_room_whatever_they_are_called(
+    lab: Lab, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(storage, "MOST_UPLOADS", 2)
+    monkeypatch.setattr(storage, "MOST_OWN", 1)
+    for name in ("ada-1", "ada-2"):
+        lab.client(name, "ada").write_blob(f"{name}/1", 0, b"x")
+    lab.client("lab-1").write_blob("1", 0, b"x")

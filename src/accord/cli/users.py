@@ -94,9 +94,15 @@ def create(
 def new_token(
     store: Store, user: ids.UserName, role: Role, expires: float | None = None, note: str = ""
 ) -> tuple[ids.TokenId, str]:
-    """Store a new token that expires in so many seconds. Return its id and its secret."""
+    """Store a new token that expires in so many seconds. Return its id and its secret.
+
+    Tokens that a course gave to this name end: a teacher knows them, and may have chosen the name for that.
+    """
     id_, secret = SystemIds().token()
     now = store.now()
+    for one in store.tokens():
+        if one.user == user and one.course and one.revoked is None:
+            store.put_token(msgspec.structs.replace(one, revoked=now), User(name=user))
     token = Token(
         id=id_,
         user=user,

@@ -10,11 +10,15 @@ from typing import Annotated
 
 import msgspec
 
-from accord.core.documents import bound
+from accord.core.documents import bound, check_bounds
 from accord.core.errors import Invalid
 from accord.core.ids import ProblemName, UserName, name
 
-Users = Annotated[tuple[UserName, ...], bound(maxItems=10_000)]
+MOST_PEOPLE = 10_000
+MOST_CELLS = 1_000_000
+"""Of a table of people, and of that of their scores."""
+
+Users = Annotated[tuple[UserName, ...], bound(maxItems=MOST_PEOPLE)]
 
 
 class CourseChange(msgspec.Struct, frozen=True, kw_only=True):
@@ -77,14 +81,26 @@ class Enrolment(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def changed(course: Course, change: CourseChange) -> Course:
-    """Return the course with these changes. Raises Invalid for a name that nobody can have."""
+    """Return the course with these changes. Raises Invalid for a name that nobody can have, or too many."""
     given = {
         field: value for field, value in msgspec.structs.asdict(change).items() if value is not None
     }
     for field in ("people", "teachers", "problems"):
         if field in given:
             given[field] = tuple(dict.fromkeys(name(one, field) for one in given[field]))
-    return msgspec.structs.replace(course, **given)
+    check_bounds(CourseChange(**given))
+    found = msgspec.structs.replace(course, **given)
+    _check_table(len(found.people), len(found.problems))
+    return found
+
+
+def _check_table(people: int, columns: int) -> None:
+    if people > MOST_PEOPLE or people * columns > MOST_CELLS:
+        raise Invalid(
+            f"A table of people or scores has at most {MOST_PEOPLE:,} rows and {MOST_CELLS:,} cells. "
+            "Make several courses.",
+            field="people",
+        )
 
 
 # -- lists of people --------------------------------------------------------------------------
@@ -95,6 +111,7 @@ _COLUMNS = ("user", "login", "username", "email", "e-mail", "mail", "name")
 
 def table_of(text: str) -> list[dict[str, str]]:
     r"""Return the rows of a table, as spreadsheets export it. A list of one name a line needs no heading.
+    Raises Invalid if it is too large.
 
     >>> table_of("Name;Points\nAda;3")
     [{'Name': 'Ada', 'Points': '3'}]
@@ -105,7 +122,8 @@ def table_of(text: str) -> list[dict[str, str]]:
     if not lines:
         return []
     between = max(",;\t", key=lines[0].count)
-    rows = list(csv.reader(lines, delimiter=between))
+    rows = list(itertools.islice(csv.reader(lines, delimiter=between), MOST_PEOPLE + 2))
+    _check_table(len(rows) - 1, len(rows[0]))
     head = [cell.strip() for cell in rows[0]]
     if len(head) == 1 and head[0].casefold() not in _COLUMNS:
         return [{"user": row[0]} for row in rows]

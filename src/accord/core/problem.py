@@ -62,9 +62,9 @@ class Audience(msgspec.Struct, frozen=True, kw_only=True):
 
     everybody: bool = False
     """Everybody who can sign in."""
-    users: tuple[UserName, ...] = ()
+    users: Annotated[tuple[UserName, ...], bound(maxItems=1_000)] = ()
     """Users by name."""
-    courses: tuple[str, ...] = ()
+    courses: Annotated[tuple[str, ...], bound(maxItems=100)] = ()
     """The people of these courses."""
 
 
@@ -107,7 +107,7 @@ class Problem(Rules, frozen=True, kw_only=True):
     statement: Content | None = None
     """The text of the task, as Markdown."""
     groups: Annotated[tuple[Group, ...], bound(minItems=1, maxItems=1_000)]
-    """The tests."""
+    """The tests, at most 10,000 in all groups together."""
     check: Annotated[tuple[Form, ...], bound(maxItems=10)] = ()
     """The form that each output must have."""
     expected: Answer = LinesAnswer()
@@ -183,6 +183,8 @@ class ProblemEntry(msgspec.Struct, frozen=True, kw_only=True):
     counts: str = "best"
     blobs: tuple[Digest, ...] = ()
     """The blobs that its versions name. They stay as long as it does."""
+    size: int = 0
+    """Bytes of the documents of its versions."""
 
 
 class ProblemQuery(msgspec.Struct, frozen=True, kw_only=True):
@@ -200,15 +202,17 @@ class ProblemQuery(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ProblemPage(msgspec.Struct, frozen=True, kw_only=True):
-    """One page of a list of problems, by name."""
+    """One page of a list of problems, by name. Audiences and blobs are left out: they may be long."""
 
     items: tuple[ProblemEntry, ...] = ()
     next: str | None = None
     """The cursor of the next page, None on the last."""
 
 
-def entry_of(version: Version, former: ProblemEntry | None) -> ProblemEntry:
-    """Return the entry that points to this version. ``former`` is the one that it replaces."""
+def entry_of(version: Version, former: ProblemEntry | None, size: int = 0) -> ProblemEntry:
+    """Return the entry that points to this version. ``former`` is the one that it replaces, and ``size`` the
+    bytes of a version that is new.
+    """
     tests = version.tests
     found = (
         version.statement,
@@ -230,6 +234,7 @@ def entry_of(version: Version, former: ProblemEntry | None) -> ProblemEntry:
         attempts=version.attempts,
         counts=version.counts,
         blobs=tuple(sorted(blobs | set(former.blobs if former else ()))),
+        size=size + (former.size if former else 0),
     )
 
 
@@ -249,9 +254,9 @@ def is_visible(
         to.everybody
         or user in to.users
         or any(
-            course.name in to.courses
-            or (entry.name in course.problems and course.is_taught_by(entry.owner))
+            course.name in to.courses or entry.name in course.problems
             for course in courses
+            if course.is_taught_by(entry.owner)
         )
     )
     return invited and (entry.opens is None or entry.opens <= now)

@@ -84,6 +84,8 @@ def hash_of(secret: str) -> str:
 
 SHARE = 4
 """By default one user can store the disk divided by this."""
+LEAST_FILE = 16 << 10
+"""Bytes that a file counts at least. A usual disk has one inode for so many."""
 RESERVED = 20
 LARGEST_RESERVE = 1 << 30
 """By default the reserve is the disk divided by ``RESERVED``, and at most so many bytes."""

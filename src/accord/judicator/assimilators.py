@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import os
 import threading
+from collections import Counter
 from collections.abc import Mapping
+from contextlib import suppress
 from importlib.metadata import entry_points
 from pathlib import Path
 from typing import IO
@@ -14,6 +16,7 @@ import msgspec
 from accord import logs
 from accord.core import ids
 from accord.core.errors import Invalid
+from accord.core.user import LEAST_FILE
 from accord.ports.assimilator import Assimilator, Ending
 
 GROUP = "accord.assimilators"
@@ -55,6 +58,14 @@ class Append:
                 file.write(b"\n" + line if _is_torn(file) else line)
                 file.flush()
                 os.fsync(file.fileno())
+
+    def stored(self) -> Counter[ids.UserName]:
+        """Return the bytes of the files, by user."""
+        found: Counter[ids.UserName] = Counter()
+        for path in self._folder.glob("*/*.jsonl"):
+            with suppress(FileNotFoundError):  # an administrator has just taken it away
+                found[ids.UserName(path.parent.name)] += max(path.stat().st_size, LEAST_FILE)
+        return found
 
     def _path(self, ending: Ending) -> Path:
         task = ending.task

@@ -16,7 +16,8 @@ from accord.core.course import Course, CourseChange, Courses, Enrolment, changed
 from accord.core.documents import Reader, encode
 from accord.core.errors import Invalid, NotFound, Unavailable
 from accord.core.ids import ProblemName, UserName
-from accord.core.user import AUDITOR, LOCAL_USER, Role, Token, User, hash_of
+from accord.core.limits import amount
+from accord.core.user import AUDITOR, LOCAL_USER, SHARE, Role, Token, User, hash_of
 from accord.ports.clock import Ids
 from accord.ports.store import Store
 
@@ -25,6 +26,8 @@ ATTEMPTS = 50
 """Races for one course that are lost before giving up."""
 MOST = 1000
 """Courses that there can be."""
+LARGEST = 6 << 20
+"""Bytes of all courses together, so that one answer holds them."""
 YEAR = 365 * 24 * 3600.0
 """Seconds for which a token of a course works."""
 
@@ -59,17 +62,30 @@ class CourseBook:
         key = PREFIX + ids.name(name)
         for _ in range(ATTEMPTS):
             stored = self._store.kept(key)
-            if stored is None and len(self._store.kept_below(PREFIX, limit=MOST)) >= MOST:
-                raise Invalid(f"There can be {MOST} courses. Delete one first.", field="name")
             former = (
                 _read(stored)
                 if stored
                 else Course(name=name, owner=user, created=self._store.now())
             )
             course = change(former)
-            if self._store.exchange(key, encode(course), stored):
+            document = encode(course)
+            if len(document) > len(stored or b""):
+                self._check_room(key, course.owner, len(document))
+            if self._store.exchange(key, document, stored):
                 return course
         raise Unavailable("Too many requests change this course now. Try again in a moment.")
+
+    def _check_room(self, key: str, owner: UserName, size: int) -> None:
+        """Raise Invalid if a course cannot have so many bytes. One owner has a quarter of the room."""
+        others = [k.value for k in self._store.kept_below(PREFIX, limit=MOST) if k.name != key]
+        own = [one for one in others if _read(one).owner == owner]
+        for who, found, part in ((owner, own, SHARE), ("The platform", others, 1)):
+            if len(found) >= MOST // part or size + sum(map(len, found)) > LARGEST // part:
+                raise Invalid(
+                    f"{who} can have {MOST // part} courses, with {amount(LARGEST // part)} of names "
+                    "in them. Delete a course first.",
+                    field="name",
+                )
 
     def check_shown(self, owner: UserName, names: Collection[str]) -> None:
         """Raise Invalid if one of these courses is not taught by who made a problem for it."""
@@ -101,7 +117,7 @@ class CourseBook:
     def enrol(self, name: str, user: str, people: Sequence[UserName], again: bool) -> Enrolment:  # noqa: FBT001  # a fact on the wire
         """See the port."""
         named = tuple(UserName(ids.name(one, "people")) for one in people)
-        lost = self._replaceable(name, named) if again else []
+        lost = self._replaceable(name, set(named)) if again else []
 
         def added(course: Course) -> Course:
             return changed(course, CourseChange(people=(*course.people, *named)))
@@ -117,13 +133,14 @@ class CourseBook:
         tokens = {one: self._new_token(one, name) for one in dict.fromkeys(named) if one in without}
         return Enrolment(course=course, tokens=tokens, expires=now + YEAR)
 
-    def _replaceable(self, name: str, people: Sequence[UserName]) -> list[Token]:
+    def _replaceable(self, name: str, people: Collection[UserName]) -> list[Token]:
         """Return the tokens of these people, also expired ones, all of which this course gave. Raises Invalid
         where it did not: whoever makes a token can do all that its user can.
         """
         found = [one for one in self._store.tokens() if one.user in people and not one.revoked]
-        for token in found:
-            if token.course != name:
+        stored = self._store.kept(PREFIX + name)
+        for token in found:  # an older one is of a deleted course that had the same name
+            if token.course != name or not stored or token.created < _read(stored).created:
                 raise Invalid(
                     f"{token.user} has a token that this course did not give. Ask an administrator for a new "
                     "one.",

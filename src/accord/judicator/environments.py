@@ -10,7 +10,7 @@ from collections.abc import Iterator
 
 from accord.core import ids
 from accord.core.documents import Reader, encode
-from accord.core.errors import NotFound, Unavailable
+from accord.core.errors import Invalid, NotFound, Unavailable
 from accord.core.ids import Digest, UserName
 from accord.core.task import Environment, Environments
 from accord.judicator.shared import Shared
@@ -20,6 +20,8 @@ ENVIRONMENTS = "env/"
 """Where the store keeps them: below it by user, then by name."""
 ATTEMPTS = 50
 """Races for one name that are lost before giving up."""
+MOST = 1000
+"""Environments of one user."""
 _PAGE = 1000
 
 _read = Reader(Environment)
@@ -35,6 +37,8 @@ class EnvironmentService:
     def put_environment(self, user: UserName, new: Environment) -> None:
         """See the port."""
         ids.name(new.name)
+        if sum(one.name != new.name for one in self.environments(user).all) >= MOST:
+            raise Invalid(f"You can have {MOST} environments. Delete one first.", field="name")
         digest = new.archive.digest
         if self._blobs.size_for(digest, user) != new.archive.size:  # this renews its grace, too
             raise NotFound(f"There is no blob {digest}. Upload it first.", digest=digest)
@@ -42,7 +46,7 @@ class EnvironmentService:
 
     def environments(self, user: UserName) -> Environments:
         """See the port."""
-        found = self._store.kept_below(f"{ENVIRONMENTS}{user}/", "", _PAGE)
+        found = self._store.kept_below(f"{ENVIRONMENTS}{user}/", "", MOST)
         return Environments(all=tuple(_read(one.value) for one in found))
 
     def delete_environment(self, user: UserName, name: str) -> None:

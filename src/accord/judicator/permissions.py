@@ -1,7 +1,8 @@
 """Limit what each node may ask of a judicator.
 
 Judicators may make all calls, the others those of their ports. An executor speaks for itself alone, and
-reads what it was assigned. One of a stranger also uploads only so much, and does not say itself whose it is.
+reads what it was assigned. One of a stranger also uploads only so much, names only its own uploads in
+results, and does not say itself whose it is.
 """
 
 from __future__ import annotations
@@ -15,21 +16,30 @@ import msgspec
 
 from accord.core.assignment import remote
 from accord.core.errors import Forbidden
-from accord.core.identity import EXECUTOR, GATEWAY, JUDICATOR, Peer, shut_out
+from accord.core.identity import EXECUTOR, GATEWAY, JUDICATOR, PUBLIC, Peer, shut_out
 from accord.core.ids import Digest, ExecutorName, TaskId
+from accord.core.replica import ErrorClass, Failure, Result
 from accord.core.task import Task
+from accord.core.user import LEAST_FILE, SHARE
 from accord.judicator.claims import assignment
 from accord.judicator.reports import running_on
 from accord.ports import calls_of
 from accord.ports.judicator import GatewayCalls, Judicator, NodeCalls
 from accord.ports.nodes import Application, Nodes, Renewal
-from accord.ports.reports import ExecutorCalls, Orders, Report
+from accord.ports.reports import ExecutorCalls, Finished, Orders, Report
 from accord.ports.store import Store
 
 REMEMBERED = 4_096
 """Blobs that are remembered of one executor."""
 UPLOADED = 8 << 30
 """Bytes that the machines of one stranger may upload in a day: what no task uses is kept for so long."""
+_BROUGHT = 50_000
+"""Uploads that are remembered of one stranger."""
+_NOT_BROUGHT = Failure(
+    error_class=ErrorClass.INTERNAL_FAIL,
+    message="The result names a file that its executor did not upload to this judicator.",
+    started=True,
+)
 _DAY = 86400.0
 _replace = msgspec.structs.replace
 
@@ -69,8 +79,10 @@ class Permissions:
         self._revoked = revoked
         self._lock = threading.Lock()
         self._assigned: dict[str, OrderedDict[Digest, None]] = {}
-        self._uploaded: dict[str, tuple[float, int]] = {}
-        """By owner: the day, and the bytes that came on it."""
+        self._room: dict[str, tuple[float, int]] = {}
+        """By owner: the day, and the bytes that may still come on it."""
+        self._brought: dict[str, OrderedDict[Digest, None]] = {}
+        """By owner: the blobs that were uploaded."""
 
     def service_for(self, peer: Peer | None) -> Judicator:
         """The service as that node may use it; None is one without a certificate."""
@@ -86,7 +98,7 @@ class Permissions:
         elif peer is not None and peer.role == EXECUTOR:
             self._check_executor(peer, first, method)
             if peer.owner and method == "write_blob":
-                self._check_room(peer.owner, len(arguments[2]))
+                self._check_room(peer.owner, max(len(arguments[2]), LEAST_FILE))
 
     def check_trusted(self, peer: Peer | None) -> None:
         """Raises Forbidden where that node's certificate was revoked."""
@@ -110,13 +122,23 @@ class Permissions:
     def _check_room(self, owner: str, size: int) -> None:
         today = self._store.now() // _DAY
         with self._lock:
-            day, before = self._uploaded.get(owner, (today, 0))
-            total = size + (before if day == today else 0)
-            if total > UPLOADED:
-                raise Forbidden(
-                    f"The machines of {owner} have uploaded {UPLOADED >> 30} GiB today, which is the most."
-                )
-            self._uploaded[owner] = today, total
+            day, left = self._room.get(owner, (None, 0))
+            if day != today:  # two days together take no more of the disk than a user
+                left = min(UPLOADED, self._store.space().size // SHARE // 2)
+            if size > left:
+                raise Forbidden(f"The machines of {owner} have uploaded all that they may today.")
+            self._room[owner] = today, left - size
+
+    def believed(self, peer: Peer | None, arguments: tuple[Any, ...]) -> tuple[Any, ...]:
+        """Return the arguments with a failure in place of each result of a stranger that names the blob of
+        somebody else. The user of the task could read it.
+        """
+        if peer is None or not peer.owner or not arguments or not isinstance(arguments[0], Report):
+            return arguments
+        with self._lock:
+            own = self._brought.get(peer.owner, ())
+            complete = tuple(_believed(one, own) for one in arguments[0].complete)
+        return (_replace(arguments[0], complete=complete),)
 
     def _may_read(self, name: str, digest: Digest) -> bool:
         with self._lock:
@@ -127,8 +149,11 @@ class Permissions:
         with self._lock:
             return digest in self._assigned.get(name, ())
 
-    def answered(self, peer: Peer | None, result: object) -> None:
-        """Remember what an executor is to do, before it hears of it."""
+    def answered(self, peer: Peer | None, method: str, result: Any) -> None:
+        """Remember what an executor has uploaded or is to do, before it hears of it."""
+        if method == "commit_blob" and peer is not None and peer.owner:
+            with self._lock:
+                _remember(self._brought.setdefault(peer.owner, OrderedDict()), result[:1], _BROUGHT)
         if isinstance(result, Orders) and result.assign and peer is not None:
             self._note(peer.name, (one.task for one in result.assign))
 
@@ -137,12 +162,22 @@ class Permissions:
         if not blobs:
             return
         with self._lock:
-            known = self._assigned.setdefault(name, OrderedDict())
-            for digest in blobs:
-                known[digest] = None
-                known.move_to_end(digest)
-            while len(known) > max(REMEMBERED, len(blobs)):
-                known.popitem(last=False)
+            _remember(self._assigned.setdefault(name, OrderedDict()), blobs, REMEMBERED)
+
+
+def _remember(known: OrderedDict[Digest, None], blobs: Collection[Digest], most: int) -> None:
+    for digest in blobs:
+        known[digest] = None
+        known.move_to_end(digest)
+    while len(known) > max(most, len(blobs)):
+        known.popitem(last=False)
+
+
+def _believed(finished: Finished, own: Collection[Digest]) -> Finished:
+    named = finished.end.contents() if isinstance(finished.end, Result) else ()
+    if all(one.inline is not None or one.digest in own for one in named):
+        return finished
+    return _replace(finished, end=_NOT_BROUGHT)
 
 
 def _check_renewal(peer: Peer | None, asked: Application) -> None:
@@ -162,7 +197,9 @@ def _completed(peer: Peer | None, method: str, arguments: tuple[Any, ...]) -> tu
     """Return the arguments with what the node itself is not asked for."""
     first = arguments[0] if arguments else None
     if peer is not None and peer.role == EXECUTOR and method in {"write_blob", "commit_blob"}:
-        upload = f"{EXECUTOR}/{peer.name}/{first}"
+        # what stands before the last slash has one share of the room for uploads
+        whose = f"{PUBLIC}/{peer.owner}" if peer.owner else f"{EXECUTOR}/{peer.name}"
+        upload = f"{whose}/{str(first).replace('/', ' ')}"
         if method == "commit_blob":  # of no user: it would count as stored by them
             return (upload, "", *arguments[2:])
         return (upload, *arguments[1:])
@@ -196,9 +233,10 @@ class _Permitted:
 
         def permitted(*arguments: Any) -> Any:
             self._permissions.check(self._peer, name, arguments)
+            arguments = self._permissions.believed(self._peer, arguments)
             result = call(*_completed(self._peer, name, arguments))
             self._permissions.check_trusted(self._peer)
-            self._permissions.answered(self._peer, result)
+            self._permissions.answered(self._peer, name, result)
             return result
 
         self.__dict__[name] = permitted  # the connection asks for it again and again

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import functools
 import itertools
+from collections import Counter
 from collections.abc import Iterator, Sequence
 from operator import attrgetter
 
@@ -20,6 +21,7 @@ from accord.core.documents import Reader, encode
 from accord.core.errors import Invalid, NameTaken, NotFound, Unavailable
 from accord.core.ids import BatchId, Digest, TaskId, UserName
 from accord.core.problem import (
+    Audience,
     ProblemEntry,
     ProblemPage,
     ProblemQuery,
@@ -75,34 +77,41 @@ class Problems:
         self._courses = courses
         self._store = shared.store
         self._blobs = shared.blobs
+        self._storage = shared.storage
         self._scores: dict[ScoresQuery, tuple[object, list[Score]]] = {}
         """The scores in single problems, each with what they follow from."""
 
     def put_problem(self, new: Version) -> Version:
         """See the port."""
         ids.name(new.name)
-        self._check(new)
+        size = len(encode(new))
+        self._check(new, size)
         self._courses.check_shown(new.owner, new.audience.courses)
+        self._storage.take(new.owner, size)
         for _ in range(ATTEMPTS):
             stored = self._store.kept(ENTRIES + new.name)
             former = _read_entry(stored) if stored else None
-            if former and former.version and former.owner != new.owner:
+            # also if it was deleted: submissions and courses still name it
+            if former and former.owner != new.owner:
                 raise NameTaken(
-                    f"There is a problem {new.name} of somebody else. Take another name.",
+                    f"There is or was a problem {new.name} of somebody else. Take another name.",
                     name=new.name,
                 )
             version = self._kept(new, former.newest + 1 if former else 1)
-            if self._store.exchange(ENTRIES + new.name, encode(entry_of(version, former)), stored):
+            entry = entry_of(version, former, size)
+            if self._store.exchange(ENTRIES + new.name, encode(entry), stored):
                 self._courses.include(new.name, new.owner, new.audience.courses)
                 return version
         raise Unavailable("Too many requests change this problem now. Try again in a moment.")
 
-    def _check(self, new: Version) -> None:
-        """Check that its blobs are there, and renew their grace. Raises NotFound, TooLarge."""
+    def _check(self, new: Version, size: int) -> None:
+        """Check its names and size, and renew the grace of its blobs. Raises NotFound, Invalid."""
+        for name in (*new.audience.users, *new.audience.courses):
+            ids.name(name, "audience")
         for digest in entry_of(new, None).blobs:
             if self._blobs.size_for(digest, new.owner) is None:
                 raise NotFound(f"There is no blob {digest}. Upload it first.", digest=digest)
-        if len(encode(new)) > LARGEST:
+        if size > LARGEST:
             raise Invalid(
                 "The problem's document is too large. Shorten its rules, or send long texts as blobs."
             )
@@ -154,7 +163,7 @@ class Problems:
             if text in words and is_visible(entry, user, courses, now)
         )
         found = tuple(itertools.islice(matching, query.limit + 1))
-        items = found[: query.limit]
+        items = tuple(replace(one, audience=Audience(), blobs=()) for one in found[: query.limit])
         return ProblemPage(items=items, next=items[-1].name if len(found) > len(items) else None)
 
     def _asked(self, query: ProblemQuery) -> Iterator[tuple[str, ProblemEntry]]:
@@ -283,6 +292,15 @@ def _below(store: Store, prefix: str, after: str = "") -> Iterator[KeptValue]:
 def _listed(store: Store, after: str = "") -> Iterator[tuple[str, ProblemEntry]]:
     """Yield all problems by name, those after ``after``, each with its words."""
     return (_read_listed(kept.value) for kept in _below(store, ENTRIES, ENTRIES + after))
+
+
+def problem_bytes(store: Store) -> Counter[UserName]:
+    """Return the bytes of the documents of problems, by owner."""
+    found: Counter[UserName] = Counter()
+    for kept in _below(store, ENTRIES):
+        entry = _read_entry(kept.value)
+        found[entry.owner] += len(kept.value) + entry.size
+    return found
 
 
 def problem_blobs(store: Store) -> Iterator[Digest]:

@@ -6,6 +6,7 @@ executor, so ``compare`` finds all differences from the store, also after a lost
 
 from __future__ import annotations
 
+import itertools
 import math
 import threading
 from collections import deque
@@ -312,8 +313,9 @@ class ReportIntake:
         for path in result.kept:
             if any(part in ("", ".", "..") for part in path.split("/")) or "\0" in path:
                 return f"the path {path[:80]!r} leads out of the work directory"
-            if any(path[:at] in result.kept for at, letter in enumerate(path) if letter == "/"):
-                return f"{path[:80]!r} lies in a file"
+        for above, below in itertools.pairwise(sorted(f"{path}/" for path in result.kept)):
+            if below.startswith(above):
+                return f"{below[:-1][:80]!r} lies in a file"
         for one in result.contents():
             if one.inline is None:
                 if self._blobs.size(one.digest) != one.size:

@@ -37,6 +37,7 @@ from accord.core.metrics import Sample
 from accord.core.policy import Policy
 from accord.core.reliability import AuditPolicy, TrustPolicy
 from accord.core.scaling import Pool
+from accord.judicator.assimilators import Append
 from accord.judicator.audits import Audits
 from accord.judicator.batches import BatchService
 from accord.judicator.claims import Claims
@@ -52,7 +53,7 @@ from accord.judicator.leader import Leader
 from accord.judicator.live_input import LiveInputs
 from accord.judicator.members import Ask, Members, Statistics
 from accord.judicator.polls import Notices
-from accord.judicator.problems import Problems
+from accord.judicator.problems import Problems, problem_bytes
 from accord.judicator.reading import TaskReader
 from accord.judicator.reports import DropOutput, Reporting, ReportIntake
 from accord.judicator.shared import Shared
@@ -166,6 +167,10 @@ class JudicatorService(port.Judicator, Connections, _Parts):  # type: ignore[mis
         me = Member(name=settings.name, address=address)
         self.shared = shared = Shared(
             store, blobs, clock, settings, policy, trust, lambda: self.housekeeping.kick()
+        )
+        shared.storage.besides = lambda: sum(
+            (one.stored() for one in handlers.values() if isinstance(one, Append)),
+            problem_bytes(store),
         )
         auditing = Audits(shared, ids, audits)
         evaluator = Evaluator(store, policy, settings.weakest_isolation, shared.storage.sendable)

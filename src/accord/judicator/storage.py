@@ -20,7 +20,7 @@ from accord.core.assignment import Queue
 from accord.core.errors import Invalid, NotFound, StorageFull, TooLarge, Unavailable
 from accord.core.ids import Digest, TaskId, UserName
 from accord.core.task import NewTask, Task, blobs, spec_contents
-from accord.core.user import SHARE, Space, Storage, UserStorage, check_space, held_by
+from accord.core.user import LEAST_FILE, SHARE, Space, Storage, UserStorage, check_space, held_by
 from accord.ports.blobs import Blobs
 from accord.ports.clock import Clock
 from accord.ports.store import Store
@@ -82,6 +82,8 @@ class StorageLimits:
         self._settings = settings
         self.uploads: Callable[[], Mapping[UserName, int]] = dict
         """Returns the bytes of unfinished uploads by user."""
+        self.besides: Callable[[], Counter[UserName]] = Counter
+        """Returns the bytes by user that are neither tasks nor blobs. They count as files."""
         self._lock = threading.Lock()
         self._space: Space | None = None
         """None: not measured yet, and nothing is refused."""
@@ -105,7 +107,7 @@ class StorageLimits:
         """Look at all files. With very many that takes long, so nobody waits for it."""
         began = self._clock.monotonic()
         self._noted = set()
-        self._files.measure(self._blobs.stored)
+        self._files.measure(lambda: Counter(self._blobs.stored()) + self.besides())
         now = self._clock.monotonic()
         self._looked = now + SPARING * (now - began)
 
@@ -224,7 +226,7 @@ class StorageLimits:
         """Count an upload that is a file now; once, however often it is sent."""
         if user != NOBODY and (user, digest) not in self._noted:
             self._noted.add((user, digest))
-            self._files.add(user, size)
+            self._files.add(user, max(size, LEAST_FILE))
 
     def let_go(self, now: float) -> float:
         """Return the time for ``Blobs.release``: a sweep that is under way may have missed a task."""
@@ -406,12 +408,17 @@ class UploadSpool:
             there = self._open.get(name)
             if there is not None:
                 return there
-            if len(self._open) >= MOST_UPLOADS:
+            if len(self._alike(_owner(name))) >= MOST_UPLOADS:
                 raise Unavailable("There are too many uploads now. Try again later.")
             upload = self._open[name] = _Upload(_owner(name), path, self._clock.monotonic())
             self._blobbed.pop(name, None)
             path.touch(mode=0o600)
             return upload
+
+    def _alike(self, owner: str) -> list[_Upload]:
+        """Return the uploads that share room with this owner's: users take none from results."""
+        of_user = owner.startswith(_USER)
+        return [one for one in self._open.values() if one.owner.startswith(_USER) == of_user]
 
     def _check_room(self, upload: _Upload, more: int) -> None:
         """Pieces that come at the same moment may exceed the space, by 1 MiB each."""
@@ -423,7 +430,7 @@ class UploadSpool:
                 f"An upload has at most {half} bytes here (judicator.upload_space).", bound=half
             )
         with self._lock:
-            there = list(self._open.values())
+            there = self._alike(upload.owner)
         own = sum(one.size for one in there if one.owner == upload.owner)
         if upload.owner and own + more > half:
             raise Unavailable(

@@ -42,7 +42,9 @@ class Blobs(Protocol):
         """Return who may name the blob, ascending."""
 
     def stored(self) -> dict[UserName, int]:
-        """Return the bytes of the blobs that each user may name. Looks at all blobs."""
+        """Return the bytes of the blobs that each user may name, at least ``core.user.LEAST_FILE`` for
+        each. Looks at all blobs.
+        """
 
     def release(self, digests: Mapping[Digest, float], user: UserName, put: float) -> None:
         """Let these blobs count as last put at the time ``put``: those that no other user may name, and that

@@ -298,7 +298,7 @@ class CourseCalls(Protocol):
 
     def change_course(self, name: str, user: str, change: CourseChange) -> Course:
         """Change a course, or make one of this user. Invalid for a name that nobody can have, and beyond
-        1000 courses.
+        1000 courses or 6 MiB in all, or a quarter of that for one owner.
         """
 
     def delete_course(self, name: str) -> None:
@@ -317,8 +317,8 @@ class ProblemCalls(Protocol):
 
     def put_problem(self, new: Version) -> Version:
         """Store a problem, or the next version of one, which is used from now on; durable. Returns it with
-        its number. NameTaken where another owner has the name; NotFound for a blob that the owner may not
-        name.
+        its number. NameTaken where another owner has or had the name; NotFound for a blob that the owner
+        may not name; StorageFull.
         """
 
     def problem(self, name: str, version: int, user: str) -> Version:

@@ -10,6 +10,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from accord.core import ids
 from accord.core.errors import NotFound
 from accord.core.ids import Digest, UserName
+from accord.core.user import LEAST_FILE
 from accord.ports.clock import Clock
 
 CHUNK = 1 << 20
@@ -60,7 +61,7 @@ class MemoryBlobs:
         found: Counter[UserName] = Counter()
         with self._lock:
             for digest, users in self._users.items():
-                found.update(dict.fromkeys(users, len(self._blobs[digest][0])))
+                found.update(dict.fromkeys(users, max(len(self._blobs[digest][0]), LEAST_FILE)))
         return dict(found)
 
     def release(self, digests: Mapping[Digest, float], user: UserName, put: float) -> None:

@@ -7,12 +7,16 @@ from pathlib import Path
 import pytest
 
 from accord.core.batch import BatchSource, NewBatch
-from accord.core.errors import StorageFull
-from accord.core.ids import UserName
+from accord.core.errors import Invalid, StorageFull
+from accord.core.ids import ProblemName, UserName
 from accord.core.parameters import Range
+from accord.core.problem import Version
 from accord.core.replica import content
+from accord.core.task import Assimilation, Environment, Tests
 from accord.core.user import Space, User
 from accord.core.view import Query, Status
+from accord.judicator import environments
+from accord.judicator.assimilators import Append
 from tests.support.judicator_parts import a_new, a_result
 from tests.support.judicator_world import World
 
@@ -188,3 +192,47 @@ def test_what_is_typed_into_programs_counts_before_they_run(world: World) -> Non
     world.judicator.write_input(first.id, -1, b"x" * 40 * KIB, False)
     with pytest.raises(StorageFull):
         world.judicator.write_input(second.id, -1, b"x" * 40 * KIB, False)
+
+
+def test_what_append_wrote_counts_after_the_task_is_purged(world: World, tmp_path: Path) -> None:
+    world.handlers["append"] = Append(tmp_path / "out")
+    world.new_judicator()
+    machine = world.machine()
+    task = world.add(user=ADA, assimilate=Assimilation(handler="append"))
+    machine.finish(*machine.take())
+    world.pass_time(2)
+    world.judicator.purge(task.id)
+    world.pass_time(7)
+    assert world.judicator.storage(ADA).users[0].used == 16 * KIB
+
+
+def test_each_version_of_a_problem_counts_until_it_is_deleted(world: World) -> None:
+    tests = Tests(pack=content(b"tests"), number=1, points=1.0)
+    new = Version(
+        name=ProblemName("sum"),
+        number=0,
+        owner=ADA,
+        created=0.0,
+        groups=(),
+        tests=tests,
+        statement=content(b"x" * 22 * KIB),
+    )
+    for _ in range(2):
+        world.judicator.put_problem(new)
+        world.pass_time(7)
+    with pytest.raises(StorageFull):
+        world.judicator.put_problem(new)
+    world.judicator.delete_problem("sum")
+    world.pass_time(7)
+    world.judicator.put_problem(new)
+
+
+def test_a_user_has_only_so_many_environments(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(environments, "MOST", 1)
+    world.blobs.put([b"tar"], ADA)
+    for _ in range(2):
+        world.judicator.put_environment(ADA, Environment(name="a", archive=content(b"tar")))
+    with pytest.raises(Invalid, match="Delete one first"):
+        world.judicator.put_environment(ADA, Environment(name="b", archive=content(b"tar")))

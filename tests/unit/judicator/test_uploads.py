@@ -10,6 +10,7 @@ import pytest
 from accord.config import JudicatorSettings
 from accord.core.errors import Invalid, NotFound, StorageFull, TooLarge, Unavailable
 from accord.core.replica import content
+from accord.core.user import LEAST_FILE
 from accord.judicator import storage as incoming
 from accord.judicator.storage import FORGOTTEN_AFTER, StorageLimits, UploadSpool
 from tests.support.clock import FakeClock
@@ -96,11 +97,13 @@ def test_one_owner_has_half_of_the_space(uploads: UploadSpool) -> None:
 def test_who_has_no_room_left_is_refused_and_nothing_of_it_is_kept(
     clock: FakeClock, tmp_path: Path
 ) -> None:
-    uploads = started(clock, tmp_path, user_storage=10)
+    uploads = started(clock, tmp_path, user_storage=LEAST_FILE + 6)
     uploads.write_blob("user/ann/1", 0, b"1234")
     uploads.commit_blob("user/ann/1", "ann")
     uploads.write_blob("user/ann/2", 0, b"123456")
-    with pytest.raises(StorageFull, match=r"You have stored 10 B of the 10 B .*accord purge"):
+    with pytest.raises(
+        StorageFull, match=r"You have stored 16.0 KiB of the 16.0 KiB .*accord purge"
+    ):
         uploads.write_blob("user/ann/3", 0, b"7")
     with pytest.raises(StorageFull):
         uploads.write_blob("user/ann/2", 6, b"7")
@@ -156,3 +159,14 @@ def test_an_executor_cannot_keep_others_from_uploading(
     assert files(tmp_path) == 2 + incoming.MOST_OWN
     assert uploads.commit_blob(f"e1/{number}")[1] == 1
     assert uploads.commit_blob("site")[1] == uploads.commit_blob("e2/1")[1] == 3
+
+
+def test_users_leave_room_for_results(
+    uploads: UploadSpool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(incoming, "MOST_UPLOADS", 2)
+    for user in ("ann", "bob"):
+        uploads.write_blob(f"user/{user}/1", 0, bytes(SPACE // 2))
+    with pytest.raises(Unavailable):
+        uploads.write_blob("user/eve/1", 0, b"x")
+    uploads.write_blob("executor/e1/1", 0, b"x")

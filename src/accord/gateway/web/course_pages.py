@@ -16,6 +16,7 @@ from accord.core.user import Role
 from accord.gateway.access import caller
 from accord.gateway.api import courses as api
 from accord.gateway.api.courses import PersonOut
+from accord.gateway.busy import apart
 from accord.gateway.errors import STATUS_BY_CODE
 
 blueprint = Blueprint("courses", __name__, url_prefix="/courses")
@@ -70,11 +71,11 @@ def change(name: str) -> Response | tuple[str, int]:
 @blueprint.post("/<name>/people")
 def add_people(name: str) -> str | tuple[str, int]:
     """Add people, and show their tokens this one time."""
+    api.read_to_change(name)
+    table = request.form.get("people", "")
     try:
-        users = users_in(table_of(request.form.get("people", "")))
-        found = api.enrolled(
-            api.read_to_change(name).name, list(users), again=bool(request.form.get("again"))
-        )
+        users = apart(lambda: users_in(table_of(table)))
+        found = api.enrolled(name, list(users), again=bool(request.form.get("again")))
     except AccordError as error:
         return _page(name, error=error), STATUS_BY_CODE.get(error.code, 500)
     return _page(name, added=found.items)

@@ -20,6 +20,7 @@ from pymongo.client_session import ClientSession
 from accord.core import ids
 from accord.core.errors import Corrupt, NotFound, Unavailable
 from accord.core.ids import Digest, UserName
+from accord.core.user import LEAST_FILE
 from accord.ports.blobs import RENEWED, Blobs
 from accord.ports.clock import Clock
 from accord.stores.mongodb.client import Client
@@ -96,7 +97,7 @@ class GridBlobs(Blobs):
         return sorted((found or {}).get("users", ()))
 
     def stored(self) -> dict[UserName, int]:
-        each = {"$group": {"_id": "$users", "bytes": {"$sum": "$length"}}}
+        each = {"$group": {"_id": "$users", "bytes": {"$sum": {"$max": ["$length", LEAST_FILE]}}}}
         found = self._database.read(
             lambda: list(self._files.aggregate([{"$unwind": "$users"}, each]))
         )

@@ -19,6 +19,7 @@ from pathlib import Path
 from accord.core import ids
 from accord.core.errors import NotFound, Unavailable
 from accord.core.ids import Digest, UserName
+from accord.core.user import LEAST_FILE
 from accord.ports.blobs import RENEWED, Blobs
 from accord.ports.clock import Clock
 
@@ -95,7 +96,7 @@ class FileBlobs(Blobs):
             for path in folder.iterdir():
                 digest, _, user = path.name.partition(".")
                 if user:
-                    found[UserName(user)] += self.size(Digest(digest)) or 0
+                    found[UserName(user)] += max(self.size(Digest(digest)) or 0, LEAST_FILE)
         return dict(found)
 
     def release(self, digests: Mapping[Digest, float], user: UserName, put: float) -> None:
