@@ -11,6 +11,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import pytest
+import requests
 
 from accord.client import Client, StorageFull
 from tests.support.absent import absent
@@ -111,6 +112,9 @@ def test_on_a_full_disk_tasks_end_and_are_cancelled_and_purged_until_there_is_ro
         ids = fill(client, 20 * MIB)
         assert client.wait(running.id).status == "success"
         fill_up(small_disk / "of another program")
+        for name in ("tasks", "batches", "courses", "problems", "executors", "dead"):
+            # the first request of a route needs room for its counters
+            assert requests.get(f"{platform.url}/api/v1/{name}", timeout=60).ok
         assert client.health()["status"] == "ok"
         for id_ in ids:
             assert client.cancel(id_).status == "cancelled"

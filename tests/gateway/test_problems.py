@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 from pathlib import Path
 from typing import Any
 
@@ -11,6 +12,7 @@ import pytest
 from accord.clock import SystemClock
 from accord.core.checking import result_of_cases
 from accord.core.ids import UserName
+from accord.core.problem import ProblemQuery
 from accord.core.replica import (
     EMPTY,
     CaseResult,
@@ -20,9 +22,11 @@ from accord.core.replica import (
     Verdict,
 )
 from accord.core.user import Role
+from accord.gateway.requests import LINES
 from accord.judicator.duties.upkeep import SweepBlobs
 from accord.stores import backup
 from tests.gateway.site import Site
+from tests.support.certified import Shifted
 from tests.support.memory import MemoryBlobs, MemoryStore
 
 PROBLEMS = "/api/v1/problems"
@@ -96,7 +100,9 @@ def test_only_teachers_make_problems_and_only_who_made_one_changes_it(
     assert (changed["version"], changed["owner"]) == (2, "tina")
     assert guarded.call("DELETE", path, token=people["tina"]).status_code == 204
     assert guarded.get(path, token=people["tina"]).status_code == 404
-    assert put(guarded, people["tom"])["version"] == 3  # numbers are not given twice
+    taken = guarded.call("PUT", path, json=SUM, token=people["tom"])
+    assert taken.status_code == 409, "he would get what was submitted to her"
+    assert put(guarded, people["tina"])["version"] == 3  # numbers are not given twice
 
 
 def test_a_problem_is_seen_by_its_audience_from_when_it_opens(
@@ -266,3 +272,50 @@ def test_a_submission_whose_runs_differ_is_unstable(guarded: Site, people: dict[
         judge(guarded, 100)
     found = guarded.get(task["links"]["self"], token=people["sam"]).json or {}
     assert (found["score"], found["unstable"]) == (100, False)
+
+
+def test_nobody_gets_more_attempts_by_cancelling_and_retrying(
+    guarded: Site, people: dict[str, str]
+) -> None:
+    sam = people["sam"]
+    put(guarded, people["tina"], attempts=1)
+    link = submit(guarded, sam)["links"]["self"]
+    guarded.call("DELETE", link, token=sam)
+    made = guarded.post(f"{PROBLEMS}/sum/submissions", json=[PROGRAM], token=sam).json or {}
+    judge(guarded, 40, Verdict.WRONG_ANSWER)
+    for path in (link, f"/api/v1/batches/{made['id']}", f"/batches/{made['id']}"):
+        assert guarded.post(f"{path}/retry", token=sam).status_code == 403, path
+    assert guarded.post(f"{link}/retry", token=people["tina"]).status_code == 201
+
+
+def test_a_stream_that_began_in_time_takes_no_late_programs(
+    guarded: Site, people: dict[str, str]
+) -> None:
+    clock, extensions = Shifted(), guarded.app.extensions
+    extensions["accord"] = msgspec.structs.replace(extensions["accord"], clock=clock)
+    put(guarded, people["tina"], closes=clock.now() + 3600)
+
+    class Late(io.BytesIO):
+        def readinto(self, buffer: Any) -> int:
+            clock.ahead = 7200
+            return super().readinto(buffer)
+
+    for kind, status in ((io.BytesIO, 201), (Late, 403)):
+        sent = {"input_stream": kind(msgspec.json.encode(PROGRAM)), "content_type": LINES}
+        answer = guarded.post(f"{PROBLEMS}/sum/submissions", token=people["sam"], **sent)
+        assert answer.status_code == status
+
+
+def test_no_problem_makes_work_or_lists_without_an_end(
+    guarded: Site, people: dict[str, str]
+) -> None:
+    for changes in (
+        {"groups": [{"cases": [{"expected": ""}] * 5001}] * 2},
+        {"audience": {"users": ["x" * 65]}},
+        {"audience": {"users": ["x"] * 1001}},
+    ):
+        answer = guarded.call("PUT", f"{PROBLEMS}/sum", json=SUM | changes, token=people["tom"])
+        assert answer.status_code == 422
+    put(guarded, people["tom"], audience={"users": ["sam"]})
+    (listed,) = guarded.judicator.problems(ProblemQuery()).items
+    assert (listed.audience.users, listed.blobs) == ((), ())

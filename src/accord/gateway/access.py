@@ -17,12 +17,13 @@ from collections import Counter, defaultdict
 from collections.abc import Callable, Mapping
 from concurrent.futures import Future
 from contextlib import ExitStack, nullcontext, suppress
+from pathlib import Path
 from typing import Generic, NamedTuple, TypeVar
 from urllib.parse import urlsplit
 
 import msgspec
 from flask import Flask, Request, Response, current_app, g, has_request_context, request
-from prometheus_client import CollectorRegistry, Histogram, disable_created_metrics
+from prometheus_client import CollectorRegistry, Histogram, disable_created_metrics, values
 from prometheus_client import Counter as Count
 from prometheus_client.multiprocess import MultiProcessCollector
 from prometheus_client.registry import Collector
@@ -53,6 +54,8 @@ WARNING = "Accord-Warning"
 COOKIE = "accord_token"
 FILES = "PROMETHEUS_MULTIPROC_DIR"
 """Names the folder in which the processes of uWSGI count for each other."""
+_COUNTS = 1 << 20
+"""Bytes of a file there: enough for all routes."""
 _SAFE = frozenset({"GET", "HEAD", "OPTIONS"})
 _FOR_ALL = frozenset({None, "web.signed_in", "web.sign_out"})
 """The endpoints that people without a role may use to change something; None: there is nothing."""
@@ -192,13 +195,13 @@ class Caller(msgspec.Struct, frozen=True, kw_only=True):
         courses = gateway().judicator.courses(self.user).items
         return shares(courses, self.user, problem, UserName(owner))
 
-    def check_purge(self, problem: str | None) -> None:
-        """Raise Forbidden where the caller would get an attempt at a problem back."""
+    def check_attempt(self, problem: str | None, verb: str) -> None:
+        """Raise Forbidden where the caller would get another attempt at a problem by doing that."""
         with suppress(NotFound):  # it was deleted
             version = gateway().judicator.problem(problem, 0, "") if problem else None
             if version and version.attempts and not self.teaches(version.name, version.owner):
                 raise Forbidden(
-                    f"This counts as an attempt at the problem {problem}, so only its teachers can purge it."
+                    f"This counts as an attempt at the problem {problem}, so only its teachers can {verb} it."
                 )
 
     def shown(self, view: TaskView) -> TaskView:
@@ -578,12 +581,32 @@ class Answered(NamedTuple):
 def answered() -> Answered:
     """Return the counters of this process, however many applications it has."""
     disable_created_metrics()  # type: ignore[no-untyped-call]  # theirs
+    in_files = bool(os.environ.get(FILES)) and _make_files(Path(os.environ[FILES]))
+    if not in_files:
+        values.ValueClass = values.MutexValue
     registry = CollectorRegistry()
     requested, time = metrics.HTTP_REQUESTS, metrics.HTTP_SECONDS
     requests = Count(requested.name, requested.help, requested.labels, registry=registry)
     seconds = Histogram(time.name, time.help, time.labels, registry=registry, buckets=time.bounds)
-    shared = MultiProcessCollector(None) if os.environ.get(FILES) else registry  # type: ignore[no-untyped-call]  # theirs
+    shared = MultiProcessCollector(None) if in_files else registry  # type: ignore[no-untyped-call]  # theirs
     return Answered(requests, seconds, shared)
+
+
+def _make_files(folder: Path) -> bool:
+    """Make the files in which this process counts, and return whether there was room for them.
+
+    The library would map files with holes. On a full disk, the kernel kills whoever writes into a hole.
+    """
+    for kind in ("counter", "histogram"):
+        path = folder / f"{kind}_{os.getpid()}.db"
+        new = path.with_suffix(".new")
+        try:
+            new.write_bytes(bytes(_COUNTS))
+            new.replace(path)
+        except OSError:
+            new.unlink(missing_ok=True)
+            return False
+    return True
 
 
 def count(response: Response) -> Response:

@@ -15,6 +15,7 @@ from accord.core.batch import RETRIED, Batch, BatchQuery, BatchSource, BatchView
 from accord.core.errors import (
     AccordError,
     AlreadyDone,
+    Forbidden,
     Invalid,
     NotFound,
     NotYet,
@@ -398,7 +399,7 @@ def cancel(path: BatchPath, query: NoQuery) -> Response:  # noqa: ARG001  # refu
 @api.post("/<batch_id>/retry", responses={200: BatchOut})
 def retry(path: BatchPath, query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
     """Submit again what ended otherwise than with success; a cancelled batch goes on."""
-    return _shown(gateway().judicator.retry_batch(read_to_change(path.batch_id).batch.id))
+    return _shown(gateway().judicator.retry_batch(without_attempts(path.batch_id, "retry")))
 
 
 @api.post("/<batch_id>/replay", responses={200: ReplayOut}, openapi_extensions=EDIT)
@@ -432,11 +433,21 @@ def purge(path: BatchPath, query: NoQuery) -> Response:  # noqa: ARG001  # refus
 
 
 def purge_whole(text: str) -> None:
-    """Remove a batch, whose tasks were all submitted to the same problem, if to one. Raises Forbidden."""
-    id_, judicator = read_to_change(text).batch.id, gateway().judicator
-    for task in judicator.search(Query(batch=id_, limit=1)).items:
-        caller().check_purge(task.problem)
-    judicator.purge_batch(id_)
+    """Remove a batch. Raises Forbidden."""
+    gateway().judicator.purge_batch(without_attempts(text, "purge"))
+
+
+def without_attempts(text: str, verb: str) -> BatchId:
+    """Return the id of a batch that the caller may change. Raises Forbidden if it has attempts at a problem.
+    It then has the name of the problem, and may have other tasks too.
+    """
+    batch = read_to_change(text).batch
+    try:
+        caller().check_attempt(batch.name, verb)
+    except Forbidden:
+        if gateway().judicator.search(Query(batch=batch.id, problem=batch.name, limit=1)).items:
+            raise
+    return batch.id
 
 
 # -- streams ---------------------------------------------------------------------------------

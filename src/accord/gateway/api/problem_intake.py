@@ -22,6 +22,7 @@ from accord.core.rules import check_caps, check_paths, check_task
 from accord.core.task import (
     CASES_INLINE,
     INLINE_STREAM,
+    MOST_CASES,
     Case,
     NewTask,
     ProgramAnswer,
@@ -93,6 +94,7 @@ class ProblemIntake:
                 for language, one in own.items()
             }
         if isinstance(groups := found.get("groups"), list):
+            _check_number(groups)
             found["groups"] = [_group(group, whole["execute"]) for group in groups]
         return found
 
@@ -190,6 +192,13 @@ class ProblemIntake:
 
 def _step(found: Problem) -> Step:
     return Step(command=_NOTHING, limits=found.limits or EXECUTE_DEFAULTS)
+
+
+def _check_number(groups: list[Any]) -> None:
+    """Refuse too many tests before each of them takes time."""
+    found = (group.get("cases") for group in groups if isinstance(group, dict))
+    if sum(len(cases) for cases in found if isinstance(cases, list)) > MOST_CASES:
+        raise Invalid(f"A problem has at most {MOST_CASES} tests. Send fewer.", field="groups")
 
 
 def _group(given: Any, execute: Mapping[str, Any]) -> Any:

@@ -357,11 +357,13 @@ def submission_maker(problem: str) -> Callable[[Intake], Callable[[object], NewT
     """Return what makes the function by which documents become submissions. Raises NotFound, Forbidden."""
     who, version = caller(), read(problem)
     who.need(Role.SUBMITTER)
-    left = None if teaches(version) else _left(version, who.user)
+    closes, left = (None, None) if teaches(version) else (version.closes, _left(version, who.user))
+    _check_open(closes)
 
     def maker(intake: Intake) -> Callable[[object], NewTask]:
         def make(given: object) -> NewTask:
             nonlocal left
+            _check_open(closes)  # a stream may have begun long ago
             if left is not None:
                 left -= 1
                 if left < 0:
@@ -373,10 +375,13 @@ def submission_maker(problem: str) -> Callable[[Intake], Callable[[object], NewT
     return maker
 
 
-def _left(version: Version, user: UserName) -> int | None:
-    """Return how many submissions the user has left; None: any number. Raises Forbidden when it is closed."""
-    if version.closes is not None and gateway().clock.now() >= version.closes:
+def _check_open(closes: float | None) -> None:
+    if closes is not None and gateway().clock.now() >= closes:
         raise Forbidden("This problem is closed: nothing more can be submitted to it.")
+
+
+def _left(version: Version, user: UserName) -> int | None:
+    """Return how many submissions the user has left; None: any number."""
     if version.attempts is None:
         return None
     found = gateway().judicator.scores(ScoresQuery(problems=(version.name,), user=user)).items

@@ -21,7 +21,7 @@ from accord.core.explain import plainly
 from accord.core.ids import BatchId, TaskId, UserName, task_id
 from accord.core.task import NewTask, Task, secrets_of
 from accord.core.user import Role
-from accord.core.view import Query, Status, result_of, status_of
+from accord.core.view import Query, Status, status_of
 from accord.gateway.access import Caller, caller, gateway, next_large, seen
 from accord.gateway.api.documents import API, PageOut, TaskOut, short_form, task_out
 from accord.gateway.api.submissions import HARMLESS, Intake
@@ -402,12 +402,12 @@ def edited(tasks: Sequence[Task], changes: object) -> list[NewTask]:
 
 
 def _check_submission(task: Task, changes: object) -> None:
-    """Check that a submission to a problem is tried again as it is, and by submitters only where nothing has
-    judged it: it would be one attempt more. Raises Forbidden.
+    """Check that a submission to a problem is tried again as it is, and by submitters only where the
+    platform failed: else it would be one attempt more. Raises Forbidden.
     """
     tests, who = task.spec.tests, caller()
     teacher = who.admin or teaches(who.user, task)
-    if tests and is_secret(task) and (changes or not (teacher or result_of(task) is None)):
+    if tests and is_secret(task) and (changes or not (teacher or status_of(task) is Status.FAILED)):
         raise Forbidden(
             f"This task was submitted to the problem {tests.problem}. Submit your program there again: "
             f"POST {API}/problems/{tests.problem}/submissions"
@@ -439,7 +439,7 @@ def purge(path: TaskPath, query: NoQuery) -> Response:  # noqa: ARG001  # refuse
 
 def purge_one(task: Task) -> None:
     """Remove a done task and its files for good. Raises Forbidden for an attempt at a problem."""
-    caller().check_purge(task.spec.tests.problem if task.spec.tests else None)
+    caller().check_attempt(task.spec.tests.problem if task.spec.tests else None, "purge")
     gateway().judicator.purge(task.id)
 
 

@@ -21,6 +21,7 @@ from accord.gateway.api.batches import (
     purge_whole,
     read,
     read_to_change,
+    without_attempts,
 )
 from accord.gateway.api.documents import SummaryOut, TaskOut, batch_out, batch_page_out, task_out
 from accord.gateway.web.order import before_batch
@@ -190,7 +191,7 @@ def cancel(batch_id: str) -> BaseResponse:
 @blueprint.post("/<batch_id>/retry")
 def retry(batch_id: str) -> BaseResponse:
     """Submit again what ended badly, and show it."""
-    id_ = read_to_change(batch_id).batch.id
+    id_ = without_attempts(batch_id, "retry")
     gateway().judicator.retry_batch(id_)
     return redirect(url_for(".show", batch_id=id_), 303)
 
