@@ -194,7 +194,8 @@ def test_what_is_typed_into_programs_counts_before_they_run(world: World) -> Non
         world.judicator.write_input(second.id, -1, b"x" * 40 * KIB, False)
 
 
-def test_what_append_wrote_counts_after_the_task_is_purged(world: World, tmp_path: Path) -> None:
+def test_what_append_wrote_counts_after_the_task_is_purged(tmp_path: Path) -> None:
+    world = World(tmp_path)
     world.handlers["append"] = Append(tmp_path / "out")
     world.new_judicator()
     machine = world.machine()
