@@ -23,7 +23,7 @@ from accord.core.errors import (
     TooLarge,
     Unavailable,
 )
-from accord.core.ids import BatchId, successor, task_id
+from accord.core.ids import BatchId, ProblemName, successor, task_id
 from accord.core.task import NewTask
 from accord.core.user import Role
 from accord.core.view import Query
@@ -445,7 +445,8 @@ def without_attempts(text: str, verb: str) -> BatchId:
     try:
         caller().check_attempt(batch.name, verb)
     except Forbidden:
-        if gateway().judicator.search(Query(batch=batch.id, problem=batch.name, limit=1)).items:
+        wanted = Query(batch=batch.id, problem=ProblemName(batch.name), limit=1)
+        if gateway().judicator.search(wanted).items:
             raise
     return batch.id
 
