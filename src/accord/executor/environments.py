@@ -10,6 +10,7 @@ import shutil
 import tempfile
 import threading
 from collections import Counter, OrderedDict
+from functools import partial
 from pathlib import Path
 
 from accord import logs
@@ -28,10 +29,9 @@ from accord.ports.sandbox import Command, Mount, Sandbox
 _PLACE = "/env"
 """Where programs see it."""
 _MOST_FILES = 200_000
-_UNPACK = (
-    "tar xz && { find . -name '*.pyc' | grep -q . || "
-    "PATH=$PWD/.python/bin:$PATH python3 -IB -m compileall -q -j 0 "
-    "--invalidation-mode unchecked-hash . || true; }"
+_COMPILE = (
+    "find . -name '*.pyc' | grep -q . || PATH=$PWD/.python/bin:$PATH "
+    "python3 -IB -m compileall -qq -j 2 --invalidation-mode unchecked-hash ."
 )
 """Programs cannot write there, so Python would compile the packages anew for each of them."""
 
@@ -118,14 +118,9 @@ class EnvironmentFolder:
             self._make_room(wanted.archive.digest)
 
     def _unpack(self, wanted: Environment, place: Path, slot: int, job: Job) -> int:
+        # no more than a task may ask for, since the Python that compiles may be a stranger's program
         limits = Limits(
-            wall=1200.0,
-            cpu=3600.0,
-            memory=self._bound + 2048 * MIB,  # what is written counts, too
-            processes=256,
-            file=self._bound,
-            disk=self._bound,
-            open_files=1024,
+            wall=300.0, cpu=300.0, memory=1024 * MIB, file=self._bound, disk=self._bound
         )
         said = bytearray()
         self._folder.mkdir(parents=True, exist_ok=True)
@@ -133,21 +128,19 @@ class EnvironmentFolder:
             for piece in self._inputs.chunks(wanted.archive, job):
                 archive.write(piece)
             archive.seek(0)
-            command = Command(
-                argv=("bash", "-c", _UNPACK),
-                env=environment(),
-                limits=limits,
-                stdin=archive.fileno(),
-            )
+            command = partial(Command, env=environment(), limits=limits)
+            unpack = command(argv=("tar", "xz"), stdin=archive.fileno())
             box = self._sandbox.open(slot, self._bound)
             try:
-                ran = box.run(command, said.extend, said.extend, job.stop)
+                ran = box.run(unpack, said.extend, said.extend, job.stop)
                 if ran.exit_code != 0:
                     why = said[-500:].decode(errors="replace").strip() or f"limit {ran.limit}"
                     raise Invalid(
                         f"The environment {wanted.name} cannot be unpacked: {why}",
                         field="environment",
                     )
+                # what it cannot compile is only imported more slowly
+                box.run(command(argv=("bash", "-c", _COMPILE)), said.extend, said.extend, job.stop)
                 return save_files(box, place, _MOST_FILES, self._bound)
             finally:
                 box.close()
