@@ -12,6 +12,7 @@ import sys
 from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
+from typing import Literal
 
 import httpx
 import pytest
@@ -19,6 +20,7 @@ import pytest
 from tests.support.absent import absent
 from tests.support.platforms import RunningPlatform
 from tests.support.rewards import reward_of_verl, right_program
+from tests.support.waiting import until
 
 DOORS = "sandboxfusion,piston,judge0,mcp"
 
@@ -92,7 +94,7 @@ PROGRAM = """```python
 class Solution:
     def add(self, a, b):
         print("debug")
-        return a + b
+        return pow(a + b, 1, 100)
 ```"""
 
 
@@ -103,6 +105,11 @@ class Solution:
             "```python\nprint(int(input()) * 2)\n```",
             {"type": "stdin_stdout", "input": ["1", "2"], "output": ["2", "5"]},
             [True, False],
+        ),
+        (
+            "```python\nprint(input() + input())\n```\nIt prints:\n```\nab\n```",
+            {"type": "stdin_stdout", "input": [["a", "b"]], "output": [["ab"]]},
+            [True],
         ),
         (
             PROGRAM,
@@ -197,22 +204,26 @@ def test_the_other_client_of_judge0_runs_programs_of_several_files(platform):
 
     found = asyncio.run(run())
     assert found.status.id == SubmissionStatusId.RUNTIME_ERROR_NZEC
-    assert found.stdout == "made"
+    assert (found.stdout, found.message) == ("made", "runtime error")
 
 
 # -- MCP -------------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("mode", ["2026-07-28", "legacy"])
-@pytest.mark.parametrize("over", ["http", "stdio"])
-def test_language_models_get_tools(platform, mode, over):
+def mcp_client(platform, over, **options):
+    """Return the official client."""
     from mcp import Client, StdioServerParameters
 
     arguments = ["-m", "accord", "mcp", "--url", platform.url]
     stdio = StdioServerParameters(command=sys.executable, args=arguments)
+    return Client(f"{platform.url}/mcp" if over == "http" else stdio, **options)
 
+
+@pytest.mark.parametrize("mode", ["2026-07-28", "legacy"])
+@pytest.mark.parametrize("over", ["http", "stdio"])
+def test_language_models_get_tools(platform, mode, over):
     async def use():
-        async with Client(f"{platform.url}/mcp" if over == "http" else stdio, mode=mode) as client:
+        async with mcp_client(platform, over, mode=mode) as client:
 
             async def call(name, **arguments):
                 found = await client.call_tool(name, arguments)
@@ -232,3 +243,72 @@ def test_language_models_get_tools(platform, mode, over):
             assert (await call("explain", task="nothing"))[1].is_error
 
     asyncio.run(use())
+
+
+def tasks_extension(meanwhile):
+    """Return what the official client needs to follow a task. ``meanwhile`` is awaited when it has one."""
+    from mcp import Method
+    from mcp.client.extension import ClientExtension, ResultClaim
+    from mcp_types import CallToolResult, RequestParams, Result
+
+    class Named(RequestParams):
+        task_id: str
+
+    class Handle(Result):
+        result_type: Literal["task"]
+        task_id: str
+
+    class State(Result):
+        status: str
+        result: CallToolResult | None = None
+
+    async def follow(handle, context):
+        await meanwhile()
+        get = Method("tasks/get", Named, State, name_param="taskId")
+        state = State(status="working")
+        while state.status == "working":
+            state = await context.session.request(get, Named(task_id=handle.task_id))
+        return state.result
+
+    class Tasks(ClientExtension):
+        identifier = "io.modelcontextprotocol/tasks"
+
+        def claims(self):
+            return [ResultClaim(result_type="task", model=Handle, resolve=follow)]
+
+    return Tasks()
+
+
+def test_long_runs_of_language_models_outlive_the_gateway_and_run_once(platform):
+    def items(path):
+        return platform.get(f"/api/v1/{path}")[1]["items"]
+
+    def steer(verb):
+        name = until(lambda: items("executors"), what="an executor")[0]["name"]
+        httpx.post(f"{platform.url}/api/v1/executors/{name}/{verb}", timeout=60).raise_for_status()
+
+    def kill():
+        until(lambda: len(items("tasks?status=pending")) == 2, 100, what="both programs wait")
+        platform.wait_replaced("gateway", platform.kill("gateway"))
+        platform.wait_healthy()
+        steer("release")
+
+    async def run(over, **options):
+        async with mcp_client(platform, over, **options) as client:
+            found = await client.call_tool("run_code", {"code": "print(42)"})
+            while not found.structured_content:
+                found = await client.call_tool("wait", {"task": found.content[0].text.split()[1]})
+            return found.structured_content
+
+    async def both():
+        tasks = tasks_extension(lambda: asyncio.to_thread(kill))
+        return await asyncio.gather(run("http", extensions=[tasks]), run("stdio", mode="legacy"))
+
+    before = {task["id"] for task in items("tasks")}
+    steer("drain")
+    try:
+        results = asyncio.run(both())
+    finally:
+        steer("release")
+    assert [one["stdout"] for one in results] == ["42\n"] * 2
+    assert len({task["id"] for task in items("tasks")} - before) == 2

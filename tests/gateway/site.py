@@ -44,6 +44,7 @@ class Executor:
         self._judicator = judicator
         self.name = ExecutorName(name)
         self.registration = RegistrationId(f"registration-of-{name}")
+        self.languages = {"python": "Python 3.11.2", "cpp": "g++ 12.2.0"}
         self._sequence = 0
         self._held: dict[tuple[TaskId, int], Held] = {}
 
@@ -65,7 +66,7 @@ class Executor:
             name=self.name,
             instance_key="key",
             registration=self.registration,
-            languages={"python": "Python 3.11.2", "cpp": "g++ 12.2.0"},
+            languages=self.languages,
             cores=2,
             memory=8 << 30,
             slots=2,

@@ -529,7 +529,8 @@ def test_pages_of_named_sites_use_the_api_with_a_token(tmp_path: Path) -> None:
         asked = site.call("OPTIONS", "/api/v1/tasks", headers={"Origin": ours})
         assert asked.status_code == 200
         assert asked.headers["Access-Control-Allow-Origin"] == ours
-        assert "Authorization" in asked.headers["Access-Control-Allow-Headers"]
+        for header in ("Authorization", "X-Auth-Token", "Mcp-Method"):
+            assert header in asked.headers["Access-Control-Allow-Headers"]
         token = site.token("ann", Role.SUBMITTER)
         document = {"execute": {"command": "true"}}
         made = site.post("/api/v1/tasks", json=document, token=token, headers={"Origin": ours})

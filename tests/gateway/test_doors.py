@@ -6,14 +6,15 @@ import base64
 import threading
 from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 from accord.config import DOORS
 from accord.core.replica import ErrorClass, Failure, Verdict
 from accord.core.user import Role
+from accord.gateway.doors import mcp, sandboxfusion
 from accord.gateway.doors import running as doors
-from accord.gateway.doors import sandboxfusion
 from accord.ports.reports import Assignment
 from tests.gateway.site import Site, a_site
 from tests.gateway.test_execute import running
@@ -169,3 +170,66 @@ def test_long_lists_are_refused_before_each_item_takes_time(opened: Site) -> Non
     ):
         refusal = opened.post(path, json={**CODE, **fields}, token=token).json or {}
         assert len(refusal["errors"]) == len(fields)
+
+
+@pytest.mark.parametrize(
+    "tests",
+    [
+        {"type": "assert", "input": ["assert False"], "output": [None]},
+        {"type": "stdin_stdout", "input": ["1", "2"], "output": ["1"]},
+    ],
+)
+def test_no_program_is_accepted_by_tests_that_are_left_out(opened: Site, tests: object) -> None:
+    config = {"language": "python", "provided_data": {"test_cases": tests}}
+    token = opened.token("ann", Role.SUBMITTER)
+    asked = {"completion": "1", "config": config}
+    assert opened.post("/common_evaluate_batch", json=asked, token=token).status_code == 422
+
+
+def test_piston_names_the_usual_version_if_any_will_do(opened: Site) -> None:
+    token = opened.token("ann", Role.SUBMITTER)
+    opened.executor.languages["python@new"] = "Python 3.13.0"
+    opened.submit(token)
+    opened.executor.finish(opened.executor.take(), a_result())
+    asked = {"language": "python", "files": [{"content": "1"}]}
+    response, _ = running(
+        opened, lambda: opened.post("/api/v2/execute", json=asked, token=token), a_result()
+    )
+    assert (response.json or {})["version"] == "3.11.2"
+
+
+def test_judge0_keeps_every_byte_in_base64(opened: Site) -> None:
+    token = opened.token("ann", Role.SUBMITTER)
+    path = "/submissions/?wait=true&base64_encoded=true"  # with the slash of its manual
+    asked = {"language_id": 71, "source_code": "MQ=="}
+    assert opened.post(path, json=asked | {"memory_limit": "x"}, token=token).status_code == 422
+    response, _ = running(
+        opened, lambda: opened.post(path, json=asked, token=token), a_result(b"\xff")
+    )
+    assert (response.json or {})["stdout"] == "/w=="
+
+
+def test_tasks_of_mcp_say_what_became_of_them(
+    opened: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(mcp, "_HELD_BEFORE_TASK", 0.0)
+    token = opened.token("ann", Role.SUBMITTER)
+    can: object = {"extensions": {"io.modelcontextprotocol/tasks": {}}}
+
+    def ask(method: str, **params: object) -> Any:
+        params["_meta"] = {"io.modelcontextprotocol/clientCapabilities": can}
+        message = {"id": 1, "method": method, "params": params}
+        found = opened.post("/mcp", json=message, token=token).json or {}
+        return found.get("error") or found["result"]
+
+    first, second = (ask("tools/call", name="run_code", arguments=CODE) for _ in range(2))
+    assert (first["status"], first["ttlMs"]) == ("working", None)
+    ask("tasks/cancel", taskId=first["taskId"])
+    assert ask("tasks/get", taskId=first["taskId"])["status"] == "cancelled"
+    opened.executor.finish(
+        opened.executor.take(), Failure(error_class=ErrorClass.BAD_INPUT, message="no")
+    )
+    assert ask("tasks/get", taskId=second["taskId"])["result"]["isError"]
+    assert ask("tasks/cancel", taskId="none")["code"] == -32602
+    for wrong in ({"tests": 3}, {"tests": [{}], "files": ["a"]}):
+        assert ask("tools/call", name="judge", arguments={**CODE, **wrong})["isError"]

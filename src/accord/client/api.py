@@ -354,8 +354,11 @@ class Client(CourseMethods):
 
     def mcp(self, message: str) -> str:
         """Return the answer to a message of the Model Context Protocol; empty for a notification."""
-        body: dict[str, Any] = {"content": message.encode()}
-        return self._http.request("POST", "/mcp", repeat=False, extra_time=60.0, **body).text
+        body: dict[str, Any] = {
+            "content": message.encode(),
+            "headers": {"Idempotency-Key": fresh_key()},
+        }
+        return self._http.request("POST", "/mcp", repeat=True, extra_time=60.0, **body).text
 
     def health(self) -> Mapping[str, Any]:
         """Return the state of the gateway and its judicator; asked once, without repeats."""

@@ -84,7 +84,10 @@ _HEADERS = {
     "Cross-Origin-Resource-Policy": "same-origin",
 }
 _METHODS = frozenset({"GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS"})
-_SENT = "Authorization, Content-Type, Idempotency-Key, Last-Event-ID, Range"
+_SENT = (
+    "Authorization, Content-Type, Idempotency-Key, Last-Event-ID, Range, "
+    "X-Auth-Token, MCP-Protocol-Version, Mcp-Method, Mcp-Name"
+)
 _READ = "Location, Retry-After, Content-Range, Accord-Warning, X-Accord-Task, X-Accord-Status"
 """Headers that pages of other sites may send, and read."""
 _log = logs.get("access")

@@ -24,7 +24,6 @@ from accord.gateway.doors.running import (
     check_caller,
     ended,
     submitted,
-    text,
     whole,
     why_no_result,
     within_caps,
@@ -86,7 +85,7 @@ _VERDICTS = {
     Verdict.DISK_LIMIT: 12,
 }
 _FIELDS = "stdout,time,memory,stderr,token,compile_output,message,status"
-_CODED = ("stdout", "stderr", "compile_output")
+_CODED = ("stdout", "stderr", "compile_output", "message")
 _LONGEST = 120.0
 """Seconds for which a request with wait=true is held."""
 _BATCH = 20
@@ -110,7 +109,7 @@ def statuses() -> Response:
     return json_answer([_status(number) for number in range(1, len(_STATUSES) + 1)])
 
 
-@door.get("/languages")
+@door.get("/languages", strict_slashes=False)
 @door.get("/languages/all")
 def languages() -> Response:
     """List the languages that some executor has."""
@@ -174,7 +173,7 @@ def config_info() -> Response:
 # -- submissions -----------------------------------------------------------------------------
 
 
-@door.post("/submissions")
+@door.post("/submissions", strict_slashes=False)
 def submit() -> Response:
     """Run a program; with wait=true, answer at its end."""
     task = _submitted(request.get_json(force=True))
@@ -288,10 +287,13 @@ def _given(found: Mapping[str, Any], name: str) -> Any:
 def _limited(found: Mapping[str, Any]) -> dict[str, Any]:
     names = {"cpu_time_limit": "cpu", "wall_time_limit": "wall"}
     sizes = {"memory_limit": "memory", "max_file_size": "file"}
-    limits = {ours: float(found[name]) for name, ours in names.items() if name in found}
-    limits |= {ours: int(found[name]) * _KIB for name, ours in sizes.items() if name in found}
-    if "max_processes_and_or_threads" in found:
-        limits["processes"] = int(found["max_processes_and_or_threads"])
+    try:
+        limits = {ours: float(found[name]) for name, ours in names.items() if name in found}
+        limits |= {ours: int(found[name]) * _KIB for name, ours in sizes.items() if name in found}
+        if "max_processes_and_or_threads" in found:
+            limits["processes"] = int(found["max_processes_and_or_threads"])
+    except (TypeError, ValueError, OverflowError) as error:
+        raise Invalid("Each limit must be a number.") from error
     limited = within_caps(**limits)
     network = {"network": True} if found.get("enable_network") else {}
     return {"limits": limited, **network} if limited else network
@@ -307,10 +309,10 @@ def _status(number: int) -> dict[str, Any]:
 def _shown(view: TaskView) -> dict[str, Any]:
     """Return a submission with the fields that the query names, its texts in base64 where it says so."""
     whole_ = _submission(view)
-    if request.args.get("base64_encoded", "false") == "true":
-        for name in _CODED:
-            if whole_[name] is not None:
-                whole_[name] = base64.b64encode(whole_[name].encode()).decode()
+    coded = request.args.get("base64_encoded") == "true"
+    for name in _CODED:
+        printed = base64.b64encode(whole_[name]) if coded else whole_[name]
+        whole_[name] = printed.decode("utf-8", "replace") or None
     fields = request.args.get("fields") or _FIELDS
     if fields == "*":
         return whole_
@@ -328,10 +330,10 @@ def _submission(view: TaskView) -> dict[str, Any]:
         "token": task.id,
         "language_id": _LANGUAGES.get(task.spec.language or "", (_FILES,))[0],
         "status": _status(_number(view)),
-        "stdout": (text(ran.stdout) or None) if ran else None,
-        "stderr": (text(ran.stderr) or None) if ran else None,
-        "compile_output": said.decode("utf-8", "replace") or None,
-        "message": _message(task, view.status),
+        "stdout": whole(ran.stdout) if ran else b"",
+        "stderr": whole(ran.stderr) if ran else b"",
+        "compile_output": said,
+        "message": _message(task, view.status).encode(),
         "exit_code": step.exit_code if step else None,
         "exit_signal": step.signal if step else None,
         "time": f"{step.cpu_time:.3f}" if step else None,
@@ -353,10 +355,10 @@ def _number(view: TaskView) -> int:
     return 11 if killed is None else _SIGNALS.get(killed, 12)
 
 
-def _message(task: Task, status: Status) -> str | None:
+def _message(task: Task, status: Status) -> str:
     result = result_of(task)
     if result is None:
-        return why_no_result(task) if status.done else None
+        return why_no_result(task) if status.done else ""
     if result.finding:
         return result.finding.message
-    return None if result.verdict is Verdict.OK else result.verdict.replace("_", " ")
+    return "" if result.verdict is Verdict.OK else result.verdict.replace("_", " ")

@@ -23,6 +23,7 @@ from accord.gateway.access import caller, gateway, next_large
 from accord.gateway.api.documents import iso, short_form, task_out
 from accord.gateway.api.files import files_of
 from accord.gateway.api.tasks import at_end, explained, json_answer, read, read_to_change
+from accord.gateway.api.uploads import idempotency_key
 from accord.gateway.doors.running import KEPT, submitted, whole
 from accord.ports.judicator import TaskView
 
@@ -31,7 +32,9 @@ _FORMER = ("2025-11-25", "2025-06-18", "2025-03-26")
 _META = "io.modelcontextprotocol/"
 _TASKS = f"{_META}tasks"
 _HELD = 20.0
-"""Seconds for which a call waits for a program before it becomes a task."""
+"""Seconds for which a call waits for a program before the model is told to call ``wait``."""
+_HELD_BEFORE_TASK = 2.0
+"""The same for clients that know tasks. It is short, since a task outlives a broken connection."""
 _POLL = 30.0
 """Seconds for which the tool ``wait`` waits."""
 _SHOWN = 64 << 10
@@ -129,13 +132,17 @@ def _answered(method: str, params: object) -> dict[str, Any]:
     if version not in (None, _MODERN, *_FORMER):
         there = {"supported": [_MODERN, *_FORMER], "requested": version}
         raise _Refused(_NO_VERSION, "This version of the protocol is not supported.", data=there)
-    for header, value in (("Mcp-Method", method), ("Mcp-Name", given.get("name", ""))):
+    name = given.get("taskId" if method.startswith("tasks/") else "name", "")
+    for header, value in (("Mcp-Method", method), ("Mcp-Name", name)):
         if request.headers.get(header, value) != value:
             raise _Refused(_OTHER_HEADER, f"The header {header} differs from the message.")
     if method not in _METHODS:
         status = 404 if version == _MODERN else 200
         raise _Refused(_NO_METHOD, f"There is no method {method[:50]}.", status)
-    found = _METHODS[method](given)
+    try:
+        found = _METHODS[method](given)
+    except (NotFound, Invalid) as error:
+        raise _Refused(_WRONG, error.message, 200) from error
     return {"resultType": "complete", **found} if version == _MODERN else found
 
 
@@ -167,27 +174,31 @@ def _list(_: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _call(given: Mapping[str, Any]) -> dict[str, Any]:
-    name, arguments = given.get("name"), given.get("arguments") or {}
+    name, arguments = str(given.get("name")), given.get("arguments") or {}
     if name not in TOOLS or not isinstance(arguments, dict):
-        raise _Refused(_WRONG, f"There is no tool {str(name)[:50]}.", 200)
+        raise _Refused(_WRONG, f"There is no tool {name[:50]}.", 200)
     try:
         if name not in ("run_code", "judge"):
             return _ANSWERS[name](arguments)
-        view = _run(name, arguments)
+        view = _run(name, arguments, _HELD_BEFORE_TASK if _knows_tasks(given) else _HELD)
     except (AccordError, HTTPException) as error:
         said = error.message if isinstance(error, AccordError) else error.description
         return _said(said or "It did not work.", failed=True)
     return _handle(view) if _knows_tasks(given) and not view.status.done else _result(view)
 
 
-def _run(name: str, given: Mapping[str, Any]) -> TaskView:
-    """Run a program, and return its task at its end or after a while."""
+def _run(name: str, given: Mapping[str, Any], wait: float) -> TaskView:
+    """Run a program, and return its task at its end or after ``wait`` seconds."""
     caller().need(Role.SUBMITTER)
     for needed in TOOLS[name]["inputSchema"]["required"]:
         if not given.get(needed):
             raise Invalid(f"{needed} is missing.", field=needed)
     chosen = preset(str(given.get("language") or "python"))
-    files = given.get("files") or {}
+    files, tests = given.get("files") or {}, given.get("tests") or []
+    if not isinstance(files, dict):
+        raise Invalid("files must be an object: texts by their names.", field="files")
+    if not isinstance(tests, list) or not all(isinstance(one, dict) for one in tests):
+        raise Invalid("tests must be a list of objects with input and expected.", field="tests")
     document: dict[str, Any] = {
         "language": chosen.name,
         "source": {"files": {**files, chosen.file: given["code"]}} if files else given["code"],
@@ -196,15 +207,14 @@ def _run(name: str, given: Mapping[str, Any]) -> TaskView:
     if seconds := given.get("timeout"):
         document["limits"] = {"wall": seconds, "cpu": seconds}
     if name == "judge":
-        tests = [one for one in given["tests"] if isinstance(one, dict)]
         document["cases"] = [
             {"stdin": one.get("input", ""), "expected": one.get("expected", "")} for one in tests
         ]
     else:
         document["outputs"] = ["**"]
-    task = submitted("mcp", document, once=False)
+    task = submitted("mcp", document, once=False, key=idempotency_key(request))
     next_large()
-    return at_end(TaskView(task=task, status=status_of(task)), _HELD)
+    return at_end(TaskView(task=task, status=status_of(task)), wait)
 
 
 def _said(text: str, *, failed: bool = False, **more: Any) -> dict[str, Any]:
@@ -228,9 +238,9 @@ def _result(view: TaskView) -> dict[str, Any]:
     if body.cases:
         right = sum(case.verdict == "ok" for case in body.cases)
         parts.append(f"{right} of {body.all_cases} tests are right.")
-    if view.status is Status.FAILED:
+    if failed := view.status is Status.FAILED:
         parts.append(explained(view))
-    return _said("\n".join(parts), structuredContent=short_form(body))
+    return _said("\n".join(parts), failed=failed, structuredContent=short_form(body))
 
 
 def _wait(given: Mapping[str, Any]) -> dict[str, Any]:
@@ -280,16 +290,14 @@ def _state(task: Task, status: str) -> dict[str, Any]:
         "status": status,
         "createdAt": iso(task.add_time),
         "lastUpdatedAt": iso(task.done_time or task.start_time or task.add_time),
-        "ttlMs": int(KEPT * 1000),
+        # it counts from createdAt, and a task may wait for longer than it is kept
+        "ttlMs": int((task.done_time - task.add_time + KEPT) * 1000) if task.done_time else None,
         "pollIntervalMs": 1000,
     }
 
 
 def _get_task(given: Mapping[str, Any]) -> dict[str, Any]:
-    try:
-        view = read(_named(given, "taskId"))
-    except (NotFound, Invalid) as error:
-        raise _Refused(_WRONG, error.message, 200) from error
+    view = read(_named(given, "taskId"))
     if view.status is Status.CANCELLED:
         return _state(view.task, "cancelled")
     if not view.status.done:

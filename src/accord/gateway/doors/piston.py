@@ -75,12 +75,13 @@ def runtimes() -> Response:
 
 
 def _runtimes() -> list[tuple[str, str]]:
+    """Return languages with their versions: first the usual ones, which executors prefer."""
     found = set()
     for executor in gateway().judicator.executors():
         for name, told in executor.info.languages.items():
             version = _VERSION.search(told)
-            found.add((name.partition("@")[0], version[0] if version else "0"))
-    return sorted(found)
+            found.add(("@" in name, name.partition("@")[0], version[0] if version else "0"))
+    return list(dict.fromkeys((name, version) for _, name, version in sorted(found)))
 
 
 @door.post("/execute")
@@ -92,7 +93,7 @@ def execute() -> Response:
     wanted = _RANGE.fullmatch(asked.version)
     wish = (wanted[1] or "") if wanted else asked.version
     known = [version for name, version in _runtimes() if name == chosen.name]
-    version = max((v for v in known if f"{v}.".startswith(wish and f"{wish}.")), default="")
+    version = next((v for v in known if f"{v}.".startswith(wish and f"{wish}.")), "")
     if not wanted or not version:
         there = ", ".join(known) or "none"
         raise Invalid(

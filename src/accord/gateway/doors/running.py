@@ -33,16 +33,18 @@ def check_caller() -> None:
     caller()
 
 
-def submitted(door: str, document: Mapping[str, Any], *, once: bool = True) -> Task:
+def submitted(
+    door: str, document: Mapping[str, Any], *, once: bool = True, key: str | None = None
+) -> Task:
     """Return the task of this content. With ``once``, the user's earlier one is taken if there is one that
-    can still end, or that has a result.
+    can still end, or that has a result. Without, only one with the same idempotency ``key`` is.
     """
     who = caller()
     who.need(Role.SUBMITTER)
-    about = {"labels": {"door": door}, "keep": KEPT}
-    task = (add_once if once else add)(who, about | dict(document))
+    new = {"labels": {"door": door}, "keep": KEPT, **document}
+    task = add_once(who, new) if once else add(who, new, key)
     next_large()
-    return _again(task) if status_of(task) is Status.CANCELLED else task
+    return _again(task) if once and status_of(task) is Status.CANCELLED else task
 
 
 def ended(task: Task, wait: float) -> Task:

@@ -53,14 +53,14 @@ _LANGUAGES = [
     "typescript",
 ]
 """The languages of SandboxFusion that Accord has, by its names."""
-_BLOCK = re.compile(r"```[^\n`]*\n(.*?)(?:```|\Z)", re.DOTALL)
+_BLOCK = re.compile(r"```([^\n`]*)\n(.*?)(?:```|\Z)", re.DOTALL)
 
 _CALL = """\
 import contextlib, json, runpy, sys
 names = {}
 exec("from typing import *; from collections import *; from functools import *; from itertools import *;"
      "from heapq import *; from bisect import *; from math import *; import collections, functools, heapq,"
-     "itertools, bisect, math, random, re, string, sys", names)
+     "itertools, bisect, math, random, re, string, sys; del pow", names)
 arguments = json.load(sys.stdin)
 with contextlib.redirect_stdout(sys.stderr):
     made = runpy.run_path("solution.py", names)
@@ -204,10 +204,9 @@ def evaluate() -> Response:
             "special_judge_program does not work here. Put the problem on the platform, with a checker.",
             field="config.extra.special_judge_program",
         )
-    blocks = _BLOCK.findall(asked.completion)
-    code = blocks[-1] if blocks else asked.completion
+    code = _code(asked.completion, _language(config.language))
     document = {
-        "language": _language(config.language),
+        "language": config.language,
         "limits": limits_of(config.run_timeout),
         "stop_at_failure": not config.extra.get("run_all_cases", True),
         **_compile(config.language, config.compile_timeout),
@@ -217,25 +216,41 @@ def evaluate() -> Response:
     return json_answer({"id": 0, "extracted_code": code, **_verdicts(task, document["cases"])})
 
 
+def _code(completion: str, language: str) -> str:
+    """Return the program in the answer of a model: its last block in this language, else its last block."""
+    chosen = preset(language)
+    blocks: list[tuple[str, str]] = _BLOCK.findall(completion) or [("", completion)]
+    own = [one for one in blocks if one[0].strip().lower() in (chosen.name, *chosen.aliases)]
+    return (own or blocks)[-1][1]
+
+
+def _lines(given: object) -> str:
+    """Return an input or output as text. Some data sets have it as a list of lines."""
+    return "\n".join(map(str, given)) if isinstance(given, list) else str(given)
+
+
 def _judged(tests: TestCases, code: str, language: str) -> Mapping[str, Any]:
     """Return source and cases of a task."""
+    if len(tests.input) != len(tests.output):
+        raise Invalid("Give as many outputs as inputs.", field="output")
+    pairs = zip(tests.input, tests.output, strict=True)
     if tests.type == "stdin_stdout":
-        pairs = zip(tests.input, tests.output, strict=False)
         return {
             "source": code,
-            "cases": [{"stdin": str(given), "expected": str(made)} for given, made in pairs],
+            "cases": [{"stdin": _lines(given), "expected": _lines(made)} for given, made in pairs],
         }
     if language != "python":
         raise Invalid(f"Tests of the type {tests.type[:50]!r} work only for python.", field="type")
     if tests.type == "function_call":
         call = _CALL.replace("NAME", repr(tests.fn_name))
-        pairs = zip(tests.input, tests.output, strict=False)
         return {
             "source": {"files": {"main.py": call, "solution.py": code}},
             "cases": [{"stdin": json.dumps(a), "expected": json.dumps(b)} for a, b in pairs],
             "expected": {"type": "json"},
         }
     if tests.type == "assert":
+        if not tests.test:
+            raise Invalid("Give the code with the assertions as test.", field="test")
         check = f"\ncheck({tests.entry_point})" if tests.entry_point else ""
         return {"source": f"{code}\n{tests.test}{check}\n", "cases": [{}]}
     known = "stdin_stdout, function_call and assert"
