@@ -85,7 +85,7 @@ bench: $(DEV) ## Measure, beside a control taken in the same run
 # presets but Kotlin, which needs 350 MB.
 TOOLS := chromium:chromium thrift:thrift-compiler make:make gcc:gcc g++:g++ /usr/bin/python3:python3 perl:perl \
   node:nodejs npm:npm tsc:node-typescript javac:default-jdk-headless go:golang-go rustc:rustc ruby:ruby php:php-cli php:php-mbstring \
-  lua:lua5.4 mcs:mono-mcs Rscript:r-base-core sqlite3:sqlite3 \
+  php:php-bcmath php:php-gmp lua:lua5.4 mcs:mono-mcs Rscript:r-base-core sqlite3:sqlite3 \
   etcd:etcd-server ip:iproute2 nft:nftables systemd-analyze:systemd \
   /usr/sbin/dockerd:docker.io /usr/sbin/iptables:iptables mmdebstrap:mmdebstrap
 

@@ -198,7 +198,13 @@ LANGUAGES: dict[str, tuple[Request, Expected]] = {
         {"status": "compile_failed"},
     ),
     "typescript with what the runtime has": (
-        program("typescript", "console.log([3, 1].at(-1));"),
+        program(
+            "typescript",
+            "declare const process: any;\n"
+            "let lines: import('node:readline').Interface, timer: NodeJS.Timeout, data: Buffer;\n"
+            "function logged(...all: any[]) {}\nclass A { @logged f() {} }\n"
+            "console.log([3, 1].at([2].findLastIndex(n => n > 2)));",
+        ),
         "1\n",
     ),
     "rust as a project of cargo": (
@@ -250,6 +256,58 @@ LANGUAGES: dict[str, tuple[Request, Expected]] = {
     ),
     "a program that clears the screen": (
         program("python", "import os, sys\nsys.exit(os.system('clear 2>&1 | grep TERM') == 0)"),
+        "",
+    ),
+    "java with main in an inner class": (
+        program("java", f"class A {{ static class B {{ {JAVA} {{ System.out.print(1); }} }} }}"),
+        "1",
+    ),
+    "c of several files with options": (
+        files(
+            "c",
+            files={"main.c": USES_UTIL.replace("4", "N"), **UTIL},
+            compile={"args": ["-DN=4"]},
+        ),
+        "8\n",
+    ),
+    # The sanitizer itself crashes at random on some kernels.
+    "the sanitizer looks for no leaks": (program("bash", "echo $ASAN_OPTIONS"), "detect_leaks=0\n"),
+    "c# with pointers": (
+        program("c#", "class A { unsafe static int Main() { int x = 0; return *&x; } }"),
+        "",
+    ),
+    "python that raises its stack": (
+        program("python", "from resource import *\nsetrlimit(RLIMIT_STACK, (1 << 29, -1))"),
+        "",
+    ),
+    "bash that raises its stack": (program("bash", "ulimit -s unlimited"), ""),
+    "bash that asks for the system": (program("bash", "test -s /etc/os-release"), ""),
+    "php that opens its input by name": (
+        program("php", "<?php readfile('/dev/stdin');", "in"),
+        "in",
+    ),
+    "php with a wrong assertion": (
+        program("php", "<?php assert(1 == 2);"),
+        {"status": "run_failed"},
+    ),
+    "ruby deep recursion": (
+        program("ruby", "def d(n)\n n == 0 ? 0 : 1 + d(n - 1)\nend\np d(100000)"),
+        "100000\n",
+    ),
+    "ruby that is live": (program("ruby", "puts 1; exit!(0)", execute={"live": True}), "1\n"),
+    "ruby at its time limit": (
+        program("ruby", "puts 1; Process.kill('XCPU', $$); sleep"),
+        {"verdict": "time_limit", "stdout": "1\n"},
+    ),
+    "perl at its time limit": (
+        program("perl", "print 1; kill XCPU, $$; sleep"),
+        {"verdict": "time_limit", "stdout": "1"},
+    ),
+    "rust of the edition that cargo names": (
+        files(
+            "rust",
+            files={"Cargo.toml": 'edition = "2015"', "main.rs": "fn main() { let async = 1; }"},
+        ),
         "",
     ),
     "the user has a name": (

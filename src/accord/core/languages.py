@@ -83,7 +83,7 @@ def _all_files(compiler: str, pattern: str) -> str:
     included = rf"""sed -nE 's/^\s*#\s*include\s*"(.*\.c[a-z+]*)".*/\1:*\/\1/p' {pattern}"""
     return (
         "shopt -s globstar nullglob; "
-        f"GLOBIGNORE=$({included} | paste -sd:); {compiler} {pattern} -lm"
+        f'GLOBIGNORE=$({included} | paste -sd:); {compiler} {pattern} -lm "$@"'
     )
 
 
@@ -113,7 +113,9 @@ _SELDOM_GO = (
     "|^(cmd|debug|go|image|net|testing|plugin|expvar|simd|database|crypto/(tls|x509))(/|$)"
 )
 """Packages of Go's library that take long to compile, and that hardly any program in a box uses."""
-_MCS = ("mcs", "-optimize", "-r:System.Numerics.dll", "-out:main.exe")
+_MCS = ("mcs", "-optimize", "-unsafe", "-r:System.Numerics.dll", "-out:main.exe")
+_KOTLINC = ("kotlinc", "-jvm-target", "1.8", "-include-runtime", "-d", "main.jar")
+_RUSTC = ("bash", f"{AIDS}/rust.sh")
 
 PRESETS: Mapping[str, Preset] = {
     preset.name: preset
@@ -179,6 +181,7 @@ PRESETS: Mapping[str, Preset] = {
             package="nodejs node-typescript",
             compile=(
                 *("tsc", "--target", "es2021", "--lib", "es2022", "--module", "commonjs"),
+                *("--moduleDetection", "force", "--experimentalDecorators"),
                 *("--esModuleInterop", "--typeRoots", AIDS, f"{AIDS}/node.d.ts", "main.ts"),
             ),
             aid="node.d.ts",
@@ -211,8 +214,8 @@ PRESETS: Mapping[str, Preset] = {
             suffixes=(".kt",),
             aliases=("kt",),
             package="kotlin",
-            compile=("kotlinc", "main.kt", "-include-runtime", "-d", "main.jar"),
-            compile_all=("shopt -s globstar; kotlinc **/*.kt -include-runtime -d main.jar"),
+            compile=(*_KOTLINC, "main.kt"),
+            compile_all=(*_KOTLINC, "."),
             run=("java", "-XX:+UseSerialGC", "-jar", "main.jar"),
             probe=("bash", "-c", "kotlinc -version 2>&1 | grep -o 'kotlinc-.*'"),  # after warnings
             env={"JAVA_OPTS": f"-Xmx1024M {' '.join(QUICK_JAVA)}"},
@@ -264,9 +267,9 @@ PRESETS: Mapping[str, Preset] = {
             suffixes=(".rs",),
             aliases=("rs", "rustc"),
             package="rustc",
-            compile=("rustc", "-O", "--edition", "2021", "-o", "main", "main.rs"),
-            compile_all="for file in *.rs src/main.rs main.rs; do test -e $file && main=$file; done; "
-            "rustc -O --edition 2021 -o main $main",
+            compile=_RUSTC,
+            compile_all=_RUSTC,
+            aid="rust.sh",
             run=("./main",),
             probe=("rustc", "--version"),
             mounts=("~/.cargo/bin", "~/.rustup"),
@@ -281,6 +284,7 @@ PRESETS: Mapping[str, Preset] = {
             package="ruby",
             run=("ruby", "main.rb"),
             probe=("ruby", "--version"),
+            env={"RUBY_THREAD_VM_STACK_SIZE": str(32 << 20)},  # 300,000 calls instead of 10,000
         ),
         Preset(
             name="perl",
@@ -297,10 +301,10 @@ PRESETS: Mapping[str, Preset] = {
             title="PHP",
             file="main.php",
             suffixes=(".php",),
-            package="php-cli php-mbstring",
+            package="php-cli php-mbstring php-bcmath php-gmp",
             run=(
                 *("php", "-d", "memory_limit=-1", "-d", "display_errors=stderr"),
-                *("-d", "log_errors=0", "main.php"),
+                *("-d", "log_errors=0", "-d", "zend.assertions=1", "main.php"),
             ),
             probe=("php", "--version"),
         ),

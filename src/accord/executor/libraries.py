@@ -96,7 +96,9 @@ class Libraries:
             return None
         matches = re.findall(library.flags, text) if library.flags else []
         flags = sorted({flag[:2]: flag for flag in matches}.values())
-        seen = msgspec.json.encode((version, toolchain, library, flags))
+        seen = msgspec.json.encode(
+            (version, toolchain, library, flags, preset.aid and aid(preset.aid))
+        )
         place = self._folder / hashlib.sha256(seen).hexdigest()
         if place.name not in self._failed and not _is_current(place):
             self._wanted[place.name] += 1

@@ -50,6 +50,7 @@ from accord.executor.jobs import Job, JobTable, StopReason, without_result
 from accord.executor.libraries import Libraries, aid
 from accord.executor.sandbox.archive import LARGEST_TEXT, can_run, settled, write_all
 from accord.executor.sandbox.command_run import SEALS
+from accord.executor.sandbox.layout import STDIN
 from accord.executor.spool import Capture, Spool
 from accord.executor.toolchains import Toolchain, Toolchains, environment, fitted, go_limit
 from accord.ports.reports import Assignment, Finished
@@ -338,7 +339,7 @@ class ReplicaRun:
     def _held(self, size: int, chunks: Iterable[bytes]) -> int:
         small = size <= _SMALL_STDIN
         if small:
-            fd = os.memfd_create("stdin", os.MFD_CLOEXEC | os.MFD_ALLOW_SEALING)
+            fd = os.memfd_create(STDIN, os.MFD_CLOEXEC | os.MFD_ALLOW_SEALING)
         else:
             fd, path = tempfile.mkstemp(prefix="stdin-", dir=self._folder.parent)
             Path(path).unlink()
@@ -398,7 +399,7 @@ class ReplicaRun:
             stdin=stdin,
             processors=0 if step is self._spec.compile else self._tools.jobs.processors(self._job),
             last=last,
-            recorded=recorded,
+            recorded=recorded or argv[0] in ("perl", "ruby"),  # for the signal at a time limit
             own_interpreter=max(self._spec.redundancy.min_quorum, quorum_of(self._task)) > 1,
         )
 

@@ -25,6 +25,10 @@ PATH = "/usr/local/bin:/usr/bin:/bin"
 _PROBE_LIMITS = Limits(wall=120.0, cpu=20.0, memory=1024 * MIB, output=64 << 10)
 _VERSION_LENGTH = 200
 _LARGEST_STACK = 128 * MIB
+_PERL_FLUSHES = (
+    "-M5;$SIG{NUM63}=$SIG{XCPU}=sub{select STDOUT;$|=1;$SIG{$_[0]}='DEFAULT';kill $_[0],$$}"
+)
+"""The flag by which Perl writes what it holds back when it gets the signal of a time limit."""
 
 _log = logs.get("executor.toolchains")
 
@@ -153,6 +157,7 @@ def environment(*more: Mapping[str, str]) -> dict[str, str]:
     env = {"PATH": PATH, "HOME": "/box", "USER": "box", "LANG": "C.UTF-8", "TMPDIR": "/tmp"}  # noqa: S108 - of the box
     # Programs that clear the screen want a terminal, and those for contests open files without a judge.
     env |= {"TERM": "dumb", "ONLINE_JUDGE": "1"}
+    env["ASAN_OPTIONS"] = "detect_leaks=0"  # the search needs ptrace, and fails a right program
     for variables in more:
         env.update(variables)
     return env
@@ -173,6 +178,10 @@ def fitted(argv: tuple[str, ...], limits: Limits, own: str = "") -> tuple[str, .
         flags = [f"--max-old-space-size={heap}", f"--stack-size={stack * 1000}"]
         flags += [f"--require={own}/output.js"] if own else []
         return (argv[0], *flags, *argv[1:])
+    if name == "ruby" and own:
+        return (argv[0], f"-r{own}/output.rb", *argv[1:])
+    if name == "perl":
+        return (argv[0], _PERL_FLUSHES, *argv[1:])
     return argv
 
 

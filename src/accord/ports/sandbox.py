@@ -44,7 +44,8 @@ class Command(msgspec.Struct, frozen=True, kw_only=True):
     processors: int = 0
     """The number of processors that it may use; 0: all of the machine."""
     recorded: bool = False
-    """True if it gets a pipe as descriptor 3, by which it may tell of its end; see ``Ran.record``."""
+    """True if it gets a pipe as descriptor 3, by which it may tell of its end; see ``Ran.record``. At
+    a time limit, it also gets a signal before it is killed, to write what it holds back."""
     own_interpreter: bool = False
     """True if a Python program must not be a fork of a Python that others were forks of: strings have the
     same hashes there, so sets have the same order."""
@@ -157,8 +158,8 @@ class Sandbox(Protocol):
     @property
     def recorder(self) -> str:
         """The folder in every box that is first on PYTHONPATH where a Python program is ``recorded``:
-        by what is there it tells of an exception that it does not catch. Its ``output.js`` is for Node.js.
-        Empty where boxes have none.
+        by what is there it tells of an exception that it does not catch. The files ``output.*`` are for
+        Node.js and Ruby. Empty where boxes have none.
         """
 
     def isolation(self) -> Isolation:

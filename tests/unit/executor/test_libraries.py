@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import subprocess
 import threading
 from pathlib import Path
 
@@ -11,7 +12,7 @@ import pytest
 
 from accord.core.languages import PRESETS, Library
 from accord.executor import libraries as module
-from accord.executor.libraries import Libraries
+from accord.executor.libraries import Libraries, aid
 from accord.executor.toolchains import Toolchain
 from tests.support.clock import FakeClock
 from tests.support.scripted_sandbox import Act, ScriptedSandbox
@@ -71,6 +72,14 @@ def test_it_is_made_again_when_a_header_has_changed(tmp_path):
         assert len(sandbox.runs) == made
 
 
+def test_it_is_made_again_when_our_own_part_of_it_has_changed(tmp_path):
+    libraries = Libraries(
+        tmp_path, ScriptedSandbox({"make it": Act(files={"x": b"x"})}), FakeClock()
+    )
+    presets = (msgspec.structs.replace(PRESETS[name], library=LIBRARY) for name in ("java", "rust"))
+    assert len({libraries.of(one, "cc", TOOLCHAIN, "1", threading.Event()) for one in presets}) == 2
+
+
 def test_nobody_waits_for_what_only_saves_time(tmp_path):
     going = threading.Event()
     sandbox = ScriptedSandbox({"make it": Act(files={"x": b"x"}, until=going)})
@@ -116,3 +125,13 @@ def test_who_asks_for_one_after_the_other_does_not_keep_a_processor_busy(tmp_pat
     clock.advance(3601)
     assert until(lambda: found("3"), what="another one")
     assert len(sandbox.runs) == 2
+
+
+@pytest.mark.parametrize(("error", "code"), [("only allowed in Rust 2024", 0), ("a typo", 1)])
+def test_rust_takes_the_newest_edition_only_for_programs_that_need_it(tmp_path, error, code):
+    rustc = tmp_path / "rustc"  # that of the machine may be older than this edition
+    rustc.write_text(f'#!/bin/bash\n[[ $* == *2024 ]] || ! echo "error: {error}"')
+    rustc.chmod(0o755)
+    env = {"PATH": f"{tmp_path}:/usr/bin:/bin"}
+    done = subprocess.run(["bash", "-c", aid("rust.sh")], cwd=tmp_path, env=env, check=False)
+    assert done.returncode == code

@@ -77,9 +77,17 @@ class Compile {
             }
             CompilationUnitTree unit = event.getCompilationUnit();
             String prefix = unit.getPackageName() == null ? "" : unit.getPackageName() + ".";
-            for (Tree tree : unit.getTypeDecls()) {
+            lookAtAll(unit.getTypeDecls(), prefix);
+        }
+
+        void lookAtAll(List<? extends Tree> trees, String prefix) {
+            for (Tree tree : trees) {
                 if (tree instanceof ClassTree) {
-                    look((ClassTree) tree, prefix);
+                    ClassTree type = (ClassTree) tree;
+                    look(type, prefix);
+                    if (best == null) {
+                        lookAtAll(type.getMembers(), prefix + type.getSimpleName() + "$");
+                    }
                 }
             }
         }
@@ -92,7 +100,7 @@ class Compile {
             boolean open = type.getModifiers().getFlags().contains(Modifier.PUBLIC);
             int found = quality + (type.getSimpleName().contentEquals("Main") ? 2 : 0) + (open ? 1 : 0);
             if (found > rank) {
-                rank = found;
+                rank = prefix.endsWith("$") ? 0 : found; // any outer class goes before an inner one
                 best = prefix + type.getSimpleName();
             }
         }

@@ -51,7 +51,7 @@ _DIGITS = 15
 """Of a number that the init may give: microseconds, KiB or bytes."""
 SEALS = fcntl.F_SEAL_SEAL | fcntl.F_SEAL_SHRINK | fcntl.F_SEAL_GROW | fcntl.F_SEAL_WRITE
 FLUSH_SIGNAL = 63
-"""Tells a Python program to write what it has printed, and to end (see python/usercustomize.py)."""
+"""Tells an interpreter to write what it has printed, and to end (see python/usercustomize.py)."""
 _FLUSH_TIME = 0.2
 """Seconds that it has for this."""
 _INIT_PROCESSES = 1
@@ -393,7 +393,8 @@ def _rlimits(limits: Limits, counted: bool) -> tuple[bytes, ...]:  # noqa: FBT00
         resource.RLIMIT_CPU: (seconds, seconds + 1),
         resource.RLIMIT_FSIZE: (limits.file, limits.file),
         resource.RLIMIT_NOFILE: (files, files),
-        resource.RLIMIT_STACK: (stack, stack),
+        # Programs for contests raise it. The stack counts as memory.
+        resource.RLIMIT_STACK: (stack, resource.getrlimit(resource.RLIMIT_STACK)[1]),
         resource.RLIMIT_CORE: (0, 0),
     }
     if not counted:  # else the control group does it, whatever the uid has in other containers

@@ -14,7 +14,10 @@ from accord.ports.sandbox import Mount
 
 WORK = "/box"
 RECORDER = "/etc/accord/python"
-"""The folder of the code that runs within programs, for exceptions of Python and output of Node.js."""
+"""The folder of the code that runs within programs: for exceptions of Python, output of Node.js and Ruby."""
+STDIN = "/../dev/stdin"
+"""The name of the file in memory that holds the input. PHP follows links by their text, so for /dev/stdin it
+reads "/memfd:NAME (deleted)". With this name, that is a link which leads to the input."""
 PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 PYTHON_ENV = {"PATH": "/usr/local/bin:/usr/bin:/bin", "HOME": WORK, "LANG": "C.UTF-8"}
 """The variables with which the first process starts where Python programs are forks of it."""
@@ -55,7 +58,7 @@ def files(uid: int = INSIDE_ID) -> dict[str, str]:
 @functools.cache
 def recorder() -> dict[str, str]:
     """Return the files of the folder ``RECORDER``, by path."""
-    names = ("usercustomize.py", "accord_exception.py", "output.js")
+    names = ("usercustomize.py", "accord_exception.py", "output.js", "output.rb")
     return {f"{RECORDER}/{name}": (PYTHON / name).read_text(encoding="utf-8") for name in names}
 
 
@@ -104,6 +107,7 @@ def guarded() -> list[str]:
 def system() -> list[str]:
     """Return the arguments that show the system directories, read-only."""
     arguments = ["--dir", "/etc", "--ro-bind", "/usr", "/usr"]
+    arguments += ["--symlink", "/usr/lib/os-release", "/etc/os-release"]
     for name in TOP:
         path = Path("/", name)
         if path.is_symlink():
@@ -133,6 +137,7 @@ def scratch(disk: int) -> list[str]:
     size = ["--size", str(disk)]
     return [
         *("--proc", "/proc", "--dev", "/dev"),
+        *("--symlink", "stdin", "/dev/stdin (deleted)"),  # see STDIN
         *("--perms", "1777", *size, "--tmpfs", "/dev/shm"),  # noqa: S108 - paths in the box
         *("--mqueue", "/dev/mqueue"),  # where the init sees whether any is left
         *("--remount-ro", "/dev"),  # a tmpfs without a bound otherwise
