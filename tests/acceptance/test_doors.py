@@ -126,6 +126,7 @@ class Solution:
             {"type": "assert", "test": "def check(f):\n    assert f() == 1", "entry_point": "one"},
             [True],
         ),
+        ("exit()", {"type": "assert", "test": "assert one() == 1"}, [False]),
     ],
 )
 def test_all_tests_of_a_problem_go_in_one_request(platform, completion, tests, passed):

@@ -69,6 +69,11 @@ with contextlib.redirect_stdout(sys.stderr):
 print(json.dumps(found, default=list))
 """
 """Calls a function of ``solution.py`` with the arguments of a case, and prints what it returns as JSON."""
+_LOAD = """\
+with __import__("contextlib").suppress(SystemExit):
+    exec(compile(open("solution.py", "rb").read(), "solution.py", "exec"))
+"""
+"""Runs ``solution.py`` so that assertions follow, also if it ends with ``exit()``."""
 
 _REPEATED = 1 << 20
 """Characters of what a compiler says, in all tests together."""
@@ -252,7 +257,8 @@ def _judged(tests: TestCases, code: str, language: str) -> Mapping[str, Any]:
         if not tests.test:
             raise Invalid("Give the code with the assertions as test.", field="test")
         check = f"\ncheck({tests.entry_point})" if tests.entry_point else ""
-        return {"source": f"{code}\n{tests.test}{check}\n", "cases": [{}]}
+        files = {"main.py": f"{_LOAD}{tests.test}{check}\n", "solution.py": code}
+        return {"source": {"files": files}, "cases": [{}]}
     known = "stdin_stdout, function_call and assert"
     raise Invalid(f"type must be one of {known}.", field="config.provided_data.test_cases.type")
 
