@@ -176,12 +176,12 @@ class Simulated:
         """What a poll is assigned."""
         return self._report(poll=True, vacant=vacant, wait=wait).assign
 
-    def finish(self, given) -> None:
-        """Report them as done."""
+    def finish(self, given, end=None) -> None:
+        """Report them as done; ``end`` returns the result of each."""
         from accord.ports.reports import Finished
 
         ends = tuple(
-            Finished(task=a.task.id, number=a.number, registration=a.registration, end=self._end)
+            Finished(task=a.task.id, number=a.number, registration=a.registration, end=end() if end else self._end)
             for a in given
         )
         if ends:

@@ -25,9 +25,6 @@ from accord.core.limits import amount
 from accord.core.user import Role, Token, User, hash_of
 from accord.ports.store import Store
 
-MOST = 1000.0
-"""The highest weight of a user. The lowest is one divided by it."""
-
 tokens = Typer(no_args_is_help=True, help="Manage tokens. Users and nodes need them for access.")
 users = Typer(no_args_is_help=True, help="Manage users and their share of the executors.")
 
@@ -186,8 +183,6 @@ def weight(
 
     Example: accord user weight ada 2
     """
-    if not 1 / MOST <= value <= MOST:
-        raise CliError(f"The weight must lie between {1 / MOST:g} and {MOST:g}.")
     name = _change(user, config, data, weight=value)
     print(f"{name} has weight {value:g}")
 
@@ -216,5 +211,7 @@ def _change(user: str, config: Path | None, data: Path | None, **changes: object
     with opened_store(config, data) as store:
         known = next((one for one in store.users() if one.name == name), None)
         known = known or User(name=name, created=store.now())
-        store.put_user(msgspec.structs.replace(known, **changes))
+        changed = msgspec.structs.replace(known, **changes)
+        changed.check()
+        store.put_user(changed)
     return name

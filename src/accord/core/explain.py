@@ -79,6 +79,16 @@ def explain(task: Task, around: Surroundings) -> str:
     return text + _dispute(task) + _assimilating(task) + _membership(task)
 
 
+def is_stuck(needs: RequirementClass, around: Surroundings) -> bool:
+    """Return whether no executor would take tasks with these needs, even with free slots."""
+    return not any(takes_work(e) and satisfies(e, needs, around.weakest) for e in around.executors)
+
+
+def why_stuck(task: Task, needs: RequirementClass, around: Surroundings) -> str:
+    """Return why no executor takes the queue in which this task is the first."""
+    return _sending(task, needs, around)
+
+
 def plainly(task: Task, status: Status) -> str:
     """Return the explanation for people who see nothing of the machines."""
     if status in _PLAIN:
@@ -188,8 +198,7 @@ def _kept_from(task: Task, around: Surroundings) -> str:
 def _sending(task: Task, needs: RequirementClass, around: Surroundings) -> str:
     """Return who could take it and when its turn comes, or which pool starts somebody who can."""
     known = promise(around.pools, needs, around.weakest)
-    able = any(takes_work(e) and satisfies(e, needs, around.weakest) for e in around.executors)
-    if known is None or able:
+    if known is None or not is_stuck(needs, around):
         return _taking(task, needs, around)
     pool = known.pool
     if known.trouble:
@@ -215,8 +224,9 @@ def _taking(task: Task, needs: RequirementClass, around: Surroundings) -> str:
         return f"{_why_apart(task, able)}{_unsendable_in(task, around)}"
     online = [e for e in matching if takes_work(e)]
     if not online:
-        states = ", ".join(f"{e.name} is {e.state}" for e in matching)
-        return f"The executors that can run it take no tasks now: {states}."
+        states = ", ".join(f"{e.name} is {e.state}" for e in matching[:NAMED])
+        more = f", and {len(matching) - NAMED} more" if len(matching) > NAMED else ""
+        return f"The executors that can run it take no tasks now: {states}{more}."
     return f"{_of(len(online), around)} {_queue(around)}{_kept(task, online)}"
 
 

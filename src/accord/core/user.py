@@ -9,7 +9,7 @@ from typing import Annotated
 import msgspec
 
 from accord.core.documents import bound
-from accord.core.errors import StorageFull
+from accord.core.errors import Invalid, StorageFull
 from accord.core.ids import TokenId, UserName
 from accord.core.limits import amount
 
@@ -17,6 +17,8 @@ AUDITOR = UserName("accord-audits")
 """The user of audits. No real user has them, so they count against none. Their programs are those of all."""
 LOCAL_USER = UserName("local")
 """Whoever calls over loopback where no token is needed."""
+HEAVIEST = 1000.0
+"""The highest weight of a user. The lowest is one divided by it."""
 
 
 class Role(enum.StrEnum):
@@ -43,6 +45,15 @@ class User(msgspec.Struct, frozen=True, kw_only=True):
     """With twice the weight a user's tasks get twice as much of the executors, where others wait too."""
     storage: int | None = None
     """Bytes that the user can store; None: as many as all others (``judicator.user_storage``)."""
+
+    def check(self) -> None:
+        """Raise Invalid for a weight or a limit that nobody can have."""
+        if not 1 / HEAVIEST <= self.weight <= HEAVIEST:
+            raise Invalid(
+                f"The weight must lie between {1 / HEAVIEST:g} and {HEAVIEST:g}.", field="weight"
+            )
+        if not 0 <= (self.storage or 0) <= 1 << 60:
+            raise Invalid("The storage must lie between 0 and a billion GiB.", field="storage")
 
 
 class Token(msgspec.Struct, frozen=True, kw_only=True):
@@ -75,6 +86,15 @@ class Token(msgspec.Struct, frozen=True, kw_only=True):
     def alive(self, now: float) -> bool:
         """Return whether it is accepted at ``now``."""
         return self.revoked is None and (self.expires is None or now < self.expires)
+
+
+class Accounts(msgspec.Struct, frozen=True, kw_only=True):
+    """Some users, and their valid tokens without the hashes."""
+
+    users: tuple[User, ...] = ()
+    tokens: tuple[Token, ...] = ()
+    more: bool = False
+    """True if more users match."""
 
 
 def hash_of(secret: str) -> str:

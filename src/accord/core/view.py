@@ -15,6 +15,7 @@ from collections.abc import Mapping
 import msgspec
 
 from accord.core.assignment import next_class, queue_key
+from accord.core.checking import points_of
 from accord.core.dependencies import holders
 from accord.core.disclosure import disclosed
 from accord.core.errors import InvalidTransition
@@ -145,7 +146,7 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
     problem: ProblemName | None = None
     problem_version: int | None = None
     score: float | None = None
-    """The points that its tests made. None until there is a verdict."""
+    """The points that its tests or cases made. None until there is a verdict."""
 
 
 class Page(msgspec.Struct, frozen=True, kw_only=True):
@@ -279,8 +280,14 @@ def summary_of(task: Task, phases: Mapping[int, Phase] | None = None) -> Summary
         parameters=_brief(task.parameters),
         problem=ProblemName(tests.problem) if tests else None,
         problem_version=tests.version if tests else None,
-        score=result.points if result and tests else None,
+        score=_score(task, result) if result else None,
     )
+
+
+def _score(task: Task, result: Result) -> float | None:
+    if task.spec.tests:
+        return result.points
+    return sum(points_of(task.spec, result)) if task.spec.cases else None
 
 
 def _brief(parameters: Mapping[str, Scalar]) -> Mapping[str, Scalar]:

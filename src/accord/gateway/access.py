@@ -31,6 +31,7 @@ from werkzeug.exceptions import TooManyRequests
 from accord import logs
 from accord.config import GatewaySettings, Settings, is_loopback
 from accord.core import metrics
+from accord.core.activity import Backlog
 from accord.core.batch import Batch, BatchView
 from accord.core.course import shares
 from accord.core.disclosure import disclosed, is_secret
@@ -104,6 +105,8 @@ class Services(msgspec.Struct, frozen=True, kw_only=True):
     """Takes a place for a request that is held open. Raises TooManyRequests."""
     glance: Callable[[str], Glance]
     """Returns the whole at a moment, perhaps a second old. The name is empty."""
+    backlog: Callable[[str], Backlog]
+    """Returns what waits and why, perhaps a second old. The name is empty."""
     large: Mapping[UserName, threading.Semaphore]
     """For each user the turns of their large documents."""
 

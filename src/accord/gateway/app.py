@@ -120,6 +120,7 @@ def make_api(kind: type[T], judicator: Judicator, settings: Settings, clock: Clo
         token_of=access.TokenCache(judicator.authenticate, clock),
         warning_of=access.Cache(partial(_warning, judicator), clock, _WARNING_KEPT),
         glance=access.Cache(lambda _: glance(judicator), clock, _GLANCE_KEPT),
+        backlog=access.Cache(lambda _: judicator.backlog(), clock, _GLANCE_KEPT),
         hold=access.holder(settings.gateway),
         large=access.turns(),
     )

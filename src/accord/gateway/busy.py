@@ -9,7 +9,7 @@ from collections.abc import Callable
 from typing import Any, TypeVar
 
 import gevent
-from flask import g, has_app_context
+from flask import current_app, g, has_app_context
 from gevent import monkey, threadpool
 
 T = TypeVar("T")
@@ -131,3 +131,18 @@ def _threads() -> Any:
 _rounds: defaultdict[str, threading.Lock] = defaultdict(threading.Lock)
 _turns: defaultdict[str, threading.Lock] = defaultdict(threading.Lock)
 """Both by user: for ``let_others`` and for ``apart``."""
+
+
+_PIECES = 500
+"""Pieces of a page that are made within a few milliseconds."""
+
+
+def rendered(name: str, **values: Any) -> str:
+    """Return a page that may be long. Others go on while it is made."""
+    current_app.update_template_context(values)
+    pieces = []
+    for number, piece in enumerate(current_app.jinja_env.get_template(name).generate(values)):
+        pieces.append(piece)
+        if not number % _PIECES:
+            let_others()
+    return "".join(pieces)

@@ -21,6 +21,7 @@ _replace = msgspec.structs.replace
 _HIDDEN = frozenset(
     {
         "activity",
+        "backlog",
         "certificate",
         "credit",
         "figures",

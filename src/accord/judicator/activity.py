@@ -5,12 +5,13 @@ second make a few bars on a page.
 from __future__ import annotations
 
 import threading
-from collections import deque
+from collections import defaultdict, deque
 from collections.abc import Callable, Iterator, Mapping
+from operator import attrgetter
 
 import msgspec
 
-from accord.core.activity import WINDOW, Activity, Ended, Run
+from accord.core.activity import WINDOW, Activity, Ended, Run, summed
 from accord.core.executor import Executor
 from accord.core.ids import ExecutorName
 from accord.core.replica import Outcome, Replica, ReplicaState, Verdict
@@ -18,10 +19,16 @@ from accord.core.task import Task
 from accord.judicator.connections import Key
 
 replace = msgspec.structs.replace
+_END = attrgetter("end")
 
 SHORT = 0.5
 """Seconds. Shorter runs that follow each other in a slot are told together."""
-_MOST = 120
+_LONGEST = 3.0
+"""Seconds of a bar of short runs. All of them count until its end has left the minute."""
+_BARS = 1200
+"""Bars that are told. If there are more, only the latest faults are, beside sums."""
+_FAULTS = 200
+_MOST = 240
 """Bars of one slot that are kept."""
 
 
@@ -41,12 +48,16 @@ class _Slot:
             last
             and together
             and run.begin - last.end < SHORT
-            and last.end - last.begin < SHORT * last.number
+            and last.end - last.begin < min(_LONGEST, SHORT * last.number)
         ):
-            runs[-1] = replace(last, end=run.end, number=last.number + 1)
+            runs[-1] = replace(
+                last, end=run.end, number=last.number + 1, seconds=last.seconds + run.seconds
+            )
         else:
             runs.append(replace(run, slot=self._number))
         self.end = run.end
+        while runs[0].end < run.end - WINDOW:
+            runs.popleft()
 
     def all(self) -> list[Run]:
         return [run for runs in self._runs.values() for run in runs]
@@ -75,9 +86,11 @@ class RecentRuns:
 
     def _note(self, task: Task, replica: Replica, now: float) -> None:
         running = replica.state is ReplicaState.IN_PROGRESS
+        seconds = 0.0 if running else _seconds(replica, now)
         run = Run(
             executor=replica.executor or ExecutorName(""),
-            begin=now - (0.0 if running else _seconds(replica, now)),
+            begin=now - seconds,
+            seconds=seconds,
             end=now,
             kind=_kind(replica),
             task=task.id,
@@ -91,14 +104,14 @@ class RecentRuns:
                 self._add(run)
 
     def _add(self, run: Run) -> None:
-        """Put a run that ended into a slot that was free."""
+        """Put a run that ended into the slot that became free last before it began."""
         slots = self._slots.setdefault(run.executor, [])
-        free = next((slot for slot in slots if slot.end <= run.begin), None)
+        free = max((slot for slot in slots if slot.end <= run.begin), key=_END, default=None)
         if free is None and len(slots) < self._number(run.executor):
             free = _Slot(len(slots))
             slots.append(free)
         # Without a free one, the clocks of two machines differ a little.
-        (free or min(slots, key=lambda slot: slot.end)).add(run)
+        (free or min(slots, key=_END)).add(run)
 
     def _number(self, name: ExecutorName) -> int:
         executor = self._executors(name)
@@ -112,16 +125,28 @@ class RecentRuns:
         recent = [run for run in ended if run.end > now - WINDOW]
         if len(recent) < len(ended) // 2:
             self._forget(now)
-        return Activity(now=now, runs=(*recent, *self._going(going, now)))
+        if len(recent) <= _BARS:
+            return Activity(now=now, runs=(*recent, *self._going(going, recent, now)))
+        faults = sorted((run for run in recent if run.kind is Ended.FAULT), key=_END)
+        others = [run for run in recent if run.kind is not Ended.FAULT] + faults[:-_FAULTS]
+        runs = (*faults[-_FAULTS:], *self._going(going, [], now))
+        return Activity(now=now, runs=runs, sums=summed(others, now))
 
-    def _going(self, runs: list[Run], now: float) -> Iterator[Run]:
-        """Yield the runs that go on: as many as there are slots, since others wait at their executor."""
-        held: dict[ExecutorName, int] = {}
+    def _going(self, runs: list[Run], ended: list[Run], now: float) -> Iterator[Run]:
+        """Yield the runs that go on, the oldest in the slot that is free for longest. They are as many as
+        there are slots, since others wait at their executor.
+        """
+        ends: defaultdict[ExecutorName, dict[int, float]] = defaultdict(dict)
+        for run in sorted(ended, key=_END):
+            ends[run.executor][run.slot] = run.end
+        held: defaultdict[ExecutorName, list[Run]] = defaultdict(list)
         for run in runs:
-            slot = held.get(run.executor, 0)
-            if slot < self._number(run.executor):
-                held[run.executor] = slot + 1
-                yield replace(run, slot=slot, end=now)
+            held[run.executor].append(run)
+        for name, own in held.items():
+            slots = range(min(self._number(name), len(own) + len(ends[name])))
+            free = sorted((ends[name].get(slot, 0.0), slot) for slot in slots)
+            for run, (_, slot) in zip(own, free, strict=False):
+                yield replace(run, slot=slot, end=now, seconds=now - run.begin)
 
     def _forget(self, now: float) -> None:
         with self._lock:

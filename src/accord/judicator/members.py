@@ -21,7 +21,7 @@ from accord.core.errors import AccordError, NotFound
 from accord.core.executor import Executor
 from accord.core.ids import ExecutorName
 from accord.core.metrics import gathered
-from accord.core.user import Role, Token, User
+from accord.core.user import Accounts, Role, Token, User
 from accord.judicator.courses import CourseBook
 from accord.judicator.leader import Leadership
 from accord.judicator.shared import Shared
@@ -126,7 +126,11 @@ class Members:
             return own
         others = [m for m in self._registry.judicators() if m.name != self._me.name]
         seen = (own, *ask_all(self._activity_of, others, PATIENCE))
-        return Activity(now=own.now, runs=tuple(run for one in seen if one for run in one.runs))
+        return Activity(
+            now=own.now,
+            runs=tuple(run for one in seen if one for run in one.runs),
+            sums=tuple(sum_ for one in seen if one for sum_ in one.sums),
+        )
 
     def _activity_of(self, member: Member) -> Activity | None:
         """Return None where it does not answer: the list of judicators tells of it."""
@@ -182,6 +186,29 @@ class Members:
 
     def tokens(self) -> list[Token]:
         return self._store.tokens()
+
+    def accounts(self, text: str, limit: int) -> Accounts:
+        found = [one for one in self._store.users() if text.lower() in one.name.lower()]
+        names, now = {one.name for one in found[:limit]}, self._store.now()
+        alive = (one for one in self._store.tokens() if one.user in names and one.alive(now))
+        return Accounts(
+            users=tuple(found[:limit]),
+            tokens=tuple(msgspec.structs.replace(one, hash="") for one in alive),
+            more=len(found) > limit,
+        )
+
+    def set_quotas(self, user: User) -> None:
+        ids.name(user.name, "user")
+        known = (one.created for one in self._store.users() if one.name == user.name)
+        user.check()
+        self._store.put_user(msgspec.structs.replace(user, created=next(known, self._store.now())))
+
+    def revoke_token(self, id_: ids.TokenId) -> None:
+        token = self._store.token_by_id(id_)
+        if token is None:
+            raise NotFound("There is no such token. List the users again.")
+        if token.revoked is None:
+            self.put_token(msgspec.structs.replace(token, revoked=self._store.now()))
 
 
 class Statistics:

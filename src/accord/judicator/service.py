@@ -4,7 +4,7 @@ It has no state that it could not read from the store again, so any judicator ov
 any call. Each call of the port is a method of the same name in one of these modules:
 
 =============== ==============================================================================
-``tasks``       add, cancel, retry, purge, search, counts, dead, explain
+``tasks``       add, cancel, retry, purge, search, counts, dead, explain, backlog
 ``reading``     get, follow, certificate, public_key
 ``batches``     all calls about batches
 ``environments`` all calls about environments
@@ -13,7 +13,7 @@ any call. Each call of the port is a method of the same name in one of these mod
 ``storage``     storage, and all calls about blobs
 ``reports``     report: executors bring results and take work (with ``claims`` and ``evaluator``)
 ``executors``   executors, steer, credit; pools, fix_pool
-``members``     ping, judicators, certificates of nodes, tokens, figures, activity
+``members``     ping, judicators, certificates of nodes, users, tokens, figures, activity
 =============== ==============================================================================
 
 Besides, threads pass on the store's notices (``polls``), and do the duties of the leader (``leader``) and

@@ -7,8 +7,10 @@ from collections.abc import Callable, Mapping, Sequence
 import msgspec
 
 from accord.core import ids
+from accord.core.activity import Backlog, Waiting
+from accord.core.assignment import Queue
 from accord.core.errors import AccordError, AlreadyDone, Invalid, KeyReused, NotDone, NotFound
-from accord.core.explain import Surroundings, explain
+from accord.core.explain import Surroundings, explain, is_stuck, why_stuck
 from accord.core.ids import BatchId, TaskId, UserName
 from accord.core.lifecycle import CancelRequested, Origin, Replayed, submitted, unfit
 from accord.core.limits import Limits
@@ -17,7 +19,7 @@ from accord.core.policy import Policy
 from accord.core.replica import Content
 from accord.core.rules import check_task
 from accord.core.task import Assimilation, NewTask, Scalar, Task, contents_in
-from accord.core.view import Groups, Page, Query, Status, end_of, status_of
+from accord.core.view import TOTAL_CEILING, Groups, Page, Query, Status, end_of, status_of
 from accord.judicator.dependencies import Dependencies
 from accord.judicator.evaluator import Evaluator
 from accord.judicator.executors import ExecutorControl, PoolRecords
@@ -32,7 +34,7 @@ from accord.ports.store import Store
 MOST_TASKS = 100
 """Tasks of one call."""
 MOST_GROUPS = 200
-"""Of dead letters in one answer."""
+"""Of dead letters, or of waiting tasks, in one answer."""
 
 
 class Adding:
@@ -292,3 +294,30 @@ class Tasks:
             dependencies=self._dependencies.states(view.task),
         )
         return explain(view.task, around)
+
+    def backlog(self) -> Backlog:
+        around = Surroundings(
+            now=self._store.now(),
+            executors=tuple(self._control.executors()),
+            weakest=self._weakest,
+            pools=self._scaling.pools().all,
+            policy=self._policy,
+        )
+        firsts = self._store.queues()
+        classes = {queue.class_: queue.needs for queue in map(Queue.parse, firsts)}
+        fits = {class_: not is_stuck(needs, around) for class_, needs in classes.items()}
+        found: dict[tuple[UserName, str], Waiting] = {}
+        for key in sorted(firsts, key=lambda key: fits[Queue.parse(key).class_])[:MOST_GROUPS]:
+            queue, id_ = Queue.parse(key), firsts[key]
+            why = self._storage.held(queue.user)
+            if not why and not fits[queue.class_] and (task := self._store.get([id_]).get(id_)):
+                why = why_stuck(task, queue.needs, around)
+            alike = found.get((queue.user, why))
+            found[queue.user, why] = Waiting(
+                user=queue.user,
+                number=self._store.queued(key, most=TOTAL_CEILING) + (alike.number if alike else 0),
+                stuck=bool(why),
+                why=why or "Waiting for a turn on an executor.",
+                task=id_,
+            )
+        return Backlog(all=tuple(sorted(found.values(), key=lambda w: (not w.stuck, -w.number))))

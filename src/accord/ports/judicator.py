@@ -6,7 +6,7 @@ suite runs on both, so the wire cannot change a meaning. All methods raise from 
 ``core.errors``; ``Unavailable`` is raised by the remote one alone.
 
 A new call needs a method here, one of the same name in a part of the service, and a line in
-``rpc/judicator.thrift``.
+``rpc/accord.thrift``.
 """
 
 from __future__ import annotations
@@ -16,11 +16,11 @@ from typing import Protocol
 
 import msgspec
 
-from accord.core.activity import Activity
+from accord.core.activity import Activity, Backlog
 from accord.core.batch import Batch, BatchPage, BatchQuery, BatchView, NewBatch
 from accord.core.course import Course, CourseChange, Courses, Enrolment
 from accord.core.executor import Credit, Executor
-from accord.core.ids import BatchId, Digest, ExecutorName, TaskId, UserName
+from accord.core.ids import BatchId, Digest, ExecutorName, TaskId, TokenId, UserName
 from accord.core.problem import (
     ProblemEntry,
     ProblemPage,
@@ -34,7 +34,7 @@ from accord.core.replica import Phase
 from accord.core.scaling import PoolRecord, Pools
 from accord.core.scoreboard import Verdicts
 from accord.core.task import Environment, Environments, NewTask, Task
-from accord.core.user import Storage, Token
+from accord.core.user import Accounts, Storage, Token, User
 from accord.core.view import Groups, Page, Query, Status
 from accord.ports.nodes import Nodes
 from accord.ports.registry import Member
@@ -359,6 +359,20 @@ class ClusterCalls(Protocol):
 
     def activity(self, everywhere: bool) -> Activity:  # noqa: FBT001  # a fact on the wire
         """Return what ran in the last minute: as this judicator saw it, or as all that answer did."""
+
+    def backlog(self) -> Backlog:
+        """Return the tasks that wait for an executor, by user and reason; of at most 200 queues, first those
+        that are stuck.
+        """
+
+    def accounts(self, text: str, limit: int) -> Accounts:
+        """Return the first users whose names have this text, in any case."""
+
+    def set_quotas(self, user: User) -> None:
+        """Set the weight and the storage of a user, who may be new. Invalid."""
+
+    def revoke_token(self, id_: TokenId) -> None:
+        """End a token. A repeat changes nothing. NotFound."""
 
     def executors(self) -> list[Executor]:
         """Return all executors that are known, with how they stand with each class of tasks. Who was drained

@@ -581,6 +581,17 @@ service Judicator {
   /** What ran in the last minute, as a document; `everywhere`: as all judicators saw it. */
   binary activity(1: bool everywhere) throws (1: Fault fault)
 
+  /** A Backlog document: the tasks that wait for an executor, by user and reason. */
+  binary backlog() throws (1: Fault fault)
+
+  /** An Accounts document: the first users whose names have this text. */
+  binary accounts(1: string text, 2: i64 limit) throws (1: Fault fault)
+
+  /** Set the weight and the storage that a User document has. */
+  void set_quotas(1: binary user) throws (1: Fault fault)
+
+  void revoke_token(1: string id) throws (1: Fault fault)
+
   /** The members of etcd and MongoDB; none on a platform of one machine. */
   list<Server> servers() throws (1: Fault fault)
 

@@ -17,7 +17,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from accord.core import documents, ids
-from accord.core.activity import Activity
+from accord.core.activity import Activity, Backlog
 from accord.core.batch import Batch, BatchPage, BatchQuery, BatchView, NewBatch
 from accord.core.course import Course, CourseChange, Courses, Enrolment
 from accord.core.errors import AccordError, Corrupt, Invalid, TooLarge, all_errors
@@ -35,7 +35,7 @@ from accord.core.replica import CaseResult, Failure, ManyCases, Raised, Result
 from accord.core.scaling import PoolRecord, Pools
 from accord.core.scoreboard import Verdicts
 from accord.core.task import Environment, Environments, NewTask, Task
-from accord.core.user import Storage, Token
+from accord.core.user import Accounts, Storage, Token, User
 from accord.core.view import Groups, Page, Query
 from accord.ports.reports import Finished
 from accord.rpc.idl import WIRE
@@ -125,7 +125,10 @@ _SENT = {
 """Documents that callers send, and so many values each may hold of whatever size."""
 _GIVEN = (
     *(
+        Accounts,
         Activity,
+        Backlog,
+        User,
         Batch,
         BatchPage,
         BatchView,

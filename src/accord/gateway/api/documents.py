@@ -285,7 +285,7 @@ class SummaryOut(ApiDocument):
     problem: str | None = Field(description="The problem to which it was submitted.")
     problem_version: int | None = Field(description="The version that judges it.")
     score: float | None = Field(
-        description="Of a submission to a problem; null until it is judged."
+        description="Of a task with cases, or a submission to a problem; null until it is judged."
     )
 
 

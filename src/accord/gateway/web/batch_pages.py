@@ -10,7 +10,7 @@ from flask import Blueprint, redirect, render_template, request, url_for
 from werkzeug.wrappers import Response as BaseResponse
 
 from accord.core.batch import RETRIED, Batch, BatchStatus, BatchView
-from accord.core.errors import AlreadyDone, NotFound
+from accord.core.errors import Invalid, AlreadyDone, NotFound
 from accord.core.ids import TaskId
 from accord.core.parameters import Axis, Range, Rows, Values, spelled
 from accord.core.view import Query, Status
@@ -57,16 +57,19 @@ class FinishingTask(msgspec.Struct, frozen=True, kw_only=True):
 
 
 @blueprint.get("")
-def index() -> str:
+def index() -> tuple[str, int]:
     """Show the list; its filters are the API's parameters."""
     given = {name: values for name, values in request.args.lists() if any(values)}
     labels = {name: values for name, values in given.items() if name == "label"}
     query = BatchListQuery.model_validate({**{n: v[0] for n, v in given.items()}, **labels})
-    page = batch_page_out(gateway().judicator.batches(batches_query(query, caller())))
+    try:
+        page = batch_page_out(gateway().judicator.batches(batches_query(query, caller())))
+    except Invalid as wrong:  # the form comes back with it
+        return render_template("batches.html", query=query, error=wrong.message), 422
     onward = None
     if page.next:
         onward = f"{url_for('.index')}?{urlencode({**given, 'cursor': page.next}, doseq=True)}"
-    return render_template("batches.html", page=page, query=query, next=onward)
+    return render_template("batches.html", page=page, query=query, next=onward), 200
 
 
 @blueprint.get("/<batch_id>")

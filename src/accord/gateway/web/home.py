@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from itertools import pairwise
 
 import msgspec
 
-from accord.core.activity import WINDOW, Activity, Ended, Run
+from accord.core.activity import WINDOW, Activity, Ended, Run, RunSum
 from accord.core.assignment import takes_work
 from accord.core.executor import Executor
 from accord.core.ids import ExecutorName, TaskId
@@ -16,6 +16,8 @@ from accord.gateway.glance import Glance
 
 _ORDER = (Ended.SUCCESS, Ended.CANCELLED, Ended.FAILED, Ended.FAULT, Ended.RUNNING)
 """What is drawn later covers what is drawn before."""
+_FILLED = 0.85
+"""The part of the rows of a machine that a full column takes, so that machines stay apart."""
 _NARROWEST = 0.15
 """Percent of the chart that a bar has at least."""
 
@@ -56,7 +58,11 @@ class Chart(msgspec.Struct, frozen=True, kw_only=True):
     machines: Sequence[Machine]
     bars: Sequence[Bar]
     joins: Sequence[Join]
+    columns: Mapping[Ended, str]
+    """Sums of runs, as an SVG path for each way to end."""
     rows: int
+    slots: int
+    """Of the executors that take work."""
     running: int
     ended: int
     faults: int
@@ -64,24 +70,23 @@ class Chart(msgspec.Struct, frozen=True, kw_only=True):
 
 def chart(seen: Glance, user: str, *, admin: bool) -> Chart:
     """Return the chart for a reader: only administrators can open the tasks of others."""
-    runs = _by_executor(seen.activity)
-    machines, bars, row = [], [], 0
-    for executor in sorted(seen.executors, key=lambda one: one.name):
-        own = runs.pop(executor.name, [])
-        if not own and not takes_work(executor):
-            continue
-        slots = max([executor.info.slots, *(run.slot + 1 for run in own)])
-        bars += [_bar(run, row, seen.activity.now, mine=admin or run.user == user) for run in own]
-        machines.append(_machine(executor, own, row, slots, seen.activity.now))
-        row += slots
+    activity = seen.activity
+    machines = _machines(activity, seen.executors)
+    bars = [
+        _bar(run, machines[run.executor].row, activity.now, mine=admin or run.user == user)
+        for run in activity.runs
+        if run.executor in machines
+    ]
     numbers = Counter[Ended]()
-    for run in seen.activity.runs:
+    for run in _all(activity):
         numbers[run.kind] += run.number
     return Chart(
-        machines=machines,
+        machines=list(machines.values()),
         bars=sorted(bars, key=lambda bar: _ORDER.index(bar.run.kind)),
         joins=list(_joins(bars)),
-        rows=row,
+        columns=_columns(activity, machines),
+        rows=sum(one.slots for one in machines.values()),
+        slots=sum(one.info.slots for one in seen.executors if takes_work(one)),
         running=numbers.pop(Ended.RUNNING, 0),
         ended=numbers.total(),
         faults=numbers[Ended.FAULT],
@@ -90,30 +95,53 @@ def chart(seen: Glance, user: str, *, admin: bool) -> Chart:
 
 def busy(activity: Activity, executors: Sequence[Executor]) -> dict[ExecutorName, int]:
     """Return the percent of the last minute in which the slots of each executor were busy."""
-    runs = _by_executor(activity)
-    return {e.name: _busy(runs[e.name], e.info.slots, activity.now) for e in executors}
+    seconds: defaultdict[ExecutorName, float] = defaultdict(float)
+    for run in _all(activity):
+        before = max(0.0, activity.now - WINDOW - run.begin)
+        seconds[run.executor] += max(0.0, run.seconds - before)
+    return {
+        one.name: min(100, round(100 * seconds[one.name] / WINDOW / max(1, one.info.slots)))
+        for one in executors
+    }
 
 
-def _by_executor(activity: Activity) -> defaultdict[ExecutorName, list[Run]]:
-    runs: defaultdict[ExecutorName, list[Run]] = defaultdict(list)
+def _all(activity: Activity) -> Sequence[Run | RunSum]:
+    return [*activity.runs, *activity.sums]
+
+
+def _machines(activity: Activity, executors: Sequence[Executor]) -> dict[ExecutorName, Machine]:
+    """Return the executors that take work or ran something, one below the other."""
+    used = {one.executor: 1 for one in activity.sums}
     for run in activity.runs:
-        runs[run.executor].append(run)
-    return runs
+        used[run.executor] = max(used.get(run.executor, 0), run.slot + 1)
+    percent, found, row = busy(activity, executors), {}, 0
+    for one in sorted(executors, key=lambda one: one.name):
+        if one.name in used or takes_work(one):
+            slots = max(one.info.slots, used.get(one.name, 0))
+            found[one.name] = Machine(
+                name=one.name, state=one.state, row=row, slots=slots, busy=percent[one.name]
+            )
+            row += slots
+    return found
 
 
-def _busy(runs: Sequence[Run], slots: int, now: float) -> int:
-    seconds = sum(run.end - max(run.begin, now - WINDOW) for run in runs)
-    return min(100, round(100 * seconds / WINDOW / max(1, slots)))
-
-
-def _machine(executor: Executor, runs: list[Run], row: int, slots: int, now: float) -> Machine:
-    return Machine(
-        name=executor.name,
-        state=executor.state,
-        row=row,
-        slots=slots,
-        busy=_busy(runs, slots, now),
-    )
+def _columns(activity: Activity, machines: Mapping[ExecutorName, Machine]) -> dict[Ended, str]:
+    """Return the sums as columns that stand on each other, as high as the slots that they kept busy."""
+    paths: defaultdict[Ended, list[str]] = defaultdict(list)
+    below: defaultdict[tuple[ExecutorName, float], float] = defaultdict(float)
+    for one in sorted(activity.sums, key=lambda one: -_ORDER.index(one.kind)):
+        machine, length = machines.get(one.executor), one.end - one.begin
+        if machine is None or length <= 0:
+            continue
+        room = machine.slots - below[one.executor, one.begin]
+        high = min(room, max(one.seconds / length, machine.slots / 20))
+        below[one.executor, one.begin] += high
+        left, wide = 100 * (1 - (activity.now - one.begin) / WINDOW), 94 * length / WINDOW
+        bottom = machine.row + machine.slots * (1 - _FILLED) + room * _FILLED
+        paths[one.kind].append(
+            f"M{left:.2f} {bottom:.2f}h{wide:.2f}v{-high * _FILLED:.2f}h{-wide:.2f}z"
+        )
+    return {kind: "".join(parts) for kind, parts in paths.items()}
 
 
 def _bar(run: Run, row: int, now: float, *, mine: bool) -> Bar:

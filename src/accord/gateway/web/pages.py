@@ -1,4 +1,4 @@
-"""The pages: submit, tasks, one task, executors, and signing in; batches have a module of their own.
+"""The pages: home, submit, one task, the machines, and signing in; the others have modules of their own.
 
 Forms are posted only from this site: ``access`` refuses what comes from another one.
 """
@@ -9,13 +9,11 @@ from collections import Counter
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any
-from urllib.parse import urlencode
 
 import msgspec
 from flask import (
     Blueprint,
     Response,
-    current_app,
     make_response,
     redirect,
     render_template,
@@ -33,13 +31,11 @@ from accord.core.ids import ExecutorName
 from accord.core.limits import EXECUTE_DEFAULTS
 from accord.core.task import Answer, Comparator, plain_types
 from accord.core.user import Role, hash_of
-from accord.core.view import Page as SearchPage
-from accord.core.view import Query, Status
+from accord.core.view import Query
 from accord.gateway.access import COOKIE, Caller, caller, gateway, needs_tokens
 from accord.gateway.api import dead as letters
 from accord.gateway.api import scaling
 from accord.gateway.api.documents import (
-    PageOut,
     ServerOut,
     SummaryOut,
     executor_out,
@@ -47,37 +43,38 @@ from accord.gateway.api.documents import (
 )
 from accord.gateway.api.nodes import credit_seen, executors_seen, languages_of, storage_out
 from accord.gateway.api.tasks import (
-    ListQuery,
     add,
-    query_of,
     read,
     read_to_change,
-    retried,
     send_input,
 )
-from accord.gateway.busy import let_others
+from accord.gateway.busy import rendered
 from accord.gateway.errors import STATUS_BY_CODE
 from accord.gateway.requests import parse_json
-from accord.gateway.web import batch_pages, course_pages, forms, pictures, problem_pages, task_page
+from accord.gateway.web import (
+    batch_pages,
+    course_pages,
+    forms,
+    pictures,
+    problem_pages,
+    task_list,
+    task_page,
+    user_pages,
+)
 from accord.gateway.web import home as home_page
-from accord.gateway.web.dots import dots
-from accord.gateway.web.progress import ANY_FAILING, PROGRESS
+from accord.gateway.web.progress import PROGRESS
 from accord.gateway.web.words import FILTERS
 
 blueprint = Blueprint("web", __name__)
 for _name, _filter in {**FILTERS, **PROGRESS}.items():
     blueprint.add_app_template_filter(_filter, _name)
-for _part in (batch_pages, course_pages, forms, pictures, problem_pages):
+for _part in (batch_pages, course_pages, forms, pictures, problem_pages, task_list, user_pages):
     blueprint.register_blueprint(_part.blueprint)
 
 Page = str | BaseResponse | tuple[str, int]
 
-_CHANGED = 200
-"""Tasks that one press of a button cancels or runs again."""
 _LATEST = 8
 """Tasks on the first page."""
-_PIECES = 500
-"""Pieces of a page that are made within a few milliseconds."""
 _LARGEST_SIGN_IN = 64 * 1024
 """Bytes of the one form that is read from people who are not known yet."""
 
@@ -145,31 +142,28 @@ def _viewer() -> Viewer | None:
     )
 
 
-_MENU = (
-    ("web.submit", "Run"),
-    ("web.tasks", "Tasks"),
-    ("web.batches.index", "Batches"),
-    ("web.problems.index", "Problems"),
-    ("web.courses.index", "Courses"),
-    ("web.dead", "Dead letters"),
+_RUN = ("web.submit", "Run")
+_TASKS = ("web.tasks.index", "Tasks")
+_PROBLEMS = ("web.problems.index", "Problems")
+_COURSES = ("web.courses.index", "Courses")
+_WORK = (_TASKS, ("web.batches.index", "Batches"), ("web.dead", "Dead letters"), _PROBLEMS)
+_ADMINISTRATION = (
+    _COURSES,
     ("web.executors", "Executors"),
+    ("web.pools", "Pools"),
     ("web.judicators", "Judicators"),
-    ("web.storage", "Storage"),
+    ("web.users.index", "Users"),
 )
 
 
-_COURSE = ("web.problems.index", "Problems")
-_TEACHING = (_COURSE, ("web.courses.index", "Courses"), ("web.courses.all_scores", "Scores"))
-
-
 def _menu(who: Caller) -> Sequence[tuple[str, str]]:
-    """Return the pages that are for the caller. Only administrators look after machines."""
-    if who.admin:
-        return _MENU
-    if not who.sees_machines:
-        first = _TEACHING if who.role.may(Role.TEACHER) else (_COURSE,)
-        return (*first, *_MENU[:2])
-    return [page for page in _MENU if page[1] not in {"Courses", "Executors", "Judicators"}]
+    """Return the pages that are for the caller. Only administrators look after machines and users."""
+    run = (_RUN,) if who.role.may(Role.SUBMITTER) else ()
+    if who.sees_machines:
+        more = _ADMINISTRATION if who.admin else ()
+        return (*run, *_WORK, *more, ("web.storage", "Storage"), ("web.api_start", "API"))
+    teaching = (_COURSES, ("web.courses.all_scores", "Scores"))
+    return (_PROBLEMS, *(teaching if who.role.may(Role.TEACHER) else ()), *run, _TASKS)
 
 
 @blueprint.errorhandler(Unauthenticated)
@@ -187,12 +181,12 @@ def home() -> Page:
     seen = gateway().glance("")
     mine = Query(user=None if who.admin else who.user, limit=_LATEST)
     latest = [SummaryOut.of(one) for one in gateway().judicator.search(mine).items]
-    return _rendered(
+    return rendered(
         "home.html",
         seen=seen,
         chart=home_page.chart(seen, who.user, admin=who.admin),
         latest=latest,
-        waiting=[one for one in seen.waiting if who.admin or one.user == who.user],
+        waiting=gateway().backlog("").of(mine.user),
     )
 
 
@@ -284,67 +278,6 @@ def _redundancy(form: MultiDict[str, str]) -> dict[str, Any]:
 
 
 # -- tasks -----------------------------------------------------------------------------------
-
-
-@blueprint.get("/tasks")
-def tasks() -> Page:
-    """Show the list; its filters are the API's parameters."""
-    given, query = _filters()
-    error, found = "", SearchPage(items=(), total=0)
-    try:
-        found = gateway().judicator.search(query_of(query, caller()))
-    except Invalid as wrong:  # the form comes back with it
-        error = wrong.message
-    page = PageOut.of(found)
-    onward = None
-    if page.next:
-        onward = url_for("web.tasks") + "?" + urlencode({**given, "cursor": page.next}, doseq=True)
-    text = _rendered(
-        "tasks.html",
-        page=page,
-        query=query,
-        dots=dots(found.items),
-        statuses=list(Status),
-        any_failing=ANY_FAILING,
-        next=onward,
-        error=error,
-        most=_CHANGED,
-    )
-    return (text, 422) if error else text
-
-
-def _filters() -> tuple[dict[str, list[str]], ListQuery]:
-    """Return the filters as the address has them, and checked."""
-    given = {name: values for name, values in request.args.lists() if any(values)}
-    lists = {name: values for name, values in given.items() if name in {"status", "label"}}
-    return given, ListQuery.model_validate({**{k: v[0] for k, v in given.items()}, **lists})
-
-
-@blueprint.post("/tasks")
-def change_all() -> Page:
-    """Cancel or run again what a list shows, as far as its tasks can be; then show the list."""
-    _, query = _filters()
-    cancel = request.form.get("verb") == "cancel"
-    wanted = query_of(query.model_copy(update={"limit": _CHANGED, "cursor": None}), caller())
-    for one in gateway().judicator.search(wanted).items:
-        if cancel and not one.status.done:
-            with suppress(AlreadyDone):  # it ended meanwhile
-                gateway().judicator.cancel(one.id)
-        elif not cancel and one.status.done and not one.problem:
-            retried(read_to_change(one.id), None)
-        let_others()
-    return redirect(f"{url_for('web.tasks')}?{request.query_string.decode()}", 303)
-
-
-def _rendered(name: str, **values: Any) -> str:
-    """Return a page that may be long. Others go on while it is made."""
-    current_app.update_template_context(values)
-    pieces = []
-    for number, piece in enumerate(current_app.jinja_env.get_template(name).generate(values)):
-        pieces.append(piece)
-        if not number % _PIECES:
-            let_others()
-    return "".join(pieces)
 
 
 @blueprint.get("/tasks/<task_id>")

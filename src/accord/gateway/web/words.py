@@ -21,6 +21,8 @@ _COLOURS = {
     "format_error": "danger",
     "failed": "danger",
     "cancelled": "secondary",
+    "pending": "waiting",
+    "retrying": "warning",
     "online": "success",
     "draining": "warning",
     "quarantined": "warning",
@@ -42,8 +44,17 @@ def words(name: str) -> str:
     return name.replace("_", " ")
 
 
+def many(number: int, noun: str) -> str:
+    """Return a number of things.
+
+    >>> many(1, "task"), many(2000, "task")
+    ('1 task', '2,000 tasks')
+    """
+    return f"{number:,} {noun}{'' if number == 1 else 's'}"
+
+
 def colour(status: str) -> str:
-    """Bootstrap's name for the colour that goes with a status; the word always stands beside it."""
+    """Return the name of the colour that goes with a status; the word always stands beside it."""
     return _COLOURS.get(status, "primary")
 
 
@@ -225,6 +236,7 @@ def share(used: float | None, limit: float) -> int:
 
 FILTERS: Mapping[str, Callable[..., Any]] = {
     "words": words,
+    "many": many,
     "colour": colour,
     "size": size,
     "seconds": seconds,

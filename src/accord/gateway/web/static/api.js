@@ -4,5 +4,5 @@ const apply = () => document.documentElement.classList.toggle("dark-mode", dark.
 dark.addEventListener("change", apply);
 apply();
 window.addEventListener("load", () => {
-  SwaggerUIBundle({ url: "openapi.json", dom_id: "#swagger-ui", deepLinking: true });
+  SwaggerUIBundle({ url: "openapi.json", dom_id: "#swagger-ui", defaultModelsExpandDepth: -1 });
 });
