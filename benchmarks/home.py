@@ -1,4 +1,4 @@
-"""The first page of the website on a full cluster: ``python -m benchmarks.home [--machines N] [--picture FILE]``.
+"""The first page on a full cluster: ``python -m benchmarks.home [--machines N] [--picture FILE]``.
 
 200 simulated slots end up to 1,000 runs a second for a minute; a tenth of them fail. Then they pause, so that
 the processor time of the page can be told from that of the runs. It needs Chromium.
@@ -60,7 +60,7 @@ def in_browser(page: Page, url: str) -> float:
     tools.send("Performance.enable", {"timeDomain": "threadTicks"})
     page.wait_for_timeout(6000)
     metrics = tools.send("Performance.getMetrics")["metrics"]
-    return next(one["value"] for one in metrics if one["name"] == "TaskDuration") / 6
+    return next(float(one["value"]) for one in metrics if one["name"] == "TaskDuration") / 6
 
 
 def main() -> None:
@@ -89,9 +89,12 @@ def main() -> None:
         print(f"browser: {in_browser(page, served.url):.0%} of a core")
         if options.picture:
             page.screenshot(path=options.picture, full_page=True)
-    text, took = under_load[-1].text, statistics.median(one.elapsed for one in under_load)
+    text, took = (
+        under_load[-1].text,
+        statistics.median(one.elapsed.total_seconds() for one in under_load),
+    )
     print(re.findall(r"([\d,]+)</strong> runs", text)[0], "runs in the last minute")
-    print(f"under load: {len(text) / 1000:.0f} kB in {1000 * took.total_seconds():.0f} ms")
+    print(f"under load: {len(text) / 1000:.0f} kB in {1000 * took:.0f} ms")
 
 
 if __name__ == "__main__":

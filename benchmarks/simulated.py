@@ -181,7 +181,12 @@ class Simulated:
         from accord.ports.reports import Finished
 
         ends = tuple(
-            Finished(task=a.task.id, number=a.number, registration=a.registration, end=end() if end else self._end)
+            Finished(
+                task=a.task.id,
+                number=a.number,
+                registration=a.registration,
+                end=end() if end else self._end,
+            )
             for a in given
         )
         if ends:

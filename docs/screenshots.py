@@ -44,6 +44,7 @@ def take(browser: Browser, url: str, folder: Path) -> None:
     page = browser.new_page(base_url=url, viewport=SIZE)
     page.set_default_timeout(120_000)
     page.goto("/submit")
+    page.locator("form[data-ready]").wait_for()
     page.get_by_role("button", name="Run", exact=True).click()
     page.locator("#verdict").wait_for()
     page.screenshot(path=folder / "run.png")
@@ -54,11 +55,15 @@ def take(browser: Browser, url: str, folder: Path) -> None:
         page.goto(f"/tasks/{wrong.id}")
         page.screenshot(path=folder / "task.png")
         runs = [
-            client.submit(SIMULATION, language="python", name=f"simulation {n}") for n in range(200)
+            client.submit(SIMULATION, language="python", name=f"simulation {n}") for n in range(360)
         ]
-        client.wait(runs[120].id)
+        client.wait(runs[310].id)
         page.goto("/")
         page.screenshot(path=folder / "home.png")
+        client.wait(runs[-1].id)
+        page.emulate_media(color_scheme="dark")
+        page.goto("/tasks")
+        page.screenshot(path=folder / "tasks.png")
 
 
 if __name__ == "__main__":

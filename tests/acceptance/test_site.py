@@ -99,6 +99,33 @@ def test_a_task_is_found_in_the_list(page: Page) -> None:
     expect(page.locator("main")).to_contain_text("exit code 3")
 
 
+def test_the_list_lives_and_takes_several_statuses_and_times_of_the_readers_zone(
+    browser: Browser, platform: RunningPlatform
+) -> None:
+    with browser.new_context(base_url=platform.url, timezone_id="Asia/Tokyo") as context:
+        page = context.new_page()
+        page.goto("/tasks?text=comes+later")
+        page.get_by_label("Added after").fill("2020-01-01T09:00")
+        page.get_by_text("any status").click()
+        for status in ("success", "run failed"):
+            page.get_by_role("checkbox", name=status).check()
+        page.get_by_role("button", name="Show").click()
+        page.wait_for_url(lambda url: "since=2020-01-01T00%3A00" in url)
+        expect(page.get_by_label("Added after")).to_have_value("2020-01-01T09:00")
+        with Client(platform.url) as client:
+            for code in (0, 1):
+                client.submit(f"raise SystemExit({code})", language="python", name="comes later")
+        expect(page.locator("#list").get_by_text("comes later")).to_have_count(2)
+
+
+def test_a_live_page_says_when_it_is_not_up_to_date(page: Page) -> None:
+    page.goto("/tasks")
+    page.context.set_offline(True)
+    expect(page.locator("#stale")).to_contain_text("not up to date")
+    page.context.set_offline(False)
+    expect(page.locator("#stale")).to_be_empty()
+
+
 def test_a_wrong_form_keeps_what_was_typed(page: Page) -> None:
     open_form(page)
     page.get_by_label("Source").fill("\n  indented = 1\n")
@@ -153,9 +180,7 @@ def test_a_phone_shows_it_without_scrolling_sideways(
         phone.goto(path)
         wider = "document.documentElement.scrollWidth - document.documentElement.clientWidth"
         assert phone.evaluate(wider) == 0
-        if path != "/api/swagger":
-            theme = phone.evaluate("document.documentElement.dataset.bsTheme")
-            assert theme == scheme
+        assert phone.evaluate("document.documentElement.dataset.bsTheme") == scheme
 
 
 @pytest.mark.timeout(600)  # thirty pages, each looked through by a thousand rules
@@ -173,7 +198,16 @@ def test_every_page_is_for_those_who_do_not_see_or_use_a_mouse_too(
     for scheme in ("light", "dark"):
         with browser.new_context(base_url=platform.url, color_scheme=scheme) as context:
             page = context.new_page()
-            for path in (*names, *tasks, "judicators", "storage", "sign-in", "api/start", "none"):
+            for path in (
+                *names,
+                *tasks,
+                "users",
+                "judicators",
+                "storage",
+                "sign-in",
+                "api/start",
+                "none",
+            ):
                 page.goto(f"/{path}")
                 violations = Axe().run(page).response["violations"]
                 found += [(scheme, path, one["id"], one["nodes"][0]["html"]) for one in violations]

@@ -78,7 +78,7 @@ from accord.core.task import (
     Tests,
     TokensComparator,
 )
-from accord.core.user import Role, Token, hash_of
+from accord.core.user import Role, Token, User, hash_of
 from accord.core.view import Query, Status
 from accord.ports.judicator import Figures, Judicator
 from accord.ports.reports import Assignment, Finished, Held, LiveInput, Orders
@@ -452,6 +452,16 @@ class _Listing:
             running.id: Ended.RUNNING,
         }
         assert {run.executor for run in found.values()} == {"e1"}
+
+    def test_the_backlog_tells_whose_tasks_wait_and_whether_they_are_stuck(
+        self, judicator: Judicator
+    ) -> None:
+        first, _ = judicator.add([a_new(), a_new()])
+        (found,) = judicator.backlog().all
+        assert (found.user, found.number, found.stuck) == (first.user, 2, True)
+        assert "There is no executor" in found.why
+        Machine(judicator).hello()
+        assert [one.stuck for one in judicator.backlog().all] == [False]
 
     def test_retry_makes_a_new_task_of_the_same_content(self, judicator: Judicator) -> None:
         machine = Machine(judicator)
@@ -1409,6 +1419,24 @@ class _Blobs:
 
 
 class _Tokens:
+    def test_accounts_have_quotas_and_valid_tokens_but_no_hashes(
+        self, judicator: Judicator
+    ) -> None:
+        token = _token_of(BOB)
+        judicator.put_token(token)
+        judicator.set_quotas(User(name=ANN, weight=2.0, storage=5))
+        first = judicator.accounts("", 1)
+        assert [(one.name, one.weight, one.storage) for one in first.users] == [(ANN, 2.0, 5)]
+        assert (first.more, first.tokens) == (True, ())
+        assert [(t.id, t.hash) for t in judicator.accounts("BO", 9).tokens] == [(token.id, "")]
+        for _ in range(2):
+            judicator.revoke_token(token.id)
+        assert judicator.accounts("", 9).tokens == ()
+        with pytest.raises(NotFound):
+            judicator.revoke_token(TokenId("none"))
+        with pytest.raises(Invalid):
+            judicator.set_quotas(User(name=ANN, weight=0.0))
+
     def test_a_token_is_known_by_its_hash_while_it_lives(
         self, judicator: Judicator, clock: FakeClock
     ) -> None:

@@ -4,14 +4,17 @@ from __future__ import annotations
 
 import html
 import io
+import json
 import re
 from typing import Any
 
 import msgspec
 import pytest
 
-from accord.core.replica import Verdict, content
+from accord.core.replica import CaseResult, Verdict, content
 from accord.core.task import NumbersComparator
+from accord.core.user import Role, hash_of
+from accord.gateway.web import task_list
 from tests.gateway.site import Executor, Site
 from tests.gateway.test_archives import a_zip
 from tests.support.builders import a_result, a_step_result
@@ -40,8 +43,8 @@ def test_home_shows_what_runs_and_why_others_wait(site: Site) -> None:
     page = site.get("/").text
     for task, kind in ((ended, "success"), (running, "running")):
         assert f'<a href="/tasks/{task["id"]}" tabindex="-1"><rect class="ended-{kind}"' in page
-    assert "1 of 2</strong> slots busy" in page
-    assert f'<a href="/tasks/{waiting["id"]}">Waiting for an executor. No executor' in page
+    assert "1 of 2</strong> slots free" in page
+    assert re.search(f'No executor has language rust.*<a href="/tasks/{waiting["id"]}">', page)
 
 
 def test_the_form_submits_exactly_what_was_typed(site: Site) -> None:
@@ -283,34 +286,81 @@ def test_the_list_filters_and_pages(site: Site) -> None:
     ids = [site.submit(execute={"command": "true"}, name=f"run {n}")["id"] for n in range(3)]
     page = site.get("/tasks?status=pending&text=run&limit=2&label=&since=&order=newest").text
     assert ids[2] in page
-    assert ids[0] not in page
+    assert ids[0] not in page.partition("<table")[2]
     (onward,) = re.findall(r'rel="next" href="([^"]+)"', page)
     assert ids[0] in site.get(onward.replace("&amp;", "&")).text
     assert "No tasks found" in site.get("/tasks?status=success").text
     assert site.get("/tasks?limit=0").status_code == 422
 
 
-def test_a_wrong_filter_is_told_and_the_others_stay(site: Site) -> None:
-    response = site.get("/tasks?label=nonsense&text=mine&status=failed")
+@pytest.mark.parametrize("path", ["/tasks", "/batches"])
+def test_a_wrong_filter_is_told_and_the_others_stay(shared: Site, path: str) -> None:
+    response = shared.get(f"{path}?label=nonsense&label=a:b&text=mine")
     assert response.status_code == 422
     assert 'role="alert"' in response.text
     assert 'value="mine"' in response.text
     assert 'value="nonsense"' in response.text
 
 
-def test_all_tasks_of_a_list_are_cancelled_and_run_again(site: Site) -> None:
-    for name in ("a1", "a2", "b1"):
-        site.submit(execute={"command": "true"}, name=name)
-    assert site.post("/tasks?text=a", data={"verb": "cancel"}).status_code == 303
-    items = (site.get("/api/v1/tasks").json or {})["items"]
-    assert {one["name"]: one["status"] for one in items} == {
-        "a1": "cancelled",
-        "a2": "cancelled",
-        "b1": "pending",
-    }
-    assert site.post("/tasks?status=cancelled", data={"verb": "retry"}).status_code == 303
-    again = site.get("/api/v1/tasks?status=pending").json or {}
-    assert sorted(one["name"] for one in again["items"]) == ["a1", "a2", "b1"]
+def change_all(site: Site, address: str, verb: str, token: str) -> str:
+    """Press a button of the list, and go on as a browser does. Return the last page."""
+    page = site.post(address, data={"verb": verb}, token=token).text
+    while onward := re.search(r'action="([^"]+)" data-continue', page):
+        fields = dict(re.findall(r'type="hidden" name="(\w+)" value="(\w+)"', page))
+        page = site.post(html.unescape(onward[1]), data=fields, token=token).text
+    return page
+
+
+def test_all_own_tasks_that_match_are_cancelled_run_again_and_downloaded(
+    guarded: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(task_list, "PORTION", 2)
+    ann, bob = (guarded.token(name, Role.SUBMITTER) for name in ("ann", "bob"))
+    for token, name in [*[(ann, "wanted")] * 5, (ann, "other"), (bob, "wanted")]:
+        guarded.submit(token, execute={"command": "true"}, name=name)
+    query = "text=wanted&order=oldest&limit=1"
+    assert "5 tasks cancelled" in change_all(guarded, f"/tasks?{query}", "cancel", ann)
+    assert "5 tasks started again" in change_all(guarded, f"/tasks?{query}", "retry", ann)
+    with guarded.get(f"/tasks.jsonl?{query}", token=ann) as download:
+        found = [json.loads(line)["status"] for line in download.data.splitlines()]
+    assert sorted(found) == ["cancelled"] * 5 + ["pending"] * 5
+
+
+def test_a_dot_leads_to_the_tasks_that_ended_alike(site: Site) -> None:
+    for verdict in [Verdict.OK] * 4 + [Verdict.RUNTIME_ERROR]:
+        site.submit(execute={"command": "true"}, name="mine")
+        site.executor.finish(site.executor.take(), a_result(verdict=verdict))
+    page = site.get("/tasks?text=mine").text
+    assert '?text=mine&amp;status=run_failed" tabindex="-1"><circle class="dot-danger"' in page
+
+
+def test_the_list_has_the_points_of_a_task(site: Site) -> None:
+    site.submit(execute={"command": "true"}, cases=[{"stdin": "", "expected": "", "points": 7.5}])
+    site.executor.finish(site.executor.take(), a_result(cases=(CaseResult(verdict=Verdict.OK),)))
+    assert ">7.5</td>" in site.get("/tasks").text
+
+
+def test_the_list_says_why_own_tasks_cannot_start(guarded: Site) -> None:
+    ann, bob = (guarded.token(name, Role.SUBMITTER) for name in ("ann", "bob"))
+    guarded.submit(ann)
+    assert "1 task in the queue cannot start" in guarded.get("/tasks", token=ann).text
+    assert "cannot start" not in guarded.get("/tasks", token=bob).text
+
+
+def test_only_an_administrator_sees_users_sets_quotas_and_revokes_tokens(guarded: Site) -> None:
+    ada, tina = guarded.token("ada", Role.ADMIN), guarded.token("tina", Role.TEACHER)
+    page = guarded.get("/users", token=ada).text
+    assert "<summary>teacher" in page
+    assert 'href="/pools"' in page
+    assert guarded.get("/users", token=tina).status_code == 403
+    for wrong in ({"weight": "0"}, {"storage": "1e11"}, {"storage": "much"}):
+        assert guarded.post("/users/tina", data=wrong, token=ada).status_code == 422
+    for token, status in ((tina, 403), (ada, 303)):
+        for path in ("/users/tina", "/users/tokens/tina-teacher/revoke"):
+            answer = guarded.post(path, data={"weight": "2", "storage": "0.5"}, token=token)
+            assert answer.status_code == status
+    assert [(u.weight, u.storage) for u in guarded.store.users()] == [(1, None), (2, 1 << 29)]
+    assert guarded.judicator.authenticate(hash_of(tina)) is None
 
 
 def test_executors_are_shown_and_steered(site: Site) -> None:

@@ -463,6 +463,20 @@ class Examples:
     def put_token(self) -> None:
         assert self.a_token().id
 
+    def backlog(self) -> None:
+        assert "all" in msgpack.decode(self.client.backlog())
+
+    def accounts(self) -> None:
+        assert msgpack.decode(self.client.accounts(self.a_token().user, 1))["users"]
+
+    def set_quotas(self) -> None:
+        self.client.set_quotas(msgpack.encode({"name": "heavy", "weight": 2.0}))
+
+    def revoke_token(self) -> None:
+        token = self.a_token()
+        self.client.revoke_token(token.id)
+        assert self.client.authenticate(token.hash).token is None
+
     def tokens(self) -> None:
         assert self.a_token().id in [token.id for token in self.client.tokens()]
 

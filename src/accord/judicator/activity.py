@@ -17,6 +17,7 @@ from accord.core.ids import ExecutorName
 from accord.core.replica import Outcome, Replica, ReplicaState, Verdict
 from accord.core.task import Task
 from accord.judicator.connections import Key
+from accord.ports.store import Store
 
 replace = msgspec.structs.replace
 _END = attrgetter("end")
@@ -28,6 +29,8 @@ _LONGEST = 3.0
 _BARS = 1200
 """Bars that are told. If there are more, only the latest faults are, beside sums."""
 _FAULTS = 200
+_CHECKED = 5.0
+"""Seconds after which the store is asked whether a run goes on."""
 _MOST = 240
 """Bars of one slot that are kept."""
 
@@ -74,18 +77,19 @@ class RecentRuns:
         self._executors = executors
         self._then = then
         self._lock = threading.Lock()
+        self._checked = 0.0
         self._open: dict[Key, Run] = {}
         self._slots: dict[ExecutorName, list[_Slot]] = {}
 
     def learn(self, before: Task, after: Task, now: float) -> None:
         if after.replicas is not before.replicas:
             for was, replica in zip(before.replicas, after.replicas, strict=False):
-                if was.state is not replica.state and replica.executor is not None:
+                if _goes_on(was) != _goes_on(replica) and replica.executor is not None:
                     self._note(after, replica, now)
         self._then(before, after, now)
 
     def _note(self, task: Task, replica: Replica, now: float) -> None:
-        running = replica.state is ReplicaState.IN_PROGRESS
+        running = _goes_on(replica)
         seconds = 0.0 if running else _seconds(replica, now)
         run = Run(
             executor=replica.executor or ExecutorName(""),
@@ -100,8 +104,22 @@ class RecentRuns:
         with self._lock:
             if running:
                 self._open[key] = run
-            elif self._open.pop(key, None) is not None:
+            else:
+                self._open.pop(key, None)
                 self._add(run)
+
+    def check(self, store: Store, now: float) -> None:
+        """Forget runs whose ends another judicator saw. The store is asked only every few seconds."""
+        with self._lock:
+            if now - self._checked < _CHECKED:
+                return
+            self._checked = now
+            old = [key for key, run in self._open.items() if now - run.begin > _CHECKED][:_BARS]
+        tasks = store.get(list({id_ for id_, _ in old})).values() if old else ()
+        going = {(t.id, r.number) for t in tasks for r in t.replicas if _goes_on(r)}
+        with self._lock:
+            for key in set(old) - going:
+                self._open.pop(key, None)
 
     def _add(self, run: Run) -> None:
         """Put a run that ended into the slot that became free last before it began."""
@@ -162,6 +180,10 @@ _KINDS: Mapping[Outcome | None, Ended] = {
     Outcome.ABORTED: Ended.CANCELLED,
     Outcome.DIDNT_NEED: Ended.CANCELLED,
 }
+
+
+def _goes_on(replica: Replica) -> bool:
+    return replica.state is ReplicaState.IN_PROGRESS
 
 
 def _kind(replica: Replica) -> Ended:

@@ -121,7 +121,9 @@ class Members:
         )
 
     def activity(self, everywhere: bool) -> Activity:  # noqa: FBT001  # as the port has it
-        own = self._runs.read(self._store.now())
+        now = self._store.now()
+        self._runs.check(self._store, now)
+        own = self._runs.read(now)
         if not everywhere or self._ask is None:
             return own
         others = [m for m in self._registry.judicators() if m.name != self._me.name]

@@ -3,11 +3,20 @@
 from __future__ import annotations
 
 import msgspec
+import pytest
 
 from accord.core.activity import WINDOW, Ended
 from accord.core.replica import Outcome, ReplicaState, Verdict
 from accord.judicator.activity import RecentRuns
-from tests.support.builders import NOW, a_result, a_step_result, a_task, a_task_id, sent
+from tests.support.builders import (
+    NOW,
+    a_result,
+    a_step_result,
+    a_task,
+    a_task_id,
+    an_executor,
+    sent,
+)
 
 replace = msgspec.structs.replace
 
@@ -31,9 +40,27 @@ def test_a_thousand_short_runs_are_a_few_bars_and_long_ones_stay_apart() -> None
     run(recent, 1001, NOW + 23, 2.0, Verdict.WRONG_ANSWER)
     run(recent, 1002, NOW + 26, 2.0, Verdict.WRONG_ANSWER)
     found = recent.read(NOW + 26).runs
-    assert [(one.number, one.kind) for one in found] == [
-        (1000, Ended.SUCCESS),
-        (1, Ended.FAILED),
-        (1, Ended.FAILED),
-    ]
+    assert len(found) < 10
+    assert sum(one.number for one in found if one.kind is Ended.SUCCESS) == 1000
+    assert [one.number for one in found if one.kind is Ended.FAILED] == [1, 1]
     assert recent.read(NOW + 26 + WINDOW).runs == ()
+
+
+def test_short_runs_without_a_pause_count_only_for_a_minute() -> None:
+    recent = RecentRuns(lambda _: None, lambda *_: None)
+    for number in range(1, 901):
+        run(recent, number, NOW + number / 5, 0.1, Verdict.OK)
+    found = recent.read(NOW + 180).runs
+    assert sum(one.number for one in found) == pytest.approx(300, rel=0.06)
+
+
+def test_too_many_bars_become_sums_that_keep_their_number_and_time() -> None:
+    executor = an_executor()
+    large = replace(executor, info=replace(executor.info, slots=40))
+    recent = RecentRuns(lambda _: large, lambda *_: None)
+    for number in range(1, 1501):
+        run(recent, number, NOW + number / 30, 1.0, Verdict.OK)
+    found = recent.read(NOW + 50)
+    assert len(found.runs) + len(found.sums) <= 60
+    assert sum(one.number for one in found.sums) == 1500
+    assert sum(one.seconds for one in found.sums) == pytest.approx(1500)

@@ -183,3 +183,16 @@ def test_a_reader_looks_by_itself_where_nobody_tells() -> None:
         assert not watch.wait(glance=0.0) or watch.wait(glance=0.0)
         clock.advance(0.2)
         assert not watch.wait(glance=0.5)
+
+
+def test_a_run_that_ends_at_another_judicator_is_drawn_once_and_as_ended(pair: Pair) -> None:
+    machine = pair.machine()
+    pair.add()
+    (given,) = machine.take()
+    turn(machine, pair.second)
+    pair.let_pass(6, machine)
+    assert [run.kind for run in pair.first.activity(False).runs] == ["running"]
+    machine.finish(given)
+    pair.let_pass(6, machine)
+    runs = [run for one in (pair.first, pair.second) for run in one.activity(False).runs]
+    assert [run.kind for run in runs] == ["success"]

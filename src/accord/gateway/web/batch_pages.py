@@ -10,7 +10,7 @@ from flask import Blueprint, redirect, render_template, request, url_for
 from werkzeug.wrappers import Response as BaseResponse
 
 from accord.core.batch import RETRIED, Batch, BatchStatus, BatchView
-from accord.core.errors import Invalid, AlreadyDone, NotFound
+from accord.core.errors import AlreadyDone, Invalid, NotFound
 from accord.core.ids import TaskId
 from accord.core.parameters import Axis, Range, Rows, Values, spelled
 from accord.core.view import Query, Status

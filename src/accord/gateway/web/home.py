@@ -48,8 +48,9 @@ class Join(msgspec.Struct, frozen=True, kw_only=True):
     """A line between two runs of one task."""
 
     place: float
-    top: int
-    bottom: int
+    """Where it leaves the earlier one: at its end, or where the later one begins beside it."""
+    row: int
+    to: Bar
 
 
 class Chart(msgspec.Struct, frozen=True, kw_only=True):
@@ -165,5 +166,5 @@ def _joins(bars: Iterable[Bar]) -> Iterable[Join]:
     for several in of_task.values():
         ordered = sorted(several, key=lambda bar: bar.run.begin)
         for one, other in pairwise(ordered):
-            top, bottom = sorted((one.row, other.row))
-            yield Join(place=other.start, top=top, bottom=bottom)
+            place = round(min(one.start + one.width, other.start), 2)
+            yield Join(place=place, row=one.row, to=other)

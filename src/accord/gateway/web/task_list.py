@@ -19,6 +19,7 @@ from accord.gateway.api.tasks import ListQuery, query_of, read_to_change, retrie
 from accord.gateway.busy import let_others, rendered
 from accord.gateway.requests import moment_of
 from accord.gateway.web.dots import plot
+from accord.gateway.web.progress import ANY_FAILING
 
 PORTION = 200
 """Tasks that are drawn as dots, changed by one request, or read at once for a download."""
@@ -47,6 +48,7 @@ def index() -> tuple[str, int]:
         chosen=",".join(query.status).split(","),
         times={"since": _in_field(query.since), "until": _in_field(query.until)},
         plot=plot(found.items),
+        any_failing=ANY_FAILING,
         statuses=list(Status),
         stuck=[one for one in waiting if one.stuck and who.sees_machines],
         address=cache(_address),

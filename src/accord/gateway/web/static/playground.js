@@ -77,6 +77,7 @@ function say(text, role) {
   said.role = role;
   said.textContent = text;
   document.getElementById("result").replaceChildren(said);
+  said.parentElement.scrollIntoView({ block: "nearest" });
 }
 
 function show(result, address) {
@@ -116,6 +117,6 @@ form.addEventListener("submit", run);
 form.addEventListener("keydown", (event) => {
   if (event.key === "Enter" && (event.ctrlKey || event.metaKey)) {
     event.preventDefault();
-    form.requestSubmit();
+    form.requestSubmit(form.querySelector("[formaction]")); // a key never costs an attempt at a problem
   }
 });

@@ -44,7 +44,11 @@ export function refresh(page, within = document) {
     const folds = (one) => [one, ...one.querySelectorAll("details")];
     const now = folds(fresh);
     folds(part).forEach((fold, place) => fold.open && now[place]?.setAttribute("open", ""));
-    if (part.outerHTML !== fresh.outerHTML) part.replaceWith(fresh);
+    if (part.outerHTML === fresh.outerHTML) continue;
+    const table = (one) => one.querySelector(".table-responsive") ?? one;
+    const { scrollLeft, scrollTop } = table(part);
+    part.replaceWith(fresh);
+    table(fresh).scrollTo(scrollLeft, scrollTop);
   }
   letScroll();
 }
