@@ -11,6 +11,7 @@ from typing import Any
 import msgspec
 import pytest
 
+from accord.core.activity import Activity, Ended, Run, RunSum
 from accord.core.replica import CaseResult, Verdict, content
 from accord.core.task import NumbersComparator
 from accord.core.user import Role, hash_of
@@ -326,12 +327,16 @@ def test_all_own_tasks_that_match_are_cancelled_run_again_and_downloaded(
     assert sorted(found) == ["cancelled"] * 5 + ["pending"] * 5
 
 
-def test_a_dot_leads_to_the_tasks_that_ended_alike(site: Site) -> None:
+def test_a_dot_leads_to_the_tasks_that_ended_alike_however_many_wait(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(task_list, "PORTION", 5)
     for verdict in [Verdict.OK] * 4 + [Verdict.RUNTIME_ERROR]:
         site.submit(execute={"command": "true"}, name="mine")
         site.executor.finish(site.executor.take(), a_result(verdict=verdict))
-    page = site.get("/tasks?text=mine").text
-    assert '?text=mine&amp;status=run_failed" tabindex="-1"><circle class="dot-danger"' in page
+    site.submit(execute={"command": "true"}, name="mine")
+    page = site.get("/tasks?limit=5&text=mine").text
+    assert 'text=mine&amp;status=run_failed" tabindex="-1"><circle class="dot-danger"' in page
 
 
 def test_the_list_has_the_points_of_a_task(site: Site) -> None:
@@ -411,3 +416,19 @@ def test_a_machine_without_slots_breaks_no_page(
     monkeypatch.setattr(idle, "_info", lambda: about)
     idle._report(poll=False)
     assert [site.get(page).status_code for page in ("/", "/executors")] == [200, 200]
+
+
+def test_home_draws_sums_as_columns_and_joins_a_fault_with_the_next_try(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    site.submit()
+    task, name = site.executor.take().task, site.executor.name
+    fault = Run(executor=name, begin=0, end=6, kind=Ended.FAULT, task=task.id, user=task.user)
+    again = msgspec.structs.replace(fault, begin=30, end=60, kind=Ended.RUNNING)
+    many = RunSum(executor=name, begin=12, end=15, kind=Ended.SUCCESS, number=999, seconds=6)
+    seen = Activity(now=60, runs=(fault, again), sums=(many,))
+    monkeypatch.setattr(site.judicator.shared.runs, "read", lambda _: seen)
+    page = site.get("/").text
+    assert '<line x1="10.0%" x2="50.0%"' in page
+    assert '<path class="ended-success" d="M20.00 2.00' in page
+    assert "1,000</strong> runs a minute" in page

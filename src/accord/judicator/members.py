@@ -19,7 +19,7 @@ from accord.core.activity import Activity
 from accord.core.assignment import Queue, takes_work
 from accord.core.errors import AccordError, NotFound
 from accord.core.executor import Executor
-from accord.core.ids import ExecutorName
+from accord.core.ids import ExecutorName, TokenId
 from accord.core.metrics import gathered
 from accord.core.user import Accounts, Role, Token, User
 from accord.judicator.courses import CourseBook
@@ -205,7 +205,7 @@ class Members:
         user.check()
         self._store.put_user(msgspec.structs.replace(user, created=next(known, self._store.now())))
 
-    def revoke_token(self, id_: ids.TokenId) -> None:
+    def revoke_token(self, id_: TokenId) -> None:
         token = self._store.token_by_id(id_)
         if token is None:
             raise NotFound("There is no such token. List the users again.")

@@ -62,7 +62,7 @@ from accord.gateway.web import (
     user_pages,
 )
 from accord.gateway.web import home as home_page
-from accord.gateway.web.progress import PROGRESS
+from accord.gateway.web.progress import DONE, PROGRESS
 from accord.gateway.web.words import FILTERS
 
 blueprint = Blueprint("web", __name__)
@@ -179,7 +179,7 @@ def home() -> Page:
     if not who.sees_machines:
         return redirect(url_for("web.problems.index"), 302)
     seen = gateway().glance("")
-    mine = Query(user=None if who.admin else who.user, limit=_LATEST)
+    mine = Query(user=None if who.admin else who.user, status=DONE, limit=_LATEST)
     latest = [SummaryOut.of(one) for one in gateway().judicator.search(mine).items]
     return rendered(
         "home.html",

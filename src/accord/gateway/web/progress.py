@@ -25,7 +25,8 @@ _FEWEST = 12
 """Buckets that a chart shows at least, so that a short batch is not one fat block."""
 
 _WAITING = frozenset({Status.PENDING, Status.RETRYING})
-FAILED = frozenset(s for s in Status if s.done) - {Status.CANCELLED, Status.SUCCESS}
+DONE = tuple(s for s in Status if s.done)
+FAILED = frozenset(DONE) - {Status.CANCELLED, Status.SUCCESS}
 """Ends that somebody should look at."""
 ANY_FAILING = ",".join(sorted(FAILED))
 """The same, as a list of tasks is asked for them."""

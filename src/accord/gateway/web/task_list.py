@@ -19,7 +19,7 @@ from accord.gateway.api.tasks import ListQuery, query_of, read_to_change, retrie
 from accord.gateway.busy import let_others, rendered
 from accord.gateway.requests import moment_of
 from accord.gateway.web.dots import plot
-from accord.gateway.web.progress import ANY_FAILING
+from accord.gateway.web.progress import ANY_FAILING, DONE
 
 PORTION = 200
 """Tasks that are drawn as dots, changed by one request, or read at once for a download."""
@@ -31,10 +31,13 @@ blueprint = Blueprint("tasks", __name__)
 def index() -> tuple[str, int]:
     """Show the list; its filters are the API's parameters."""
     who, query = caller(), _filters()
-    error, found = "", Page(items=(), total=0)
+    error, dots, found = "", None, Page(items=(), total=0)
     try:
         wanted = replace(query_of(query, who), limit=max(query.limit, PORTION))
         found = gateway().judicator.search(wanted)
+        dots = plot(found.items)
+        if not dots and found.next and not wanted.status:  # a long queue hides those that ran
+            dots = plot(gateway().judicator.search(replace(wanted, status=DONE)).items)
     except Invalid as wrong:  # the form comes back with it
         error = wrong.message
     rows = found.items[: query.limit]
@@ -47,7 +50,7 @@ def index() -> tuple[str, int]:
         query=query,
         chosen=",".join(query.status).split(","),
         times={"since": _in_field(query.since), "until": _in_field(query.until)},
-        plot=plot(found.items),
+        plot=dots,
         any_failing=ANY_FAILING,
         statuses=list(Status),
         stuck=[one for one in waiting if one.stuck and who.sees_machines],
