@@ -322,6 +322,18 @@ def test_the_browsable_page_brings_its_own_scripts(shared: Site) -> None:
             assert response.status_code == 200
 
 
+def test_the_examples_of_the_document_are_taken_as_they_stand(site: Site) -> None:
+    schemas = (site.get("/api/openapi.json").json or {})["components"]["schemas"]
+    for name, method, path in (
+        ("Submission", "POST", "tasks"),
+        ("BatchIn", "POST", "batches"),
+        ("Problem", "PUT", "problems/product"),
+        ("ProblemSubmission", "POST", "problems/product/submissions"),
+    ):
+        answer = site.call(method, f"/api/v1/{path}", json=schemas[name]["examples"][0])
+        assert answer.status_code in {200, 201}, answer.text
+
+
 # -- the document holds: whatever it allows or forbids, no request brings the gateway down ----
 
 CHECKS = [

@@ -42,6 +42,19 @@ _ALSO: Mapping[str, _Schema] = {
     "after": _TEXT,
 }
 """By field: what may stand in the place of an object."""
+_PROGRAM = {"language": "python", "source": "print(6 * 7)"}
+_EXAMPLES: Mapping[str, _Schema] = {
+    "Submission": _PROGRAM,
+    "ProblemSubmission": _PROGRAM,
+    "Edit": {"limits": {"wall": 5}},
+    "TasksIn": {"tasks": [_PROGRAM]},
+    "BatchIn": {
+        "template": {"execute": {"command": "echo {n}"}},
+        "parameters": {"n": {"range": [0, 3]}},
+    },
+    "Problem": {"title": "Product", "groups": [{"cases": [{"stdin": "6 7", "expected": "42"}]}]},
+}
+"""By schema: what the page of all calls fills in."""
 
 
 def schemas() -> dict[str, _Schema]:
@@ -72,7 +85,8 @@ def schemas() -> dict[str, _Schema]:
         "properties": {name: task[name] for name in EDITABLE},
         "additionalProperties": False,
     }
-    return {**shown, "Content": _CONTENT, "Edit": edit}
+    shown |= {"Content": _CONTENT, "Edit": edit}
+    return shown | {name: {**shown[name], "examples": [one]} for name, one in _EXAMPLES.items()}
 
 
 def _structs(type_: type[msgspec.Struct]) -> Iterable[type[msgspec.Struct]]:
