@@ -84,16 +84,16 @@ def made_up(machines: int) -> None:
             one._report(poll=False)
         site.get("/")
         site.judicator.stop()  # or it would miss their reports
-        runs, task, now = site.judicator.shared.runs, a_task(), time.time() + 600
+        runs, task, now = site.judicator.shared.runs, a_task(), time.time()
         for number in range(1, 60 * RATE + 1):
             own, at = replace(task, id=a_task_id(number)), now - 60 + number / RATE
             replica = replace(sent(), executor=all_[number % machines].name)
             runs._note(own, replica, at)
             runs._note(own, replace(replica, state=ReplicaState.OVER, result=result()), at)
+        site.store.now = lambda: now  # type: ignore[method-assign]  # the minute stands still
         took = []
         for _ in range(LOOKS):
             time.sleep(1.1)
-            site.pass_time(now - site.store.now())
             before = time.thread_time()
             text = site.get("/").text
             took.append(time.thread_time() - before)
