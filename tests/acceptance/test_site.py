@@ -198,6 +198,8 @@ def test_every_page_is_for_those_who_do_not_see_or_use_a_mouse_too(
     for scheme in ("light", "dark"):
         with browser.new_context(base_url=platform.url, color_scheme=scheme) as context:
             page = context.new_page()
+            # Live parts must stand still while they are looked through.
+            page.add_init_script("window.fetch = () => new Promise(() => {})")
             for path in (
                 *names,
                 *tasks,
