@@ -2,9 +2,6 @@
 
 200 simulated slots end up to 1,000 runs a second for a minute; a tenth of them fail. Then they pause, so that
 the processor time of the page can be told from that of the runs. It needs Chromium.
-
-A busy machine does not reach this rate. With ``--made-up``, a judicator is only told of such a minute, and
-the page is made in this process.
 """
 
 from __future__ import annotations
@@ -13,20 +10,15 @@ import argparse
 import random
 import re
 import statistics
-import tempfile
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 
 import httpx
-from msgspec.structs import replace
 from playwright.sync_api import Page, sync_playwright
-from tests.gateway.site import Executor, a_site
-from tests.support.builders import a_task, a_task_id, sent
 
 from accord.client import Client
-from accord.core.replica import ReplicaState, Result, StepResult, Verdict
+from accord.core.replica import Result, StepResult, Verdict
 from benchmarks.simulated import Served, Simulated, platform
 
 SLOTS = 200
@@ -71,49 +63,11 @@ def in_browser(page: Page, url: str) -> float:
     return next(float(one["value"]) for one in metrics if one["name"] == "TaskDuration") / 6
 
 
-def made_up(machines: int) -> None:
-    """Print the processor time of a page after a minute at the full rate."""
-
-    class Machine(Executor):
-        def _info(self):
-            return replace(super()._info(), slots=SLOTS // machines)
-
-    with tempfile.TemporaryDirectory() as folder, a_site(Path(folder)) as site:
-        all_ = [Machine(site.judicator, f"node-{number:03}") for number in range(machines)]
-        for one in all_:
-            one._report(poll=False)
-        site.get("/")
-        site.judicator.stop()  # or it would miss their reports
-        runs, task, now = site.judicator.shared.runs, a_task(), time.time()
-        for number in range(1, 60 * RATE + 1):
-            own, at = replace(task, id=a_task_id(number)), now - 60 + number / RATE
-            replica = replace(sent(), executor=all_[number % machines].name)
-            runs._note(own, replica, at)
-            runs._note(own, replace(replica, state=ReplicaState.OVER, result=result()), at)
-        site.store.now = lambda: now  # type: ignore[method-assign]  # the minute stands still
-        took = []
-        for _ in range(LOOKS):
-            time.sleep(1.1)
-            before = time.thread_time()
-            text = site.get("/").text
-            took.append(time.thread_time() - before)
-    tell(text, statistics.median(took))
-
-
-def tell(text: str, seconds: float) -> None:
-    runs = re.findall(r"([\d,]+)</strong> runs", text)[0]
-    print(f"{runs} runs in the last minute: {len(text) / 1000:.0f} kB in {1000 * seconds:.0f} ms")
-
-
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--machines", type=int, default=25)
     parser.add_argument("--picture")
-    parser.add_argument("--made-up", action="store_true")
     options = parser.parse_args()
-    if options.made_up:
-        made_up(options.machines)
-        return
     slots, stop = SLOTS // options.machines, threading.Event()
     with platform() as served, Client(served.url) as client, sync_playwright() as playwright:
         page = playwright.chromium.launch(executable_path="/usr/bin/chromium").new_page()
@@ -135,7 +89,12 @@ def main() -> None:
         print(f"browser: {in_browser(page, served.url):.0%} of a core")
         if options.picture:
             page.screenshot(path=options.picture, full_page=True)
-    tell(under_load[-1].text, statistics.median(r.elapsed.total_seconds() for r in under_load))
+    text, took = (
+        under_load[-1].text,
+        statistics.median(one.elapsed.total_seconds() for one in under_load),
+    )
+    print(re.findall(r"([\d,]+)</strong> runs", text)[0], "runs in the last minute")
+    print(f"under load: {len(text) / 1000:.0f} kB in {1000 * took:.0f} ms")
 
 
 if __name__ == "__main__":

@@ -46,7 +46,7 @@ class GroupPath(BaseModel):
     group: str = Field(description="Its name, as the list has it.")
 
 
-class GroupOut(ApiDocument):
+class DeadGroupOut(ApiDocument):
     """Tasks that failed alike."""
 
     name: str
@@ -60,7 +60,7 @@ class GroupOut(ApiDocument):
 class GroupsOut(BaseModel):
     """At most 200 groups, the largest first."""
 
-    items: list[GroupOut]
+    items: list[DeadGroupOut]
 
 
 class ReplayOut(BaseModel):
@@ -73,15 +73,17 @@ class ReplayOut(BaseModel):
     )
 
 
-def groups(user: str | None, who: Caller) -> list[GroupOut]:
+def groups(user: str | None, who: Caller) -> list[DeadGroupOut]:
     """Return the groups that a caller may see. Raises Forbidden."""
     found = gateway().judicator.dead(user_of(user, who) or "")
     return [group_out(group) for group in found.all]
 
 
-def group_out(group: Group) -> GroupOut:
+def group_out(group: Group) -> DeadGroupOut:
     error_class, error_code, _ = group.name.split(":")
-    return GroupOut.of(group, error_class=error_class, error_code=error_code, why=group.latest.why)
+    return DeadGroupOut.of(
+        group, error_class=error_class, error_code=error_code, why=group.latest.why
+    )
 
 
 def replay(group: str, changes: object, who: Caller, until: str | None = None) -> ReplayOut:
