@@ -5,23 +5,33 @@ second make a few bars on a page.
 from __future__ import annotations
 
 import threading
-from collections import deque
+from collections import defaultdict, deque
 from collections.abc import Callable, Iterator, Mapping
+from operator import attrgetter
 
 import msgspec
 
-from accord.core.activity import WINDOW, Activity, Ended, Run
+from accord.core.activity import WINDOW, Activity, Ended, Run, summed
 from accord.core.executor import Executor
 from accord.core.ids import ExecutorName
 from accord.core.replica import Outcome, Replica, ReplicaState, Verdict
 from accord.core.task import Task
 from accord.judicator.connections import Key
+from accord.ports.store import Store
 
 replace = msgspec.structs.replace
+_END = attrgetter("end")
 
 SHORT = 0.5
 """Seconds. Shorter runs that follow each other in a slot are told together."""
-_MOST = 120
+_LONGEST = 3.0
+"""Seconds of a bar of short runs. All of them count until its end has left the minute."""
+_BARS = 1200
+"""Bars that are told. If there are more, only the latest faults are, beside sums."""
+_FAULTS = 200
+_CHECKED = 5.0
+"""Seconds after which the store is asked whether a run goes on."""
+_MOST = 240
 """Bars of one slot that are kept."""
 
 
@@ -41,12 +51,16 @@ class _Slot:
             last
             and together
             and run.begin - last.end < SHORT
-            and last.end - last.begin < SHORT * last.number
+            and last.end - last.begin < min(_LONGEST, SHORT * last.number)
         ):
-            runs[-1] = replace(last, end=run.end, number=last.number + 1)
+            runs[-1] = replace(
+                last, end=run.end, number=last.number + 1, seconds=last.seconds + run.seconds
+            )
         else:
             runs.append(replace(run, slot=self._number))
         self.end = run.end
+        while runs[0].end < run.end - WINDOW:
+            runs.popleft()
 
     def all(self) -> list[Run]:
         return [run for runs in self._runs.values() for run in runs]
@@ -63,21 +77,24 @@ class RecentRuns:
         self._executors = executors
         self._then = then
         self._lock = threading.Lock()
+        self._checked = 0.0
         self._open: dict[Key, Run] = {}
         self._slots: dict[ExecutorName, list[_Slot]] = {}
 
     def learn(self, before: Task, after: Task, now: float) -> None:
         if after.replicas is not before.replicas:
             for was, replica in zip(before.replicas, after.replicas, strict=False):
-                if was.state is not replica.state and replica.executor is not None:
+                if _goes_on(was) != _goes_on(replica) and replica.executor is not None:
                     self._note(after, replica, now)
         self._then(before, after, now)
 
     def _note(self, task: Task, replica: Replica, now: float) -> None:
-        running = replica.state is ReplicaState.IN_PROGRESS
+        running = _goes_on(replica)
+        seconds = 0.0 if running else _seconds(replica, now)
         run = Run(
             executor=replica.executor or ExecutorName(""),
-            begin=now - (0.0 if running else _seconds(replica, now)),
+            begin=now - seconds,
+            seconds=seconds,
             end=now,
             kind=_kind(replica),
             task=task.id,
@@ -87,18 +104,32 @@ class RecentRuns:
         with self._lock:
             if running:
                 self._open[key] = run
-            elif self._open.pop(key, None) is not None:
+            else:
+                self._open.pop(key, None)
                 self._add(run)
 
+    def check(self, store: Store, now: float) -> None:
+        """Forget runs whose ends another judicator saw. The store is asked only every few seconds."""
+        with self._lock:
+            if now - self._checked < _CHECKED:
+                return
+            self._checked = now
+            old = [key for key, run in self._open.items() if now - run.begin > _CHECKED][:_BARS]
+        tasks = store.get(list({id_ for id_, _ in old})).values() if old else ()
+        going = {(t.id, r.number) for t in tasks for r in t.replicas if _goes_on(r)}
+        with self._lock:
+            for key in set(old) - going:
+                self._open.pop(key, None)
+
     def _add(self, run: Run) -> None:
-        """Put a run that ended into a slot that was free."""
+        """Put a run that ended into the slot that became free last before it began."""
         slots = self._slots.setdefault(run.executor, [])
-        free = next((slot for slot in slots if slot.end <= run.begin), None)
+        free = max((slot for slot in slots if slot.end <= run.begin), key=_END, default=None)
         if free is None and len(slots) < self._number(run.executor):
             free = _Slot(len(slots))
             slots.append(free)
         # Without a free one, the clocks of two machines differ a little.
-        (free or min(slots, key=lambda slot: slot.end)).add(run)
+        (free or min(slots, key=_END)).add(run)
 
     def _number(self, name: ExecutorName) -> int:
         executor = self._executors(name)
@@ -112,16 +143,28 @@ class RecentRuns:
         recent = [run for run in ended if run.end > now - WINDOW]
         if len(recent) < len(ended) // 2:
             self._forget(now)
-        return Activity(now=now, runs=(*recent, *self._going(going, now)))
+        if len(recent) <= _BARS:
+            return Activity(now=now, runs=(*recent, *self._going(going, recent, now)))
+        faults = sorted((run for run in recent if run.kind is Ended.FAULT), key=_END)
+        others = [run for run in recent if run.kind is not Ended.FAULT] + faults[:-_FAULTS]
+        runs = (*faults[-_FAULTS:], *self._going(going, [], now))
+        return Activity(now=now, runs=runs, sums=summed(others, now))
 
-    def _going(self, runs: list[Run], now: float) -> Iterator[Run]:
-        """Yield the runs that go on: as many as there are slots, since others wait at their executor."""
-        held: dict[ExecutorName, int] = {}
+    def _going(self, runs: list[Run], ended: list[Run], now: float) -> Iterator[Run]:
+        """Yield the runs that go on, the oldest in the slot that is free for longest. They are as many as
+        there are slots, since others wait at their executor.
+        """
+        ends: defaultdict[ExecutorName, dict[int, float]] = defaultdict(dict)
+        for run in sorted(ended, key=_END):
+            ends[run.executor][run.slot] = run.end
+        held: defaultdict[ExecutorName, list[Run]] = defaultdict(list)
         for run in runs:
-            slot = held.get(run.executor, 0)
-            if slot < self._number(run.executor):
-                held[run.executor] = slot + 1
-                yield replace(run, slot=slot, end=now)
+            held[run.executor].append(run)
+        for name, own in held.items():
+            slots = range(min(self._number(name), len(own) + len(ends[name])))
+            free = sorted((ends[name].get(slot, 0.0), slot) for slot in slots)
+            for run, (_, slot) in zip(own, free, strict=False):
+                yield replace(run, slot=slot, end=now, seconds=now - run.begin)
 
     def _forget(self, now: float) -> None:
         with self._lock:
@@ -137,6 +180,10 @@ _KINDS: Mapping[Outcome | None, Ended] = {
     Outcome.ABORTED: Ended.CANCELLED,
     Outcome.DIDNT_NEED: Ended.CANCELLED,
 }
+
+
+def _goes_on(replica: Replica) -> bool:
+    return replica.state is ReplicaState.IN_PROGRESS
 
 
 def _kind(replica: Replica) -> Ended:
