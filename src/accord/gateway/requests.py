@@ -15,7 +15,7 @@ from contextlib import contextmanager, suppress
 from functools import cached_property, partial
 from tempfile import SpooledTemporaryFile
 from typing import IO, Any, NoReturn
-from urllib.parse import parse_qsl, unquote_to_bytes
+from urllib.parse import unquote_to_bytes
 
 import flask
 from pydantic import BaseModel, ConfigDict
@@ -62,6 +62,8 @@ _MOST_FIELDS = 1000
 """Of an urlencoded form or query, which anybody may send."""
 _LONGEST_ACCEPT = 1000
 """Characters; browsers send fewer than 200."""
+_ESCAPED = re.compile(rb".{1,30000}[^%]{0,2}", re.DOTALL)
+"""A piece of a field that does not end within an escape."""
 _SURROGATE = re.compile(rb"\\u[dD]")
 
 
@@ -136,18 +138,25 @@ def parse_fields(body: bytes) -> MultiDict[str, str]:
 
 
 def _fields_of(body: bytes) -> MultiDict[str, str]:
+    if body.count(b"&") >= _MOST_FIELDS:
+        raise BadRequest(f"There are more than {_MOST_FIELDS} fields. Send fewer.")
+    fields = (field.partition(b"=") for field in body.split(b"&") if field)
     try:
-        text = body.decode("ascii" if body.isascii() else "utf-8")
-        pairs = parse_qsl(
-            text, keep_blank_values=True, errors="strict", max_num_fields=_MOST_FIELDS
-        )
+        return MultiDict([(_unquoted(name), _unquoted(value)) for name, _, value in fields])
     except UnicodeError as error:
         raise BadRequest(
             "The fields are not valid UTF-8. Encode them as quote_plus does."
         ) from error
-    except ValueError as error:
-        raise BadRequest(f"There are more than {_MOST_FIELDS} fields. Send fewer.") from error
-    return MultiDict(pairs)
+
+
+def _unquoted(text: bytes) -> str:
+    """Return the text of a field. It goes piece by piece: while the library splits and joins a million
+    escapes, no other thread runs.
+
+    >>> _unquoted(b"%C3%A4+" * 20_000) == "ä " * 20_000
+    True
+    """
+    return b"".join(map(unquote_to_bytes, _ESCAPED.findall(text.replace(b"+", b" ")))).decode()
 
 
 class _BytewiseParser(MultiPartParser):
