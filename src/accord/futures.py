@@ -543,13 +543,15 @@ def _pickled(value: object, array: Callable[[pickle.PickleBuffer], bool] | None 
 _THERE = {*sys.stdlib_module_names, "__main__", "accord", "cloudpickle", "None", ""}
 """Modules that need no environment."""
 _STANDARD = sysconfig.get_path("stdlib")
-_PACKAGES = {"site-packages", "dist-packages", "accord"}
+_PACKAGES = {"site-packages", "dist-packages"}
 
 
 def _is_own(module: ModuleType) -> bool:
     """Return whether a module is neither installed nor of Python itself."""
     file = getattr(module, "__file__", None)
-    if not file or module.__name__ == "__main__" or file.startswith(_STANDARD):
+    if not file or file.startswith(_STANDARD):
+        return False
+    if module.__name__.partition(".")[0] in ("__main__", "accord"):
         return False
     return _PACKAGES.isdisjoint(Path(file).parts)
 

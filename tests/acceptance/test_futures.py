@@ -165,3 +165,12 @@ def test_the_caller_is_told_why_nothing_begins(
         until(lambda: "quantum" in said.getvalue(), what="the reason is told")
     finally:
         executor.abort()
+
+
+def test_a_module_travels_also_from_a_folder_that_is_called_accord(
+    executor: Executor, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / "accord").mkdir()
+    (tmp_path / "accord" / "my_model.py").write_text("def answer(): return 42")
+    monkeypatch.syspath_prepend(tmp_path / "accord")
+    assert executor.submit(__import__("my_model").answer).result(PATIENCE) == 42
