@@ -374,13 +374,13 @@ def test_a_token_that_still_lets_a_revoked_node_in_is_named(cluster: Running) ->
 def test_what_an_earlier_version_wrote_down_can_be_read(with_etcd: RunningWithEtcd) -> None:
     cluster = with_etcd
     peer = Peer(role="executor", name="old")
-    prefix = next(iter(cluster.etcd.list("accord/nodes/"))).partition("certified/")[0]
+    prefix = cluster.roll._certified  # other tests leave keys of other authorities
     entry = {
         "role": "executor",
         "name": "old",
         "given": [{"serial": "0A", "until": 2**33, "key": "k"}],
     }
-    cluster.etcd.put(f"{prefix}certified/executor/old", json.dumps(entry).encode())
+    cluster.etcd.put(f"{prefix}executor/old", json.dumps(entry).encode())
     assert find(cluster.roll, "old") == peer
     assert not cluster.roll.revoke(peer)
     assert "0A" in cluster.roll.revoked()
