@@ -56,7 +56,8 @@ def test_a_client_that_hangs_up_is_noticed_while_its_poll_is_held(tmp_path: Path
         polling.start()
         service.wait_for(lambda: bool(service.reports))
         client.reset()
-        service.wait_for(lambda: [kind for kind, *_ in service.connections] == ["opened", "closed"])
+        # The client may have connected again before we look.
+        service.wait_for(lambda: "closed" in [kind for kind, *_ in service.connections])
     polling.join()
 
 
