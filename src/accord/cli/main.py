@@ -14,8 +14,6 @@ def main() -> NoReturn:
         from accord.cli.serve import serve
 
         sys.exit(serve(sys.argv[2:]))
-    # httpx has a command line of its own, whose colours take longer to load than the rest of httpx
-    sys.modules["httpx._main"] = None  # type: ignore[assignment]
     from accord.cli.app import run
 
     sys.exit(guarded(run))

@@ -81,7 +81,7 @@ __all__ = [
 
 
 def __getattr__(name: str) -> Any:
-    """Return AsyncClient. It is imported when it is needed, since httpx is slow."""
+    """Return AsyncClient. It is imported when it is needed, since asyncio loads slowly."""
     if name == "AsyncClient":
         from accord.client.awaiting import AsyncClient
 

@@ -247,8 +247,7 @@ class Client(CourseMethods):
         headers = {"Accept": "text/event-stream"}
         if after:
             headers["Last-Event-ID"] = after
-        with self._http.stream(_path(id_) + "/events", headers=headers) as response:
-            yield from parse_events(response.iter_lines())
+        return parse_events(self._http.lines(_path(id_) + "/events", headers=headers))
 
     def list(self, *, limit: int | None = None, **filters: Any) -> Iterator[Task]:
         """Yield tasks, newest first, fetched page by page. Filters are those of the API:

@@ -10,13 +10,16 @@ import asyncio
 import contextvars
 import functools
 import inspect
+import io
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from contextlib import contextmanager
+from http.client import HTTPResponse
 from typing import TYPE_CHECKING, Any, Self, TypeVar
 
-import httpx
 from greenlet import getcurrent, greenlet  # type: ignore[import-untyped]  # it has no types
 
 from accord.client.api import Client
+from accord.client.connections import Connections
 from accord.client.transport import Transport
 
 CONNECTIONS = 90
@@ -52,77 +55,73 @@ def _wait_for(what: Awaitable[T]) -> T:
     return found
 
 
-class _Body(httpx.AsyncByteStream):
-    """The body of a request, which the code of ``Client`` makes piece by piece."""
-
-    def __init__(self, pieces: httpx.SyncByteStream) -> None:
-        self._pieces = pieces
-
-    async def __aiter__(self) -> AsyncIterator[bytes]:
-        for piece in self._pieces:
-            yield piece
+async def _within(seconds: float, what: Awaitable[T]) -> T:
+    async with asyncio.timeout(seconds):
+        return await what
 
 
-class _Answer(httpx.SyncByteStream):
-    """The body of an answer, as the code of ``Client`` reads it."""
+class _Socket:
+    """A connection of the event loop, with those methods of a socket that ``Connections`` calls."""
 
-    def __init__(self, pieces: httpx.AsyncByteStream, room: asyncio.Semaphore) -> None:
-        self._pieces = pieces
-        self._room = room
+    def __init__(
+        self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, timeout: float
+    ) -> None:
+        self._reader = reader
+        self._writer = writer
+        self._timeout = timeout
 
-    def __iter__(self) -> Iterator[bytes]:
-        pieces = aiter(self._pieces)
-        while True:
-            try:
-                yield _wait_for(anext(pieces))
-            except StopAsyncIteration:
-                return
+    def settimeout(self, seconds: float) -> None:
+        self._timeout = seconds
+
+    def sendall(self, data: bytes) -> None:
+        self._writer.write(data)
+        _wait_for(_within(self._timeout, self._writer.drain()))
+
+    def recv(self, size: int) -> bytes:
+        return _wait_for(_within(self._timeout, self._reader.read(size)))
+
+    def makefile(self, _mode: str) -> io.BufferedReader:
+        return io.BufferedReader(_Received(self))
 
     def close(self) -> None:
-        try:
-            _wait_for(self._pieces.aclose())
-        finally:
-            self._room.release()
+        self._writer.transport.abort()
 
 
-class _Connections(httpx.BaseTransport):
+class _Received(io.RawIOBase):
+    """What a connection receives, as a file."""
+
+    def __init__(self, connection: _Socket) -> None:
+        self._connection = connection
+
+    def readable(self) -> bool:
+        return True
+
+    def readinto(self, buffer: Any) -> int:
+        found = self._connection.recv(len(buffer))
+        buffer[: len(found)] = found
+        return len(found)
+
+
+class _Connections(Connections):
     """Sends requests by the event loop."""
 
-    def __init__(self, **options: Any) -> None:
-        limits = httpx.Limits(max_keepalive_connections=CONNECTIONS)
-        self._http = httpx.AsyncHTTPTransport(limits=limits, **options)
+    def __init__(self, url: str) -> None:
+        super().__init__(url)
         self._room = asyncio.Semaphore(CONNECTIONS)
-        """For requests. Those that wait in httpx for a connection make each other slow."""
 
-    def handle_request(self, request: httpx.Request) -> httpx.Response:
+    def _connect(self, timeout: float) -> _Socket:
+        host, port, tls, *_ = self._address
+        opening = asyncio.open_connection(host, port, ssl=tls)
+        return _Socket(*_wait_for(_within(timeout, opening)), timeout)
+
+    @contextmanager
+    def exchange(self, *request: Any, **options: Any) -> Iterator[HTTPResponse]:
         _wait_for(self._room.acquire())
         try:
-            return self._handle(request)
-        except BaseException:
+            with super().exchange(*request, **options) as answer:
+                yield answer
+        finally:
             self._room.release()
-            raise
-
-    def _handle(self, request: httpx.Request) -> httpx.Response:
-        pieces = request.stream
-        sent = httpx.Request(
-            request.method,
-            request.url,
-            headers=request.headers,
-            stream=pieces if isinstance(pieces, httpx.AsyncByteStream) else _Body(pieces),
-            extensions=request.extensions,
-        )
-        found = _wait_for(self._http.handle_async_request(sent))
-        if not isinstance(found.stream, httpx.AsyncByteStream):
-            raise TypeError("The answer cannot be read.")
-        return httpx.Response(
-            found.status_code,
-            headers=found.headers,
-            stream=_Answer(found.stream, self._room),
-            extensions=found.extensions,
-        )
-
-    def close(self) -> None:
-        _wait_for(self._http.aclose())
 
 
 class _AsyncTransport(Transport):
@@ -130,6 +129,7 @@ class _AsyncTransport(Transport):
 
     calls = 0
     """Calls that are under way."""
+    connecting = _Connections
 
     @property
     def held(self) -> float:
@@ -137,9 +137,6 @@ class _AsyncTransport(Transport):
 
     def pause(self, seconds: float) -> None:
         _wait_for(asyncio.sleep(seconds))
-
-    def _connections(self, **options: Any) -> httpx.BaseTransport:
-        return _Connections(**options)
 
 
 class AsyncClient:

@@ -196,11 +196,10 @@ class BatchMethods:
         def go_on() -> Iterator[dict[str, Any] | None]:
             nonlocal last
             params = {"after": last} if last else {}
-            with self._http.stream(_path(id_) + "/results", params=params) as response:
-                for line in _lines(response.iter_bytes()):
-                    result = json.loads(line)
-                    last = result["id"]
-                    yield result
+            for line in self._http.lines(_path(id_) + "/results", params=params):
+                result = json.loads(line)
+                last = result["id"]
+                yield result
             yield None
 
         for result in self._http.lasting(go_on, lambda found: found is None):
@@ -220,25 +219,14 @@ class BatchMethods:
 
         def go_on() -> Iterator[Batch]:
             headers = {"Accept": "text/event-stream"}
-            with self._http.stream(_path(id_) + "/events", headers=headers) as response:
-                for frame in parse_frames(response.iter_lines()):
-                    if frame.kind == "state":
-                        yield Batch.from_json(frame.document)
+            for frame in parse_frames(self._http.lines(_path(id_) + "/events", headers=headers)):
+                if frame.kind == "state":
+                    yield Batch.from_json(frame.document)
 
         yield from self._http.lasting(go_on, lambda batch: batch.done)
 
     def _batch(self, method: str, path: str, *, repeat: bool = True, **options: Any) -> Batch:
         return Batch.from_json(self._http.json(method, path, repeat=repeat, **options))
-
-
-def _lines(pieces: Iterable[bytes]) -> Iterator[bytes]:
-    """Split at newlines only: a program's output may contain other characters that end a line."""
-    rest = b""
-    for piece in pieces:
-        *whole, rest = (rest + piece).split(b"\n")
-        yield from whole
-    if rest:
-        yield rest
 
 
 def _check_all_arrived(batch: Batch, wanted: int) -> None:

@@ -18,9 +18,14 @@ class _Document:
 
     @classmethod
     def from_json(cls, document: Mapping[str, Any]) -> Self:
-        names = {f.name for f in dataclasses.fields(cls)} - {"raw"}
-        known = {k: v for k, v in document.items() if k in names and v is not None}
-        return cls(raw=document, **known)
+        names = cls.__dataclass_fields__
+        known = {k: v for k, v in document.items() if v is not None and k in names}
+        return cls(**(known | cls._parts(document) | {"raw": document}))
+
+    @staticmethod
+    def _parts(_document: Mapping[str, Any]) -> dict[str, Any]:
+        """Return the fields that are documents themselves."""
+        return {}
 
 
 @dataclasses.dataclass(frozen=True, kw_only=True)
@@ -107,9 +112,9 @@ class Case(_Document):
     stdout: str = ""
     """The beginning."""
 
-    @classmethod
-    def from_json(cls, document: Mapping[str, Any]) -> Self:
-        return dataclasses.replace(super().from_json(document), finding=_finding(document))
+    @staticmethod
+    def _parts(document: Mapping[str, Any]) -> dict[str, Any]:
+        return {"finding": _finding(document)}
 
 
 def _finding(document: Mapping[str, Any]) -> Finding | None:
@@ -195,17 +200,15 @@ class Task(_Document):
     outputs_dropped: Sequence[str] = ()
     """Paths that were to be kept and were not: too large, too many, or no regular files."""
 
-    @classmethod
-    def from_json(cls, document: Mapping[str, Any]) -> Self:
-        replicas = [Replica.from_json(replica) for replica in document.get("replicas") or ()]
-        cases = tuple(Case.from_json(case) for case in document.get("cases") or ())
-        return dataclasses.replace(
-            super().from_json(document),
-            replicas=tuple(replicas),
-            finding=_finding(document),
-            exception=Raised.from_json(raised) if (raised := document.get("exception")) else None,
-            cases=cases,
-        )
+    @staticmethod
+    def _parts(document: Mapping[str, Any]) -> dict[str, Any]:
+        raised = document.get("exception")
+        return {
+            "replicas": tuple(map(Replica.from_json, document.get("replicas") or ())),
+            "cases": tuple(map(Case.from_json, document.get("cases") or ())),
+            "finding": _finding(document),
+            "exception": Raised.from_json(raised) if raised else None,
+        }
 
     @property
     def done(self) -> bool:

@@ -1,7 +1,6 @@
 """HTTP: requests with repeats, and answers as JSON or as errors by class.
 
-Whatever can be repeated safely is repeated while the gateway is away. httpx is imported with the first
-call, since that is slow.
+Whatever can be repeated safely is repeated while the gateway is away.
 """
 
 from __future__ import annotations
@@ -15,16 +14,14 @@ import os
 import threading
 import warnings
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager
-from typing import IO, TYPE_CHECKING, Any, TypeVar
+from contextlib import AbstractContextManager
+from http.client import HTTPMessage, HTTPResponse
+from typing import IO, Any, NamedTuple, TypeVar
+from urllib.parse import urlencode
 
+from accord.client.connections import Body, Connections, lines_of
 from accord.client.errors import AccordClientError, Unavailable, Unreachable, from_document
 from accord.client.model import Batch, Task
-
-if TYPE_CHECKING:
-    import ssl
-
-    import httpx
 
 PAUSES = (0.1, 0.2, 0.4, 0.8, 1.6, 2.0, 2.0, 2.0)
 """Seconds between the attempts of a call that may be repeated: about nine in all."""
@@ -45,48 +42,31 @@ _SHORT_TEXT = 200
 _OF_CASES = ("stdin", "expected")
 
 T = TypeVar("T")
+_encode = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"), allow_nan=False).encode
 
 
-def _trusted(url: str) -> ssl.SSLContext | bool:
-    """Return the certificates to trust: those of ``SSL_CERT_FILE``, else those that are widely known."""
-    file = os.environ.get("SSL_CERT_FILE")
-    import ssl  # with httpx
+class Answer(NamedTuple):
+    """The whole answer to a request."""
 
-    if url.startswith("http://"):  # none: to read them takes as long as ten tasks
-        return ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    return ssl.create_default_context(cafile=file) if file else True
+    status: int
+    headers: HTTPMessage
+    content: bytes
+
+    @property
+    def text(self) -> str:
+        return self.content.decode("utf-8", "replace")
 
 
 class Transport:
     """A connection to one gateway. May be used from several threads."""
 
+    connecting = Connections
+
     def __init__(self, url: str, token: str | None, timeout: float) -> None:
         self.url = url.rstrip("/")
-        self._token = token
+        self._headers = {"Authorization": f"Bearer {token}"} if token else {}
         self._timeout = timeout
-        self._client: httpx.Client | None = None
-        self._lock = threading.Lock()
-
-    def _http(self) -> httpx.Client:
-        with self._lock:
-            if self._client is None:
-                import httpx
-
-                headers = {"Authorization": f"Bearer {self._token}"} if self._token else {}
-                self._client = httpx.Client(
-                    base_url=self.url,
-                    headers=headers,
-                    timeout=self._timeout,
-                    trust_env=False,
-                    transport=self._connections(verify=_trusted(self.url)),
-                )
-            return self._client
-
-    def _connections(self, **options: Any) -> httpx.BaseTransport:
-        """Return what sends the requests."""
-        import httpx
-
-        return httpx.HTTPTransport(**options)
+        self._connections = self.connecting(self.url)
 
     @property
     def held(self) -> float:
@@ -99,10 +79,7 @@ class Transport:
 
     def close(self) -> None:
         """Close its connections; may be called twice."""
-        with self._lock:
-            if self._client is not None:
-                self._client.close()
-                self._client = None
+        self._connections.close()
 
     def request(
         self,
@@ -113,7 +90,7 @@ class Transport:
         extra_time: float = 0.0,
         expected: int = 200,
         **options: Any,
-    ) -> httpx.Response:
+    ) -> Answer:
         """Make a call. Raises an AccordClientError unless it succeeds or has the ``expected`` status."""
         for pause in (*PAUSES, None):
             try:
@@ -126,15 +103,31 @@ class Transport:
 
     def _once(
         self, method: str, path: str, extra_time: float, expected: int, options: Mapping[str, Any]
-    ) -> httpx.Response:
-        client = self._http()
-        with _as_ours(self.url):
-            response = client.request(method, path, timeout=self._timeout + extra_time, **options)
-        if not response.is_success and response.status_code != expected:
-            raise _error_of(response)
-        if warning := response.headers.get("Accord-Warning"):
+    ) -> Answer:
+        with self._exchange(method, path, extra_time, **options) as response:
+            answer = Answer(response.status, response.headers, response.read())
+        if answer.status >= 300 and answer.status != expected:
+            raise _error_of(answer.status, answer.content)
+        if warning := answer.headers.get("Accord-Warning"):
             warnings.warn(warning, stacklevel=5)  # where a program calls the client
-        return response
+        return answer
+
+    def _exchange(
+        self,
+        method: str,
+        path: str,
+        extra_time: float = 0.0,
+        *,
+        params: Mapping[str, Any] | None = None,
+        headers: Mapping[str, str] | None = None,
+        json: object = None,
+        content: Body = None,
+    ) -> AbstractContextManager[HTTPResponse]:
+        sent = {**self._headers, **(headers or {})}
+        if json is not None:
+            content, sent["Content-Type"] = _encode(json).encode(), "application/json"
+        target = f"{path}?{_query(params)}" if params else path
+        return self._connections.exchange(method, target, sent, content, self._timeout + extra_time)
 
     def upload(self, content: IO[bytes]) -> str:
         """Upload what ``content`` holds, unless it is there. Return its SHA-256."""
@@ -194,7 +187,7 @@ class Transport:
     def _received(self, path: str) -> int | None:
         """Return the number of bytes that the gateway has of a blob; None: all."""
         response = self.request("HEAD", path, repeat=True, expected=404)
-        return None if response.is_success else int(response.headers.get("Upload-Offset", 0))
+        return None if response.status != 404 else int(response.headers.get("Upload-Offset", 0))
 
     def _send(self, path: str, content: IO[bytes], start: int, size: int) -> None:
         headers = {"Content-Length": str(size - start)}
@@ -212,10 +205,10 @@ class Transport:
     def json(self, method: str, path: str, *, repeat: bool = False, **options: Any) -> Any:
         response = self.request(method, path, repeat=repeat, **options)
         try:
-            return response.json()
+            return json.loads(response.content)
         except ValueError as error:
             message = f"{self.url} is not an Accord platform: its answer is not JSON."
-            raise AccordClientError(message, status=response.status_code) from error
+            raise AccordClientError(message, status=response.status) from error
 
     def lasting(
         self, go_on: Callable[[], Iterator[T]], is_last: Callable[[T], bool]
@@ -235,14 +228,12 @@ class Transport:
             self.pause(PAUSES[min(attempt, len(PAUSES) - 1)])
             attempt += 1
 
-    @contextmanager
-    def stream(self, path: str, **options: Any) -> Iterator[httpx.Response]:
-        client = self._http()
-        with _as_ours(self.url), client.stream("GET", path, **options) as response:
-            if not response.is_success:
-                response.read()
-                raise _error_of(response)
-            yield response
+    def lines(self, path: str, **options: Any) -> Iterator[str]:
+        """Yield the lines of a stream as they come. Raises an AccordClientError."""
+        with self._exchange("GET", path, **options) as response:
+            if response.status >= 300:
+                raise _error_of(response.status, response.read())
+            yield from lines_of(response)
 
 
 Awaited = TypeVar("Awaited", Task, Batch)
@@ -285,24 +276,23 @@ def listed(
         query["cursor"] = page["next"]
 
 
-@contextmanager
-def _as_ours(url: str) -> Iterator[None]:
-    import httpx
+def _query(params: Mapping[str, Any]) -> str:
+    """Return parameters as the gateway reads them.
 
+    >>> _query({"label": ["a:b", "c d"], "failed": True, "until": None})
+    'label=a%3Ab&label=c+d&failed=true&until='
+    """
+    pairs = [
+        (name, str(one).lower() if isinstance(one, bool) else "" if one is None else one)
+        for name, value in params.items()
+        for one in (value if isinstance(value, list | tuple) else [value])
+    ]
+    return urlencode(pairs)
+
+
+def _error_of(status: int, content: bytes) -> AccordClientError:
     try:
-        yield
-    except httpx.InvalidURL as error:
-        raise AccordClientError(f"{url} is not a valid address: {error}.") from error
-    except httpx.UnsupportedProtocol as error:
-        raise AccordClientError(f"{url} is not an address that begins with http://.") from error
-    except httpx.HTTPError as error:
-        reason = str(error) or type(error).__name__
-        raise Unreachable(f"No answer from {url}: {reason}.") from error
-
-
-def _error_of(response: httpx.Response) -> AccordClientError:
-    try:
-        document = response.json()
-    except (json.JSONDecodeError, UnicodeDecodeError):
+        document = json.loads(content)
+    except ValueError:
         document = {}
-    return from_document(response.status_code, document if isinstance(document, dict) else {})
+    return from_document(status, document if isinstance(document, dict) else {})
