@@ -476,6 +476,7 @@ def _check_trust(settings: Settings) -> None:
 
 
 @functools.lru_cache(maxsize=256)  # each request asks
+@functools.lru_cache(maxsize=64)  # a gateway asks at each request
 def is_loopback(host: str) -> bool:
     """Return whether only this machine can reach what listens at ``host``.
 

@@ -16,6 +16,7 @@ _LARGEST = 16 << 20
 _KEPT = 3
 
 _STANDARD = frozenset(vars(logging.makeLogRecord({}))) | {"message", "asctime", "taskName"}
+_encode = json.JSONEncoder(default=str, ensure_ascii=False).encode
 
 
 class JsonLines(logging.Formatter):
@@ -37,7 +38,7 @@ class JsonLines(logging.Formatter):
         line.update({k: v for k, v in vars(record).items() if k not in _STANDARD})
         if record.exc_info:
             line["exception"] = self.formatException(record.exc_info)
-        return json.dumps(line, default=str, ensure_ascii=False)
+        return _encode(line)
 
 
 def get(name: str) -> logging.Logger:
@@ -51,6 +52,9 @@ def set_up(service: str, level: str = "info", file: Path | None = None) -> None:
         handler = RotatingFileHandler(file, maxBytes=_LARGEST, backupCount=_KEPT, encoding="utf-8")
     handler.setFormatter(JsonLines(service))
     _replace_handlers(handler)
+    # No line tells of these. The library's guide names this way to save the time.
+    logging.logThreads = logging.logProcesses = logging.logMultiprocessing = False
+    logging._srcfile = None
     # what libraries have to say of each step may hold users' programs
     logging.getLogger().setLevel(max(logging.INFO, logging.getLevelNamesMapping()[level.upper()]))
     logging.getLogger("accord").setLevel(level.upper())

@@ -30,6 +30,7 @@ FORMAT = 1
 T = TypeVar("T")
 _Map = dict[str, Any]
 
+_SCALARS = frozenset({str, int, float, bool, type(None)})
 _encoder = msgspec.msgpack.Encoder()
 
 
@@ -58,20 +59,23 @@ def plain(value: Any, leaf: Callable[[Any], Any], *, brief: bool = False) -> Any
     if isinstance(value, msgspec.Struct):
         found = leaf(value)
         return _fields(value, leaf, brief=brief) if found is None else found
+    if isinstance(value, (tuple, list)):
+        return [plain(inner, leaf, brief=brief) for inner in value]
     if isinstance(value, Mapping):
         return {key: plain(inner, leaf, brief=brief) for key, inner in value.items()}
-    if isinstance(value, tuple | list):
-        return [plain(inner, leaf, brief=brief) for inner in value]
     return value.value if isinstance(value, enum.Enum) else value
 
 
 def _fields(value: msgspec.Struct, leaf: Callable[[Any], Any], *, brief: bool) -> _Map:
     config = value.__struct_config__
     found: _Map = {config.tag_field: config.tag} if config.tag_field else {}
-    for field in _fields_of(type(value)):
-        inner = getattr(value, field.name)
-        if not (brief and (inner == field.default or inner == {})):
-            found[field.name] = plain(inner, leaf, brief=brief)
+    found |= msgspec.structs.asdict(value)
+    for field in _fields_of(type(value)) if brief else ():
+        if found[field.name] in (field.default, {}):
+            del found[field.name]
+    for name, inner in found.items():
+        if type(inner) not in _SCALARS:
+            found[name] = plain(inner, leaf, brief=brief)
     return found
 
 

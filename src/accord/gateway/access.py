@@ -9,7 +9,6 @@ Sec-Fetch-Site, Origin and Referer must not be foreign (cross-site requests).
 from __future__ import annotations
 
 import functools
-import math
 import os
 import re
 import threading
@@ -44,7 +43,7 @@ from accord.core.user import LOCAL_USER, Role, Token, hash_of
 from accord.gateway.connections import GREET
 from accord.gateway.glance import Glance
 from accord.gateway.plain import plain
-from accord.gateway.requests import check_length, check_query, is_large
+from accord.gateway.requests import check_length, check_query, is_large, unwrapped
 from accord.ports.clock import Clock, Ids
 from accord.ports.judicator import Judicator, TaskView
 
@@ -60,7 +59,7 @@ _COUNTS = 1 << 20
 _SAFE = frozenset({"GET", "HEAD", "OPTIONS"})
 _FOR_ALL = frozenset({None, "web.signed_in", "web.sign_out"})
 """The endpoints that people without a role may use to change something; None: there is nothing."""
-_ORIGINS = ("Origin", "Referer")
+_ORIGINS = ("HTTP_ORIGIN", "HTTP_REFERER")
 """The headers by which browsers name the page that a request comes from."""
 _CACHED = 2.0
 """Seconds for which a token's state is cached: a revoked token works no longer than this."""
@@ -76,14 +75,6 @@ _POLICY = (
     "font-src 'self'; connect-src 'self'; form-action 'self'; base-uri 'none'; "
     "frame-ancestors 'none'"
 )
-_HEADERS = {
-    "X-Content-Type-Options": "nosniff",
-    # Not "no-referrer": with it browsers send our own forms with "Origin: null".
-    "Referrer-Policy": "same-origin",
-    "X-Frame-Options": "DENY",
-    "Cross-Origin-Opener-Policy": "same-origin",
-    "Cross-Origin-Resource-Policy": "same-origin",
-}
 _METHODS = frozenset({"GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS"})
 _SENT = (
     "Authorization, Content-Type, Idempotency-Key, Last-Event-ID, Range, "
@@ -121,15 +112,14 @@ def gateway() -> Services:
     """Return the services of the application that handles the current request. Teachers and the people of a
     course get a judicator that says nothing of the machines.
     """
-    known = g.get("services")
-    if not isinstance(known, Services):
-        known = g.services = _services_seen()
+    notes = vars(unwrapped(g))
+    known: Services = notes.get("services") or notes.setdefault("services", _services_seen())
     return known
 
 
 def _services_seen() -> Services:
-    services = _services()
-    if not has_request_context() or not needs_tokens(services.settings.gateway):
+    services: Services = unwrapped(current_app).extensions["accord"]
+    if not needs_tokens(services.settings.gateway) or not has_request_context():
         return services
     try:
         token = _token(services)
@@ -138,13 +128,6 @@ def _services_seen() -> Services:
     if token is None or token.sees_machines:
         return services
     return msgspec.structs.replace(services, judicator=plain(services.judicator))
-
-
-def _services() -> Services:
-    found = current_app.extensions["accord"]
-    if not isinstance(found, Services):
-        raise TypeError("This application was not made by make_app.")
-    return found
 
 
 # -- who calls ------------------------------------------------------------------------------
@@ -218,20 +201,21 @@ class Caller(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def caller() -> Caller:
-    known = g.get("caller")
-    if isinstance(known, Caller):
-        return known
-    found = g.caller = _caller()
-    many = needs_tokens(gateway().settings.gateway)
-    if greet := request.environ.get(GREET):
-        greet(found.user if many else "")
+    notes = vars(unwrapped(g))
+    found: Caller | None = notes.get("caller")
+    if found is None:
+        services = gateway()
+        many = needs_tokens(services.settings.gateway)
+        found = notes["caller"] = _caller(services) if many else _LOCAL
+        if greet := unwrapped(request).environ.get(GREET):
+            greet(found.user if many else "")
     return found
 
 
-def _caller() -> Caller:
-    services = gateway()
-    if not needs_tokens(services.settings.gateway):
-        return Caller(user=LOCAL_USER, role=Role.ADMIN)
+_LOCAL = Caller(user=LOCAL_USER, role=Role.ADMIN)
+
+
+def _caller(services: Services) -> Caller:
     token = _token(services)
     if token is None:
         raise Unauthenticated
@@ -296,12 +280,11 @@ class Cache(Generic[T]):
         """Return the answer about that name. Raises what asking raises."""
         now = self._clock.monotonic()
         with self._lock:
-            asked, answer = self._known.get(name, (-math.inf, Future[T]()))
-            if is_first := now - asked > self._seconds:
+            if is_first := name not in self._known or now - self._known[name][0] > self._seconds:
                 if len(self._known) >= _CACHE_SIZE:
                     self._known.clear()
-                answer = Future()
-                self._known[name] = (now, answer)
+                self._known[name] = (now, Future())
+            answer = self._known[name][1]
         if is_first:
             self._answer(name, answer)
         return answer.result()
@@ -349,23 +332,37 @@ def seen(ask: Callable[[float], View], wait: float) -> View:
 
 def install(app: Flask) -> None:
     """Have every request of this application pass here."""
-    app.before_request(_start)
-    app.after_request(_write)
     app.before_request(_admit)
-    app.after_request(_secure)
-    app.after_request(_share)
-    app.after_request(_warn)
+    app.after_request(_finish)
     app.teardown_request(next_large)
 
 
 def _admit() -> None:
-    _check_site()
-    check_length(request)
-    check_query(request)
-    if request.method not in _SAFE and request.endpoint not in _FOR_ALL:
+    asked, services = unwrapped(request), gateway()
+    unwrapped(g).started = services.clock.monotonic()
+    _check_site(asked, services.settings.gateway)
+    check_length(asked)
+    check_query(asked)
+    if asked.method not in _SAFE and asked.endpoint not in _FOR_ALL:
         caller().need(Role.SUBMITTER)  # before anything reads the body
-        if is_large(request):
+        if is_large(asked):
             take_turn()
+
+
+def _finish(response: Response) -> Response:
+    asked, services, notes = unwrapped(request), gateway(), vars(unwrapped(g))
+    user = notes["caller"].user if "caller" in notes else None
+    status = response.status_code
+    # whoever has submitted something is told before there is no room for more
+    if status == 201 and user and (warning := services.warning_of(user)):
+        response.headers[WARNING] = warning
+    _share(asked, response, services.settings.gateway)
+    _secure(asked, response)
+    seconds = services.clock.monotonic() - notes["started"]
+    _write(asked, status, user, seconds)
+    if "metrics" in unwrapped(current_app).blueprints:
+        _count(asked, status, seconds)
+    return response
 
 
 def take_turn() -> None:
@@ -378,56 +375,43 @@ def take_turn() -> None:
 
 def next_large(error: BaseException | None = None) -> None:  # noqa: ARG001  # the signature is Flask's
     """Let the user's next large document in; requests that go on to wait call it sooner."""
-    if large := g.pop("large", None):
+    if large := unwrapped(g).pop("large", None):
         large.release()
 
 
-def _warn(response: Response) -> Response:
-    """Tell whoever has submitted something, before there is no room for more."""
-    who = g.get("caller")
-    if response.status_code == 201 and isinstance(who, Caller):
-        warning = gateway().warning_of(who.user)
-        if warning:
-            response.headers[WARNING] = warning
-    return response
-
-
-def _secure(response: Response) -> Response:
+def _secure(request: Request, response: Response) -> None:
     # Swagger's page styles its elements inline; it shows nothing that a user has written.
     style = " 'unsafe-inline'" if request.blueprint == "swagger" else ""
-    response.headers.setdefault("Content-Security-Policy", _POLICY.format(style=style))
-    for name, value in _HEADERS.items():
-        response.headers.setdefault(name, value)
-    if not (request.endpoint or "").endswith("static"):
-        response.headers.setdefault("Cache-Control", "no-store")
-    return response
+    own = {name.lower() for name, _ in response.headers}
+    if "content-security-policy" not in own:
+        response.headers.add("Content-Security-Policy", _POLICY.format(style=style))
+    if "cache-control" not in own and not (request.endpoint or "").endswith("static"):
+        response.headers.add("Cache-Control", "no-store")
 
 
 # -- requests of other websites -------------------------------------------------------------
 
 
-def _share(response: Response) -> Response:
+def _share(request: Request, response: Response, settings: GatewaySettings) -> None:
     """Let pages of the sites that the administrator named read the answer (CORS). They must send a token:
     browsers keep back the cookie.
     """
-    origin = request.headers.get("Origin")
-    if origin in gateway().settings.gateway.origins:
+    origin = request.environ.get("HTTP_ORIGIN")
+    if origin in settings.origins:
         response.headers["Access-Control-Allow-Origin"] = str(origin)
         response.headers["Access-Control-Allow-Methods"] = ", ".join(sorted(_METHODS))
         response.headers["Access-Control-Allow-Headers"] = _SENT
         response.headers["Access-Control-Expose-Headers"] = _READ
         response.headers["Access-Control-Max-Age"] = "600"
         response.headers["Vary"] = "Origin"
-    return response
 
 
-def _check_site() -> None:
-    settings = gateway().settings.gateway
+def _check_site(request: Request, settings: GatewaySettings) -> None:
     if not needs_tokens(settings):
         _check_host(request, settings.port)
         _check_same_origin(request)
     elif signed_in() and request.method in _SAFE:
-        _check_same_origin(request, "Origin")  # a link on another page may lead here
+        _check_same_origin(request, "HTTP_ORIGIN")  # a link on another page may lead here
     elif signed_in():
         _check_same_origin(request)
         _check_says_origin(request)
@@ -442,30 +426,30 @@ def signed_in() -> bool:
 
 
 def _check_host(request: Request, port: int) -> None:
-    name, found = _split_host(request.environ.get("HTTP_HOST", ""))
-    if not is_loopback(name) or found != port:
+    if _local_port(request.environ.get("HTTP_HOST", "")) != port:
         raise Forbidden(
             f"Without tokens this gateway answers only as localhost:{port} or 127.0.0.1:{port}. "
             "Use that address, or turn tokens on (gateway.tokens)."
         )
 
 
-def _split_host(host: str) -> tuple[str, int | None]:
+@functools.lru_cache(maxsize=16)
+def _local_port(host: str) -> int | None:
+    """Return the port of a header Host that names this machine, else None."""
     try:
         parts = urlsplit(f"//{host}")
-        found = parts.hostname or "", parts.port or 80
+        return parts.port or 80 if is_loopback(parts.hostname or "") else None
     except ValueError:  # an unclosed bracket, or a port that is no number
-        return "", None
-    return found
+        return None
 
 
 def _check_same_origin(request: Request, *headers: str) -> None:
     """Refuse what a page of another site sends. ``headers`` are the ones that count; all if none is given."""
-    own = request.environ.get("HTTP_HOST")
-    foreign = request.headers.get("Sec-Fetch-Site", "none") not in {"same-origin", "none"}
+    said = request.environ.get
+    foreign = said("HTTP_SEC_FETCH_SITE", "none") not in {"same-origin", "none"}
     for name in headers or _ORIGINS:
-        page = request.headers.get(name)
-        foreign = foreign or (page is not None and _host_of(page) != own)
+        page = said(name)
+        foreign = foreign or (page is not None and _host_of(page) != said("HTTP_HOST"))
     if foreign:
         raise Forbidden(
             "This request comes from another website, so it is not allowed. "
@@ -484,7 +468,7 @@ def _host_of(page: str) -> str:
 
 def _check_says_origin(request: Request) -> None:
     if request.headers.get("Sec-Fetch-Site") != "same-origin" and not any(
-        name in request.headers for name in _ORIGINS
+        name in request.environ for name in _ORIGINS
     ):
         raise Forbidden(
             "With a cookie, a request must say from which page it comes, as browsers do. Use the "
@@ -547,28 +531,20 @@ class ConcurrencyLimit:
 # route: these may contain a user's program.
 
 
-def _start() -> None:
-    g.started = gateway().clock.monotonic()
-
-
-def _write(response: Response) -> Response:
+def _write(request: Request, status: int, user: str | None, seconds: float) -> None:
     rule = request.url_rule
-    who = g.get("caller")
     _log.info(
         "A request was answered",
         extra={
             "action": "request",
             "method": request.method,
             "route": rule.rule if rule else None,
-            "task": (request.view_args or {}).get("task_id")
-            if response.status_code < 400
-            else None,
-            "user": who.user if isinstance(who, Caller) else None,
-            "status": response.status_code,
-            "ms": round((gateway().clock.monotonic() - g.started) * 1000, 1),
+            "task": (request.view_args or {}).get("task_id") if status < 400 else None,
+            "user": user,
+            "status": status,
+            "ms": round(seconds * 1000, 1),
         },
     )
-    return response
 
 
 # -- counters -------------------------------------------------------------------------------
@@ -615,11 +591,9 @@ def _make_files(folder: Path) -> bool:
     return True
 
 
-def count(response: Response) -> Response:
+def _count(request: Request, status: int, seconds: float) -> None:
     counters = answered()
     method = request.method if request.method in _METHODS else metrics.OTHER
-    counters.requests.labels(method, str(response.status_code)).inc()
-    rule, began = request.url_rule, g.get("started")
-    if rule is not None and began is not None and not request.args.get("wait"):
-        counters.seconds.labels(rule.rule).observe(gateway().clock.monotonic() - began)
-    return response
+    counters.requests.labels(method, str(status)).inc()
+    if request.url_rule is not None and not request.args.get("wait"):
+        counters.seconds.labels(request.url_rule.rule).observe(seconds)

@@ -7,7 +7,7 @@ import threading
 from collections.abc import Callable, Iterable
 from functools import partial
 from pathlib import Path
-from typing import TypeVar
+from typing import Any, TypeVar
 
 from flask import Response
 from flask_bootstrap import Bootstrap5
@@ -90,6 +90,10 @@ class GatewayApp(OpenAPI):
 
     request_class = requests.Request
 
+    def ensure_sync(self, func: Callable[..., Any]) -> Callable[..., Any]:
+        """Return the view or hook as it is. None is a coroutine, and Flask would ask at each request."""
+        return func
+
     def generate_spec_json(self) -> None:
         """Make the schemas when the API's document is first asked for, so that no start waits for them."""
         self.components_schemas = schemas() | self.components_schemas
@@ -105,7 +109,7 @@ def make_app(judicator: Judicator, settings: Settings, clock: Clock, ids: Ids) -
     app.register_blueprint(pages.blueprint)
     for name in settings.gateway.doors:
         app.register_blueprint(_DOORS[name])
-    metrics.install(app)
+    app.register_blueprint(metrics.blueprint)
     return app
 
 

@@ -9,6 +9,8 @@ if TYPE_CHECKING:
 
 CONFIG = "ACCORD_CONFIG"
 """The variable of the environment that names the settings file."""
+_KEEP = 64
+"""Idle connections to a judicator. Each waiting request has one, and they often end together."""
 _SWITCH = 0.001
 """Seconds for which whoever answers waits for other threads (``busy.apart``) at each step."""
 
@@ -39,7 +41,7 @@ def application() -> Any:
     sys.setswitchinterval(_SWITCH)
     settings = load(Path(os.environ[CONFIG]), {}, {})
     logs.set_up("gateway", settings.log_level)
-    app: Any = make_app(connect(settings), settings, SystemClock(), SystemIds())
+    app: Any = make_app(connect(settings, keep=_KEEP), settings, SystemClock(), SystemIds())
     debug = debug_service(settings.gateway)
     if debug:
         app = PortRouter(app, debug.port, lambda: _debug_application(settings))

@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from functools import cached_property, partial
 from tempfile import SpooledTemporaryFile
-from typing import IO, Any, NoReturn
+from typing import IO, Any, NoReturn, TypeVar
 from urllib.parse import unquote_to_bytes
 
 import flask
@@ -34,6 +34,7 @@ from accord.core.errors import Invalid
 from accord.gateway.busy import apart, let_others
 from accord.ports.clock import Clock
 
+T = TypeVar("T")
 Parsed = tuple[IO[bytes], MultiDict[str, str], MultiDict[str, FileStorage]]
 
 _CHUNKED = "accord.chunked"
@@ -64,7 +65,21 @@ _LONGEST_ACCEPT = 1000
 """Characters; browsers send fewer than 200."""
 _ESCAPED = re.compile(rb".{1,30000}[^%]{0,2}", re.DOTALL)
 """A piece of a field that does not end within an escape."""
+_HEADERS = [
+    ("X-Content-Type-Options", "nosniff"),
+    # Not "no-referrer": with it browsers send our own forms with "Origin: null".
+    ("Referrer-Policy", "same-origin"),
+    ("X-Frame-Options", "DENY"),
+    ("Cross-Origin-Opener-Policy", "same-origin"),
+    ("Cross-Origin-Resource-Policy", "same-origin"),
+]
+"""Of every answer. They are added behind Flask, which would check and copy each of them twice."""
 _SURROGATE = re.compile(rb"\\u[dD]")
+
+
+def unwrapped(proxy: T) -> T:
+    """Return what a proxy of Flask stands for now. An attribute of the proxy takes ten times as long."""
+    return proxy._get_current_object()  # type: ignore[attr-defined,no-any-return]  # Flask's own way
 
 
 def parse_json(body: bytes) -> object:
@@ -77,7 +92,7 @@ def parse_json(body: bytes) -> object:
 
 
 def _parse(body: bytes) -> object:
-    if _has_too_many(body):
+    if len(body) > _MOST_VALUES and _has_too_many(body):
         raise BadRequest(
             f"The JSON has more than {_MOST_VALUES:,} values. Send many tasks as a stream, one task a line."
         )
@@ -330,7 +345,9 @@ def _largest_of(environ: Environ, largest: float) -> float:
 
 
 class RequestMiddleware:
-    """WSGI middleware: makes chunked bodies readable, and lets a client that still sends read its refusal."""
+    """WSGI middleware: makes chunked bodies readable, lets a client that still sends read its refusal, and
+    adds the headers that all answers have.
+    """
 
     def __init__(
         self,
@@ -348,7 +365,7 @@ class RequestMiddleware:
         restore_query(environ)
         chunked = "chunked" in environ.get("HTTP_TRANSFER_ENCODING", "").lower()
         body = self._chunked(environ) if chunked else _sized(environ)
-        answer = self._app(environ, start_response)
+        answer = self._app(environ, lambda status, own: start_response(status, own + _HEADERS))
         if body is None or body.ended:
             return answer
         return ClosingIterator(answer, [partial(_drop, body.next, self._clock)])
@@ -378,7 +395,7 @@ def _sized(environ: Environ) -> _SizedBody | None:
 
 def is_large(request: flask.Request) -> bool:
     """Return whether the body takes much memory: a document, or a form, whose fields do beside its files."""
-    return math.isfinite(_largest_of(request.environ, 0)) and _is_long(request)
+    return _is_long(request) and math.isfinite(_largest_of(request.environ, 0))
 
 
 def _is_long(request: flask.Request) -> bool:

@@ -41,8 +41,7 @@ def add_list(portions: Portions, tasks: Sequence[NewTask], first: int, *, close:
     the place in the list.
     """
     try:
-        for number, task in enumerate(tasks[first:], first):
-            let_others()
+        for number, task in enumerate(tasks[first:], first):  # others go on while a portion is sent
             portions.add(task, len(documents.encode(task)), number)
         return portions.flush(close=close)
     except AccordError as error:

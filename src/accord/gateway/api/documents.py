@@ -75,9 +75,13 @@ class ApiDocument(BaseModel):
         """Return the document about ``sources``. A field that is not given has the value of the first source
         with an attribute of this name, else None.
         """
-        for name in cls.model_fields.keys() - fields.keys():
-            found = (getattr(source, name) for source in sources if hasattr(source, name))
-            fields[name] = next(found, None)
+        for name in cls.__pydantic_fields__.keys() - fields.keys():
+            for source in sources:
+                if hasattr(source, name):
+                    fields[name] = getattr(source, name)
+                    break
+            else:
+                fields[name] = None
         return cls(**fields)
 
 

@@ -8,25 +8,19 @@ from __future__ import annotations
 from collections import Counter as Multiset
 from collections.abc import Sequence
 
-from flask import Blueprint, Flask, Response, request
+from flask import Blueprint, Response, request
 
 from accord.core import metrics
 from accord.core.errors import AccordError
 from accord.core.executor import ExecutorState
 from accord.core.metrics import Sample
 from accord.core.view import Status
-from accord.gateway.access import answered, caller, count, gateway
+from accord.gateway.access import answered, caller, gateway
 from accord.gateway.api.nodes import needs_seen
 from accord.metrics.endpoint import Samples, Together, page
 from accord.ports.judicator import Figures, Judicator, Pong, Server
 
 blueprint = Blueprint("metrics", __name__)
-
-
-def install(app: Flask) -> None:
-    """Count what this application answers, and tell of it."""
-    app.after_request(count)
-    app.register_blueprint(blueprint)
 
 
 @blueprint.get("/metrics")

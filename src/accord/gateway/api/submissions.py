@@ -62,6 +62,7 @@ EDITABLE = (
 HARMLESS = frozenset({"limits", "deadline", "priority", "retry"})
 """Those of them that cannot make a program show its secrets."""
 
+_BESIDE = frozenset(Submission.__struct_fields__) - frozenset(Spec.__struct_fields__)
 _IN_MEMORY = 1 << 20
 """Bytes of cases that do not go through a file."""
 _AT_ONCE = 100
@@ -216,8 +217,10 @@ def _check_archive(found: Submission, paths: list[str]) -> None:
 
 def _spec(found: Submission, **changes: Any) -> Spec:
     """Return the part of a submission that is the spec."""
-    fields = {name: getattr(found, name) for name in Spec.__struct_fields__}
-    return Spec(**(fields | changes))
+    fields = msgspec.structs.asdict(found) | changes
+    for name in _BESIDE:
+        del fields[name]
+    return Spec(**fields)
 
 
 # -- the long form ---------------------------------------------------------------------------
@@ -418,6 +421,8 @@ def roomy(found: Submission, given: Document) -> Redundancy:
     """Return the policy, with room for what it asks and for what is tried again, where that was left open.
     So a quorum of eight alone is a whole policy.
     """
+    if not (given or found.public or found.retry):
+        return found.redundancy
     policy, more = found.redundancy, _attempts(found)
     asked = {name: getattr(policy, name) for name, value in given.items() if value is not None}
     if found.public:  # the platform's own machines are trusted, unless a quorum is asked for

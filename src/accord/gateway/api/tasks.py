@@ -32,7 +32,7 @@ from accord.gateway.api.uploads import (
     read_submission,
 )
 from accord.gateway.errors import blueprint
-from accord.gateway.requests import NoQuery, Parameters, labels_of, moment_of
+from accord.gateway.requests import NoQuery, Parameters, labels_of, moment_of, unwrapped
 from accord.ports.judicator import TaskView
 
 IDS = "The id, 26 letters and digits in any case; its beginning, 8 or more of them; or 'last', your newest."
@@ -155,11 +155,11 @@ def submit(query: ReadQuery) -> Response:
     JSON, short or long form; or multipart with the document as the part ``task`` (or as form
     fields) and the files ``source`` (a zip, or one file), ``data`` (a zip) and ``stdin``.
     """
+    asked = unwrapped(request)
     who = caller()
     who.need(Role.SUBMITTER)
-    document, lax = read_submission(request)
-    task = add(who, document, idempotency_key(request), lax=lax)
-    return created(task, query)
+    document, lax = read_submission(asked)
+    return created(add(who, document, idempotency_key(asked), lax=lax), query)
 
 
 def add(who: Caller, document: object, key: str | None = None, *, lax: bool = False) -> Task:
