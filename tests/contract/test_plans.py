@@ -73,7 +73,6 @@ QUEUES: dict[str, tuple[str, list[object]]] = {
     "head": (queues.HEAD, [1]),
     "queued": (queues.QUEUED, ["x", queues.LAST, 5]),
     "ready": (queues.READY, ["x", "[]", 5]),
-    "documents": (queues.DOCUMENTS, ["[1, 2]"]),
     "due": (queues.DUE, [START, 5]),
     "next due": (queues.NEXT_DUE, []),
     "to assimilate": (queues.TO_ASSIMILATE, ["", 5]),

@@ -12,9 +12,11 @@ import msgspec
 import pytest
 import thriftpy2
 
-from accord.core.documents import Reader, encode
+from accord.core.documents import Reader
+from accord.core.replica import Replica, Result, StepResult
+from accord.core.task import Assimilation, Redundancy, Requires, Spec, Task
 from accord.rpc.idl import WIRE
-from tests.contract.former import DOCUMENTS, IDL, STORED, examples
+from tests.contract.former import DOCUMENTS, IDL, STORED, examples, schemas
 
 FORMER = thriftpy2.load(str(IDL), module_name="former_thrift")
 RECORDED = json.loads(DOCUMENTS.read_text(encoding="utf-8"))
@@ -25,18 +27,30 @@ READERS = {name: Reader(type_) for name, type_ in STORED.items()}
 def test_documents_of_the_former_version_are_read_whole(name):
     for text in RECORDED["documents"][name]:
         document = base64.b64decode(text)
-        read = msgspec.msgpack.decode(encode(READERS[name](document)))
         there = msgspec.msgpack.decode(document)
-        assert known(read, there) == there
+        assert known(READERS[name](document), there) == there
 
 
 def known(read, there):
     """What was read, without the fields that the former version has not."""
+    if isinstance(read, msgspec.Struct):
+        config = read.__struct_config__
+        read = msgspec.structs.asdict(read) | {config.tag_field: config.tag}
     if isinstance(there, dict):
         return {name: known(read[name], value) for name, value in there.items()}
     if isinstance(there, list):
         return [known(*pair) for pair in zip(read, there, strict=True)]
     return read
+
+
+@pytest.mark.parametrize(
+    "type_", [Task, Spec, Requires, Redundancy, Assimilation, Replica, Result, StepResult]
+)
+def test_a_field_that_a_document_leaves_out_means_the_same_to_both_versions(type_):
+    today = json.loads(msgspec.json.encode(schemas()["$defs"][type_.__name__]["properties"]))
+    for field, former in RECORDED["schemas"]["$defs"][type_.__name__]["properties"].items():
+        if "$ref" not in former:  # a part, which has defaults of its own
+            assert today[field].get("default") == former.get("default"), field
 
 
 ADDED = {"ErrorClass": ["judge_fail"]}

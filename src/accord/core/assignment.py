@@ -22,7 +22,7 @@ from accord.core.ids import Digest, ExecutorName, TaskId, UserName
 from accord.core.judging import bare_spec
 from accord.core.limits import COMPILE_DEFAULTS, MIB
 from accord.core.replica import Content, Outcome, Replica, ReplicaState
-from accord.core.task import ISOLATION_LEVELS, Spec, Task, spec_contents
+from accord.core.task import ISOLATION_LEVELS, Spec, Task
 
 PATIENCE = 60.0
 """Seconds for which a task that failed somewhere waits for a better executor to have room."""
@@ -590,7 +590,7 @@ def fetched(spec: Spec, there: Collection[Digest]) -> int:
 
 def remote(spec: Spec) -> list[Content]:
     """Return the contents that an executor must fetch for a task, since they do not lie in its document."""
-    return [content for content in spec_contents(spec) if content.inline is None]
+    return [content for content in spec.contents if content.inline is None]
 
 
 def nearest(tasks: Sequence[Task], count: int, there: Collection[Digest]) -> list[Task]:

@@ -15,7 +15,7 @@ import msgspec
 
 from accord.core.ids import BatchId, Digest, TaskId, UserName
 from accord.core.parameters import Axis, Rows
-from accord.core.task import Assimilation, End, Labels, Name, NewTask, Spec, Task, spec_contents
+from accord.core.task import Assimilation, End, Labels, Name, NewTask, Spec, Task
 from accord.core.view import OPEN, Status, end_of
 
 CUSHION = 1000
@@ -178,7 +178,7 @@ class Counters(msgspec.Struct, frozen=True, kw_only=True):
 def batch_blobs(batch: Batch) -> frozenset[Digest]:
     """The digests of the blobs that must not be swept while this batch stands."""
     specs: list[Spec] = [new.spec for new in (batch.template, batch.finish) if new]
-    found = [content for spec in specs for content in spec_contents(spec)]
+    found = [content for spec in specs for content in spec.contents]
     found += [axis.rows for axis in batch.axes if isinstance(axis, Rows)]
     return frozenset(content.digest for content in found if content.inline is None)
 

@@ -185,6 +185,8 @@ def time_for(spec: Spec) -> float:
 
 def judging_time(checks: Sequence[Form | Answer], interactor: Interactor | None = None) -> float:
     """Return the seconds that these checks of one run may take, and an interactor after its program."""
+    if not checks and interactor is None:
+        return 0.0
     programs: list[ProgramForm | Interactor] = [c for c in checks if isinstance(c, ProgramForm)]
     built_in_too = 60.0 if len(programs) < len(checks) else 0.0
     programs += [interactor] if interactor else []

@@ -2,7 +2,7 @@
 
 Stores and the wire have the same documents: msgpack maps by field name. Unknown fields are passed over
 and absent ones take their defaults, so documents of a neighbouring version are read. ``FORMAT`` rises
-when that is not enough.
+when that is not enough. The documents of tasks leave out defaults, which makes them less than half as long.
 
 A bound stands at its field, ``Annotated[int, bound(minimum=1)]``, in the words of JSON Schema. The schema of
 the API shows it, and ``check_bounds`` checks it. msgspec's own ``Meta(ge=1)`` would also be checked whenever
@@ -157,7 +157,7 @@ def check_bounds(value: msgspec.Struct, path: str = "", *, deep: bool = True) ->
     """Check the fields of a struct, and of those within it if ``deep``. Raises Invalid, naming the path."""
     for name, words, nested, default in _plan(type(value)):
         found = getattr(value, name)
-        if found is None or found is default:
+        if found is None or found == default:
             continue
         if words:
             _check(f"{path}{name}", words, found)
@@ -200,7 +200,7 @@ def _plan(type_: type[msgspec.Struct]) -> tuple[_Field, ...]:
                 words |= (part.extra or {}).get(_KEY, {})
         nested = any(_is_bounded(part) for part in _parts(field.type))
         if words or nested:
-            default = field.default if field.default is not None else msgspec.NODEFAULT
+            default = {} if field.default_factory is dict else field.default
             found.append(_Field(field.name, words, nested, default))
     return tuple(found)
 

@@ -83,7 +83,7 @@ def ulid(number: int) -> str:
 
 
 def _spelled(number: int, digits: int) -> str:
-    return "".join(_DIGITS[(number >> 5 * place) & 31] for place in reversed(range(digits)))
+    return "".join([_DIGITS[(number >> shift) & 31] for shift in range(5 * digits - 5, -1, -5)])
 
 
 def moment(time: float) -> str:

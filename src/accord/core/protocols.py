@@ -118,7 +118,7 @@ def folder_of(program: ProgramForm) -> dict[str, Callable[[], Iterable[bytes]]]:
 
 def passes_of(spec: Spec) -> int:
     """Return how often the program runs at most for one case."""
-    return max(getattr(program, "passes", 1) for program in (spec.expected, spec.interactor))
+    return max(getattr(spec.expected, "passes", 1), getattr(spec.interactor, "passes", 1))
 
 
 def ruling_of(one: Asked, program: ProgramForm, end: JudgeAnswer) -> Ruling | None:

@@ -132,7 +132,7 @@ class Raised(msgspec.Struct, frozen=True, kw_only=True):
     """From the outermost to where it was raised; of many the first and last."""
 
 
-class StepResult(msgspec.Struct, frozen=True, kw_only=True):
+class StepResult(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The result of one step. Exactly one of exit_code and signal is set once it has run."""
 
     exit_code: int | None = None
@@ -173,7 +173,7 @@ class Finding(msgspec.Struct, frozen=True, kw_only=True):
     """The value at that place."""
 
 
-class CaseResult(msgspec.Struct, frozen=True, kw_only=True):
+class CaseResult(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The result of one case, in the order of the spec's."""
 
     verdict: Verdict
@@ -206,7 +206,7 @@ class ManyCases(msgspec.Struct, frozen=True, kw_only=True):
     """All results in their order, as a msgpack list of ``CaseResult``."""
 
 
-class Result(msgspec.Struct, frozen=True, kw_only=True, tag=True):
+class Result(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=True):
     """An executor's report of a replica that the box ran to a verdict."""
 
     verdict: Verdict
@@ -228,9 +228,12 @@ class Result(msgspec.Struct, frozen=True, kw_only=True, tag=True):
     """Seconds that went by on the executor before the first program: for the box and its files."""
 
     def contents(self) -> list[Content]:
-        steps = [s for s in (self.compile, self.execute) if s]
-        more = [self.many.file] if self.many else []
-        return [c for s in steps for c in (s.stdout, s.stderr)] + list(self.kept.values()) + more
+        found: list[Content] = []
+        for step in (self.compile, self.execute):
+            if step:
+                found += step.stdout, step.stderr
+        found += self.kept.values()
+        return [*found, self.many.file] if self.many else found
 
 
 class Failure(msgspec.Struct, frozen=True, kw_only=True, tag=True):
@@ -243,7 +246,7 @@ class Failure(msgspec.Struct, frozen=True, kw_only=True, tag=True):
     """True if a program of the task had begun to run."""
 
 
-class Replica(msgspec.Struct, frozen=True, kw_only=True):
+class Replica(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """One run of a task on one executor."""
 
     number: int

@@ -68,6 +68,7 @@ _ENV = re.compile(r"[A-Za-z_][A-Za-z0-9_]{0,127}")
 _LABEL_KEY = re.compile(r"[A-Za-z0-9][A-Za-z0-9._/-]{0,63}")
 _FAILURES = (CLASSES | CODES) - {"bad_input", "network_off"}
 _EXIT = re.compile(r"exit:([1-9]\d?|1\d\d|2[0-4]\d|25[0-5])")
+_USUAL = Redundancy()
 _ORDERED = (
     ("min_quorum", "target_replicas"),
     ("target_replicas", "max_success_replicas"),
@@ -151,7 +152,7 @@ def _check_spec(spec: Spec, caps: Limits) -> None:
     _require(few, "cases", f"takes at most {CASES_INLINE} here. Put more into a blob")
     check_cases(spec.cases, caps)
     check_retry(spec.retry, caps)
-    for field, found in contents_in(spec):
+    for field, found in contents_in(spec) if spec.contents else ():
         _check_content(field, found)
     _require(
         _size(spec) <= _LARGEST_SPEC,
@@ -218,26 +219,24 @@ def _check_step(step: Step, caps: Limits, field: str) -> None:
             f"There is no command. Give a language, or {field}.command.", field=f"{field}.command"
         )
     variables = env_of(step)
-    _check_length((*command, *step.args, *variables, *variables.values()), field)
+    words = (*command, *step.args, *variables, *variables.values())
+    _check_size(sum(map(len, words)) + len(words), field)  # before each of them is looked at
     for name in variables:
         _require(
             _ENV.fullmatch(name) is not None,
             f"{field}.env",
             f"has the name {name[:40]!r}. Names are letters, digits and _",
         )
-    size = sum(len(name) + 1 for name in variables)
-    for part, words in {"command": command, "args": step.args}.items():
-        size += sum(_word_size(f"{field}.{part}.{n}", word) + 1 for n, word in enumerate(words))
-    size += sum(_word_size(f"{field}.env.{name}", word) + 1 for name, word in variables.items())
-    _check_size(size, field)
-    few = len(secrets_of(step)) <= _MOST_SECRETS
-    _require(few, f"{field}.env", f"takes at most {_MOST_SECRETS} secrets")
+    if not (text := "".join(words)).isascii() or "\0" in text:
+        size = sum(len(name) + 1 for name in variables)
+        for part, some in {"command": command, "args": step.args}.items():
+            size += sum(_word_size(f"{field}.{part}.{n}", word) + 1 for n, word in enumerate(some))
+        size += sum(_word_size(f"{field}.env.{n}", word) + 1 for n, word in variables.items())
+        _check_size(size, field)
+    if len(variables) > _MOST_SECRETS:
+        few = len(secrets_of(step)) <= _MOST_SECRETS
+        _require(few, f"{field}.env", f"takes at most {_MOST_SECRETS} secrets")
     check_caps(step.limits, caps, f"{field}.")
-
-
-def _check_length(words: Sequence[str], field: str) -> None:
-    """Refuse far too many words before each of them is looked at."""
-    _check_size(sum(map(len, words)) + len(words), field)
 
 
 def _check_size(size: int, field: str) -> None:
@@ -329,6 +328,8 @@ def check_policy(policy: Redundancy) -> None:
 
 
 def _check_order(policy: Redundancy) -> None:
+    if policy == _USUAL:
+        return
     for low, high in _ORDERED:
         if getattr(policy, low) > getattr(policy, high):
             raise Invalid(

@@ -2,8 +2,8 @@
 documents, the wire and the stores have the same fields by the same names. What a task came to is
 beside it in ``Task``, one document that holds its replicas and is only replaced whole.
 
-A field that is added here needs a default, for documents that lack it. Its docstring is what the API's
-schema and the reference say of it.
+A field that is added here needs a default, which never changes: documents leave out what is as usual. Its
+docstring is what the API's schema and the reference say of it.
 """
 
 from __future__ import annotations
@@ -349,7 +349,7 @@ class Tests(msgspec.Struct, frozen=True, kw_only=True):
 # -- how it is run ---------------------------------------------------------------------------
 
 
-class Requires(msgspec.Struct, frozen=True, kw_only=True):
+class Requires(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The needs that an executor must meet to get the task."""
 
     tags: Annotated[tuple[str, ...], bound(maxItems=32)] = ()
@@ -387,7 +387,7 @@ Count = Annotated[int, bound(minimum=1, maximum=100)]
 """So many replicas. All of a task lie in its document."""
 
 
-class Redundancy(msgspec.Struct, frozen=True, kw_only=True):
+class Redundancy(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The number of runs, and the rule by which their results are one. BOINC's policy fields in our words."""
 
     min_quorum: Count = 1
@@ -416,7 +416,7 @@ class Redundancy(msgspec.Struct, frozen=True, kw_only=True):
     """Accept one result if its executor is trusted."""
 
 
-class Assimilation(msgspec.Struct, frozen=True, kw_only=True):
+class Assimilation(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The handler that is told of the task's end (rule A1)."""
 
     handler: Annotated[str, bound(maxLength=200)] = "keep"
@@ -454,7 +454,7 @@ class RetryRule(msgspec.Struct, frozen=True, kw_only=True):
     """Bytes that it may come to. By default what a task may have at most."""
 
 
-class Spec(Runnable, frozen=True, kw_only=True):
+class Spec(Runnable, frozen=True, kw_only=True, omit_defaults=True, dict=True):
     """The description of a task. It never changes."""
 
     data: Content | None = None
@@ -496,6 +496,11 @@ class Spec(Runnable, frozen=True, kw_only=True):
     """Cases that lie apart. Accord sets this itself."""
     stop_at_failure: bool = False
     """Run no more cases after the first that fails."""
+
+    @functools.cached_property
+    def contents(self) -> tuple[Content, ...]:
+        """Every content that it refers to."""
+        return tuple(found for _, found in contents_in(self))
 
 
 Name = Annotated[str, bound(maxLength=200)]
@@ -545,7 +550,7 @@ class End(msgspec.Struct, frozen=True, kw_only=True):
     """The files that it kept."""
 
 
-class Task(msgspec.Struct, frozen=True, kw_only=True):
+class Task(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """One document. Every change is a compare-and-set on ``version``; times are store time."""
 
     id: TaskId
@@ -600,11 +605,14 @@ class Task(msgspec.Struct, frozen=True, kw_only=True):
     replicas: tuple[Replica, ...] = ()
 
     def replica(self, number: int) -> Replica | None:
-        """The replica of that number, or None."""
-        return next((r for r in self.replicas if r.number == number), None)
+        """Return the replica of that number, or None."""
+        for replica in self.replicas:
+            if replica.number == number:
+                return replica
+        return None
 
 
-class NewTask(msgspec.Struct, frozen=True, kw_only=True):
+class NewTask(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """A task as a judicator is asked to add it: all that the submitter decides."""
 
     user: UserName
@@ -652,37 +660,11 @@ def quorum_of(task: Task) -> int:
     return task.spec.redundancy.min_quorum if task.quorum is None else task.quorum
 
 
-def contents(task: Task) -> tuple[Content, ...]:
-    """Return every content that the document refers to, of the spec and of results."""
-    found = _inputs(task)
-    for replica in task.replicas:
-        if replica.result:
-            found += replica.result.contents()
-    return tuple(found)
-
-
-def _inputs(task: Task) -> list[Content]:
-    return [*spec_contents(task.spec), *(c for end in task.ended for c in end.files.values())]
-
-
-def spec_contents(spec: Spec) -> tuple[Content, ...]:
-    """Return every content that a spec refers to."""
-    found: list[Content] = []
-    _collect(spec, found)
-    return tuple(found)
-
-
-def _collect(value: Any, found: list[Content]) -> None:
-    """As ``contents_in``, without the paths: it is done for each task that is stored."""
-    if isinstance(value, Content):
-        found.append(value)
-    elif isinstance(value, msgspec.Struct):
-        for name in _holding(type(value)):
-            if inner := getattr(value, name):
-                _collect(inner, found)
-    elif not isinstance(value, str):
-        for inner in value.values() if isinstance(value, dict) else value:
-            _collect(inner, found)
+def inputs(task: Task) -> tuple[Content, ...]:
+    """Return the contents of its description, and the files of its dependencies."""
+    if not task.ended:
+        return task.spec.contents
+    return (*task.spec.contents, *(c for end in task.ended for c in end.files.values()))
 
 
 def contents_in(value: Any, path: str = "") -> Iterator[tuple[str, Content]]:
@@ -690,8 +672,8 @@ def contents_in(value: Any, path: str = "") -> Iterator[tuple[str, Content]]:
     if isinstance(value, Content):
         yield path, value
     elif isinstance(value, msgspec.Struct):
-        for name in _holding(type(value)):
-            if (inner := getattr(value, name)) is not None:
+        for name, default in _holding(type(value)):
+            if (inner := getattr(value, name)) and inner is not default:
                 yield from contents_in(inner, f"{path}.{name}" if path else name)
     elif isinstance(value, tuple):
         for number, inner in enumerate(value):
@@ -702,10 +684,10 @@ def contents_in(value: Any, path: str = "") -> Iterator[tuple[str, Content]]:
 
 
 @functools.cache
-def _holding(type_: type[msgspec.Struct]) -> tuple[str, ...]:
-    """The fields that may hold contents."""
-    hints = typing.get_type_hints(type_)
-    return tuple(name for name in type_.__struct_fields__ if _may_hold(hints[name]))
+def _holding(type_: type[msgspec.Struct]) -> tuple[tuple[str, object], ...]:
+    """Return the fields that may hold contents, with their defaults, which hold none."""
+    fields = msgspec.structs.fields(type_)
+    return tuple((field.name, field.default) for field in fields if _may_hold(field.type))
 
 
 def _may_hold(hint: Any) -> bool:
@@ -724,7 +706,8 @@ def programs_of(spec: Spec) -> dict[str, Runnable]:
     results, and those that check an output.
     """
     places: dict[str, Any] = {"redundancy.comparator": spec.redundancy.comparator}
-    places |= {f"check.{number}": check for number, check in enumerate(spec.check)}
+    for number, check in enumerate(spec.check):
+        places[f"check.{number}"] = check
     places |= {"expected": spec.expected, "interactor": spec.interactor}
     return {place: found for place, found in places.items() if isinstance(found, Runnable)}
 
@@ -733,8 +716,8 @@ def blobs(task: Task) -> frozenset[Digest]:
     """Return the digests of the blobs that must not be swept while this task stands: of all files that
     are not deleted (D1).
     """
-    found = [] if task.file_delete_state is Stage.DONE else _inputs(task)
+    found = [] if task.file_delete_state is Stage.DONE else [*inputs(task)]
     for replica in task.replicas:
         if replica.result and replica.file_delete_state is not Stage.DONE:
             found += replica.result.contents()
-    return frozenset(c.digest for c in found if c.inline is None)
+    return frozenset([c.digest for c in found if c.inline is None])

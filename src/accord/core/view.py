@@ -116,7 +116,7 @@ class Query(msgspec.Struct, frozen=True, kw_only=True):
     """By wall time, longest first. For one batch, and for one page without a cursor."""
 
 
-class Summary(msgspec.Struct, frozen=True, kw_only=True):
+class Summary(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """A task as a list shows it: small, whatever the task holds."""
 
     id: TaskId
@@ -194,6 +194,7 @@ _PHASES = {
 }
 
 _CANCELLED = int(ErrorMask.CANCELLED)
+_IN_PROGRESS = ReplicaState.IN_PROGRESS
 
 
 def status_of(task: Task, phases: Mapping[int, Phase] | None = None) -> Status:
@@ -240,12 +241,13 @@ def shown_replica(task: Task) -> Replica | None:
     """Return the replica that a reader is told of: the canonical one, else the latest with news, or None."""
     if task.canonical is not None:
         return _canonical(task)
-    newest = task.replicas[::-1]
-    return (
-        next((r for r in newest if r.state is ReplicaState.IN_PROGRESS), None)
-        or next((r for r in newest if r.result is not None), None)
-        or next((r for r in newest if r.outcome in FAULTS), None)
-    )
+    with_result = faulty = None
+    for replica in reversed(task.replicas):
+        if replica.state is _IN_PROGRESS:
+            return replica
+        with_result = with_result or (replica if replica.result else None)
+        faulty = faulty or (replica if replica.outcome in FAULTS else None)
+    return with_result or faulty
 
 
 def shown_step(result: Result) -> StepResult | None:
@@ -255,7 +257,8 @@ def shown_step(result: Result) -> StepResult | None:
 
 def summary_of(task: Task, phases: Mapping[int, Phase] | None = None) -> Summary:
     task = disclosed(task)
-    shown, result = shown_replica(task), result_of(task)
+    shown = shown_replica(task)
+    result = shown.result if shown and task.canonical is not None else None
     step = shown_step(result) if result else None
     tests = task.spec.tests if task.spec.tests and task.spec.tests.problem else None
     return Summary(
@@ -274,10 +277,10 @@ def summary_of(task: Task, phases: Mapping[int, Phase] | None = None) -> Summary
         wall_time=step.wall_time if step else None,
         cpu_time=step.cpu_time if step else None,
         peak_memory=step.peak_memory if step else None,
-        attempts=sum(r.sent_time is not None for r in task.replicas),
+        attempts=len([r for r in task.replicas if r.sent_time is not None]),
         executor=shown.executor if shown else None,
         batch=task.batch,
-        parameters=_brief(task.parameters),
+        parameters=task.parameters and _brief(task.parameters),
         problem=ProblemName(tests.problem) if tests else None,
         problem_version=tests.version if tests else None,
         score=_score(task, result) if result else None,
@@ -309,7 +312,10 @@ def _boxed(task: Task) -> bool:
 
 
 def _canonical(task: Task) -> Replica:
-    return next(r for r in task.replicas if r.number == task.canonical)
+    for replica in task.replicas:
+        if replica.number == task.canonical:
+            return replica
+    raise InvalidTransition("The canonical replica is missing.", number=task.canonical)
 
 
 def _status_of_result(canonical: Replica) -> Status:
@@ -324,7 +330,9 @@ def _status_of_result(canonical: Replica) -> Status:
 
 
 def _open_status(task: Task, phases: Mapping[int, Phase]) -> Status:
-    running = [r for r in task.replicas if r.state is ReplicaState.IN_PROGRESS]
+    running = [r for r in task.replicas if r.state is _IN_PROGRESS]
+    if running and not phases:
+        return Status.RUNNING
     if running:
         return _PHASES[max((phases.get(r.number, Phase.FETCHING) for r in running), key=_ORDER)]
     if task.need_validate:
@@ -403,7 +411,9 @@ def _hashed(text: str) -> str:
 
 
 def summary_with_letter(task: Task) -> Summary:
-    summary, letter = summary_of(task), letter_of(task)
+    summary = summary_of(task)
+    first_try = task.canonical is not None and len(task.replicas) == 1
+    letter = None if first_try or summary.status in OPEN else letter_of(task)
     return msgspec.structs.replace(summary, dead=letter[0], why=letter[1]) if letter else summary
 
 
@@ -432,13 +442,14 @@ class Index(msgspec.Struct, frozen=True, kw_only=True):
 
 def index_of(task: Task) -> Index:
     needs = next_class(task)
-    bump = max((r.priority for r in task.replicas if r.sendable), default=0) if needs else 0
+    bump = max([r.priority for r in task.replicas if r.sendable], default=0) if needs else 0
     priority = max(-BOUND, min(BOUND, task.priority + bump))
-    held = {r.executor for r in task.replicas if r.state is ReplicaState.IN_PROGRESS and r.executor}
+    held = {r.executor for r in task.replicas if r.state is _IN_PROGRESS and r.executor}
     if task.judging and task.judging.state is JudgingState.IN_PROGRESS and task.judging.executor:
         held.add(task.judging.executor)
     summary = summary_with_letter(task)
-    held |= holders(task, done=summary.status.done)
+    if task.awaited or task.spec.after:
+        held |= holders(task, done=summary.status.done)
     return Index(
         ready=queue_key(needs, task.user, priority) if needs else None,
         priority=priority,

@@ -124,7 +124,7 @@ class RecentRuns:
     def _add(self, run: Run) -> None:
         """Put a run that ended into the slot that became free last before it began."""
         slots = self._slots.setdefault(run.executor, [])
-        free = max((slot for slot in slots if slot.end <= run.begin), key=_END, default=None)
+        free = max([slot for slot in slots if slot.end <= run.begin], key=_END, default=None)
         if free is None and len(slots) < self._number(run.executor):
             free = _Slot(len(slots))
             slots.append(free)

@@ -32,7 +32,7 @@ from accord.core.task import (
     INLINE_DOCUMENT,
     INLINE_STREAM,
     Task,
-    contents,
+    inputs,
 )
 from accord.ports.assimilator import KEEP
 from accord.ports.blobs import Blobs
@@ -151,9 +151,8 @@ class Changes:
 
     def _allow_results(self, before: Task, after: Task) -> None:
         """Let the task's user name the blobs of results that are new, as far as they may be seen."""
-        known = {replica.number for replica in before.replicas if replica.result}
         for replica in disclosed(after).replicas:
-            if replica.result and replica.number not in known:
+            if replica.result and not ((was := before.replica(replica.number)) and was.result):
                 for found in replica.result.contents():
                     if found.inline is None:
                         self._blobs.allow(found.digest, after.user)
@@ -208,14 +207,14 @@ def _about(task: Task, replica: Replica, action: str) -> dict[str, object]:
     return {"action": action, "task": task.id, "number": replica.number, **names}
 
 
-def inline_bytes(found: tuple[Content, ...]) -> int:
+def inline_bytes(found: Sequence[Content]) -> int:
     """Return how many bytes of these lie in the document."""
-    return sum(len(c.inline) for c in found if c.inline is not None)
+    return sum([len(c.inline) for c in found if c.inline])
 
 
 def result_bytes(result: Result) -> int:
     """Return how many bytes it takes in a document beside its streams."""
-    return len(encode(result)) - inline_bytes(tuple(result.contents()))
+    return len(encode(result)) - inline_bytes(result.contents())
 
 
 def is_full(task: Task) -> bool:
@@ -234,11 +233,11 @@ def slim(task: Task, blobs: Blobs) -> Task:
     What moves is in the blob store, durable, before this returns. Only results are touched: a
     spec was within its bounds when it was added. The same object where nothing moves.
     """
-    results = [r.result for r in task.replicas if r.result]
-    if not results:
+    streams = [c for r in task.replicas if r.result for c in r.result.contents() if c.inline]
+    if not streams:
         return task
-    inline = {c.digest: c for r in results for c in r.contents() if c.inline}
-    excess = inline_bytes(contents(task)) - INLINE_DOCUMENT
+    inline = {c.digest: c for c in streams}
+    excess = inline_bytes((*inputs(task), *streams)) - INLINE_DOCUMENT
     large: dict[Digest, Content] = {}
     for found in sorted(inline.values(), key=lambda c: c.size, reverse=True):
         if excess <= 0 and found.size <= INLINE_STREAM:

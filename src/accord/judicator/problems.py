@@ -37,7 +37,7 @@ from accord.core.problem import (
     to_judge,
 )
 from accord.core.scoreboard import Verdicts
-from accord.core.task import Task, spec_contents
+from accord.core.task import Task
 from accord.core.view import result_of
 from accord.judicator.batches import BatchService
 from accord.judicator.courses import CourseBook
@@ -261,7 +261,7 @@ class Problems:
         return Rejudged(batch=id_, next=now[-1] if more else None)
 
     def _has_files(self, task: Task) -> bool:
-        found = spec_contents(replace(task.spec, tests=None))
+        found = replace(task.spec, tests=None).contents
         blobs = (content.digest for content in found if content.inline is None)
         return all(self._blobs.size_for(digest, task.user) is not None for digest in blobs)
 

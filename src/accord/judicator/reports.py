@@ -24,6 +24,7 @@ from accord.core.ids import ExecutorName, RegistrationId, TaskId
 from accord.core.judging import answer_of
 from accord.core.lifecycle import Event, HandedBack, Judged, JudgingReturned, Killed, Lost, Reported
 from accord.core.replica import (
+    EMPTY,
     ErrorClass,
     Failure,
     Judging,
@@ -249,14 +250,14 @@ class ReportIntake:
         self._progress(report.progress, reporter, now)
         output = self._output(report.output, reporter)
         stored = self._ends(report.executor, report.complete, now)
-        for finished in report.complete:
-            if (finished.task, finished.number) in stored and isinstance(finished.end, Result):
+        for finished in stored:
+            if isinstance(finished.end, Result):
                 self._ended(finished.task, finished.number, now)
-        return stored, output
+        return tuple([(finished.task, finished.number) for finished in stored]), output
 
     def _ends(
         self, executor: ExecutorName, complete: Sequence[Finished], now: float
-    ) -> tuple[Key, ...]:
+    ) -> Sequence[Finished]:
         events: dict[TaskId, list[Event]] = {}
         for finished in complete:
             events.setdefault(finished.task, []).append(self._event(executor, finished))
@@ -269,7 +270,7 @@ class ReportIntake:
                 _log.info("The end of a replica was not taken", extra=extra)
             if outcome.task and outcome.task.spec.live_input and _unwanted(outcome.task):
                 self._ended(id_, live_input.NUMBER, now)
-        return tuple((f.task, f.number) for f in complete if f.task in changed)
+        return [finished for finished in complete if finished.task in changed]
 
     def _event(self, executor: ExecutorName, finished: Finished) -> Event:
         number, registration = finished.number, finished.registration
@@ -320,7 +321,7 @@ class ReportIntake:
             if one.inline is None:
                 if self._blobs.size(one.digest) != one.size:
                     return f"there is no blob {one.digest} of {one.size} bytes"
-            elif content(one.inline) != one:
+            elif one is not EMPTY and content(one.inline) != one:
                 return f"{one.size} bytes are not of the digest {one.digest}"
         return ""
 

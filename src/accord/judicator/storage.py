@@ -19,7 +19,7 @@ from accord.core import ids
 from accord.core.assignment import Queue
 from accord.core.errors import Invalid, NotFound, StorageFull, TooLarge, Unavailable
 from accord.core.ids import Digest, TaskId, UserName
-from accord.core.task import NewTask, Task, blobs, spec_contents
+from accord.core.task import NewTask, Task, blobs
 from accord.core.user import LEAST_FILE, SHARE, Space, Storage, UserStorage, check_space, held_by
 from accord.ports.blobs import Blobs
 from accord.ports.clock import Clock
@@ -208,7 +208,7 @@ class StorageLimits:
         """Count the contents of new tasks. Raises StorageFull where there is no room for them."""
         sizes: Counter[UserName] = Counter()
         for one in new:
-            sizes[one.user] += sum(len(c.inline or b"") for c in spec_contents(one.spec))
+            sizes[one.user] += sum(len(c.inline or b"") for c in one.spec.contents)
         for user, size in sizes.items():
             self.take(user, size)
 
@@ -237,7 +237,7 @@ class StorageLimits:
         now = self._store.now()
         put = self.let_go(now)
         for task in tasks:
-            inputs = {content.digest for content in spec_contents(task.spec)}
+            inputs = {content.digest for content in task.spec.contents}
             found: dict[Digest, float] = {
                 digest: task.add_time if digest in inputs else now for digest in blobs(task)
             }

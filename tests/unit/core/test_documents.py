@@ -27,7 +27,7 @@ def test_a_document_of_the_same_fields_stays_as_it_is():
 
 
 def test_fields_that_an_older_document_lacks_are_no_unknown_ones():
-    older = newer(task(1))
+    older = newer(task(1, labels={"a": "b"}, barred=("e1",)))
     del older["labels"], older["barred"]
     changed = encode(task(1, priority=5))
     assert carry(changed, encode(older), READ) == (changed, False)

@@ -24,7 +24,7 @@ from accord.core.errors import Invalid, NotFound, TooLarge, Unavailable
 from accord.core.ids import Digest, UserName
 from accord.core.replica import Content, content
 from accord.core.rules import check_path, check_paths, tidy_path
-from accord.core.task import INLINE_DOCUMENT, INLINE_STREAM, Environment, NewTask, spec_contents
+from accord.core.task import INLINE_DOCUMENT, INLINE_STREAM, Environment, NewTask
 from accord.gateway.access import caller, gateway
 from accord.gateway.busy import apart, let_others
 from accord.gateway.requests import LARGEST_DOCUMENT, parse_json
@@ -263,7 +263,7 @@ class PendingBlobs:
     def send(self, tasks: Iterable[NewTask]) -> None:
         """Send what these tasks need. Raises what the judicator raises."""
         for task in tasks:
-            self.send_contents(spec_contents(task.spec))
+            self.send_contents(task.spec.contents)
 
     def send_contents(self, contents: Iterable[Content]) -> None:
         """Send those of them that wait for it. Raises what the judicator raises."""

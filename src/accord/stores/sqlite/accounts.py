@@ -130,8 +130,7 @@ class SqliteAccounts:
         return next(map(_read_token, self._documents(TOKEN_BY_ID, id_)), None)
 
     def _documents(self, query: str, *values: object) -> list[bytes]:
-        with self._readers.one() as db:
-            return [document for (document,) in db.execute(query, values)]
+        return [document for (document,) in self._readers.rows(query, *values)]
 
     def keep(self, name: str, value: bytes) -> bytes:
         def work(db: sqlite3.Connection) -> bytes:

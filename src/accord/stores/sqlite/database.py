@@ -17,6 +17,7 @@ from contextlib import contextmanager, suppress
 from importlib import resources
 from importlib.resources.abc import Traversable
 from pathlib import Path
+from typing import Any
 
 from accord.core.errors import AccordError, Corrupt, Unavailable
 from accord.ports.clock import Clock
@@ -164,6 +165,17 @@ class Readers:
             finally:
                 if db.in_transaction:
                     db.execute("COMMIT")
+                self._give_back(db)
+        except sqlite3.Error as error:
+            raise translate(error) from error
+
+    def rows(self, query: str, *values: object) -> list[Any]:
+        """Return the rows of one statement, which needs no transaction to be of one moment."""
+        try:
+            db = self._take()
+            try:
+                return db.execute(query, values).fetchall()
+            finally:
                 self._give_back(db)
         except sqlite3.Error as error:
             raise translate(error) from error

@@ -12,11 +12,13 @@ import sqlite3
 import threading
 from collections import deque
 from collections.abc import Collection, Iterable, Iterator, Sequence
+from contextlib import ExitStack, closing
 
 import msgspec
 
 from accord.core.ids import TaskId
 from accord.ports.clock import Clock
+from accord.stores.sqlite.database import Readers
 from accord.stores.sqlite.writer import WriterThread
 
 AGAIN = 10.0
@@ -44,13 +46,9 @@ SELECT head FROM waiting WHERE head IS NOT NULL
 """
 """The first of each queue, as ``12 01ARZ3NDEKTSV4RRFFQ69G5FAV``: one step of the index for each."""
 READY = (
-    "SELECT -priority, id, seq FROM tasks INDEXED BY tasks_ready "
+    "SELECT -priority, id, document FROM tasks INDEXED BY tasks_ready "
     f"WHERE class = ({CLASS}) AND id NOT IN (SELECT value FROM json_each(?)) "
     "ORDER BY priority DESC, id LIMIT ?"
-)
-DOCUMENTS = (
-    "SELECT t.document FROM json_each(?) AS wanted CROSS JOIN tasks AS t ON t.seq = wanted.value "
-    "ORDER BY wanted.key"
 )
 HEAD = (
     "SELECT id FROM tasks INDEXED BY tasks_ready WHERE class = ? ORDER BY priority DESC, id LIMIT 1"
@@ -94,7 +92,8 @@ class FirstTasks:
     looked at again. All are now and then, for the sake of what another process may have written.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, readers: Readers) -> None:
+        self._readers = readers
         self._lock = threading.Lock()
         self._touched: deque[Iterable[int | None]] = deque()
         self._keys: dict[int, str] = {}
@@ -105,7 +104,7 @@ class FirstTasks:
         """A commit added tasks to these queues, or took some from them; it can be read."""
         self._touched.append(numbers)
 
-    def read(self, db: sqlite3.Connection, now: float) -> dict[str, TaskId]:
+    def read(self, now: float) -> dict[str, TaskId]:
         """Return the first of each queue, as of all commits that were told before."""
         with self._lock:
             touched: set[int | None] = set()
@@ -113,25 +112,25 @@ class FirstTasks:
                 touched.update(self._touched.popleft())
             if now >= self._again:
                 self._again = now + AGAIN
-                found = {int(n): first for n, first in (h.split(" ") for (h,) in db.execute(HEADS))}
-                self._keys = {number: self._key(db, number) for number in found}
-                self._first = {self._keys[n]: TaskId(first) for n, first in found.items()}
+                heads = (head.split(" ") for (head,) in self._readers.rows(HEADS))
+                found = {int(number): TaskId(first) for number, first in heads}
+                self._keys = {number: self._key(number) for number in found}
+                self._first = {self._keys[number]: first for number, first in found.items()}
             else:
                 for number in touched:
                     if number is not None:
-                        self._look(db, number)
+                        self._look(number)
             return dict(self._first)
 
-    def _look(self, db: sqlite3.Connection, number: int) -> None:
-        row = db.execute(HEAD, (number,)).fetchone()
-        if row is None:
-            self._first.pop(self._keys.pop(number, ""), None)
+    def _look(self, number: int) -> None:
+        if rows := self._readers.rows(HEAD, number):
+            self._first[self._key(number)] = rows[0][0]
         else:
-            self._first[self._key(db, number)] = row[0]
+            self._first.pop(self._keys.get(number, ""), None)
 
-    def _key(self, db: sqlite3.Connection, number: int) -> str:
+    def _key(self, number: int) -> str:
         if number not in self._keys:
-            self._keys[number] = db.execute(KEY, (number,)).fetchone()[0]
+            self._keys[number] = self._readers.rows(KEY, number)[0][0]
         return self._keys[number]
 
 
@@ -140,9 +139,10 @@ def claimable(
 ) -> list[bytes]:
     """Return ready tasks, merged from an index walk for each queue: the cost follows the limit."""
     passed = listed(skip)
-    walks = [db.execute(READY, (c, passed, limit)).fetchall() for c in dict.fromkeys(queues)]
-    first = itertools.islice(heapq.merge(*walks), limit)
-    return documents(db, DOCUMENTS, listed([seq for _, _, seq in first]))
+    with ExitStack() as walks:
+        begun = (db.execute(READY, (key, passed, limit)) for key in dict.fromkeys(queues))
+        merged = heapq.merge(*(walks.enter_context(closing(walk)) for walk in begun))
+        return [document for _, _, document in itertools.islice(merged, limit)]
 
 
 def digests(db: sqlite3.Connection, after: int) -> Iterator[tuple[int, list[str]]]:

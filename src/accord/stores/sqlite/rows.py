@@ -165,7 +165,8 @@ def update(
     queues = {before[i] for i in winners} | {row[_CLASS] for row in winners.values()}
     for portion in _portions([*winners.values()]):
         db.execute(_replacement(len(portion)), _flat(portion))
-    db.executemany("UPDATE tasks SET batch = ? WHERE id = ?", [(b, i) for i, b in moved.items()])
+    for id_, batch in moved.items():
+        db.execute("UPDATE tasks SET batch = ? WHERE id = ?", (batch, id_))
     due = write(db, fold, max(now for _, now in calls))
     return [CommitResult(one, due, queues) for one in won]
 

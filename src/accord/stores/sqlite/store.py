@@ -73,7 +73,7 @@ class SqliteStore(SqliteAccounts, SqliteOutput, Store):
         SqliteAccounts.__init__(self, writer, readers)
         SqliteOutput.__init__(self, writer, readers)
         self._classes = QueueNumbers(self._writer, clock)
-        self._heads = queues.FirstTasks()
+        self._heads = queues.FirstTasks(readers)
 
     def now(self) -> float:
         return self._time.now()
@@ -152,8 +152,7 @@ class SqliteStore(SqliteAccounts, SqliteOutput, Store):
             return listing.counts(db, user)
 
     def stored(self) -> dict[UserName, int]:
-        with self._readers.one() as db:
-            return {UserName(user): bytes_ for user, bytes_ in db.execute(STORED)}
+        return dict(self._readers.rows(STORED))
 
     def space(self) -> Space:
         """Return the disk, with the free pages of the file; also keep the ballast."""
@@ -166,8 +165,7 @@ class SqliteStore(SqliteAccounts, SqliteOutput, Store):
     # -- what there is to do -------------------------------------------------------------
 
     def queues(self) -> dict[str, TaskId]:
-        with self._readers.one() as db:
-            return self._heads.read(db, self.now())
+        return self._heads.read(self.now())
 
     def claimable(
         self, keys: Collection[str], limit: int, skip: Sequence[TaskId] = ()
@@ -178,16 +176,14 @@ class SqliteStore(SqliteAccounts, SqliteOutput, Store):
 
     def queued(self, queue: str, before: TaskId | None = None, most: int | None = None) -> int:
         values = (queue, before or queues.LAST, -1 if most is None else most)
-        with self._readers.one() as db:
-            number: int = db.execute(queues.QUEUED, values).fetchone()[0]
+        number: int = self._readers.rows(queues.QUEUED, *values)[0][0]
         return number
 
     def due(self, now: float, limit: int) -> list[Task]:
         return self._found(queues.DUE, now, limit)
 
     def next_due(self) -> float | None:
-        with self._readers.one() as db:
-            earliest: float | None = db.execute(queues.NEXT_DUE).fetchone()[0]
+        earliest: float | None = self._readers.rows(queues.NEXT_DUE)[0][0]
         return earliest
 
     def to_assimilate(self, limit: int, after: TaskId | None = None) -> list[Task]:

@@ -1,4 +1,7 @@
-"""One thread that writes, for all: group commit. What arrives during one commit goes into the next."""
+"""Group commit: what arrives during one commit goes into the next.
+
+If the store is idle, the caller commits by itself, which spares two switches of threads. Else a thread does.
+"""
 
 from __future__ import annotations
 
@@ -82,6 +85,8 @@ class WriterThread:
         self._changed = threading.Condition()
         self._waiting: list[_Job[Any]] = []
         self._closing = False
+        self._busy = False
+        """True while somebody uses the connection."""
         self._thread = threading.Thread(target=self._work, name="store-writer", daemon=True)
         self._thread.start()
 
@@ -90,7 +95,7 @@ class WriterThread:
     ) -> T:
         """Run the statements in the next commit; returns once they are durable.
 
-        ``after`` is called with the result between the commit and the return, by the writer, in
+        ``after`` is called with the result between the commit and the return, in
         the order of the writes. Raises what ``run`` raised, and Unavailable or Corrupt where the
         database failed.
         """
@@ -104,7 +109,8 @@ class WriterThread:
     ) -> T:
         """Do as ``do``, where ``many`` answers all callers that gave the same function at once."""
         job = _Job(many, argument, after)
-        self._submit(job)
+        if self._submit(job, by_caller=True):
+            self._commit([job])
         job.done.acquire()
         if job.error is not None:
             raise translate(job.error) from job.error
@@ -121,14 +127,20 @@ class WriterThread:
         after: Callable[[T], None] = _nothing,
     ) -> None:
         """As ``do_with_others``, without waiting: best effort."""
-        self._submit(_Job(many, argument, after))
+        self._submit(_Job(many, argument, after), by_caller=False)
 
-    def _submit(self, job: _Job[Any]) -> None:
+    def _submit(self, job: _Job[Any], *, by_caller: bool) -> bool:
+        """Return True if the caller is to commit the job; else it waits for the thread."""
         with self._changed:
             if self._closing:
                 raise Unavailable("The store is closed.")
+            if by_caller and not self._busy and not self._waiting:
+                self._busy = True
+                return True
             self._waiting.append(job)
-            self._changed.notify()
+            if not self._busy:
+                self._changed.notify()
+            return False
 
     def close(self) -> None:
         """Finish what was accepted, then close the connection; may be called twice."""
@@ -146,19 +158,25 @@ class WriterThread:
 
     def _next(self) -> list[_Job[Any]]:
         with self._changed:
-            while not self._waiting and not self._closing:
+            while self._busy or not (self._waiting or self._closing):
                 self._changed.wait()
+            self._busy = True
             jobs, self._waiting = self._waiting[:MOST], self._waiting[MOST:]
             return jobs
 
     def _commit(self, jobs: list[_Job[Any]]) -> None:
         try:
             self._with_room(jobs)
+            for job in jobs:
+                if job.error is None:
+                    self._finish(job)
         except Exception as error:  # noqa: BLE001  # whatever it is belongs to the callers
             self._fail(jobs, error)
-        for job in jobs:
-            if job.error is None:
-                self._finish(job)
+        finally:
+            with self._changed:
+                self._busy = False
+                if self._waiting or self._closing:
+                    self._changed.notify()
         for job in jobs:
             job.done.release()
 
