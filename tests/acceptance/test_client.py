@@ -160,11 +160,11 @@ def test_an_upload_goes_on_where_the_gateway_was_killed(platform, client):
     assert client.upload(io.BytesIO()) == {"sha256": hashlib.sha256().hexdigest()}
 
 
-def test_importing_it_loads_neither_httpx_nor_the_rest_of_accord():
+def test_importing_it_loads_neither_http_nor_the_rest_of_accord():
     code = "import sys, accord.client; print(*sys.modules)"
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
     loaded = set(done.stdout.split())
-    assert "httpx" not in loaded
+    assert "http.client" not in loaded
     ours = {name for name in loaded if name.startswith("accord.")}
     assert all(name.startswith("accord.client") for name in ours)
 

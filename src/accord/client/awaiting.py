@@ -129,7 +129,10 @@ class _AsyncTransport(Transport):
 
     calls = 0
     """Calls that are under way."""
-    connecting = _Connections
+
+    @functools.cached_property
+    def _connections(self) -> Connections:
+        return _Connections(self.url)
 
     @property
     def held(self) -> float:

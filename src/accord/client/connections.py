@@ -116,6 +116,17 @@ class Connections:
             else:
                 connection.close()
 
+    @staticmethod
+    def lines_of(answer: HTTPResponse) -> Iterator[str]:
+        """Yield the lines of a body as they come. Only a newline ends one."""
+        rest = b""
+        while piece := answer.read1(_PIECE):
+            *whole, rest = (rest + piece).split(b"\n")
+            for line in whole:
+                yield line.removesuffix(b"\r").decode("utf-8", "replace")
+        if rest or answer.length:
+            raise IncompleteRead(rest, answer.length)
+
 
 def _is_quiet(connection: Any) -> bool:
     """Return whether the other side has neither closed an idle connection nor said anything."""
@@ -165,17 +176,6 @@ class _Writer(HTTPConnection):
             raise Unreachable(f"No answer from {self._url}: timed out.") from error
         except OSError as error:
             raise _CutOffError from error
-
-
-def lines_of(answer: HTTPResponse) -> Iterator[str]:
-    """Yield the lines of a body as they come. Only a newline ends one: outputs hold any other character."""
-    rest = b""
-    while piece := answer.read1(_PIECE):
-        *whole, rest = (rest + piece).split(b"\n")
-        for line in whole:
-            yield line.removesuffix(b"\r").decode("utf-8", "replace")
-    if rest or answer.length:
-        raise IncompleteRead(rest, answer.length)
 
 
 @contextmanager

@@ -6,6 +6,7 @@ Whatever can be repeated safely is repeated while the gateway is away.
 from __future__ import annotations
 
 import base64
+import functools
 import hashlib
 import io
 import json
@@ -15,13 +16,16 @@ import threading
 import warnings
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager
-from http.client import HTTPMessage, HTTPResponse
-from typing import IO, Any, NamedTuple, TypeVar
+from typing import IO, TYPE_CHECKING, Any, NamedTuple, TypeVar
 from urllib.parse import urlencode
 
-from accord.client.connections import Body, Connections, lines_of
 from accord.client.errors import AccordClientError, Unavailable, Unreachable, from_document
 from accord.client.model import Batch, Task
+
+if TYPE_CHECKING:
+    from http.client import HTTPMessage, HTTPResponse
+
+    from accord.client.connections import Body, Connections
 
 PAUSES = (0.1, 0.2, 0.4, 0.8, 1.6, 2.0, 2.0, 2.0)
 """Seconds between the attempts of a call that may be repeated: about nine in all."""
@@ -60,13 +64,16 @@ class Answer(NamedTuple):
 class Transport:
     """A connection to one gateway. May be used from several threads."""
 
-    connecting = Connections
-
     def __init__(self, url: str, token: str | None, timeout: float) -> None:
         self.url = url.rstrip("/")
         self._headers = {"Authorization": f"Bearer {token}"} if token else {}
         self._timeout = timeout
-        self._connections = self.connecting(self.url)
+
+    @functools.cached_property
+    def _connections(self) -> Connections:
+        from accord.client.connections import Connections  # it loads slowly
+
+        return Connections(self.url)
 
     @property
     def held(self) -> float:
@@ -233,7 +240,7 @@ class Transport:
         with self._exchange("GET", path, **options) as response:
             if response.status >= 300:
                 raise _error_of(response.status, response.read())
-            yield from lines_of(response)
+            yield from self._connections.lines_of(response)
 
 
 Awaited = TypeVar("Awaited", Task, Batch)
