@@ -296,6 +296,11 @@ def _with_args(judge: Judge, more: tuple[str, ...]) -> Judge:
     return replace(judge, execute=replace(step, args=(*step.args, *more)))
 
 
+def passes_of(spec: Spec) -> int:
+    """Return how often the program runs at most for one case."""
+    return max(getattr(spec.expected, "passes", 1), getattr(spec.interactor, "passes", 1))
+
+
 def number_of_cases(spec: Spec) -> int:
     """Return how many cases a task has, wherever they lie; 0 where it is run once."""
     return spec.tests.number if spec.tests else len(spec.cases)

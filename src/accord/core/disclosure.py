@@ -24,11 +24,6 @@ DIFFERENCES, TESTS, SCORE = "differences", "tests", "score"
 replace = msgspec.structs.replace
 
 
-def is_secret(task: Task) -> bool:
-    """Return whether its tests are those of a problem."""
-    return task.spec.tests is not None and bool(task.spec.tests.problem)
-
-
 def teaches(user: UserName, task: Task | NewTask) -> bool:
     """Return whether this user made the problem that the task was submitted to."""
     tests = task.spec.tests

@@ -21,7 +21,7 @@ from accord.core.assignment import (
     waits_since,
 )
 from accord.core.dependencies import broken, missing, waits
-from accord.core.disclosure import disclosed, is_secret
+from accord.core.disclosure import disclosed
 from accord.core.executor import Executor, base_of, versions_of
 from accord.core.failures import FAULTS, NETWORK_OFF, cause_of, faults
 from accord.core.ids import ExecutorName
@@ -40,7 +40,7 @@ from accord.core.replica import (
     Verdict,
 )
 from accord.core.scaling import PoolRecord, promise
-from accord.core.task import Task, quorum_of
+from accord.core.task import Task, is_secret, quorum_of
 from accord.core.view import Reason, Status, reason_of, shown_replica, status_of
 
 NAMED = 3

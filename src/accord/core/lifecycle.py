@@ -302,7 +302,7 @@ def _new(new: NewTask, id_: TaskId, now: float, origin: Origin) -> Task:
         batch=origin.batch,
         parameters=origin.parameters,
         finishes=origin.finishes,
-        ended=fitting(origin.ended),
+        ended=origin.ended and fitting(origin.ended),
     )
 
 

@@ -116,11 +116,6 @@ def folder_of(program: ProgramForm) -> dict[str, Callable[[], Iterable[bytes]]]:
     return {MESSAGE: tuple} if program.protocol == "kattis" else {}
 
 
-def passes_of(spec: Spec) -> int:
-    """Return how often the program runs at most for one case."""
-    return max(getattr(spec.expected, "passes", 1), getattr(spec.interactor, "passes", 1))
-
-
 def ruling_of(one: Asked, program: ProgramForm, end: JudgeAnswer) -> Ruling | None:
     """Return what a user's judge has found; None where all is right. Raises Invalid where it broke."""
     if end.step is None:

@@ -12,7 +12,7 @@ from collections.abc import Iterable, Mapping, Sequence
 
 from accord.core import ids
 from accord.core.batch import NewBatch
-from accord.core.checking import limits_of
+from accord.core.checking import limits_of, passes_of
 from accord.core.documents import check_bounds, encode
 from accord.core.errors import Invalid
 from accord.core.executor import WISH
@@ -22,7 +22,6 @@ from accord.core.judging import RESULTS
 from accord.core.languages import PRESETS, Preset, preset
 from accord.core.limits import FLOORS, Limits
 from accord.core.parameters import Values, spelled
-from accord.core.protocols import passes_of
 from accord.core.replica import Content, content
 from accord.core.task import (
     CASES_INLINE,

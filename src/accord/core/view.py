@@ -32,7 +32,7 @@ from accord.core.replica import (
     StepResult,
     Verdict,
 )
-from accord.core.task import End, ErrorMask, Scalar, Task
+from accord.core.task import End, ErrorMask, Scalar, Task, is_secret
 from accord.core.user import AUDITOR
 
 
@@ -256,7 +256,7 @@ def shown_step(result: Result) -> StepResult | None:
 
 
 def summary_of(task: Task, phases: Mapping[int, Phase] | None = None) -> Summary:
-    task = disclosed(task)
+    task = disclosed(task) if is_secret(task) else task
     shown = shown_replica(task)
     result = shown.result if shown and task.canonical is not None else None
     step = shown_step(result) if result else None

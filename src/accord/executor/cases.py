@@ -19,7 +19,7 @@ from accord.core import checking
 from accord.core.checking import Asked, Ruling
 from accord.core.errors import Invalid, JudgeBroke, SandboxError
 from accord.core.pack import TestSet, expanded, points_made, samples_of
-from accord.core.protocols import is_at_fault, passes_of, ruling_on_breaking
+from accord.core.protocols import is_at_fault, ruling_on_breaking
 from accord.core.replica import (
     EMPTY,
     CaseResult,
@@ -58,13 +58,6 @@ _WORTH_IT = 3
 """Cases for which a box is made that has a module already."""
 
 replace = msgspec.structs.replace
-
-
-def run_of(spec: Spec) -> type[ReplicaRun]:
-    """Return the kind of run that a task needs."""
-    if checking.number_of_cases(spec):
-        return CasesRun
-    return CheckedRun if spec.interactor or checking.asked_of(spec) else ReplicaRun
 
 
 def preloads_of(spec: Spec, read: Callable[[Content], Iterable[bytes]]) -> str:
@@ -254,7 +247,7 @@ class CasesRun(ReplicaRun):
         if verdict is not Verdict.OK:
             return Result(verdict=verdict, compile=compiled, points=0.0 if self._tests else None)
         number = len(self._spec.cases)
-        if number * passes_of(self._spec) > 1:
+        if number * checking.passes_of(self._spec) > 1:
             save_directory(box, self.prepared, self._disk)
         streams = [self._capture(name) for name in _STREAMS]
         self._started = True

@@ -14,7 +14,7 @@ from pathlib import Path
 
 from accord import logs
 from accord.config import Settings
-from accord.core import metrics
+from accord.core import checking, metrics
 from accord.core.assignment import ExecutorResources
 from accord.core.errors import AccordError, Corrupt, SandboxError
 from accord.core.executor import Isolation
@@ -23,8 +23,10 @@ from accord.core.ids import Digest, RegistrationId
 from accord.core.languages import PRESETS, Preset
 from accord.core.metrics import Sample
 from accord.core.replica import ErrorClass, Failure, Result
+from accord.core.task import Spec
 from accord.executor import machine
-from accord.executor.cases import run_of
+from accord.executor.cases import CasesRun
+from accord.executor.checked_run import CheckedRun
 from accord.executor.compile_cache import CompileCache
 from accord.executor.disk_cache import DiskCache
 from accord.executor.environments import EnvironmentFolder
@@ -33,7 +35,7 @@ from accord.executor.jobs import Job, JobTable, Part
 from accord.executor.libraries import Libraries
 from accord.executor.network_guard import check_guarded
 from accord.executor.report_loop import POLLERS, LinkState, Outbox, Poller, Pusher, Watchdog
-from accord.executor.run import RunEnd, Tools, unforeseen
+from accord.executor.run import ReplicaRun, RunEnd, Tools, unforeseen
 from accord.executor.spool import Spool, Spooled, chunks_of
 from accord.executor.toolchains import Toolchains, presets_with
 from accord.ports.clock import Clock, Ids
@@ -41,6 +43,13 @@ from accord.ports.reports import ExecutorCalls, Finished
 from accord.ports.sandbox import Sandbox
 
 PIECE = 1 << 20
+
+
+def run_of(spec: Spec) -> type[ReplicaRun]:
+    """Return the kind of run that a task needs."""
+    if checking.number_of_cases(spec):
+        return CasesRun
+    return CheckedRun if spec.interactor or checking.asked_of(spec) else ReplicaRun
 
 
 class Uploader:

@@ -34,11 +34,11 @@ from accord.core import metrics
 from accord.core.activity import Backlog
 from accord.core.batch import Batch, BatchView
 from accord.core.course import shares
-from accord.core.disclosure import disclosed, is_secret
+from accord.core.disclosure import disclosed
 from accord.core.errors import AccordError, Forbidden, NotFound, Unauthenticated, Unavailable
 from accord.core.explain import unplaced
 from accord.core.ids import ProblemName, UserName
-from accord.core.task import Task
+from accord.core.task import Task, is_secret
 from accord.core.user import LOCAL_USER, Role, Token, hash_of
 from accord.gateway.connections import GREET
 from accord.gateway.glance import Glance

@@ -7,7 +7,7 @@ import threading
 from collections.abc import Callable, Iterable
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import TypeVar
 
 from flask import Response
 from flask_bootstrap import Bootstrap5
@@ -89,10 +89,6 @@ class GatewayApp(OpenAPI):
     """The application: a Flask one whose requests are read strictly."""
 
     request_class = requests.Request
-
-    def ensure_sync(self, func: Callable[..., Any]) -> Callable[..., Any]:
-        """Return the view or hook as it is. None is a coroutine, and Flask would ask at each request."""
-        return func
 
     def generate_spec_json(self) -> None:
         """Make the schemas when the API's document is first asked for, so that no start waits for them."""

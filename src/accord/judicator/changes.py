@@ -33,6 +33,7 @@ from accord.core.task import (
     INLINE_STREAM,
     Task,
     inputs,
+    is_secret,
 )
 from accord.ports.assimilator import KEEP
 from accord.ports.blobs import Blobs
@@ -151,7 +152,7 @@ class Changes:
 
     def _allow_results(self, before: Task, after: Task) -> None:
         """Let the task's user name the blobs of results that are new, as far as they may be seen."""
-        for replica in disclosed(after).replicas:
+        for replica in (disclosed(after) if is_secret(after) else after).replicas:
             if replica.result and not ((was := before.replica(replica.number)) and was.result):
                 for found in replica.result.contents():
                     if found.inline is None:

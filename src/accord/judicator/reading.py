@@ -8,12 +8,12 @@ import binascii
 import msgspec
 
 from accord.core.certificate import MOST, canonical, statement_of, written
-from accord.core.disclosure import disclosed, is_secret
+from accord.core.disclosure import disclosed
 from accord.core.documents import finite
 from accord.core.errors import Invalid, NotFound, TooLarge
 from accord.core.ids import TaskId
 from accord.core.replica import Content, Phase, Replica, ReplicaState
-from accord.core.task import Task
+from accord.core.task import Task, is_secret
 from accord.core.view import shown_replica, status_of
 from accord.judicator.changes import streams
 from accord.judicator.shared import Shared

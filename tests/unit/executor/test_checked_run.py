@@ -28,10 +28,10 @@ from accord.core.task import (
 from accord.core.view import Status, status_of
 from accord.executor import cases as runs_of_cases
 from accord.executor import checked_run
-from accord.executor.cases import run_of
 from accord.executor.checked_run import CheckedRun
 from accord.executor.judges import FIRST_SLOT
 from accord.executor.run import RunEnd
+from accord.executor.service import run_of
 from tests.support.builders import a_compile_step, a_spec, a_step
 from tests.support.scripted_sandbox import Act, ScriptedBox
 from tests.support.virtual_platform import Platform

@@ -14,12 +14,12 @@ from pydantic import BaseModel, Field, StringConstraints
 from werkzeug.exceptions import TooManyRequests
 
 from accord.core.batch import BatchQuery
-from accord.core.disclosure import is_secret, teaches
+from accord.core.disclosure import teaches
 from accord.core.documents import encode
 from accord.core.errors import Forbidden, Invalid, NotFound, Unavailable
 from accord.core.explain import plainly
 from accord.core.ids import BatchId, TaskId, UserName, task_id
-from accord.core.task import NewTask, Task, secrets_of
+from accord.core.task import NewTask, Task, is_secret, secrets_of
 from accord.core.user import Role
 from accord.core.view import Query, Status, status_of
 from accord.gateway.access import Caller, caller, gateway, next_large, seen
