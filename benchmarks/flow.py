@@ -119,11 +119,11 @@ def one(trip: float, run: float) -> tuple[float, float, float, float]:
 
 
 def main() -> None:
-    ahead = Pace.asks_ahead
+    ahead = Pace.short
     for trip, run in CASES:
         print(f"round trip {1000 * trip:.0f} ms, runs of {1000 * run:.0f} ms")
-        for name, asks in (("nothing ahead", property(lambda _: False)), ("asked ahead", ahead)):
-            setattr(Pace, "asks_ahead", asks)  # noqa: B010  # mypy takes no property for another
+        for name, asks in (("nothing ahead", property(lambda _: 0.0)), ("asked ahead", ahead)):
+            setattr(Pace, "short", asks)  # noqa: B010  # mypy takes no property for another
             figures = zip(*(one(trip, run) for _ in range(ROUNDS)), strict=True)
             rate, polls, pushes, busy = map(statistics.median, figures)
             print(

@@ -412,7 +412,7 @@ class Room(NamedTuple):
         return Room(self.slots - count * size.slots, self.memory - count * size.memory)
 
     def plus(self, size: Room) -> Room:
-        return self.less(size, -1)
+        return Room(self.slots + size.slots, self.memory + size.memory)
 
 
 def size_of(needs: RequirementClass, info: ExecutorInfo) -> Room:

@@ -289,10 +289,12 @@ def lost(contact: Contact, lease: Lease, up_since: float, now: float) -> bool:
 RECENT = 0.125
 """The weight of the newest sample (that of TCP's mean round trip)."""
 LEAST_PATIENCE = 1.0
-MOST_AHEAD = 16
+MOST_AHEAD = 32
 """Tasks asked ahead for one slot: what an executor holds, no other can have."""
-LONGEST_LINGER = 0.02
-"""Seconds for which a finished result waits for others, while its slot has more to run."""
+SHORT = 0.15
+"""Seconds below which a run is short, however near the judicator is."""
+REACH = 0.06
+"""Seconds of work that are asked ahead at least. A poll for many tasks costs little more than one for one."""
 
 
 class Pace:
@@ -312,26 +314,23 @@ class Pace:
 
     @property
     def short(self) -> float:
-        """Two round trips: a run of fewer seconds is a short one. 0 where that is not known."""
-        return 2 * self._trip if self._trip is not None else 0.0
-
-    @property
-    def asks_ahead(self) -> bool:
-        """True if runs are so short that tasks are to be asked for before there is a slot."""
-        return self._run is not None and self._run < self.short
+        """A run of fewer seconds is a short one: at least two round trips. 0 where that is not known."""
+        return max(SHORT, 2 * self._trip) if self._trip is not None else 0.0
 
     @property
     def ahead(self) -> int:
         """The number of tasks to ask for ahead, for each slot; 0 if runs are not short."""
-        if self._run is None or not self.asks_ahead:
-            return 0
-        reach = 2 * self.short
-        return MOST_AHEAD if self._run * MOST_AHEAD <= reach else math.ceil(reach / self._run)
+        return self._runs_in(max(REACH, 4 * (self._trip or 0.0)))
 
     @property
-    def linger(self) -> float:
-        """Return the seconds for which a finished result may wait for others: at most two round trips."""
-        return min(LONGEST_LINGER, self.short)
+    def low(self) -> float:
+        """The number of tasks that wait for each slot when it is time to ask for more."""
+        return self._runs_in(4 * (self._trip or 0.0)) / 2
+
+    def _runs_in(self, seconds: float) -> int:
+        if self._run is None or self._run >= self.short:
+            return 0
+        return MOST_AHEAD if self._run * MOST_AHEAD <= seconds else math.ceil(seconds / self._run)
 
     @property
     def patience(self) -> float:

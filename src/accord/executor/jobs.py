@@ -28,6 +28,8 @@ PHASE_DELAY = 0.03
 """Seconds for which a new phase waits to be told."""
 OUTPUT_DELAY = 0.03
 """Seconds for which live output waits for more."""
+RESULT_DELAY = 0.03
+"""Seconds for which a finished result waits for others, while its slot has more to run."""
 NEXT_TASK = 0.1
 """Seconds after the end of a task in which the next one may come. Until then its slot runs no case of another
 task: stopping that costs more than it gains.
@@ -204,8 +206,11 @@ class JobTable:
     def hungry(self) -> bool:
         """Return whether a slot is free, or may soon be without a next task."""
         with self.changed:
-            ahead = self._ahead()
-            return self._room() > 0 or (ahead > 0 and 2 * len(self._waiting) <= ahead)
+            return self._room() > 0 or self._runs_low()
+
+    def _runs_low(self) -> bool:
+        waiting = len(self._waiting)
+        return waiting <= self._pace.low * self._slots and waiting < self._ahead()
 
     def processors(self, job: Job) -> int:
         return self._machine.processors(job.size)
@@ -334,7 +339,7 @@ class JobTable:
                 self.work.notify()
             self._enter(job, Phase.FETCHING)
             job.since = job.phase_since
-            hungry = self._ahead() > 0 and self.hungry()
+            hungry = self._runs_low()
             if hungry and not self._told_hungry:
                 self.changed.notify_all()
             self._told_hungry = hungry
@@ -344,9 +349,8 @@ class JobTable:
         if not self._waiting or not self._running:
             return bool(self._waiting)
         busy = self._with_help(self._waiting[0])
-        each_has_one = (
-            busy.slots == len(self._running) + len(self._helping) + 1
-        )  # who asks is a slot
+        # who asks is a slot
+        each_has_one = busy.slots == len(self._running) + len(self._helping) + 1
         return busy.memory <= self._machine.memory and (each_has_one or busy.slots <= self._slots)
 
     # -- for the cases of a task ---------------------------------------------------------
@@ -471,7 +475,7 @@ class JobTable:
             if isinstance(finished.end, Result):
                 self._pace.ran(now - job.since)
             if self._waiting:  # the slot has more to run: what comes of that may go along
-                job.retry_at = now + self._pace.linger
+                job.retry_at = now + RESULT_DELAY
             self._slots -= not reusable
             if not reusable:  # its thread ends, so another has to look at what waits
                 self.work.notify()
@@ -511,12 +515,12 @@ class JobTable:
                 job = self._jobs[entry.key] = Job(entry.key, entry.finished.registration)
                 job.finished, job.spooled = entry.finished, entry
 
-    def settle(self, key: Key) -> None:
-        """Forget a job whose end is stored. Its key is remembered for a while, so it is not run again."""
+    def settle(self, *keys: Key) -> None:
+        """Forget jobs whose ends are stored. Their keys are remembered for a while, so none is run again."""
         with self.changed:
-            job = self._jobs.pop(key, None)
-            if job is not None:
-                self._settled[(*key, job.registration)] = None
+            for key in keys:
+                if job := self._jobs.pop(key, None):
+                    self._settled[(*key, job.registration)] = None
             while len(self._settled) > REMEMBERED:
                 self._settled.popitem(last=False)
             if self._was_full:  # then there is room for more work now

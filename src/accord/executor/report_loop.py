@@ -29,8 +29,8 @@ from accord.ports.reports import ExecutorCalls, Finished, Held, Orders, Report
 from accord.ports.store import Chunk
 
 POLLERS = 2
-LINGER = 0.02
-"""Seconds without a poll after the last slot was filled: a short program is over by then."""
+LINGER = 0.1
+"""Seconds without a poll after the last slot was filled: short programs are over by then."""
 UNCHANGED_FIRST, UNCHANGED_MOST = 0.02, 0.25
 """The pauses after answers that came before their time and told nothing new."""
 
@@ -356,13 +356,11 @@ class Outbox:
 
     def answered(self, batch: Push, orders: Orders) -> None:
         """Take the orders with which the push was answered."""
-        stored = set(orders.stored)
-        for finished in batch.complete:
-            key = (finished.task, finished.number)
-            if key in stored:
-                self._spool.remove(key)
-                self._jobs.settle(key)
+        stored = {(one.task, one.number) for one in batch.complete}.intersection(orders.stored)
+        for key in stored:
+            self._spool.remove(key)
         with self._jobs.changed:
+            self._jobs.settle(*stored)
             jobs = {job.key: job for job in self._jobs.all()}
             self._repeat_later(batch, jobs)
             for held in batch.progress:

@@ -156,7 +156,7 @@ class Slot:
     def _spooled(self, job: Job, ended: RunEnd) -> tuple[Finished, Spooled | None]:
         finished = ended.finished
         try:
-            if not ended.files:
+            if not isinstance(finished.end, Result):
                 self._tools.spool.drop_files(job.key)
             if finished.end is None:
                 return finished, None  # the end of this registration would say as much

@@ -1,9 +1,8 @@
 """The disk of an executor: streams of running programs, and finished results until they are stored.
 
 The beginning of a stream (``Capture``) is in memory, the rest in a file. An entry is one file,
-``TASK.NUMBER.result``, that begins with the SHA-256 of the rest, and is renamed after its files were
-synced. So a process that dies leaves a whole entry or none. After a power cut one may be torn; then its
-replica runs again.
+``TASK.NUMBER.result``, that begins with the SHA-256 of the rest, and is written after its files were
+synced. After a crash one may be torn; then its replica runs again.
 """
 
 from __future__ import annotations
@@ -23,14 +22,13 @@ from accord import logs
 from accord.core import documents
 from accord.core.errors import Corrupt, Invalid
 from accord.core.ids import Digest, TaskId, task_id
-from accord.core.replica import Content
+from accord.core.replica import EMPTY, Content
 from accord.core.task import INLINE_STREAM
 from accord.executor.sandbox.archive import write_all
 from accord.ports.reports import Finished
 
 _MARK = b"ACCORD-RESULT-1\n"
 _SUFFIX = ".result"
-_BESIDE = ".new"
 _TORN_KEPT = 20
 """Torn entries that are kept for a person to look at; the oldest go."""
 
@@ -64,14 +62,14 @@ class Spool:
         self._max_bytes = max_bytes
         self._lock = threading.Lock()
         self._sizes: dict[Key, int] = {}
+        """Bytes of the files of each entry."""
+        self._bytes = 0
         root.mkdir(mode=0o700, parents=True, exist_ok=True)
 
     @property
     def full(self) -> bool:
         """True if there are so many results that no more work should be taken."""
-        with self._lock:
-            many = len(self._sizes) >= self._max_entries
-            return many or sum(self._sizes.values()) >= self._max_bytes
+        return len(self._sizes) >= self._max_entries or self._bytes >= self._max_bytes
 
     def folder(self, key: Key) -> Path:
         """Return the folder of a replica's files until they are stored. Raises Invalid."""
@@ -86,6 +84,7 @@ class Spool:
             _sync(self.folder(entry.key))
         self._write(self._entry(entry.key), documents.encode(entry))
         with self._lock:
+            self._bytes += size - self._sizes.get(entry.key, 0)
             self._sizes[entry.key] = size
         return entry
 
@@ -98,6 +97,7 @@ class Spool:
                 _remove_tree(path)
         with self._lock:
             self._sizes = {entry.key: entry.size for entry in found}
+            self._bytes = sum(self._sizes.values())
         return found
 
     def file(self, key: Key, name: str) -> Path:
@@ -107,35 +107,35 @@ class Spool:
         """Forget a replica and its files. What comes back after a crash is told once more."""
         with contextlib.suppress(FileNotFoundError):
             os.unlink(self._entry(key))  # noqa: PTH108  # for each result
+        self._forget(key)
+
+    def _forget(self, key: Key) -> None:
         self.drop_files(key)
         with self._lock:
-            self._sizes.pop(key, None)
+            self._bytes -= self._sizes.pop(key, 0)
 
     def drop_files(self, key: Key) -> None:
         """Remove the files of a replica that will not be spooled, or was removed."""
         folder = f"{self._root}/{_stem(key)}"
-        if os.path.lexists(folder):  # asked twice for each result
+        if os.access(folder, os.F_OK):
             _remove_tree(Path(folder))
 
     def set_aside(self, key: Key) -> None:
         """Move a damaged entry to ``torn/`` and forget its files."""
         self._set_aside(Path(self._entry(key)))
-        self.drop_files(key)
-        with self._lock:
-            self._sizes.pop(key, None)
+        self._forget(key)
 
     def _entry(self, key: Key) -> str:
         return f"{self._root}/{_stem(key)}{_SUFFIX}"
 
     def _write(self, path: str, payload: bytes) -> None:
-        beside = f"{path}{_BESIDE}"
-        with open(beside, "wb") as file:  # noqa: PTH123  # pathlib's costs as much as the write
-            file.write(_MARK + hashlib.sha256(payload).digest() + payload)
-        os.rename(beside, path)  # noqa: PTH104  # as above
+        fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
+        try:
+            write_all(fd, _MARK + hashlib.sha256(payload).digest() + payload)
+        finally:
+            os.close(fd)
 
     def _restored(self, path: Path) -> Spooled | None:
-        if path.name.endswith(_BESIDE):
-            path.unlink(missing_ok=True)  # its rename never came, so nobody was promised anything
         if path.suffix != _SUFFIX:
             return None
         try:
@@ -277,6 +277,8 @@ class Capture:
         with self._lock:
             if self._failed is not None:
                 raise self._failed
+            if not self._size:
+                return EMPTY, None
             digest = Digest(self._digest.hexdigest())
             if self._size <= INLINE_STREAM:
                 return Content(digest=digest, size=self._size, inline=bytes(self._memory)), None

@@ -5,8 +5,8 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from accord.core.executor import LONGEST_LINGER, Pace
-from accord.executor.jobs import Job, JobTable
+from accord.core.executor import MOST_AHEAD, Pace
+from accord.executor.jobs import RESULT_DELAY, Job, JobTable
 from accord.executor.report_loop import Outbox
 from accord.executor.spool import Capture, Spool
 from accord.ports.reports import Orders
@@ -16,11 +16,11 @@ from tests.unit.executor.test_jobs import an_assignment, finished
 
 def test_nothing_is_asked_ahead_before_both_times_are_known():
     pace = Pace()
-    assert not pace.asks_ahead
+    assert not pace.ahead
     pace.ran(0.0)
-    assert not pace.asks_ahead
+    assert not pace.ahead
     pace.travelled(0.1)
-    assert pace.asks_ahead
+    assert pace.ahead
 
 
 @pytest.mark.parametrize(("run", "ahead"), [(0.19, True), (0.21, False)])
@@ -28,7 +28,7 @@ def test_a_run_is_short_below_two_round_trips(run, ahead):
     pace = Pace()
     pace.travelled(0.1)
     pace.ran(run)
-    assert pace.asks_ahead is ahead
+    assert bool(pace.ahead) is ahead
 
 
 def test_what_is_recent_counts_most():
@@ -38,12 +38,20 @@ def test_what_is_recent_counts_most():
         pace.ran(0.01)
     for _ in range(20):
         pace.ran(10.0)
-    assert not pace.asks_ahead
+    assert not pace.ahead
 
 
 @pytest.mark.parametrize(
     ("run", "ahead"),
-    [(0.21, 0), (0.19, 3), (0.1, 4), (0.05, 8), (0.025, 16), (0.001, 16), (0.0, 16)],
+    [
+        (0.21, 0),
+        (0.19, 3),
+        (0.1, 4),
+        (0.05, 8),
+        (0.025, 16),
+        (0.001, MOST_AHEAD),
+        (0.0, MOST_AHEAD),
+    ],
 )
 def test_what_four_round_trips_take_is_asked_ahead_up_to_a_bound(run, ahead):
     pace = Pace()
@@ -52,13 +60,12 @@ def test_what_four_round_trips_take_is_asked_ahead_up_to_a_bound(run, ahead):
     assert pace.ahead == ahead
 
 
-def test_results_wait_for_others_no_longer_than_two_round_trips():
+@pytest.mark.parametrize(("run", "ahead", "low"), [(0.2, 0, 0), (0.1, 1, 0.5), (0.004, 15, 1)])
+def test_a_near_judicator_is_asked_for_many_tasks_at_once_and_late(run, ahead, low):
     pace = Pace()
-    assert pace.linger == 0.0
-    pace.travelled(0.004)
-    assert pace.linger == 0.008
-    pace.travelled(100.0)
-    assert pace.linger == LONGEST_LINGER
+    pace.travelled(0.002)
+    pace.ran(run)
+    assert (pace.ahead, pace.low) == (ahead, low)
 
 
 @pytest.fixture
@@ -123,7 +130,7 @@ def test_a_result_waits_for_others_while_its_slot_has_more_to_run(jobs, clock, t
     first, second = _taken(jobs), _taken(jobs)
     jobs.assign([an_assignment(4)])
     jobs.finish(first, finished(2), None)
-    assert outbox.due() == clock.monotonic() + LONGEST_LINGER
+    assert outbox.due() == clock.monotonic() + RESULT_DELAY
     _taken(jobs)
     jobs.finish(second, finished(3), None)  # nothing waits any more
     assert outbox.due() <= clock.monotonic()

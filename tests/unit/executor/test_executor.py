@@ -148,7 +148,8 @@ def test_no_more_waits_than_is_asked_ahead_and_what_waits_is_handed_back_on_drai
     assert runs_of(sandbox, "/bin/echo") == 4
 
 
-def test_long_runs_are_not_asked_ahead_for(platform):
+def test_long_runs_are_not_asked_ahead_for(platform, monkeypatch):
+    monkeypatch.setattr("accord.core.executor.SHORT", 0.0)  # so every run is long
     polls = platform.line()
     polls.altered = lambda report, orders: msgspec.structs.replace(orders, held=orders.held + 1.0)
     platform.executor({"/bin/echo": HELLO}, slots=2, polls=polls)

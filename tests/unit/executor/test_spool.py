@@ -99,7 +99,6 @@ def test_what_a_killed_run_left_is_cleared(tmp_path):
     folder = spool.folder((a_task_id(5), 0))
     folder.mkdir()
     (folder / "stdout").write_bytes(b"half")
-    (tmp_path / "spool" / f"{a_task_id(6)}.0.new").write_bytes(b"half")
     assert Spool(tmp_path / "spool").restore() == []
     assert list((tmp_path / "spool").iterdir()) == []
 

@@ -344,7 +344,7 @@ class LinuxBox:
     # -- running -------------------------------------------------------------------------
 
     def run(self, command: Command, stdout: Sink, stderr: Sink, stop: threading.Event) -> Ran:
-        _check_command(command)
+        words = _words_of(command)
         self._usable()
         account = self._running.account
         meter = account.meter(command.limits)
@@ -354,13 +354,15 @@ class LinuxBox:
             meter,
             self._clock,
             command,
+            words,
             counted=self._counted,
             attaches=account.attaches,
             stays=self._running.staying is not None,
         )
+        lent = self._processors.lend(self.init, command.processors, self._running.processors)
+        self._running.processors = lent
         try:
-            with self._processors.lent(self.init, command.processors):
-                ran = run(stdout, stderr, stop)
+            ran = run(stdout, stderr, stop)
         except Gone as error:
             killed = self._killed
             self._end()
@@ -379,7 +381,9 @@ class LinuxBox:
             self._end()
             meter.finish()
             raise
-        self._running.wiped = run.wiped
+        finally:
+            self._processors.give_back(lent)
+        self._running.wiped = run.left if run.wiped else None
         return ran
 
     # -- files out -----------------------------------------------------------------------
@@ -505,7 +509,7 @@ class LinuxBox:
     def _usable(self) -> None:
         if self._killed or self._closed:
             raise SandboxError("The box has been closed.")
-        self._running.wiped = False
+        self._running.wiped = None
 
 
 def choose_accounting(kind: str, clock: Clock) -> Accounting:
@@ -526,14 +530,18 @@ def choose_accounting(kind: str, clock: Clock) -> Accounting:
     return ProcAccounting("; ".join(reasons))
 
 
-def _check_command(command: Command) -> None:
-    words = (*command.argv, *command.env, *command.env.values())
-    if not command.argv or not command.argv[0] or any("\0" in word for word in words):
+def _words_of(command: Command) -> list[bytes]:
+    """Return the arguments and the variables of a command. Raises Invalid."""
+    argv, env = command.argv, command.env
+    text = os.fsencode("\0".join((*argv, *map("=".join, env.items()))))
+    words = text.split(b"\0")
+    if not argv or not argv[0] or len(words) > len(argv) + len(env):
         raise Invalid("A command needs a program, and no NUL anywhere.", field="command")
-    if sum(len(os.fsencode(word)) + 8 for word in words) > _LONGEST_COMMAND:
+    if len(text) + 8 * len(words) > _LONGEST_COMMAND:
         raise Invalid("Arguments and environment are too long; use stdin.", field="command")
-    if any("=" in name or not name for name in command.env):
+    if "" in env or "=" in "".join(env):
         raise Invalid("The name of a variable must not be empty nor hold '='.", field="env")
+    return words
 
 
 def _encoded(path: str) -> bytes:

@@ -25,6 +25,8 @@ _UNLIMITED = 1 << 62
 _LARGEST_FILE = 16 << 10
 _INIT = 1
 """The init itself, which version 1 counts as well."""
+_IDLE_INIT = 0.0003
+"""Seconds of CPU time. An init that used less between two commands has the same memory as before."""
 _EVEN_V1, _EVEN_V2 = "1024", "100"
 """The kernel's own values for a group; said, so that all boxes weigh alike whatever the one above has."""
 _REMOVE_TRIES = 100
@@ -64,7 +66,7 @@ class _Group:
         return fd
 
     def _read(self, name: str) -> bytes:
-        return os.pread(self._opened(name, os.O_RDONLY), _LARGEST_FILE, 0)
+        return os.pread(self._open.get(name) or self._opened(name, os.O_RDONLY), _LARGEST_FILE, 0)
 
     def number(self, name: str, missing: int = 0) -> int:
         """Return the number in a file; ``missing`` where this kernel has no such file."""
@@ -76,20 +78,23 @@ class _Group:
     def field(self, name: str, key: str) -> int:
         """Return one number of a file of keys and numbers; 0 where there is none."""
         try:
-            return self.fields(name, key)[0]
+            return _value(b"\n" + self._read(name), key)
         except FileNotFoundError:
             return 0
 
     def fields(self, name: str, *keys: str) -> tuple[int, ...]:
         """Return some numbers of a file of keys and numbers; 0 for those that are not in it."""
         text = b"\n" + self._read(name)
-        found = (text.partition(b"\n%s " % key.encode())[2] for key in keys)
-        return tuple(int(rest.partition(b"\n")[0] or 0) for rest in found)
+        return tuple(_value(text, key) for key in keys)
 
     def close(self) -> None:
         for fd in self._open.values():
             os.close(fd)
         self._open.clear()
+
+
+def _value(text: bytes, key: str) -> int:
+    return int(text.partition(b"\n%s " % key.encode())[2].partition(b"\n")[0] or 0)
 
 
 class Cgroups:
@@ -170,15 +175,21 @@ class CgroupV1(Cgroups):
 
 
 class _V1Account:
+    """Also the meter of each command. The groups were used before, and the init is in them too."""
+
     attaches = False
 
     def __init__(self, home: Cgroups, groups: list[_Group], init: int) -> None:
         self._home = home
         self._groups = groups
-        self._memory, self._pids, *_ = groups
-        self._hard = _UNLIMITED
-        self._most = _UNLIMITED
+        self._memory, self._pids, self._cpu, *_ = groups
+        self._hard = self._allowed = _UNLIMITED
         self._written = WrittenBytes(init)
+        self._peak = self._most = 0
+        """The most memory and processes that samples of this command saw."""
+        self._cpu_now = self._cpu_before = self._held_before = 0
+        self._kills_before = self._refused_before = self._most_before = 0
+        """As the last command left them. An init that is killed or cannot fork has no next one."""
         try:
             self._memory.write_if_there("memory.swappiness", "0")
             groups[-1].write_if_there("cpu.shares", _EVEN_V1)
@@ -192,14 +203,19 @@ class _V1Account:
     def meter(self, limits: Limits) -> Meter:
         try:
             self._limit_memory(limits.memory + limits.disk + _SLACK)
-            if self._most != limits.processes:
+            if self._allowed != limits.processes:
                 self._pids.write("pids.max", str(limits.processes + _INIT))
-                self._most = limits.processes
+                self._allowed = limits.processes
             self._memory.reset("memory.max_usage_in_bytes")
         except OSError as error:
             raise SandboxError(f"Cannot set up a control group: {error.strerror}.") from error
         self._written.begin()
-        return _V1Meter(self._groups, self._written)
+        self._peak, self._most = 0, _INIT
+        if self._used() > _IDLE_INIT:
+            self._held_before = self._held()[0]
+            self._most_before = self._pids.number("pids.peak")
+        self._cpu_before = self._cpu_now
+        return self
 
     def _limit_memory(self, hard: int) -> None:
         if hard == self._hard:
@@ -210,26 +226,6 @@ class _V1Account:
         for write, name in steps if hard < self._hard else reversed(steps):
             write(name, str(hard))  # the one without swap is never to be above the one with
         self._hard = hard
-
-    def close(self) -> None:
-        self._written.close()
-        groups, self._groups = self._groups, []
-        self._home.remove(groups)
-
-
-class _V1Meter:
-    """Measures a command in groups that were used before, and in which the init is too."""
-
-    def __init__(self, groups: list[_Group], written: WrittenBytes) -> None:
-        self._written = written
-        self._memory, self._pids, self._cpu, *_ = groups
-        self._peak = 0
-        self._most = _INIT
-        self._cpu_before = self._cpu.number("cpuacct.usage")
-        self._held_before = self._held()[0]
-        self._kills_before = self._kills()
-        self._refused_before = self._refused()
-        self._most_before = self._pids.number("pids.peak")
 
     def attach(self, pid: int) -> None:
         """Do nothing: the program is in the group of the init, its parent."""
@@ -249,34 +245,37 @@ class _V1Meter:
 
     def finish(self) -> UsageTotal:
         left = self._memory.number("memory.usage_in_bytes")
-        most = self._memory.number("memory.max_usage_in_bytes")
-        return UsageTotal(
+        peak = self._memory.number("memory.max_usage_in_bytes")
+        kills, most, refused = self._kills(), self._pids.number("pids.peak"), self._refused_before
+        if not 0 < most <= self._allowed:  # it reached the limit, or the kernel does not tell
+            refused = self._pids.field("pids.events", "max")
+        total = UsageTotal(
             cpu=self._used(),
-            peak_memory=max(self._peak, most - left),
-            processes=max(1, self._processes() - _INIT),
-            out_of_memory=self._kills() > self._kills_before,
-            refused_forks=self._refused() > self._refused_before,
+            peak_memory=max(self._peak, peak - left),
+            processes=max(1, (most if most > self._most_before else self._most) - _INIT),
+            out_of_memory=kills > self._kills_before,
+            refused_forks=refused > self._refused_before,
             written=self._written.bytes(),
         )
+        self._kills_before, self._most_before, self._refused_before = kills, most, refused
+        self._cpu_before = self._cpu_now
+        return total
 
     def _used(self) -> float:
-        return (self._cpu.number("cpuacct.usage") - self._cpu_before) / 1e9
+        self._cpu_now = self._cpu.number("cpuacct.usage")
+        return (self._cpu_now - self._cpu_before) / 1e9
 
-    def _held(self) -> tuple[int, int]:
+    def _held(self) -> tuple[int, ...]:
         """Return the bytes of anonymous memory, and those of files in memory."""
-        anonymous, shmem = self._memory.fields("memory.stat", "rss", "shmem")
-        return anonymous, shmem
+        return self._memory.fields("memory.stat", "rss", "shmem")
 
     def _kills(self) -> int:
         return self._memory.field("memory.oom_control", "oom_kill")
 
-    def _refused(self) -> int:
-        return self._pids.field("pids.events", "max")
-
-    def _processes(self) -> int:
-        """Return the most processes at once: the kernel's peak where it has grown, else the samples."""
-        most = self._pids.number("pids.peak")
-        return most if most > self._most_before else self._most
+    def close(self) -> None:
+        self._written.close()
+        groups, self._groups = self._groups, []
+        self._home.remove(groups)
 
 
 class CgroupV2(Cgroups):

@@ -14,7 +14,6 @@ import os
 import resource
 import select
 import signal
-import stat
 import threading
 from collections.abc import Callable, Sequence
 from functools import partial
@@ -23,7 +22,7 @@ from pathlib import Path
 from accord.core.errors import SandboxError
 from accord.core.limits import Limits
 from accord.executor.sandbox.accounting import Meter, UsageTotal
-from accord.executor.sandbox.disk_usage import INODE
+from accord.executor.sandbox.disk_usage import INODE, DiskUsage
 from accord.executor.sandbox.frames import BoxFrame, ConnectionBroken
 from accord.executor.sandbox.launch import StartedBox
 from accord.executor.sandbox.layout import PYTHON_ENV, RECORDER
@@ -55,6 +54,7 @@ FLUSH_SIGNAL = 63
 _FLUSH_TIME = 0.2
 """Seconds that it has for this."""
 _INIT_PROCESSES = 1
+_CORES = os.cpu_count() or 1
 _OF_ALL = {resource.RLIMIT_SIGPENDING: 1024, resource.RLIMIT_MSGQUEUE: 200_000}
 """Limits of what all boxes of an ordinary user share: queued signals and POSIX messages."""
 
@@ -79,6 +79,7 @@ class CommandRun:
         meter: Meter,
         clock: Clock,
         command: Command,
+        words: Sequence[bytes],
         *,
         counted: bool,
         attaches: bool,
@@ -88,6 +89,10 @@ class CommandRun:
         self._meter = meter
         self._clock = clock
         self._command = command
+        self._words = words
+        """Its arguments, then its variables."""
+        self.left: Sequence[DiskUsage] = ()
+        """The use of the places of the box, as it was seen last."""
         self._limits = command.limits
         self._most = math.ceil(command.limits.wall * 1e6)
         """Microseconds that it may last. The init measures them, since this process may be busy."""
@@ -112,7 +117,7 @@ class CommandRun:
         """Run it. Raises Gone, SandboxError."""
         pipes = _Pipes(self._command)
         try:
-            feed = _Feed(pipes, self._poll, self._handlers)
+            feed = _Feed(pipes, self._poll, self._handlers) if pipes.stdin >= 0 else None
             self._start(pipes)
             self._began = self._clock.monotonic()
             self._next_sample = self._began + _SAMPLES[self._counted]
@@ -120,7 +125,8 @@ class CommandRun:
             sinks = output.stream(stdout), output.stream(stderr)
             if pipes.stdin >= 0 or not self._over_at_once():
                 self._watch(pipes, sinks)
-                feed.begin()
+                if feed:
+                    feed.begin()
                 while self._done is None:
                     self._turn(stop)
             ended = self._clock.monotonic()
@@ -141,17 +147,18 @@ class CommandRun:
     def _start(self, pipes: _Pipes) -> None:
         """Have the first process made; where it must be attached, not yet running the program."""
         command = self._command
-        env = [f"{key}={value}" for key, value in command.env.items()]
-        counts = f"{len(command.argv)} {len(env)} {self._attaches:d} {self._wipes}"
-        counts += f" {command.recorded:d} {self._most} {_QUICK[self._counted] - 1}"
-        words = map(os.fsencode, (counts, *command.argv, *env))
+        counts = b"%d %d %d %d %d %d %d" % (
+            *(len(command.argv), len(command.env), self._attaches, self._wipes),
+            *(command.recorded, self._most, _QUICK[self._counted] - 1),
+        )
         connection = self._box.connection
         connection.set_timeout(_START_TIMEOUT)
         verb = b"run"
         if self._box.warm and _can_be_fork(command):
             verb = b"fork"
             self._preloaded = self._box.preloaded if self._counted else 0
-        connection.send(verb, *words, *_rlimits(self._limits, self._counted), fds=pipes.theirs)
+        limits = _rlimits(self._limits, self._counted)
+        connection.send(verb, counts, *self._words, *limits, fds=pipes.theirs)
         pipes.passed()
         self._handle(connection.socket.fileno(), self._answered)
         if self._attaches:
@@ -223,7 +230,7 @@ class CommandRun:
         whether the first, or all files by their number, are more than the limit. A program that fills the
         work directory or /tmp gets ENOSPC, and may go on.
         """
-        work, tmp, shared = self._box.disk.look(self._box.roots, fresh=fresh)
+        work, tmp, shared = self.left = self._box.disk.look(self._box.roots, fresh=fresh)
         if work.full or tmp.full:
             self._hit.add("disk")
         used = work.used + tmp.used
@@ -285,9 +292,8 @@ class CommandRun:
         for stream, sink in zip(pipes.streams, sinks, strict=True):
             while data := _available(stream):
                 sink(data)
-                if (
-                    "output" in self._hit
-                ):  # a program with network may have given the pipe to another
+                # A program with network may have given the pipe to another, which goes on.
+                if len(data) < _CHUNK or "output" in self._hit:
                     break
 
     def _ran(self, wall: float, output: _Output, record: bytes) -> Ran:
@@ -338,13 +344,11 @@ class CommandRun:
     def _numbers(self, done: BoxFrame, total: UsageTotal, wall: float) -> tuple[int, float, int]:
         """Return status, CPU time and peak memory, as far as the init's words can be true."""
         status, cpu_micros, largest_rss = map(_number, done.fields[:3])
-        most = (wall + 1.0) * (os.cpu_count() or 1)
+        most = (wall + 1.0) * _CORES
         cpu = total.cpu if total.cpu is not None else min(cpu_micros / 1e6, most)
         cpu = max(cpu, total.seen_cpu)
         peak = total.peak_memory + self._preloaded
-        if (
-            not self._counted or not peak
-        ):  # of a program that is over at once a group may see nothing
+        if not self._counted or not peak:  # a group may see nothing of a very short program
             peak = max(peak, largest_rss * 1024)
         return status, cpu, max(0, peak)
 
@@ -354,7 +358,7 @@ _ORDER = ("memory", "output", "file", "disk", "processes", "cpu", "wall")
 
 
 def _first(hit: set[str]) -> str | None:
-    return next((limit for limit in _ORDER if limit in hit), None)
+    return min(hit, key=_ORDER.index, default=None)
 
 
 def _number(field: bytes) -> int:
@@ -454,25 +458,23 @@ class _Pipes:
         self.theirs = [out, err]
         self.source = -1 if source is None else source
         self.stdin = -1
+        opened = self.theirs[:]
         if command.pipes:
             os.close(out)  # nothing comes to us
-            self.theirs[0] = os.dup(command.pipes[1])
-            self.theirs.insert(0, os.dup(command.pipes[0]))
+            opened = self.theirs = [*map(os.dup, command.pipes), err]
         elif source is not None and _is_sealed(source):
             self.theirs.insert(0, os.dup(source))
         elif source is not None:
             theirs, self.stdin = os.pipe()
-            self.theirs.insert(0, theirs)
+            opened = self.theirs = [theirs, out, err]
             os.set_blocking(self.stdin, False)
-        for pipe in self.theirs:
-            if stat.S_ISFIFO(os.fstat(pipe).st_mode):
-                os.fchmod(pipe, 0o666)  # /dev/stdin and the like open it anew, as another user
+        for pipe in opened:
+            os.fchmod(pipe, 0o666)  # /dev/stdin and the like open it anew, as another user
         self._record = -1
         if command.recorded:
-            self._record, told = os.pipe()
+            # Nobody reads it before the end, so the program must not wait for that.
+            self._record, told = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
             self.theirs.append(told)
-            os.set_blocking(told, False)  # nobody reads it before the end
-            os.set_blocking(self._record, False)
         for stream in self.streams:
             os.set_blocking(stream, False)
 
@@ -519,12 +521,11 @@ class _Feed:
         self._poll = poll
         self._handlers = handlers
         self._held = b""
-        if self._target >= 0:
+        self._fill()
+        if self._held:
+            _enlarge(self._target)
+            self._copy()
             self._fill()
-            if self._held:
-                _enlarge(self._target)
-                self._copy()
-                self._fill()
 
     def _fill(self) -> None:
         """Copy what is there already, as long as it fits."""

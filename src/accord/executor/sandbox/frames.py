@@ -23,6 +23,7 @@ LARGEST_CHUNK = 64 << 10
 _MOST_FDS = 16
 _LENGTH = struct.Struct("!I")
 _CREDENTIALS = struct.Struct("3i")
+_BESIDE = _socket.CMSG_SPACE(4 * _MOST_FDS) + _socket.CMSG_SPACE(_CREDENTIALS.size)
 
 
 class ConnectionBroken(Exception):
@@ -88,8 +89,7 @@ class FrameSocket:
         return BoxFrame(fields, fds, pid, uid)
 
     def _head(self) -> tuple[bytes, list[int], int, int]:
-        space = _socket.CMSG_SPACE(4 * _MOST_FDS) + _socket.CMSG_SPACE(_CREDENTIALS.size)
-        head, beside, _, _ = self.socket.recvmsg(_LENGTH.size, space, _socket.MSG_CMSG_CLOEXEC)
+        head, beside, _, _ = self.socket.recvmsg(_LENGTH.size, _BESIDE, _socket.MSG_CMSG_CLOEXEC)
         fds: list[int] = []
         pid = uid = 0
         for level, kind, data in beside:

@@ -37,8 +37,10 @@ class RunningBox:
 
     def __init__(self, started: StartedBox, name: str, accounting: Accounting) -> None:
         self.started = started
-        self.wiped = False
-        """True if the init emptied it after the last command already."""
+        self.wiped: Sequence[DiskUsage] | None = None
+        """The use of its places, if the init emptied it after the last command already."""
+        self.processors: Sequence[int] = ()
+        """Those that its last command had."""
         self._released = False
         self._new = self._full = self._files()
         """What is in use in a new box, and in one with its staying files."""
@@ -74,27 +76,28 @@ class RunningBox:
         ended.
         """
         if self.staying is not None and (touched := self.staying.touched()) is not True:
-            as_it_was = self.wiped and touched is False
-            if (as_it_was or self._wipe(self.staying.inodes)) and self._files() == self._full:
+            left = (touched is False and self.wiped) or self._wipe(self.staying.inodes)
+            if left == self._full:
                 self.staying.touched()  # by the init
                 return True
         self._forget()
-        return (self.wiped or self._wipe()) and self._files() == self._new
+        return (self.wiped or self._wipe()) == self._new
 
     def _forget(self) -> None:
         if self.staying is not None:
             self.staying.close()
-            self.staying, self.wiped = None, False
+            self.staying = self.wiped = None
 
-    def _wipe(self, staying: Collection[int] = ()) -> bool:
+    def _wipe(self, staying: Collection[int] = ()) -> Sequence[DiskUsage] | None:
+        """Return the use of its places afterwards; None if the init could not empty it."""
         try:
             self.started.connection.set_timeout(_WIPE_TIMEOUT)
             self.started.connection.send(b"wipe", b" ".join(b"%d" % inode for inode in staying))
             answer = self.started.connection.recv()
         except ConnectionBroken:
-            return False
+            return None
         answer.close()
-        return answer.verb == b"clean"
+        return self._files() if answer.verb == b"clean" else None
 
     def _files(self) -> Sequence[DiskUsage]:
         """Return the bytes and files in use in each place that can be written: hidden files count too."""

@@ -8,9 +8,7 @@ from __future__ import annotations
 import math
 import os
 import threading
-from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
 from pathlib import Path
 from typing import NamedTuple
 
@@ -247,24 +245,29 @@ class Processors:
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._commands: Counter[int] = Counter()
-        """The number of commands on each processor."""
-
-    @contextmanager
-    def lent(self, init: int, count: int) -> Iterator[None]:
-        """Let what ``init`` starts run on that many processors, the least used ones. 0: on all."""
         allowed = os.sched_getaffinity(0)
         # Executors on the same machine begin at different ones.
         turned = sorted(allowed, key=lambda number: (number + os.getpid()) % len(allowed))
+        self._commands = dict.fromkeys(turned, 0)
+        """The number of commands on each processor."""
+
+    def lend(self, init: int, count: int, had: Sequence[int] = ()) -> list[int]:
+        """Let what ``init`` starts run on that many processors, and return them. 0: on all. They are the
+        least used ones, and of equal ones those that it ``had``, which have its memory at hand.
+        """
         with self._lock:
-            chosen = sorted(turned, key=self._commands.__getitem__)[: count or None]
-            self._commands.update(chosen)
-        try:
-            _bind(init, chosen)
-            yield
-        finally:
-            with self._lock:
-                self._commands.subtract(chosen)
+            commands = self._commands
+            chosen = sorted(dict.fromkeys((*had, *commands)), key=commands.__getitem__)
+            chosen = chosen[: count or None]
+            for number in chosen:
+                commands[number] += 1
+        _bind(init, chosen)
+        return chosen
+
+    def give_back(self, lent: Sequence[int]) -> None:
+        with self._lock:
+            for number in lent:
+                self._commands[number] -= 1
 
 
 def _bind(init: int, processors: list[int]) -> None:
@@ -272,3 +275,5 @@ def _bind(init: int, processors: list[int]) -> None:
         os.sched_setaffinity(init, processors)
     except ProcessLookupError:  # who talks to it next finds that out, and says so
         return
+    except OSError:  # the executor has lost these processors since its start
+        os.sched_setaffinity(init, os.sched_getaffinity(0))
