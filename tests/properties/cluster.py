@@ -17,7 +17,7 @@ from accord.core import lifecycle
 from accord.core.assignment import occupied
 from accord.core.ids import ExecutorName, RegistrationId, TaskId
 from accord.core.judging import ready
-from accord.core.lifecycle import Decision, Event
+from accord.core.lifecycle import Event
 from accord.core.policy import Policy
 from accord.core.replica import (
     ErrorClass,
@@ -36,6 +36,7 @@ from accord.core.transition import check_invariants
 from accord.core.view import Status, status_of
 from tests.properties.oracle import missed, naive_status
 from tests.support.builders import NOW, a_failure, a_new_task, a_result, a_task_id
+from tests.support.effects import Decision, StopRun, TaskEnded, decide
 
 BEFORE, AFTER = "before the write", "after the write"
 
@@ -122,7 +123,7 @@ class Cluster:
             event = lifecycle.CancelRequested(
                 alive=frozenset((host.name, host.registration) for host in self.hosts)
             )
-        return lifecycle.decide(self.store[id_], event, self.now, self.policy)
+        return decide(self.store[id_], event, self.now, self.policy)
 
     def write(self, decision: Decision, fault: str = "") -> bool:
         """Compare and set, then pass the effects on. False where the race or the process died."""
@@ -138,12 +139,12 @@ class Cluster:
             task = msgspec.structs.replace(task, version=task.version + 1)
             self.store[task.id] = task
             self._look(before, task)
-        if any(isinstance(e, lifecycle.TaskEnded) for e in decision.effects):
+        if any(isinstance(e, TaskEnded) for e in decision.effects):
             self.finished[task.id] = self.finished.get(task.id, 0) + 1
         if fault == AFTER:
             return False
         for effect in decision.effects:
-            if isinstance(effect, lifecycle.StopRun):
+            if isinstance(effect, StopRun):
                 self._stop(effect)
         return True
 
@@ -154,7 +155,7 @@ class Cluster:
             self._look_again(decision.task)
         return self.write(decision, fault)
 
-    def _stop(self, order: lifecycle.StopRun) -> None:
+    def _stop(self, order: StopRun) -> None:
         for host in self.hosts:
             if (
                 host.name == order.executor

@@ -12,11 +12,12 @@ from typing import Any, TypeVar
 
 from accord.core import lifecycle
 from accord.core.ids import ExecutorName, TaskId
-from accord.core.lifecycle import Decision, Event
+from accord.core.lifecycle import Event
 from accord.core.task import LinesComparator, ProgramComparator, Spec
 from accord.core.view import reason_of, status_of
 from tests.properties.cluster import AFTER, BEFORE, Cluster, End
 from tests.support.builders import a_spec, a_step
+from tests.support.effects import Decision
 
 POLICIES: Sequence[dict[str, Any]] = (
     {},

@@ -197,54 +197,12 @@ Event = (
 )
 
 
-class WorkReady(msgspec.Struct, frozen=True, kw_only=True, tag=True):
-    """A replica became ready to be sent: wake the polls that could take it."""
-
-    task: TaskId
-
-
-class StopRun(msgspec.Struct, frozen=True, kw_only=True, tag=True):
-    """A replica in progress is no longer wanted: tell its executor (F3)."""
-
-    executor: ExecutorName
-    registration: RegistrationId
-    task: TaskId
-    number: int
-    judging: bool = False
-    """True if the number is that of a judging run."""
-
-
-class JudgingReady(msgspec.Struct, frozen=True, kw_only=True, tag=True):
-    """A judging run became ready to be sent: wake the polls that could take it."""
-
-    task: TaskId
-
-
-class TaskEnded(msgspec.Struct, frozen=True, kw_only=True, tag=True):
-    """The task reached a final status."""
-
-    task: TaskId
-
-
-Effect = WorkReady | JudgingReady | StopRun | TaskEnded
-
-
 class Decision(msgspec.Struct, frozen=True, kw_only=True):
-    """The outcome of an event. ``task`` is the same object where nothing changes. Effects are only hints."""
+    """The outcome of an event. ``task`` is the same object where nothing changes."""
 
     task: Task
     refused: str = ""
     """Why the event was not taken (an old registration, a repeat); empty where it was."""
-    before: Task | None = None
-    """The task as it was, where something changes."""
-    event: Event | None = None
-
-    @property
-    def effects(self) -> tuple[Effect, ...]:
-        """The effects that others should be told of; worked out when it is asked for."""
-        if self.before is None or self.event is None:
-            return ()
-        return _effects(self.before, self.task, self.event)
 
 
 class Origin(msgspec.Struct, frozen=True, kw_only=True):
@@ -332,7 +290,7 @@ def decide(task: Task, event: Event, now: float, policy: Policy) -> Decision:
         return Decision(task=task)
     check_invariants(after)
     check_step(task, after)
-    return Decision(task=after, before=task, event=event)
+    return Decision(task=after)
 
 
 # -- the events: each is taken (a task) or refused (a reason) ----------------------------
@@ -767,79 +725,3 @@ def _settle(task: Task, now: float, policy: Policy) -> Task:
     if task is before and now < task.transition_time <= after.transition_time:
         after = task  # looking alone does not push the safety net on
     return transition.conclude(after, now, policy)
-
-
-def _effects(before: Task, after: Task, event: Event) -> tuple[Effect, ...]:
-    """Return what others should be told, from the difference alone."""
-    effects: list[Effect] = []
-    was = {r.number: r for r in before.replicas}
-    if any(_ready(r) and not _ready(was.get(r.number)) for r in after.replicas):
-        effects.append(WorkReady(task=after.id))
-    if _judging_ready(after) and not _judging_ready(before):
-        effects.append(JudgingReady(task=after.id))
-    effects += _stopped_judging(before, after, event)
-    newly_unwanted = _unwanted(after) and not _unwanted(before)
-    for replica in after.replicas:
-        if replica.executor is None or replica.registration is None:
-            continue
-        running = replica.state is ReplicaState.IN_PROGRESS
-        if (running and newly_unwanted) or _expired(was.get(replica.number), replica, event):
-            effects.append(
-                StopRun(
-                    executor=replica.executor,
-                    registration=replica.registration,
-                    task=after.id,
-                    number=replica.number,
-                )
-            )
-    if after.done_time is not None and before.done_time is None:
-        effects.append(TaskEnded(task=after.id))
-    return tuple(effects)
-
-
-def _ready(replica: Replica | None) -> bool:
-    return replica is not None and replica.sendable
-
-
-def _judging_ready(task: Task) -> bool:
-    return task.judging is not None and task.judging.sendable
-
-
-def _stopped_judging(before: Task, after: Task, event: Event) -> list[Effect]:
-    """Of a judging run that is out and not wanted any more, or was given up for its silence."""
-    was, now = before.judging, after.judging
-    if was is None or was.state is not JudgingState.IN_PROGRESS:
-        return []
-    if isinstance(event, Judged | JudgingReturned) or _concerns_lost(event, was):
-        return []
-    still = now is not None and now.state is JudgingState.IN_PROGRESS
-    if (still and not (_unwanted(after) and not _unwanted(before))) or not was.executor:
-        return []
-    return [
-        StopRun(
-            executor=was.executor,
-            registration=was.registration or RegistrationId(""),
-            task=after.id,
-            number=was.number,
-            judging=True,
-        )
-    ]
-
-
-def _concerns_lost(event: Event, run: Judging) -> bool:
-    return isinstance(event, Lost) and _concerns_judging(event, run)
-
-
-def _unwanted(task: Task) -> bool:
-    """F3: return whether what is in progress might as well stop. What arrives anyway is judged (V1)."""
-    return task.error_mask != 0 or task.canonical is not None
-
-
-def _expired(was: Replica | None, replica: Replica, event: Event) -> bool:
-    """Return whether it was just given up for its silence (T2), its executor being perhaps alive."""
-    return (
-        was is not None
-        and was.state is ReplicaState.IN_PROGRESS
-        and replica.outcome is Outcome.NO_REPLY
-        and not (isinstance(event, Lost) and _concerns(event, was))
-    )

@@ -12,23 +12,20 @@ from accord.core.ids import ExecutorName, RegistrationId
 from accord.core.judging import answered as judging_answered
 from accord.core.lifecycle import (
     CancelRequested,
-    Decision,
     Judged,
     JudgingClaimed,
-    JudgingReady,
     JudgingReturned,
     Lost,
     Reported,
-    StopRun,
     Tick,
     Unsendable,
-    decide,
 )
 from accord.core.policy import Policy
 from accord.core.replica import Judgement, Judging, JudgingState
 from accord.core.task import NEVER, ProgramComparator, Task
 from accord.core.view import Reason, Status, index_of, reason_of, status_of
 from tests.support.builders import NOW, a_failure, a_result, a_step, a_task_of, spelled_all
+from tests.support.effects import Decision, JudgingReady, StopRun, decide
 
 POLICY = Policy()
 E9, S1 = ExecutorName("e9"), RegistrationId("s1")

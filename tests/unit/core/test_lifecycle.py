@@ -13,18 +13,13 @@ from accord.core.ids import ExecutorName, RegistrationId
 from accord.core.lifecycle import (
     CancelRequested,
     Claimed,
-    Decision,
     Event,
     HandedBack,
     Killed,
     Lost,
     Reported,
-    StopRun,
-    TaskEnded,
     Tick,
     Unsendable,
-    WorkReady,
-    decide,
     submitted,
 )
 from accord.core.policy import Policy
@@ -55,6 +50,7 @@ from tests.support.builders import (
     over,
     sent,
 )
+from tests.support.effects import Decision, StopRun, TaskEnded, WorkReady, decide
 
 POLICY = Policy()
 E1, S1 = ExecutorName("e1"), RegistrationId("s1")

@@ -16,10 +16,7 @@ from accord.core.lifecycle import (
     Killed,
     Lost,
     Reported,
-    StopRun,
     Tick,
-    WorkReady,
-    decide,
     submitted,
 )
 from accord.core.policy import Policy
@@ -37,6 +34,7 @@ from tests.support.builders import (
     a_task_of,
     spelled_all,
 )
+from tests.support.effects import StopRun, WorkReady, decide
 
 POLICY = Policy()
 S1 = RegistrationId("s1")
