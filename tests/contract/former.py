@@ -24,7 +24,7 @@ from accord.core.reliability import Reliability
 from accord.core.task import Task
 from accord.core.user import Token, User
 from accord.ports.store import KeptValue, Running
-from accord.rpc.idl import PATH
+from accord.rpc.codec import PATH
 from tests.rpc.values import values
 
 FOLDER = Path(__file__).parent / "recorded"

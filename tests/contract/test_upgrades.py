@@ -13,7 +13,7 @@ import pytest
 import thriftpy2
 
 from accord.core.documents import Reader, encode
-from accord.rpc.idl import WIRE
+from accord.rpc.codec import WIRE
 from tests.contract.former import DOCUMENTS, IDL, STORED, examples
 
 FORMER = thriftpy2.load(str(IDL), module_name="former_thrift")

@@ -23,7 +23,7 @@ from thrift.Thrift import TType
 from thrift.transport.TSocket import TSocket
 from thrift.transport.TTransport import TFramedTransport, TMemoryBuffer
 
-from accord.rpc.idl import PATH
+from accord.rpc.codec import PATH
 from tests.rpc.served import PATIENCE
 from tests.support.absent import absent
 

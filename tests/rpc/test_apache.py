@@ -26,8 +26,8 @@ from accord.judicator.executors import PoolRecords
 from accord.judicator.service import JudicatorService
 from accord.judicator.signing import StoreSigner
 from accord.ports.judicator import Judicator as Port
+from accord.rpc.codec import WIRE
 from accord.rpc.dispatch import parse
-from accord.rpc.idl import WIRE
 from accord.rpc.methods import BY_WIRE, METHODS, Declared
 from accord.stores.nodes import ClusterNodes, KeptEntries, NodeRecords
 from accord.tls.authority import Authority, make_authority, new_key, request_for

@@ -20,10 +20,11 @@ from accord.core.errors import NotFound, NotYet, TooLarge, Unavailable
 from accord.core.ids import Digest, RegistrationId, TaskId, UserName
 from accord.core.replica import Result, Verdict, content
 from accord.ports.reports import Finished, Held, Orders, Report
-from accord.rpc.binary import EXCEPTION, ThriftReader, write
+from accord.rpc.binary import EXCEPTION, ThriftReader
 from accord.rpc.client import RemoteJudicator
 from accord.rpc.methods import METHODS
 from accord.rpc.server import RpcServer
+from tests.rpc.library import write
 from tests.rpc.served import PATIENCE, PONG, Scripted, a_report, framed, receive, remote, serving
 from tests.support.builders import a_new_task, a_task
 
@@ -59,7 +60,7 @@ class Peer:
     def _serve(self, sock: socket.socket) -> None:
         with sock, contextlib.suppress(AssertionError, OSError):
             while True:
-                header = ThriftReader(receive(sock)).header()
+                header = ThriftReader(receive(sock)).header
                 self.requests.append(header.name)
                 self._answer(sock, header.name.encode(), header.sequence)
 

@@ -49,11 +49,12 @@ from accord.ports.judicator import Figures, Judicator, News, Pong, Results, Serv
 from accord.ports.reports import Assignment, Finished, Held, Orders, Report
 from accord.ports.store import Chunk
 from accord.rpc import codec
-from accord.rpc.binary import CALL, ELEMENTS, Malformed, ThriftReader, write
+from accord.rpc.binary import CALL, ELEMENTS, Header, Malformed, ThriftReader
+from accord.rpc.codec import PATH, WIRE
 from accord.rpc.dispatch import parse
 from accord.rpc.frames import FRAME
-from accord.rpc.idl import PATH, WIRE
 from accord.rpc.methods import BY_WIRE, METHODS, Declared
+from tests.rpc.library import read, write
 from tests.rpc.values import TEXTS, values
 from tests.support.absent import absent
 from tests.support.builders import a_task
@@ -172,6 +173,17 @@ def test_results_come_out_as_they_went_in(name, data):
     assert method.response(method.reply(9, result), 9) == result
 
 
+@pytest.mark.parametrize("name", sorted(METHODS))
+@settings(max_examples=5, suppress_health_check=[HealthCheck.too_slow])
+@given(data=st.data())
+def test_the_library_writes_the_same_bytes(name, data):
+    method = METHODS[name]
+    *arguments, result = (data.draw(values(hint)) for hint in HINTS[name].values())
+    for kind, ours in (("args", method.request(9, arguments)), ("result", method.reply(9, result))):
+        header, payload = read(ours, getattr(WIRE.Judicator, f"{method.wire}_{kind}")())
+        assert write(*header, payload) == ours
+
+
 FACTS = st.none() | st.integers() | st.floats(allow_nan=False) | TEXTS
 
 
@@ -198,7 +210,10 @@ def test_every_error_comes_out_as_it_went_in(cls, message, facts):
 
 
 def test_an_error_that_a_newer_judicator_knows_keeps_its_code_and_message():
-    came = codec.error({"code": "too_sunny", "message": "Wait for clouds.", "fields": {}})
+    fault = WIRE.Fault(code="too_sunny", message="Wait for clouds.")
+    with pytest.raises(Declared) as raised:
+        METHODS["purge"].response(write("purge", 2, 3, WIRE.Judicator.purge_result(fault=fault)), 3)
+    came = raised.value.error
     assert type(came) is AccordError
     assert (came.message, came.fields) == ("Wait for clouds.", {"code": "too_sunny"})
 
@@ -504,6 +519,12 @@ def test_deep_nesting_is_refused(kind, level):
         parse(head + bytes([kind]) + b"\0\x63" + level * 20_000)
 
 
+def test_a_field_that_is_known_counts_each_time_that_it_comes():
+    head = write("activity", CALL, 1, WIRE.Judicator.activity_args())[:-1]
+    assert refused(head + b"\x02\0\x01\x01" * ELEMENTS + b"\0") is None
+    assert isinstance(refused(head + b"\x02\0\x01\x01" * (ELEMENTS + 1) + b"\0"), TooLarge)
+
+
 def test_a_count_that_costs_nothing_to_send_costs_nothing_to_read():
     with pytest.raises(Malformed):
         parse(a_list_of(12, ELEMENTS - 100, b""))
@@ -593,5 +614,5 @@ def test_what_is_no_answer_to_the_call_is_malformed(data):
 def test_the_reader_takes_the_protocol_of_others():
     """The header, byte for byte as the specification of the strict binary protocol has it."""
     data = b"\x80\x01\x00\x01" + b"\0\0\0\x04ping" + b"\0\0\0\x2a" + b"\0"
-    assert ThriftReader(data).header() == ("ping", 1, 42)
+    assert ThriftReader(data).header == Header("ping", 1, 42)
     assert data == METHODS["ping"].request(42, [])

@@ -14,10 +14,11 @@ import pytest
 
 from accord.core.documents import encode
 from accord.core.ids import TaskId
-from accord.rpc.binary import CALL, write
+from accord.rpc.binary import CALL
+from accord.rpc.codec import WIRE
 from accord.rpc.frames import FRAME
-from accord.rpc.idl import WIRE
 from accord.rpc.methods import METHODS
+from tests.rpc.library import write
 from tests.rpc.served import PONG, framed, raw, receive, remote, send
 from tests.support.builders import a_new_task, a_spec
 

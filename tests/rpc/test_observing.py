@@ -10,14 +10,16 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
+from thriftpy2.thrift import TApplicationException
 
 from accord.clock import SystemClock
 from accord.core.errors import Invalid, NotFound
-from accord.rpc.binary import CALL, EXCEPTION, UNKNOWN_METHOD, ThriftReader, write
+from accord.rpc.binary import CALL, EXCEPTION, UNKNOWN_METHOD
+from accord.rpc.codec import WIRE
 from accord.rpc.dispatch import answer, parse
-from accord.rpc.idl import WIRE
 from accord.rpc.methods import METHODS, unknown
 from accord.rpc.observing import NAME, Call, CallObserver, ObservedPool
+from tests.rpc.library import read, write
 from tests.rpc.served import PONG, Scripted, framed, remote, serving
 from tests.rpc.test_client import peer
 from tests.support.builders import a_task_id
@@ -30,11 +32,11 @@ def observed(call: bytes) -> bytes:
     return write(NAME, CALL, 7, WIRE.Observer.observe_args(call=call))
 
 
-def told(message: bytes) -> dict[str, Any]:
+def told(message: bytes) -> Any:
     """What the answer to it holds."""
-    reader = ThriftReader(answer(Scripted(), parse(message), WATCH))
-    assert reader.header().name == NAME
-    return reader.last(WIRE.Observer.observe_result.thrift_spec)
+    header, found = read(answer(Scripted(), parse(message), WATCH), WIRE.Observer.observe_result())
+    assert header[0] == NAME
+    return found
 
 
 def test_a_result_and_an_error_are_those_of_a_plain_call():
@@ -73,12 +75,11 @@ def test_a_judicator_that_knows_none_is_asked_plainly():
 
 def test_a_call_is_observed_once_however_deep_it_is_wrapped():
     once = observed(METHODS["ping"].request(7, []))
-    assert METHODS["ping"].response(told(once)["success"]["answer"], 7) == PONG
-    inner = ThriftReader(told(observed(once))["success"]["answer"])
-    assert inner.header().kind == EXCEPTION
-    assert inner.last({1: (11, "message", False), 2: (8, "type", False)})["type"] == UNKNOWN_METHOD
+    assert METHODS["ping"].response(told(once).success.answer, 7) == PONG
+    header, error = read(told(observed(once)).success.answer, TApplicationException())
+    assert (header[1], error.type) == (EXCEPTION, UNKNOWN_METHOD)
 
 
 def test_what_holds_no_call_is_refused():
     message = write(NAME, CALL, 7, WIRE.Observer.observe_args())
-    assert told(message)["fault"]["code"] == Invalid.code
+    assert told(message).fault.code == Invalid.code

@@ -9,13 +9,15 @@ import struct
 import threading
 
 import pytest
+from thriftpy2.thrift import TApplicationException
 
 from accord.core.errors import AccordError, Invalid, NameTaken, TooLarge, Unavailable
 from accord.core.ids import TaskId
 from accord.rpc import frames
-from accord.rpc.binary import CALL, EXCEPTION, ThriftReader, write
-from accord.rpc.idl import WIRE
+from accord.rpc.binary import CALL, EXCEPTION
+from accord.rpc.codec import WIRE
 from accord.rpc.methods import METHODS, Declared
+from tests.rpc.library import read, write
 from tests.rpc.served import (
     PATIENCE,
     PONG,
@@ -151,9 +153,8 @@ def test_a_deep_document_is_refused_on_a_small_stack(depth):
 def test_a_method_that_there_is_not_is_said_so_and_the_connection_goes_on():
     with serving() as server, raw(server.address) as sock:
         sock.sendall(framed(write("fly", CALL, 7, WIRE.Judicator.ping_args())))
-        reader = ThriftReader(receive(sock))
-        assert reader.header() == ("fly", EXCEPTION, 7)
-        assert reader.last({2: (8, "type", False)}) == {"type": 1}
+        header, error = read(receive(sock), TApplicationException())
+        assert (header, error.type) == (("fly", EXCEPTION, 7), 1)
         assert pinged(sock)
 
 

@@ -1,20 +1,24 @@
-"""Values of the core and ports as structs of the wire, and back.
+"""The shapes in which values of the core and ports travel.
 
-A *shape* converts one type both ways. It follows from the type's annotations, so a field that the
-definition lacks is an error at import. Reading gives a valid value, or Invalid with the path of the field.
+They follow from a type's annotations and from ``accord.thrift``, so a field that one of them lacks is an
+error at import. Reading gives a valid value, or Invalid with the path of the field.
 """
 
 from __future__ import annotations
 
 import enum
+import functools
 import math
 import struct
 import types
 import typing
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, NamedTuple
+from pathlib import Path
+from typing import Any
 
 import msgspec
+import thriftpy2
+from thriftpy2.thrift import TType
 
 from accord.core import documents, ids
 from accord.core.activity import Activity, Backlog
@@ -38,7 +42,13 @@ from accord.core.task import Environment, Environments, NewTask, Task
 from accord.core.user import Accounts, Storage, Token, User
 from accord.core.view import Groups, Page, Query
 from accord.ports.reports import Finished
-from accord.rpc.idl import WIRE
+from accord.rpc import binary
+from accord.rpc.binary import BadValue, Shape, WireField
+from accord.rpc.frames import FRAME
+
+PATH = Path(__file__).with_name("accord.thrift")
+WIRE: types.ModuleType = thriftpy2.load(str(PATH), module_name="accord_thrift")
+"""The interface definition, with a class for each struct."""
 
 FREE = 1024
 """So many values any document may hold."""
@@ -63,7 +73,7 @@ _FIXED.update({0xD0 + i: 1 << i for i in range(4)})
 _FIXED.update({0xD4 + i: 1 + (1 << i) for i in range(5)})
 
 
-def _check_values(data: bytes | memoryview, free: int = FREE) -> None:
+def _check_values(data: bytes, free: int = FREE) -> None:
     """Raise TooLarge where ``data`` holds too many values, Corrupt where it is not whole."""
     bound = free + len(data) // _EACH
     at, wanted, seen = 0, 1, 0
@@ -78,7 +88,7 @@ def _check_values(data: bytes | memoryview, free: int = FREE) -> None:
         wanted += more
 
 
-def _step(data: bytes | memoryview, at: int) -> tuple[int, int]:
+def _step(data: bytes, at: int) -> tuple[int, int]:
     """Return the position of the next value, and the number of values that this one holds."""
     first = data[at]
     if first < 0x80 or first >= 0xE0:
@@ -90,7 +100,7 @@ def _step(data: bytes | memoryview, at: int) -> tuple[int, int]:
     return at + 1, (first & 0x0F) * (2 if first < 0x90 else 1)
 
 
-def _long(data: bytes | memoryview, at: int, first: int) -> tuple[int, int]:
+def _long(data: bytes, at: int, first: int) -> tuple[int, int]:
     if first not in _SIZED:
         return at + 1 + _FIXED.get(first, 0), 0
     width, extra, each = _SIZED[first]
@@ -124,22 +134,8 @@ _SENT = {
 }
 """Documents that callers send, and so many values each may hold of whatever size."""
 _GIVEN = (
-    *(
-        Accounts,
-        Activity,
-        Backlog,
-        User,
-        Batch,
-        BatchPage,
-        BatchView,
-        Course,
-        Courses,
-        Enrolment,
-        Groups,
-        Page,
-        PoolRecord,
-        Pools,
-    ),
+    *(Accounts, Activity, Backlog, User, Batch, BatchPage, BatchView, Course, Courses, Enrolment),
+    *(Groups, Page, PoolRecord, Pools),
     *(Environments, ProblemEntry, ProblemPage, Rejudged, Scores, Storage, Task, Verdicts),
 )
 """Documents of answers: bounded by the frame."""
@@ -150,48 +146,15 @@ _RENAMED = {"inline": "data", "next": "cursor", "public": "strangers"}
 _WHOLE = range(-(1 << 63), 1 << 63)
 
 
-class Shape(NamedTuple):
-    """The functions that write one type to the wire, and read what ``binary.ThriftReader`` gives."""
-
-    put: Callable[[Any], Any]
-    take: Callable[[Any], Any]
-
-
-class _Bad(Exception):
-    """A value that cannot be taken; gathers the path on its way out."""
-
-    def __init__(self, why: str) -> None:
-        super().__init__(why)
-        self.why = why
-        self.path = ""
-
-    def within(self, name: str) -> _Bad:
-        dot = "." if self.path and not self.path.startswith("[") else ""
-        self.path = f"{name}{dot}{self.path}"
-        return self
-
-
-def read(shape: Shape, value: Any, name: str) -> Any:
-    """Return the value that ``value`` spells. Raises Invalid with the path, which begins with ``name``."""
-    try:
-        return shape.take(value)
-    except _Bad as error:
-        path = error.within(name).path
-        raise Invalid(f"{path}: {error.why}", field=path) from error
-
-
-def _same(value: Any) -> Any:
-    return value
-
-
 def _checked(check: Callable[[str], Any]) -> Shape:
-    def take(text: str) -> Any:
+    @functools.lru_cache(4096)  # each poll names the same again; what passes is short
+    def made(raw: bytes) -> Any:
         try:
-            return check(text)
+            return check(raw.decode())
         except Invalid as error:
-            raise _Bad(error.message) from error
+            raise BadValue(error.message) from error
 
-    return Shape(str, take)
+    return binary.string(made, str.encode)
 
 
 def _task_id(text: str) -> TaskId:
@@ -201,99 +164,102 @@ def _task_id(text: str) -> TaskId:
     return found
 
 
-def _batch_id(text: str) -> BatchId:
-    return BatchId(_task_id(text))
-
-
 def _short(text: str) -> str:
     if not 0 < len(text) <= 128:
         raise Invalid("It must have 1 to 128 characters.")
     return text
 
 
-def _few_bytes(data: bytes | memoryview) -> bytes:
-    if len(data) > BYTES:
-        raise TooLarge(f"{len(data)} bytes at once; at most {BYTES} are allowed.", bound=BYTES)
-    return bytes(data)
-
-
 def _finite(value: float) -> float:
     if not math.isfinite(value):
-        raise _Bad("It must be a finite number.")
+        raise BadValue("It must be a finite number.")
     return value
 
 
-_SCALARS: dict[Any, Shape] = {
-    str: Shape(_same, _same),
-    int: Shape(_same, _same),
-    bool: Shape(_same, _same),
-    bytes: Shape(_same, _few_bytes),
-    float: Shape(float, _finite),
-    TaskId: _checked(_task_id),
-    BatchId: _checked(_batch_id),
-    Digest: _checked(ids.digest),
-    ExecutorName: _checked(ids.name),
-    UserName: _checked(ids.name),
-    ids.RegistrationId: _checked(_short),
-    TokenId: _checked(_short),
-}
-
-
-def shape_of(hint: Any) -> Shape:
+def shape_of(hint: Any, kind: int, inner: Any = None) -> Shape:
+    """Return the shape of an annotation, which has that type in the definition."""
+    if isinstance(hint, Shape):
+        return hint
+    if hint in (int, bool):
+        return binary.number(kind, None, int if hint is int else None)
     if hint not in _shapes:
-        _shapes[hint] = _new_shape(hint)
+        origin, args = typing.get_origin(hint), typing.get_args(hint)
+        if origin in (typing.Annotated, typing.Union, types.UnionType):
+            return shape_of(args[0], kind, inner)  # None is a field that is not set
+        if origin in (dict, Mapping):
+            return binary.mapped(_element(args[0], inner[0]), _element(args[1], inner[1]))
+        if origin in (tuple, list, Sequence):
+            made = tuple if origin is tuple else None
+            return binary.listed(_element(args[0], inner), made, TASKS if args[0] is NewTask else 0)
+        _shapes[hint] = _enum(hint, kind) if issubclass(hint, enum.Enum) else _struct(hint)
     return _shapes[hint]
 
 
-def _new_shape(hint: Any) -> Shape:
-    origin, args = typing.get_origin(hint), typing.get_args(hint)
-    if hint in _SENT:
-        return _bounded_document(hint, _SENT[hint])
-    if hint in _TABLES:
-        return _bounded_document(hint, FREE + VALUES)
-    if hint in _GIVEN:
-        return _document(hint)
-    if origin is typing.Annotated:
-        return shape_of(args[0])
-    if origin in (typing.Union, types.UnionType):
-        (inner,) = (a for a in args if a is not types.NoneType)
-        return shape_of(inner)  # None is a field that is not set, and never comes here
-    if origin is tuple:
-        return _list(shape_of(args[0]), tuple)
-    if origin in (list, Sequence):
-        return _list(shape_of(args[0]), list, TASKS if args[0] is NewTask else None)
-    if origin in (dict, Mapping):
-        return _map(shape_of(args[0]), shape_of(args[1]))
-    if issubclass(hint, enum.Enum):
-        return _enum(hint)
-    return _struct(hint)
+def _element(hint: Any, spec: Any) -> Shape:
+    """Return the shape of a container's elements. thriftpy2 gives their type, or (type, inner)."""
+    return shape_of(hint, *spec) if isinstance(spec, tuple) else shape_of(hint, spec)
 
 
-def _document(type_: Any) -> Shape:
+def record(
+    wire: Any,
+    hints: Sequence[Any],
+    made: Callable[..., Any] | None = None,
+    parts: Callable[[Any], Any] | None = None,
+    *,
+    whole: bool = False,
+) -> Shape:
+    """Return a struct of the definition, with an annotation for each field. All must come if ``whole``.
+
+    See ``binary.structured`` for ``made`` and ``parts``. A field that is not set is None.
+    """
+    fields = [
+        WireField(number, name, shape_of(hint, kind, *inner), required or whole)
+        for (number, (kind, name, *inner, required)), hint in zip(
+            sorted(wire.thrift_spec.items()), hints, strict=True
+        )
+    ]
+    return binary.structured(fields, made, parts)
+
+
+def _struct(type_: type) -> Shape:
+    spec = getattr(WIRE, type_.__name__).thrift_spec
+    numbers = {field[1]: number for number, field in spec.items()}
+    fields = []
+    for field in msgspec.structs.fields(type_):
+        number = numbers[_RENAMED.get(field.name, field.name)]
+        kind, wire, *inner, required = spec[number]
+        factory: Any = field.default_factory
+        default = field.default if factory is msgspec.NODEFAULT else factory()
+        default = None if required or default is msgspec.NODEFAULT else default
+        shape = shape_of(field.type, kind, *inner)
+        fields.append(WireField(number, wire, shape, required, field.name, default))
+    return binary.structured(sorted(fields), type_)
+
+
+def _enum(type_: type[enum.Enum], kind: int) -> Shape:
+    numbers = {member: getattr(getattr(WIRE, type_.__name__), member.name) for member in type_}
+    members = {number: member for member, number in numbers.items()}
+
+    def made(number: int) -> enum.Enum:
+        if number not in members:
+            raise BadValue(f"{type_.__name__} has no value {number}.")
+        return members[number]
+
+    return binary.number(kind, made, numbers.__getitem__)
+
+
+def _document(type_: Any, free: int = 0) -> Shape:
+    """Return a document. It is bounded in bytes and values unless ``free`` is 0."""
     read = documents.Reader(type_)
 
-    def put(value: Any) -> bytes:
+    def raw(value: Any) -> bytes:
         try:
-            return documents.encode(value)
+            data = documents.encode(value)
         except UnicodeEncodeError as error:
             raise Invalid(f"A text of the {type_.__name__} is not valid Unicode.") from error
         except OverflowError as error:
             raise Invalid(f"A number of the {type_.__name__} has over 64 bits.") from error
-
-    def take(data: bytes) -> Any:
-        try:
-            return read(data)
-        except Corrupt as error:
-            raise _Bad(error.message) from error
-
-    return Shape(put, take)
-
-
-def _bounded_document(type_: Any, free: int) -> Shape:
-    put, take = _document(type_)
-
-    def bounded(data: bytes) -> bytes:
-        if len(data) > DOCUMENT:
+        if free and len(data) > DOCUMENT:
             raise TooLarge(
                 f"This {type_.__name__} has {len(data)} bytes; at most {DOCUMENT} are allowed. "
                 "Put large files into blobs.",
@@ -301,232 +267,98 @@ def _bounded_document(type_: Any, free: int) -> Shape:
             )
         return data
 
-    def take_bounded(data: bytes) -> Any:
-        if len(bounded(data)) > free:
-            try:
+    def made(data: bytes) -> Any:
+        try:
+            if 0 < free < len(data):
                 _check_values(data, free)
-            except Corrupt as error:
-                raise _Bad(error.message) from error
-        return take(data)
+            return read(data)
+        except Corrupt as error:
+            raise BadValue(error.message) from error
 
-    return Shape(lambda value: bounded(put(value)), take_bounded)
-
-
-def _list(inner: Shape, made: Callable[[list[Any]], Any], most: int | None = None) -> Shape:
-    put, take = inner
-
-    def put_all(values: Sequence[Any]) -> list[Any]:
-        return [put(v) for v in _few(values, most)]
-
-    def take_all(values: list[Any]) -> Any:
-        index = 0
-        found = []
-        try:
-            for index, value in enumerate(_few(values, most)):  # noqa: B007 - named in the error
-                found.append(take(value))
-        except _Bad as error:
-            raise error.within(f"[{index}]") from None
-        return made(found)
-
-    return Shape(put_all, take_all)
+    return binary.string(made, raw, DOCUMENT if free else FRAME)
 
 
-def _few(values: Sequence[Any], most: int | None) -> Sequence[Any]:
-    if most is not None and len(values) > most:
-        raise Invalid(f"{len(values)} are too many at once; at most {most} are allowed.", most=most)
-    return values
-
-
-def _map(key: Shape, value: Shape) -> Shape:
-    def take(values: dict[Any, Any]) -> dict[Any, Any]:
-        return {key.take(k): _within(str(k), value, v) for k, v in values.items()}
-
-    return Shape(lambda values: {key.put(k): value.put(v) for k, v in values.items()}, take)
-
-
-def _within(name: str, shape: Shape, value: Any) -> Any:
-    try:
-        return shape.take(value)
-    except _Bad as error:
-        raise error.within(name) from None
-
-
-def _enum(type_: type[enum.Enum]) -> Shape:
-    wire = getattr(WIRE, type_.__name__)
-    to_wire = {member: getattr(wire, member.name) for member in type_}
-    from_wire = {number: member for member, number in to_wire.items()}
-
-    def take(number: int) -> enum.Enum:
-        try:
-            return from_wire[number]
-        except KeyError:
-            raise _Bad(f"{type_.__name__} has no value {number}.") from None
-
-    return Shape(to_wire.__getitem__, take)
-
-
-class _Field(NamedTuple):
-    name: str
-    wire: str
-    shape: Shape
-    required: bool
-    """By the definition: it is always written, and must be there."""
-    default: Callable[[], Any]
-
-
-def _fields(type_: type, wire: Any) -> list[_Field]:
-    required = {spec[1]: spec[-1] for spec in wire.thrift_spec.values()}
-    found = []
-    for field in msgspec.structs.fields(type_):
-        if (type_, field.name) in _SPLIT:
-            continue
-        name = _RENAMED.get(field.name, field.name)
-        shape = shape_of(field.type)
-        found.append(_Field(field.name, name, shape, required[name], _default(field)))
-    return found
-
-
-def _default(field: msgspec.structs.FieldInfo) -> Callable[[], Any]:
-    factory: Any = field.default_factory
-    if factory is not msgspec.NODEFAULT:
-        return factory  # type: ignore[no-any-return]  # msgspec says Any
-    return _none if field.default is msgspec.NODEFAULT else lambda: field.default
-
-
-def _none() -> None:
-    return None
-
-
-def _struct(type_: type) -> Shape:
-    wire = getattr(WIRE, type_.__name__)
-    fields = _fields(type_, wire)
-    always = [(f.name, f.wire, f.shape.put) for f in fields if f.required]
-    seldom = [(f.name, f.wire, f.shape.put, f.default()) for f in fields if not f.required]
-
-    def put(value: Any) -> Any:
-        made = wire()
-        for name, to, convert in always:
-            setattr(made, to, convert(getattr(value, name)))
-        for name, to, convert, default in seldom:
-            found = getattr(value, name)
-            if found != default:
-                setattr(made, to, convert(found))
-        return made
-
-    return Shape(put, lambda values: type_(**_taken(fields, values)))
-
-
-def _taken(fields: list[_Field], values: dict[str, Any]) -> dict[str, Any]:
-    found = {}
-    for name, wire, shape, required, default in fields:
-        value = values.get(wire)
-        if value is not None:
-            try:
-                found[name] = shape.take(value)
-            except _Bad as error:
-                raise error.within(wire) from None
-        elif required:
-            raise _Bad("It is required.").within(wire)
-        else:
-            found[name] = default()
-    return found
-
-
-def _finished() -> Shape:
+def _finished(*fields: Any) -> Finished:
     """``end`` is one of two fields on the wire, or neither."""
-    fields = _fields(Finished, WIRE.Finished)
-    result, failure = shape_of(Result), shape_of(Failure)
-
-    def put(value: Finished) -> Any:
-        made = WIRE.Finished(**{f.wire: f.shape.put(getattr(value, f.name)) for f in fields})
-        if isinstance(value.end, Result):
-            made.result = result.put(value.end)
-        elif value.end is not None:
-            made.failure = failure.put(value.end)
-        return made
-
-    def take(values: dict[str, Any]) -> Finished:
-        if "result" in values and "failure" in values:
-            raise _Bad("It has a result or a failure, not both.").within("failure")
-        end: Result | Failure | None = None
-        if "result" in values:
-            end = _within("result", result, values["result"])
-        elif "failure" in values:
-            end = _within("failure", failure, values["failure"])
-        return Finished(end=end, **_taken(fields, values))
-
-    return Shape(put, take)
+    task, number, registration, result, failure, killed, started = fields
+    if result and failure:
+        raise BadValue("It has a result or a failure, not both.").within("failure")
+    end, killed = result or failure, bool(killed)
+    return Finished(
+        task=task, number=number, registration=registration, end=end, killed=killed, started=started
+    )
 
 
-def _pair(wire: Any, names: tuple[str, str], shapes: tuple[Shape, Shape]) -> Shape:
-    """Return a tuple of two that is a struct on the wire."""
-
-    def put(value: tuple[Any, Any]) -> Any:
-        return wire(**{n: s.put(v) for n, s, v in zip(names, shapes, value, strict=True)})
-
-    fields = [_Field(n, n, s, True, _none) for n, s in zip(names, shapes, strict=True)]
-    return Shape(put, lambda values: tuple(_taken(fields, values).values()))
+def _finished_parts(one: Finished) -> tuple[Any, ...]:
+    ends = (one.end, None) if isinstance(one.end, Result) else (None, one.end)
+    return one.task, one.number, one.registration, *ends, one.killed, one.started
 
 
-def _maybe(wire: Any, name: str, shape: Shape) -> Shape:
-    """Return an answer that may be None: a struct with one optional field."""
-
-    def put(value: Any) -> Any:
-        return wire(**{name: None if value is None else shape.put(value)})
-
-    def take(values: dict[str, Any]) -> Any:
-        return _within(name, shape, values[name]) if name in values else None
-
-    return Shape(put, take)
+def _fact(text: str | None, whole: int | None, real: float | None) -> str | int | float | None:
+    return next((one for one in (text, whole, real) if one is not None), None)
 
 
-_SPLIT = {(Finished, "end")}
-_shapes: dict[Any, Shape] = dict(_SCALARS)
-# Of an answer, so bounded by the frame: a line holds much of a task's output.
-_shapes[tuple[bytes, ...]] = _list(Shape(_same, bytes), tuple)
-_shapes[Finished] = _finished()
-_shapes[tuple[TaskId, int]] = _pair(
-    WIRE.ReplicaRef, ("task", "number"), (shape_of(TaskId), shape_of(int))
-)
-_shapes[tuple[Digest, int]] = _pair(
-    WIRE.Blob, ("digest", "size"), (shape_of(Digest), shape_of(int))
-)
-MAYBE: dict[Any, Shape] = {
-    Token | None: _maybe(WIRE.MaybeToken, "token", shape_of(Token)),
-    int | None: _maybe(WIRE.MaybeSize, "size", shape_of(int)),
-}
-"""Answers that may be None, by their annotation; an *argument* or field is just left out."""
+def _pair(first: Any, second: Any) -> tuple[Any, Any]:
+    return first, second
 
 
-def fault(error: AccordError) -> Any:
-    facts = {_sound(name): _fact(value) for name, value in error.fields.items()}
-    return WIRE.Fault(code=error.code, message=_sound(error.message), fields=facts)
+def _fact_parts(value: object) -> tuple[str | None, int | None, float | None]:
+    if value is None or isinstance(value, float):
+        return None, None, value
+    if isinstance(value, int) and value in _WHOLE:
+        return None, value, None
+    return _sound(str(value)), None, None
 
 
-def error(values: dict[str, Any]) -> AccordError:
-    """Return the error that a Fault, as it was read, stands for; AccordError where its code is new."""
-    code = values.get("code", AccordError.code)
-    made = all_errors().get(code, AccordError)(values.get("message"))
-    made.fields = {name: _plain(fact) for name, fact in values.get("fields", {}).items()}
+def _fault_parts(error: AccordError) -> tuple[Any, ...]:
+    facts = {_sound(name): value for name, value in error.fields.items()}
+    return error.code, _sound(error.message), facts
+
+
+def _error(code: str, message: str, fields: dict[str, Any] | None) -> AccordError:
+    """Return the error that a Fault stands for; AccordError where its code is new."""
+    made = all_errors().get(code, AccordError)(message)
+    made.fields = fields or {}
     if made.code != code:
         made.fields["code"] = code
     return made
 
 
-def _fact(value: object) -> Any:
-    if value is None:
-        return WIRE.Fact()
-    if isinstance(value, float):
-        return WIRE.Fact(real=value)
-    if isinstance(value, int) and value in _WHOLE:
-        return WIRE.Fact(whole=int(value))
-    return WIRE.Fact(text=_sound(str(value)))
-
-
-def _plain(fact: dict[str, Any]) -> str | int | float | None:
-    return next(iter(fact.values()), None)
-
-
 def _sound(text: str) -> str:
     """Return the text, short and without what UTF-8 cannot spell."""
     return text[:MESSAGE].encode("utf-8", "replace").decode()
+
+
+LONG_BYTES = binary.string(None, None, FRAME)
+"""Bytes that only the frame bounds."""
+_shapes: dict[Any, Shape] = {
+    str: binary.string(bytes.decode, str.encode),
+    bytes: binary.string(None, None, BYTES),
+    float: binary.number(TType.DOUBLE, _finite),
+    TaskId: _checked(_task_id),
+    BatchId: _checked(_task_id),
+    Digest: _checked(ids.digest),
+    ExecutorName: _checked(ids.name),
+    UserName: _checked(ids.name),
+    ids.RegistrationId: _checked(_short),
+    TokenId: _checked(_short),
+    tuple[bytes, ...]: binary.listed(LONG_BYTES, tuple),  # a line holds much of a task's output
+    **{type_: _document(type_, free) for type_, free in _SENT.items()},
+    **{type_: _document(type_, FREE + VALUES) for type_ in _TABLES},
+    **{type_: _document(type_) for type_ in _GIVEN},
+}
+_shapes[Finished] = record(
+    WIRE.Finished,
+    (TaskId, int, ids.RegistrationId, Result, Failure, bool, bool),
+    _finished,
+    _finished_parts,
+)
+_shapes[tuple[TaskId, int]] = record(WIRE.ReplicaRef, (TaskId, int), _pair)
+_shapes[tuple[Digest, int]] = record(WIRE.Blob, (Digest, int), _pair)
+_FACT = record(WIRE.Fact, (str, int, binary.number(TType.DOUBLE)), _fact, _fact_parts)
+FAULT = record(WIRE.Fault, (str, str, binary.mapped(_shapes[str], _FACT)), _error, _fault_parts)
+MAYBE: dict[Any, Shape] = {
+    Token | None: record(WIRE.MaybeToken, (Token,)),
+    int | None: record(WIRE.MaybeSize, (int,)),
+}
+"""Answers that may be None, each a list of one; an *argument* or field is just left out."""

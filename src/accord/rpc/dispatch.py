@@ -4,21 +4,23 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import Any, NamedTuple
+from typing import Any
+
+import msgspec
 
 from accord import logs
 from accord.core.errors import AccordError, Invalid
 from accord.ports.judicator import Judicator
 from accord.ports.reports import Report
 from accord.rpc import binary, methods, observing
-from accord.rpc.binary import Header, Malformed, ThriftReader
+from accord.rpc.binary import Frame, Header, Malformed, ThriftReader
 from accord.rpc.methods import Method
 from accord.rpc.observing import CallObserver
 
 _log = logs.get("rpc")
 
 
-class RpcRequest(NamedTuple):
+class RpcRequest(msgspec.Struct, frozen=True):
     """A call as it was read. It keeps no exception: its traceback would keep the frame."""
 
     header: Header
@@ -35,10 +37,10 @@ class RpcRequest(NamedTuple):
         return first if isinstance(first, Report) else None
 
 
-def parse(frame: bytes | memoryview, *, observed: bool = False) -> RpcRequest:
+def parse(frame: Frame, *, observed: bool = False) -> RpcRequest:
     """Return the call in a frame. Raises Malformed where its connection is of no more use."""
     reader = ThriftReader(frame)
-    header = reader.header()
+    header = reader.header
     if header.kind != binary.CALL:
         raise Malformed(f"a message of kind {header.kind} instead of a call")
     method = methods.BY_WIRE.get(header.name)
@@ -74,12 +76,12 @@ def _nobody(error: BaseException) -> None:
 def _answer(
     judicator: Judicator, request: RpcRequest, failed: Callable[[BaseException], None]
 ) -> bytes:
-    header, method, arguments, refusal, _ = request
-    if method is None or refusal:
-        return refusal
+    header, method = request.header, request.method
+    if method is None or request.refusal:
+        return request.refusal
     try:
         call: Callable[..., Any] = getattr(judicator, method.name)
-        return _reply(method, header.sequence, call(*arguments))
+        return _reply(method, header.sequence, call(*request.arguments))
     except AccordError as refused:
         failed(refused)
         return method.failure(header.sequence, refused)

@@ -54,7 +54,7 @@ class Frames:
             raise BadFrameLength(f"a frame of {size} bytes; they have 1 to {FRAME}")
         return int(size)
 
-    def body(self, size: int) -> bytes | memoryview:
+    def body(self, size: int) -> bytes | mmap.mmap:
         """Return the frame that has begun. Raises Cut, TimeoutError, OSError."""
         return self._exactly(size) if size <= PIECE else self._mapped(size)
 
@@ -76,9 +76,10 @@ class Frames:
         self._rest = data[size:]
         return data[:size]
 
-    def _mapped(self, size: int) -> memoryview:
+    def _mapped(self, size: int) -> mmap.mmap:
         """Return a large frame, in memory that goes back to the system with its last reference."""
-        view = memoryview(mmap.mmap(-1, size, mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS))
+        frame = mmap.mmap(-1, size, mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS)
+        view = memoryview(frame)
         have = min(len(self._rest), size)
         view[:have] = self._rest[:have]
         self._rest = self._rest[have:]
@@ -88,7 +89,7 @@ class Frames:
             if not count:
                 raise Cut
             have += count
-        return view
+        return frame
 
     def _piece(self, size: int) -> bytes:
         found = self._sock.recv(size)

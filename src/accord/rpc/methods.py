@@ -19,15 +19,15 @@ from accord.ports import calls_of
 from accord.ports.judicator import Judicator, Results
 from accord.ports.reports import Orders
 from accord.rpc import binary, codec
-from accord.rpc.binary import Header, Malformed, ThriftReader
-from accord.rpc.codec import Shape
+from accord.rpc.binary import Frame, Header, Malformed, ThriftReader
+from accord.rpc.codec import WIRE
 from accord.rpc.frames import FRAME
-from accord.rpc.idl import WIRE
 
 RENAMED = {"retry": "retry_task"}
 """Methods whose names are reserved words of Thrift."""
 _ANSWER_ELEMENTS = 16 * binary.ELEMENTS
 """A list of thousands of executors has many; the answer of a judicator is not a stranger's."""
+_APPLICATION_ERROR = codec.record(TApplicationException, (str, int))
 
 
 class Declared(Exception):
@@ -51,12 +51,13 @@ class Method:
         """True if the last argument says for how many seconds the judicator may hold the call."""
         hints = typing.get_type_hints(function)
         given = hints.pop("return")
-        self._args = getattr(WIRE.Judicator, f"{self.wire}_args")
-        self._result = getattr(WIRE.Judicator, f"{self.wire}_result")
-        spec = self._args.thrift_spec
-        wire_names = [spec[number][1] for number in sorted(spec)]
-        self._takes = list(zip(wire_names, map(_argument, hints.values()), strict=True))
-        self._gives = _answer(given)
+        args = getattr(WIRE.Judicator, f"{self.wire}_args")
+        takes = [_EXISTING if hint in (TaskId, BatchId) else hint for hint in hints.values()]
+        self._args = codec.record(args, takes, whole=True)
+        self._gives = given is not type(None)
+        self._maybe = given in codec.MAYBE
+        gives = (codec.MAYBE.get(given, given), codec.FAULT) if self._gives else (codec.FAULT,)
+        self._result = codec.record(getattr(WIRE.Judicator, f"{self.wire}_result"), gives)
         self._smaller = _SMALLER.get(given)
 
     def bound(self, given: tuple[Any, ...], named: Mapping[str, Any]) -> tuple[Any, ...]:
@@ -69,62 +70,58 @@ class Method:
 
     def request(self, sequence: int, arguments: Sequence[Any]) -> bytes:
         """Return the call as a message. Raises Invalid, TooLarge."""
-        given = zip(self._takes, arguments, strict=True)
-        payload = self._args(**{name: shape.put(value) for (name, shape), value in given})
-        return bounded(binary.write(self.wire, binary.CALL, sequence, payload))
+        return bounded(binary.write(self.wire, binary.CALL, sequence, self._args, arguments))
 
     def arguments(self, reader: ThriftReader) -> list[Any]:
         """Return the caller's arguments. Raises Malformed, Invalid, TooLarge, NotFound."""
-        values = reader.last(self._args.thrift_spec)
-        for name, _ in self._takes:
-            if name not in values:
-                raise Invalid(f"{name} is required.", field=name)
-        return [codec.read(shape, values[name], name) for name, shape in self._takes]
+        arguments: list[Any] = reader.last(self._args)
+        return arguments
 
     def reply(self, sequence: int, value: Any) -> bytes:
         """Return the result as a message, in part if it is too large. Raises TooLarge, Invalid."""
-        payload = self._result()
-        if self._gives is not None:
-            payload.success = self._gives.put(value)
-            if payload.success is None:
-                raise Invalid(f"{self.name} gave nothing.")
-        data = binary.write(self.wire, binary.REPLY, sequence, payload)
+        success = (value,) if self._maybe else value
+        if self._gives and success is None:
+            raise Invalid(f"{self.name} gave nothing.")
+        parts = (success, None) if self._gives else (None,)
+        data = binary.write(self.wire, binary.REPLY, sequence, self._result, parts)
         smaller = self._smaller(value) if self._smaller and len(data) > FRAME else None
         return bounded(data) if smaller is None else self.reply(sequence, smaller)
 
     def failure(self, sequence: int, error: AccordError) -> bytes:
-        payload = self._result(fault=codec.fault(error))
-        return binary.write(self.wire, binary.REPLY, sequence, payload)
+        parts = (None, error) if self._gives else (error,)
+        return binary.write(self.wire, binary.REPLY, sequence, self._result, parts)
 
-    def response(self, data: bytes | memoryview, sequence: int) -> Any:
+    def response(self, data: Frame, sequence: int) -> Any:
         """Return the result in an answer. Raises Declared, or Malformed: the connection is then useless."""
-        reader = ThriftReader(data, _ANSWER_ELEMENTS, FRAME)
-        header = reader.header()
-        if header.sequence != sequence:
-            raise Malformed(f"an answer to call {header.sequence}, not to {sequence}")
-        if header.kind == binary.EXCEPTION:
-            raise refusal(self.wire, reader)
-        if header.kind != binary.REPLY or header.name != self.wire:
-            raise Malformed(f"an answer to {header.name}, not to {self.wire}")
-        try:
-            return self._found(reader.last(self._result.thrift_spec))
-        except (Invalid, TooLarge) as error:
-            raise Malformed(error.message) from error
-
-    def _found(self, values: dict[str, Any]) -> Any:
-        if "fault" in values:
-            raise Declared(codec.error(values["fault"]))
-        if self._gives is None:
-            return None
-        if "success" not in values:
+        values = answered(self.wire, sequence, self._result, data)
+        if self._gives and values[0] is None:
             raise Malformed("an answer without a result")
-        return codec.read(self._gives, values["success"], "answer")
+        return values[0][0] if self._maybe else values[0]
+
+
+def answered(name: str, sequence: int, result: binary.Shape, data: Frame) -> list[Any]:
+    """Return the fields of the answer to that call; the last is None. Raises Declared, Malformed."""
+    reader = ThriftReader(data, _ANSWER_ELEMENTS, FRAME)
+    header = reader.header
+    if header.sequence != sequence:
+        raise Malformed(f"an answer to call {header.sequence}, not to {sequence}")
+    try:
+        if header.kind == binary.EXCEPTION:
+            raise _refusal(name, reader.last(_APPLICATION_ERROR)[1])
+        if header.kind != binary.REPLY or header.name != name:
+            raise Malformed(f"an answer to {header.name}, not to {name}")
+        values: list[Any] = reader.last(result)
+    except (Invalid, TooLarge) as error:
+        raise Malformed(error.message) from error
+    if values[-1] is not None:
+        raise Declared(values[-1])
+    return values
 
 
 def unknown(header: Header) -> bytes:
     """Return the answer to a call that the definition does not have."""
-    error = TApplicationException(binary.UNKNOWN_METHOD, f"There is no {header.name!r}.")
-    return binary.write(header.name, binary.EXCEPTION, header.sequence, error)
+    error = (f"There is no {header.name!r}.", binary.UNKNOWN_METHOD)
+    return binary.write(header.name, binary.EXCEPTION, header.sequence, _APPLICATION_ERROR, error)
 
 
 def bounded(data: bytes) -> bytes:
@@ -138,29 +135,21 @@ def bounded(data: bytes) -> bytes:
     return data
 
 
-def refusal(name: str, reader: ThriftReader) -> Exception:
+def _refusal(name: str, kind: int | None) -> Exception:
     """Return the error to raise if the other side did not understand the call."""
-    values = reader.last(TApplicationException.thrift_spec)
-    if values.get("type") == binary.UNKNOWN_METHOD:
+    if kind == binary.UNKNOWN_METHOD:
         return Declared(NotYet(f"The judicator is of a version without {name}.", field=name))
-    return Malformed(f"a TApplicationException of type {values.get('type')}")
+    return Malformed(f"a TApplicationException of type {kind}")
 
 
-def _argument(hint: Any) -> Shape:
-    return Shape(str, _existing) if hint in (TaskId, BatchId) else codec.shape_of(hint)
-
-
-def _existing(text: str) -> TaskId:
-    found = ids.task_id(text)
+def _existing(raw: bytes) -> TaskId:
+    found = ids.task_id(raw.decode())
     if found is None:
         raise NotFound
     return found
 
 
-def _answer(hint: Any) -> Shape | None:
-    if hint is type(None):
-        return None
-    return codec.MAYBE.get(hint) or codec.shape_of(hint)
+_EXISTING = binary.string(_existing, str.encode)
 
 
 def _fewer_assignments(orders: Orders) -> Orders | None:

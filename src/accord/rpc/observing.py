@@ -14,18 +14,18 @@ from typing import Any
 
 import msgspec
 
-from accord.core.errors import AccordError, Invalid, NotYet, TooLarge
+from accord.core.errors import AccordError, NotYet, TooLarge
 from accord.ports.clock import Clock
 from accord.rpc import binary, codec
-from accord.rpc.binary import Header, Malformed, ThriftReader
-from accord.rpc.frames import FRAME
-from accord.rpc.idl import WIRE
-from accord.rpc.methods import Declared, bounded, refusal
+from accord.rpc.binary import Frame, Header, ThriftReader
+from accord.rpc.codec import LONG_BYTES, WIRE
+from accord.rpc.methods import answered, bounded
 from accord.rpc.pool import ConnectionPool, Question, Unanswered, Unreached
 
 NAME = "observe"
-_args = WIRE.Observer.observe_args
-_result = WIRE.Observer.observe_result
+_ARGS = codec.record(WIRE.Observer.observe_args, (LONG_BYTES,), whole=True)
+_OBSERVED = codec.record(WIRE.Observed, (LONG_BYTES, float, float, LONG_BYTES))
+_RESULT = codec.record(WIRE.Observer.observe_result, (_OBSERVED, codec.FAULT))
 
 
 class CallObserver:
@@ -54,11 +54,10 @@ class CallObserver:
         finally:
             sys.setprofile(before)
         seconds = self._clock.monotonic() - began
-        told = WIRE.Observed(answer=answer, seconds=seconds, store=below.seconds)
-        if errors:
-            told.traceback = "".join(traceback.format_exception(errors[0])).encode(errors="replace")
+        trace = "".join(traceback.format_exception(errors[0])) if errors else ""
+        told = (answer, seconds, below.seconds, trace.encode(errors="replace") or None)
         try:
-            return bounded(binary.write(NAME, binary.REPLY, header.sequence, _result(success=told)))
+            return bounded(binary.write(NAME, binary.REPLY, header.sequence, _RESULT, (told, None)))
         except TooLarge as error:  # the answer alone just fits into a frame
             return failure(header.sequence, error)
 
@@ -85,18 +84,15 @@ class _Below:
                 self.seconds += self._clock.monotonic() - self._since
 
 
-def call_within(reader: ThriftReader) -> bytes | memoryview:
+def call_within(reader: ThriftReader) -> bytes:
     """Return the message that an observed call holds. Raises Invalid."""
-    values = reader.last(_args.thrift_spec)
-    if "call" not in values:
-        raise Invalid("call is required.", field="call")
-    found: bytes | memoryview = values["call"]
+    found: bytes = reader.last(_ARGS)[0]
     return found
 
 
 def failure(sequence: int, error: AccordError) -> bytes:
     """Return the answer to what holds no call."""
-    return binary.write(NAME, binary.REPLY, sequence, _result(fault=codec.fault(error)))
+    return binary.write(NAME, binary.REPLY, sequence, _RESULT, (None, error))
 
 
 class Call(msgspec.Struct, frozen=True, kw_only=True):
@@ -162,22 +158,11 @@ class _Observed:
         """The judicator's own account of the call."""
 
     def request(self, sequence: int, arguments: Sequence[Any]) -> bytes:
-        call = _args(call=self._method.request(sequence, arguments))
-        return bounded(binary.write(NAME, binary.CALL, sequence, call))
+        call = self._method.request(sequence, arguments)
+        return bounded(binary.write(NAME, binary.CALL, sequence, _ARGS, (call,)))
 
-    def response(self, data: bytes | memoryview, sequence: int) -> Any:
-        reader = ThriftReader(data, text=FRAME)
-        header = reader.header()
-        if header.kind == binary.EXCEPTION:
-            raise refusal(NAME, reader)
-        if header.sequence != sequence or header.name != NAME:
-            raise Malformed(
-                f"an answer to {header.name} {header.sequence}, not to {NAME} {sequence}"
-            )
-        values = reader.last(_result.thrift_spec)
-        if "fault" in values:
-            raise Declared(codec.error(values["fault"]))
-        found = values["success"]
-        trace = bytes(found.get("traceback", b"")).decode(errors="replace")
-        self.told = {"inside": found["seconds"], "store": found["store"], "traceback": trace}
-        return self._method.response(found["answer"], sequence)
+    def response(self, data: Frame, sequence: int) -> Any:
+        answer, inside, store, trace = answered(NAME, sequence, _RESULT, data)[0]
+        trace = (trace or b"").decode(errors="replace")
+        self.told = {"inside": inside, "store": store, "traceback": trace}
+        return self._method.response(answer, sequence)

@@ -14,7 +14,7 @@ import threading
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple, Protocol
 
-from accord.rpc.binary import Malformed
+from accord.rpc.binary import Frame, Malformed
 from accord.rpc.frames import BadFrameLength, Cut, Frames
 from accord.rpc.methods import Declared
 from accord.rpc.sockets import dial, shut_down, tune
@@ -28,7 +28,7 @@ class Question(Protocol):
     def request(self, sequence: int, arguments: Sequence[Any]) -> bytes:
         """Return the message. Raises Invalid, TooLarge."""
 
-    def response(self, data: bytes | memoryview, sequence: int) -> Any:
+    def response(self, data: Frame, sequence: int) -> Any:
         """Return the result. Raises Declared, Malformed."""
 
 

@@ -24,7 +24,7 @@ from accord.ports.clock import Clock
 from accord.ports.judicator import Judicator
 from accord.ports.reports import Connections, Report
 from accord.rpc import dispatch
-from accord.rpc.binary import Malformed
+from accord.rpc.binary import Frame, Malformed
 from accord.rpc.frames import FRAME, BadFrameLength, Cut, Frames
 from accord.rpc.observing import CallObserver
 from accord.rpc.sockets import HangUps, address_of, listen, shut_down, tune
@@ -352,9 +352,7 @@ class RpcServer:
             with self._large.share(len(answer)):
                 frames.send(answer)
 
-    def _answer(
-        self, service: Judicator, connection: _Connection, frame: bytes | memoryview
-    ) -> bytes:
+    def _answer(self, service: Judicator, connection: _Connection, frame: Frame) -> bytes:
         if len(frame) <= SMALL // 16:
             request = dispatch.parse(frame)
         else:
