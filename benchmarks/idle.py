@@ -1,7 +1,7 @@
 """What waiting executors cost a judicator: ``python -m benchmarks.idle [--executors N] [--seconds S]``.
 
 Each has a registration and two connections of its own, from other processes, and a poll that is held. Printed
-is the judicator's processor time as a part of one core.
+is the judicator's processor time as a part of one core, its memory and its threads.
 """
 
 from __future__ import annotations
@@ -15,6 +15,8 @@ import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from multiprocessing.synchronize import Event
+
+import psutil
 
 from benchmarks.simulated import Simulated, platform
 
@@ -79,8 +81,12 @@ def main() -> None:
         time.sleep(options.seconds)
         used = served.processor()["judicator"] - before
         memory = served.resident("judicator")
+        threads = psutil.Process(served.pid_of("judicator")).num_threads()
     part = 100 * used / options.seconds
-    print(f"{options.executors} idle executors: {part:.1f} % of a core, {memory:.0f} MiB")
+    print(
+        f"{options.executors} idle executors: {part:.1f} % of a core, {memory:.0f} MiB, "
+        f"{threads} threads"
+    )
 
 
 if __name__ == "__main__":

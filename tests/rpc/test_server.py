@@ -140,7 +140,7 @@ def test_millions_of_empty_elements_are_refused_and_the_connection_goes_on(kind)
 
 
 @pytest.mark.parametrize("depth", [500, 5_000, 500_000])
-def test_a_deep_document_is_refused_on_a_small_stack(depth):
+def test_a_deep_document_is_refused_and_the_connection_goes_on(depth):
     payload = WIRE.Judicator.add_args(tasks=[b"\x81\xa1z" + b"\x91" * depth + b"\xc0"])
     with serving() as server, raw(server.address) as sock:
         sock.sendall(framed(write("add", CALL, 1, payload)))
@@ -367,14 +367,3 @@ def test_one_that_never_started_stops():
     with serving() as server:
         pass
     server.stop()
-
-
-def test_threads_of_others_keep_their_stacks():
-    before = threading.stack_size(1 << 20)
-    try:
-        with serving() as server, remote(server.address) as client:
-            client.ping()
-        # Only now: the connection's thread may answer before the one that starts it has put it back.
-        assert threading.stack_size() == 1 << 20
-    finally:
-        threading.stack_size(before)

@@ -32,8 +32,6 @@ CANNOT_START = 78
 HUNG = 75
 """As sysexits.h: the executor's reports hang, and a new process may fare better."""
 _PR_SET_PDEATHSIG = 1
-_PR_FUTEX_HASH, _PR_FUTEX_HASH_SET_SLOTS = 78, 1
-_FUTEX_SLOTS = 4096
 _FILES = 4
 """Files of a gateway for each connection that it keeps: one to a judicator, and as many at the door."""
 
@@ -92,16 +90,6 @@ def _local(pool: Pool, settings: Settings) -> Scaler:
     return LocalScaler(pool, settings, SystemClock(), SystemIds())
 
 
-def spread_waiters() -> None:
-    """Have the kernel find those who wait for a lock by a larger table. Since Linux 6.16 a process has a
-    table of its own, made for as many threads as there are processors; a judicator has a thread for each
-    executor that waits, and each time one is woken the kernel would pass over hundreds of others. Older
-    kernels refuse this, and need it less.
-    """
-    slots = (_PR_FUTEX_HASH_SET_SLOTS, _FUTEX_SLOTS, 0, 0)
-    ctypes.CDLL(None, use_errno=True).prctl(_PR_FUTEX_HASH, *slots)
-
-
 def _allow_files(gateway: GatewaySettings) -> None:
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     wanted = gateway.concurrency * _FILES + gateway.held * 2
@@ -144,7 +132,6 @@ def _main(service: str) -> Callable[[Settings, threading.Event], None]:
         from accord.judicator import main as judicator
 
         _keep_imported()
-        spread_waiters()
         return partial(judicator.run, local=_local)
     from accord.executor import main as executor
 

@@ -2,6 +2,9 @@
 
 New work is promised to as many polls as have room for it. A promise is a hint: the claim decides. A poll is
 entered *before* it looks at the store, and marked with what happens meanwhile, so no news is lost.
+
+A few polls wait in their threads, which is quickest. Where there are more, they are *parked*: the thread
+goes back to the server, and the server is told when to ask again.
 """
 
 from __future__ import annotations
@@ -28,6 +31,10 @@ TURN = 10.0
 """Seconds for which a poll waits for its predecessor to get out of the store."""
 FEED_WAIT = 3600.0
 """Seconds for which the feed is asked at once; closing it ends the call."""
+FEW = 16
+"""Polls are parked if more than so many are held."""
+
+Wake = Callable[[], None]
 
 
 class Poll:
@@ -49,6 +56,8 @@ class Poll:
         self.size = size
         """Returns the room that work of a queue takes; None where the executor cannot take it."""
         self.changed = threading.Condition(lock)
+        self.wake: Wake | None = None
+        """While it is parked: has it taken up again."""
         self.promised: list[str] = []
         """The queues of what it may take, one for each replica; ``ANY`` where that is not known."""
         self.tried: frozenset[ExecutorName] = frozenset()
@@ -63,6 +72,10 @@ class Poll:
     def marked(self) -> bool:
         """True if there is a reason to look at the store."""
         return self.look or bool(self.promised) or self.error is not None
+
+    def notify(self) -> None:
+        wake, self.wake = self.wake, None
+        (wake or self.changed.notify_all)()
 
 
 class Polls:
@@ -107,13 +120,20 @@ class Polls:
             poll.free = poll.room
             return marks
 
-    def wait(self, poll: Poll, until: float) -> bool:
-        """Wait for a mark, until that monotonic time. Return False where there is none."""
+    def wait(self, poll: Poll, until: float, wake: Wake | None = None) -> bool | None:
+        """Wait for a mark, until that monotonic time. Return False where there is none.
+
+        With ``wake`` it may park the poll instead, and return None. It is to be called again then.
+        """
         with self._lock:
+            poll.wake = None
             while not poll.marked:
                 left = until - self._clock.monotonic()
                 if left <= 0 or self._closed:
                     return False
+                if wake is not None and len(self._held) > FEW:
+                    poll.wake = wake
+                    return None
                 self._clock.wait(poll.changed, left)
             return True
 
@@ -160,7 +180,7 @@ class Polls:
         with self._lock:
             self._closed = True
             for poll in self._held.values():
-                poll.changed.notify_all()
+                poll.notify()
 
     # -- under the lock ------------------------------------------------------------------
 
@@ -179,15 +199,15 @@ class Polls:
     def _promise_to(self, poll: Poll, class_: str, size: Room) -> None:
         poll.promised.append(class_)
         poll.free = poll.free.less(size)
-        poll.changed.notify_all()
+        poll.notify()
 
     def _look(self, poll: Poll) -> None:
         poll.look = True
-        poll.changed.notify_all()
+        poll.notify()
 
     def _end(self, poll: Poll, error: AccordError) -> None:
         poll.error = poll.error or error
-        poll.changed.notify_all()
+        poll.notify()
 
 
 class Watch:

@@ -10,7 +10,7 @@ import itertools
 import math
 import threading
 from collections import deque
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
 from typing import NamedTuple, TypeVar
 
 import msgspec
@@ -41,10 +41,19 @@ from accord.judicator import live_input
 from accord.judicator.changes import RESULT, result_bytes, task_bytes
 from accord.judicator.claims import ASSIGN_BYTES, Claims, Grant, assignment
 from accord.judicator.connections import Key, Reporter
-from accord.judicator.polls import Poll
+from accord.judicator.polls import Poll, Wake
 from accord.judicator.reading import STREAMS
 from accord.judicator.shared import Shared
-from accord.ports.reports import Assignment, Finished, Held, Orders, Report
+from accord.ports.reports import (
+    Assignment,
+    Finished,
+    Held,
+    Orders,
+    Parked,
+    Parking,
+    Report,
+    ServedPoll,
+)
 from accord.ports.store import Chunk, Running, Store
 
 LONGEST_WAIT = 60.0
@@ -86,6 +95,18 @@ class Reporting:
         self._results = results
 
     def report(self, report: Report) -> Orders:
+        parking = report.parking if isinstance(report, ServedPoll) else Parking(None)
+        rest, parking.rest = parking.rest or self._answer(report, parking.wake), None
+        try:
+            seconds = next(rest)
+        except StopIteration as done:
+            orders: Orders = done.value
+            return orders
+        parking.rest = rest
+        raise Parked(seconds)
+
+    def _answer(self, report: Report, wake: Wake | None) -> Generator[float, None, Orders]:
+        """Return the answer to a report. Yields the seconds that are left whenever a poll is parked."""
         now = self._store.now()
         reporter = self._registrations.admit(report, now)
         if report.hello is not None:
@@ -93,11 +114,15 @@ class Reporting:
             self._polls.end(reporter.name, Superseded(executor=reporter.name), but=reporter)
         stored, output_stored = self._results.take(report, reporter, now)
         orders = Orders(sequence=report.sequence, stored=stored, output_stored=output_stored)
-        return self._hold(report, reporter, orders, now) if report.poll else orders
+        if not report.poll:
+            return orders
+        return (yield from self._hold(report, reporter, orders, now, wake))
 
     # -- polls ---------------------------------------------------------------------------
 
-    def _hold(self, report: Report, reporter: Reporter, orders: Orders, came: float) -> Orders:
+    def _hold(
+        self, report: Report, reporter: Reporter, orders: Orders, came: float, wake: Wake | None
+    ) -> Generator[float, None, Orders]:
         until = self._clock.monotonic() + min(max(finite(report.wait), 0.0), LONGEST_WAIT)
         held = 0.0
         vacant = 0 if report.draining else max(0, report.vacant)
@@ -112,7 +137,8 @@ class Reporting:
                 if _says_something(orders, reporter, self._store.now()):
                     return self._told(orders, reporter, held)
                 began = self._clock.monotonic()
-                awaited = self._polls.wait(poll, until)
+                while (awaited := self._polls.wait(poll, until, wake)) is None:
+                    yield until - self._clock.monotonic()
                 held += self._clock.monotonic() - began
                 if not awaited:
                     return self._told(orders, reporter, held)

@@ -17,7 +17,7 @@ from accord.core.task import Task
 from accord.ports import calls_of
 from accord.ports.clock import Clock
 from accord.ports.judicator import Judicator
-from accord.ports.reports import Orders
+from accord.ports.reports import Orders, ServedPoll
 from accord.ports.store import Store
 
 T = TypeVar("T")
@@ -266,5 +266,7 @@ class Timing:
 def _worked(name: str, arguments: tuple[Any, ...], answer: Any, seconds: float) -> float | None:
     """Return the seconds of work in a call; None for a call that may have waited on purpose."""
     if isinstance(answer, Orders):
-        return max(0.0, seconds - answer.held)
+        return seconds - answer.held if answer.held <= seconds else seconds  # else it was parked
+    if name == "report" and isinstance(arguments[0], ServedPoll) and arguments[0].parking.rest:
+        return None  # it counts when it is answered
     return None if name in _WAIT and arguments[-1] else seconds

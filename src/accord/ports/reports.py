@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Generator
 from typing import Protocol
 
 import msgspec
@@ -82,6 +83,35 @@ class Orders(msgspec.Struct, frozen=True, kw_only=True):
     """Replicas to kill (or forget) and to report as killed."""
     held: float = 0.0
     """Seconds for which the poll was held because there was nothing to tell."""
+
+
+class Parking:
+    """The place of a connection at which its poll can wait without a thread."""
+
+    def __init__(self, wake: Callable[[], None] | None) -> None:
+        self.wake = wake
+        """The judicator calls it to be asked again. It does not block. None: nobody would ask."""
+        self.rest: Generator[float, None, Orders] | None = None
+        """What the judicator has still to do for the poll that waits here."""
+
+    def clear(self) -> None:
+        """Give up the poll that waits here, if one does."""
+        if self.rest is not None:
+            self.rest.close()
+            self.rest = None
+
+
+class ServedPoll(Report, frozen=True, kw_only=True):
+    """A poll as a server hands it on. ``report`` may raise Parked instead of waiting."""
+
+    parking: Parking
+
+
+class Parked(Exception):
+    """The poll has no answer yet. The server repeats the call after ``Parking.wake``, or so many seconds."""
+
+    def __init__(self, seconds: float) -> None:
+        self.seconds = seconds
 
 
 class Connections(Protocol):

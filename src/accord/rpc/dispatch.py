@@ -11,7 +11,7 @@ import msgspec
 from accord import logs
 from accord.core.errors import AccordError, Invalid
 from accord.ports.judicator import Judicator
-from accord.ports.reports import Report
+from accord.ports.reports import Parked, Report
 from accord.rpc import binary, methods, observing
 from accord.rpc.binary import Frame, Header, Malformed, ThriftReader
 from accord.rpc.methods import Method
@@ -63,7 +63,7 @@ def _parse_observed(header: Header, reader: ThriftReader) -> RpcRequest:
 
 
 def answer(judicator: Judicator, request: RpcRequest, watch: CallObserver) -> bytes:
-    """Do it; whatever happens becomes an answer."""
+    """Do it; whatever happens becomes an answer, but for Parked."""
     if (observed := request.observed) is not None:
         return watch.answer(request.header, partial(_answer, judicator, observed))
     return _answer(judicator, request, _nobody)
@@ -82,6 +82,8 @@ def _answer(
     try:
         call: Callable[..., Any] = getattr(judicator, method.name)
         return _reply(method, header.sequence, call(*request.arguments))
+    except Parked:
+        raise
     except AccordError as refused:
         failed(refused)
         return method.failure(header.sequence, refused)

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import mmap
 import socket
+import ssl
 import struct
 from collections.abc import Callable
 
@@ -14,6 +15,9 @@ FRAME = 8 << 20
 """The most bytes of one frame."""
 PIECE = 64 << 10
 """Bytes asked of the socket at once."""
+
+NOT_NOW = (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError)
+"""What a socket raises that would have to wait, and may not."""
 
 _LENGTH = struct.Struct("!i")
 
@@ -40,13 +44,22 @@ class Frames:
         self._stall = stall
         self._now = now
         self._rest = b""
+        self._full = False
         self._until = 0.0
 
-    def begin(self, patience: float | None) -> int:
-        """Wait for a frame and return its length. Raises Cut, BadFrameLength, OSError."""
+    @property
+    def drained(self) -> bool:
+        """True if all is read that had come at the last reading. TLS reads a record at a time."""
+        return not (self._rest or self._full or isinstance(self._sock, ssl.SSLSocket))
+
+    def begin(self, patience: float) -> int:
+        """Wait for a frame and return its length. Raises Cut, BadFrameLength, OSError.
+
+        With no patience it raises one of NOT_NOW unless a frame has begun.
+        """
         if not self._rest:
-            self._sock.settimeout(patience)
-            self._rest = self._piece(PIECE)
+            self._allow(patience)
+            self._rest = self._piece()
         if self._now:
             self._until = self._now() + self._stall
         (size,) = _LENGTH.unpack(self._exactly(_LENGTH.size))
@@ -60,19 +73,24 @@ class Frames:
 
     def send(self, data: bytes) -> None:
         """Write a frame. Raises TimeoutError, OSError; the connection is of no use then."""
-        self._sock.settimeout(self._stall)
-        length = _LENGTH.pack(len(data))
-        if len(data) > PIECE:  # two packets cost less than another copy
-            self._sock.sendall(length)
-            self._sock.sendall(data)
-        else:
-            self._sock.sendall(length + data)
+        whole = _LENGTH.pack(len(data)) + data
+        try:
+            sent = self._sock.send(whole) if len(data) <= PIECE else 0  # nearly always at once
+        except NOT_NOW:
+            sent = 0
+        if sent < len(whole):
+            self._allow(self._stall)
+            self._sock.sendall(memoryview(whole)[sent:])
+
+    def _allow(self, seconds: float) -> None:
+        if self._sock.gettimeout() != seconds:  # setting it is a system call
+            self._sock.settimeout(seconds)
 
     def _exactly(self, size: int) -> bytes:
         data = self._rest
         while len(data) < size:
-            self._sock.settimeout(self._left())
-            data += self._piece(PIECE)
+            self._allow(self._left())
+            data += self._piece()
         self._rest = data[size:]
         return data[:size]
 
@@ -82,17 +100,18 @@ class Frames:
         view = memoryview(frame)
         have = min(len(self._rest), size)
         view[:have] = self._rest[:have]
-        self._rest = self._rest[have:]
+        self._rest, self._full = self._rest[have:], True
         while have < size:
-            self._sock.settimeout(self._left())
+            self._allow(self._left())
             count = self._sock.recv_into(view[have:])
             if not count:
                 raise Cut
             have += count
         return frame
 
-    def _piece(self, size: int) -> bytes:
-        found = self._sock.recv(size)
+    def _piece(self) -> bytes:
+        found = self._sock.recv(PIECE)
+        self._full = len(found) == PIECE
         if not found:
             raise Cut
         return found

@@ -101,6 +101,7 @@ class Connection:
         self._sock = sock
         self._patience = patience
         self._frames = Frames(sock, patience)
+        sock.settimeout(patience)
 
     def call(self, method: Question, message: bytes, sequence: int, wait: float) -> Any:
         """Return the result of a call. Raises Unanswered, or Declared: then the connection is sound."""
@@ -119,9 +120,8 @@ class Connection:
     def idle(self) -> bool:
         """Return whether it is open and silent, as one that waits for its next call must be."""
         try:
-            self._sock.setblocking(False)
-            self._sock.recv(1)  # a byte that nobody asked for makes it useless anyway
-        except (BlockingIOError, ssl.SSLWantReadError):
+            os.read(self._sock.fileno(), 1)  # a byte that nobody asked for makes it useless anyway
+        except BlockingIOError:  # a socket with a time-out does not block
             return True
         except OSError:
             return False

@@ -1,7 +1,8 @@
-"""The judicator's Thrift service: a thread for each connection, and nobody can hold up another.
+"""The judicator's Thrift service: a thread for each call that is at work, and nobody can hold up another.
 
 Who says nothing after connecting, or stalls within a frame, is dropped; frames, their elements, their
 memory and the number of connections are bounded. A node that has spoken once may be silent for ever.
+A silent connection and a parked poll cost a socket, and no thread.
 """
 
 from __future__ import annotations
@@ -14,7 +15,10 @@ import ssl
 import threading
 from collections import deque
 from collections.abc import Callable, Iterator
+from functools import partial
 from typing import NamedTuple, Protocol
+
+import msgspec
 
 from accord import logs
 from accord.core.errors import Unavailable
@@ -22,12 +26,14 @@ from accord.core.identity import Peer, peer_of
 from accord.core.ids import ExecutorName, RegistrationId
 from accord.ports.clock import Clock
 from accord.ports.judicator import Judicator
-from accord.ports.reports import Connections, Report
+from accord.ports.reports import Connections, Parked, Parking, Report, ServedPoll
 from accord.rpc import dispatch
 from accord.rpc.binary import Frame, Malformed
-from accord.rpc.frames import FRAME, BadFrameLength, Cut, Frames
+from accord.rpc.dispatch import RpcRequest
+from accord.rpc.frames import FRAME, NOT_NOW, BadFrameLength, Cut, Frames
 from accord.rpc.observing import CallObserver
-from accord.rpc.sockets import HangUps, address_of, listen, shut_down, tune
+from accord.rpc.sockets import address_of, gone, listen, shut_down, tune
+from accord.rpc.workers import DUE, HANG_UP, WOKEN, Workers
 
 BACKLOG = 1024
 """Connections that the kernel keeps until they are accepted."""
@@ -45,13 +51,11 @@ SMALL = 64 << 10
 """Bytes up to which a frame asks for no part of the allowance."""
 LARGE = FRAME + FRAME // 2
 """Bytes that larger frames may have together. What they unfold to is some five times as large."""
-STACK = 256 << 10
-"""Bytes of a connection thread's stack, most of them never touched; the default is 8 MiB."""
 _SPARE = 256
 """Open files that are left to the rest of the process."""
 
 _log = logs.get("rpc")
-_stack = threading.Lock()
+_FREE = contextlib.nullcontext()
 
 
 class ServedJudicator(Judicator, Connections, Protocol):
@@ -77,12 +81,12 @@ class _Allowance:
         self._changed = threading.Condition()
         self._queue: deque[object] = deque()
 
-    @contextlib.contextmanager
-    def share(self, size: int) -> Iterator[None]:
+    def share(self, size: int) -> contextlib.AbstractContextManager[None]:
         """Have ``size`` bytes. Raises TimeoutError where others hold on to theirs."""
-        if size <= SMALL:
-            yield
-            return
+        return _FREE if size <= SMALL else self._share(size)
+
+    @contextlib.contextmanager
+    def _share(self, size: int) -> Iterator[None]:
         self._have(size)
         try:
             yield
@@ -109,13 +113,28 @@ class _Connection:
     """One client. What it said of itself in reports is told to the service, and taken back."""
 
     def __init__(
-        self, sock: socket.socket, peer: str, frames: Frames, service: Connections
+        self, sock: socket.socket, peer: str, frames: Frames, service: Connections, parking: Parking
     ) -> None:
         self.sock = sock
         self.peer = peer
         self.frames = frames
+        self.parking = parking
+        self.parked: RpcRequest | None = None
+        self.permitted: Judicator | None = None
+        """The service as it may use it; None until it is known who it is."""
+        self.calls = math.inf
+        """So many it may still make."""
+        self.busy = False
+        """True while a thread attends to it."""
+        self.news = False
+        """True if that thread is to look again."""
+        self.readable = False
+        self.due = False
+        """True if that is because of a tick."""
+        self.muted = False
+        self.expected = math.inf
+        """The monotonic time by which it must begin a frame."""
         self.ended = False
-        self.secure = False
         self.node: Peer | None = None
         """The caller, if it has a certificate."""
         self.until = math.inf
@@ -125,7 +144,8 @@ class _Connection:
         self._kinds: dict[str, tuple[ExecutorName, RegistrationId]] = {}
 
     def brought(self, report: Report) -> None:
-        if self.secure and (self.node is None or self.node.name != report.executor):
+        secure = isinstance(self.sock, ssl.SSLSocket)
+        if secure and (self.node is None or self.node.name != report.executor):
             return  # it speaks for another, and will be refused
         kind = "poll" if report.poll else "push"
         whose = (report.executor, report.registration)
@@ -145,9 +165,6 @@ class _Connection:
             kinds, self._kinds = self._kinds, {}
             for kind, whose in kinds.items():
                 self._service.connection_closed(*whose, kind)
-
-    def hang_up(self, how: int) -> None:
-        shut_down(self.sock, how)
 
 
 class RpcServer:
@@ -187,11 +204,11 @@ class RpcServer:
         self._stall = stall
         self._large = _Allowance(LARGE, stall, clock)
         self._parsing = threading.Lock()
-        self._hang_ups: HangUps | None = None
         self._listener: socket.socket | None = None
         self._accepting: threading.Thread | None = None
         self._changed = threading.Condition()
-        self._connections: set[_Connection] = set()
+        self._connections: dict[int, _Connection] = {}
+        """By the numbers of their sockets."""
         self._full = False
         self._closing = False
 
@@ -200,9 +217,9 @@ class RpcServer:
         self._most = min(self._most, _open_files() - _SPARE)
         listener = self._listen()
         self.address = address_of(listener, self.address)
-        self._hang_ups = HangUps()
+        self._workers = Workers(self._attend, self._clock)
         self._accepting = threading.Thread(
-            target=self._accept, args=(listener, self._hang_ups), name="rpc-accept", daemon=True
+            target=self._accept, args=(listener,), name="rpc-accept", daemon=True
         )
         self._accepting.start()
         self._listener = listener
@@ -211,25 +228,28 @@ class RpcServer:
         """Stop listening, and close connections when their calls are answered, or after ``grace`` seconds."""
         with self._changed:
             listener, self._listener, self._closing = self._listener, None, True
-        if listener is None or self._accepting is None or self._hang_ups is None:
+        if listener is None or self._accepting is None:
             return
         with contextlib.suppress(OSError):
             listener.shutdown(socket.SHUT_RDWR)
-        listener.close()
         self._accepting.join()
-        self._hang_ups.stop()
+        listener.close()
         self._drain(grace)
+        self._workers.stop()
 
     def _drain(self, grace: float) -> None:
         until = self._clock.monotonic() + grace
         with self._changed:
-            for connection in self._connections:
-                connection.hang_up(socket.SHUT_RD)
+            for connection in self._connections.values():
+                shut_down(connection.sock, socket.SHUT_RD)
             while self._connections and (left := until - self._clock.monotonic()) > 0:
                 self._clock.wait(self._changed, left)
-            for connection in self._connections:
-                connection.hang_up(socket.SHUT_RDWR)
+            rest = list(self._connections)
+            for connection in self._connections.values():
+                shut_down(connection.sock, socket.SHUT_RDWR)
                 connection.left()
+        for number in rest:
+            self._attend(number, WOKEN)
 
     # -- accepting -----------------------------------------------------------------------
 
@@ -247,15 +267,14 @@ class RpcServer:
                 address=self.address,
             ) from error
 
-    def _accept(self, listener: socket.socket, hang_ups: HangUps) -> None:
+    def _accept(self, listener: socket.socket) -> None:
         while not self._closing:
             try:
                 sock, peer = listener.accept()
             except OSError as error:
                 self._not_accepted(error)
             else:
-                named = f"{peer[0]}:{peer[1]}" if peer else "this machine"
-                self._begin(sock, named, hang_ups)
+                self._begin(sock, f"{peer[0]}:{peer[1]}" if peer else "this machine")
 
     def _not_accepted(self, error: OSError) -> None:
         """Wait until a connection ends, at most a second: open files or memory ran out."""
@@ -266,26 +285,28 @@ class RpcServer:
             _log.error("A connection could not be accepted", extra=extra)
             self._clock.wait(self._changed, 1.0)
 
-    def _begin(self, sock: socket.socket, peer: str, hang_ups: HangUps) -> None:
+    def _begin(self, sock: socket.socket, peer: str) -> None:
         if self._security is None:
-            self._admit(sock, peer, hang_ups)
+            self._admit(sock, peer)
             return
-        try:  # the handshake is the business of the connection's own thread
+        try:  # the handshake is the business of the workers
             secure = self._security.context().wrap_socket(sock, True, do_handshake_on_connect=False)
         except OSError as error:
             sock.close()
             extra = {"action": "dropped", "peer": peer, "why": str(error)}
             _log.warning("A connection was dropped", extra=extra)
             return
-        self._admit(secure, peer, hang_ups)
+        self._admit(secure, peer)
 
-    def _admit(self, sock: socket.socket, peer: str, hang_ups: HangUps) -> None:
-        frames = Frames(sock, self._stall, self._clock.monotonic)
-        connection = _Connection(sock, peer, frames, self._service)
+    def _admit(self, sock: socket.socket, peer: str) -> None:
+        frames, number = Frames(sock, self._stall, self._clock.monotonic), sock.fileno()
+        parking = Parking(partial(self._workers.wake, number))
+        connection = _Connection(sock, peer, frames, self._service, parking)
+        sock.setblocking(False)
         with self._changed:
             full = len(self._connections) >= self._most
             if not full:
-                self._connections.add(connection)
+                self._connections[number] = connection
             news, self._full = full and not self._full, full
         if full:
             sock.close()
@@ -295,83 +316,164 @@ class RpcServer:
             return
         try:
             tune(sock)
-            hang_ups.watch(sock, connection.left)
-            _start(threading.Thread(target=self._serve, args=(connection, hang_ups), daemon=True))
-        except (OSError, RuntimeError) as error:  # RuntimeError: no more threads
+            self._expect(connection)
+            self._workers.watch(sock)
+        except OSError as error:
             self._not_served(connection, str(error))
-            self._end(connection, hang_ups)
+            self._end(connection)
 
-    # -- a connection's thread -----------------------------------------------------------
+    # -- the workers ---------------------------------------------------------------------
 
-    def _serve(self, connection: _Connection, hang_ups: HangUps) -> None:
+    def _attend(self, number: int, events: int) -> None:
+        """Do what there is to do on a connection, or leave word for the thread that is at it."""
+        with self._changed:
+            connection = self._connections.get(number)
+            if connection is None:
+                return
+            # The number may be another connection's by now: only what is gone is told of.
+            hung_up = events & HANG_UP and not self._closing and gone(connection.sock)
+            if events == DUE:
+                connection.due = True
+            elif events != WOKEN:
+                connection.readable = True
+            taken, connection.busy = connection.busy, True
+            connection.news = taken
+        if hung_up:
+            connection.left()
+            if taken:  # that thread may have gone since
+                self._attend(number, WOKEN)
+        if not taken:
+            self._serve(connection)
+
+    def _serve(self, connection: _Connection) -> None:
+        goes_on = False
         try:
-            self._converse(connection)
+            while self._converse(connection):
+                with self._changed:
+                    connection.busy, connection.news = connection.news, False
+                    if not connection.busy:
+                        goes_on = True
+                        return
         except (Malformed, BadFrameLength, TimeoutError) as error:
             self._not_served(connection, str(error))
         except (Cut, OSError) as error:  # the client is gone, which is its right
             extra = {"action": "ended", "peer": connection.peer, "why": str(error)}
             _log.debug("A connection ended", extra=extra)
         finally:
-            self._end(connection, hang_ups)
+            if not goes_on:
+                self._end(connection)
+
+    def _converse(self, connection: _Connection) -> bool:
+        """Answer until there is nothing to do for now. Return False if the connection is to end."""
+        due, muted, connection.due = connection.due, connection.muted, False
+        if connection.parked and not connection.ended:
+            answer = self._answer(connection, connection.parked)
+            if answer and due:  # its executor is idle, and the next poll can wait for the next tick
+                connection.muted = True
+                self._workers.mute(connection.sock, muted=True)
+                self._workers.later(connection.sock.fileno(), 0.0)
+            self._send(connection, answer)
+        if muted:
+            connection.readable, connection.muted = True, False
+        self._read_all(connection)
+        if muted:
+            self._workers.mute(connection.sock, muted=False)
+        if connection.expected <= self._clock.monotonic():
+            raise TimeoutError("it has said nothing")
+        wanted = connection.parked is not None or (connection.calls > 0 and not self._closing)
+        return wanted and not connection.ended
+
+    def _read_all(self, connection: _Connection) -> None:
+        while connection.readable and connection.calls and not (connection.parked or self._closing):
+            connection.readable = False
+            try:
+                connection.permitted = connection.permitted or self._introduced(connection)
+                size = connection.frames.begin(0.0)
+            except NOT_NOW:
+                break
+            self._call(connection, size)
+            if not connection.frames.drained:
+                connection.readable = True
 
     def _introduced(self, connection: _Connection) -> Judicator:
-        """Return the service as whoever is there may use it."""
+        """Return the service as whoever is there may use it. Raises NOT_NOW during the handshake."""
         if self._security is None:
             return self._service
         sock = connection.sock
         assert isinstance(sock, ssl.SSLSocket)  # noqa: S101  # see _begin
-        sock.settimeout(self._first)
         try:
             sock.do_handshake()
+        except ssl.SSLWantReadError:
+            raise
         except ssl.SSLError as error:
             _let_read(sock)
             raise BadFrameLength(f"no TLS of this cluster: {error.reason or error}") from error
         certificate = sock.getpeercert()
-        connection.secure, connection.node = True, peer_of(certificate)
+        connection.node = peer_of(certificate)
         if certificate:
             connection.until = ssl.cert_time_to_seconds(str(certificate["notAfter"]))
+        if connection.node is None:
+            connection.calls = STRANGERS
         return self._security.service_for(connection.node)
 
-    def _converse(self, connection: _Connection) -> None:
-        service, frames = self._introduced(connection), connection.frames
-        stranger = connection.secure and connection.node is None
-        patience: float | None = self._first
-        left = STRANGERS if stranger else math.inf
-        while left and not self._closing and not connection.ended:
-            size = frames.begin(patience)
-            if stranger:
-                left -= 1
-            else:
-                patience = None
-            if connection.until <= self._clock.now():
-                raise BadFrameLength("its certificate has expired")
-            if stranger and size > SMALL:
-                raise BadFrameLength(f"a frame of {size} bytes from a node without a certificate")
-            with self._large.share(size):
-                answer = self._answer(service, connection, frames.body(size))
-            with self._large.share(len(answer)):
-                frames.send(answer)
+    def _call(self, connection: _Connection, size: int) -> None:
+        """Read the frame that has begun, and answer or park it."""
+        stranger = connection.calls < math.inf
+        connection.calls -= 1
+        connection.expected = math.inf
+        if connection.until <= self._clock.now():
+            raise BadFrameLength("its certificate has expired")
+        if stranger and size > SMALL:
+            raise BadFrameLength(f"a frame of {size} bytes from a node without a certificate")
+        with self._large.share(size):
+            answer = self._answer(connection, self._read(connection, connection.frames.body(size)))
+        self._send(connection, answer)
+        if stranger:
+            self._expect(connection)
 
-    def _answer(self, service: Judicator, connection: _Connection, frame: Frame) -> bytes:
-        if len(frame) <= SMALL // 16:
+    def _expect(self, connection: _Connection) -> None:
+        connection.expected = self._clock.monotonic() + self._first
+        self._workers.later(connection.sock.fileno(), self._first)
+
+    def _read(self, connection: _Connection, frame: Frame) -> RpcRequest:
+        # One large frame at a time, so that what they unfold to does not add up.
+        with _FREE if len(frame) <= SMALL // 16 else self._parsing:
             request = dispatch.parse(frame)
-        else:
-            with self._parsing:  # one at a time, so that what frames unfold to does not add up
-                request = dispatch.parse(frame)
-        if request.report is not None:
-            connection.brought(request.report)
-        return dispatch.answer(service, request, self._watch)
+        if report := request.report:
+            connection.brought(report)
+            if report.wait and len(frame) <= SMALL:  # a large one keeps its share while it waits
+                fields = msgspec.structs.asdict(report)
+                request.arguments[0] = ServedPoll(**fields, parking=connection.parking)
+        return request
+
+    def _answer(self, connection: _Connection, request: RpcRequest) -> bytes:
+        """Return the answer; nothing if the call is parked."""
+        assert connection.permitted is not None  # noqa: S101  # see _converse
+        try:
+            answer = dispatch.answer(connection.permitted, request, self._watch)
+        except Parked as parked:
+            self._workers.later(connection.sock.fileno(), parked.seconds)
+            connection.parked = request
+            return b""
+        connection.parked = None
+        connection.parking.clear()  # it may have been refused on its way to the judicator
+        return answer
+
+    def _send(self, connection: _Connection, answer: bytes) -> None:
+        if answer:
+            with self._large.share(len(answer)):
+                connection.frames.send(answer)
 
     def _not_served(self, connection: _Connection, why: str) -> None:
         extra = {"action": "dropped", "peer": connection.peer, "why": why}
         _log.warning("A connection was dropped", extra=extra)
 
-    def _end(self, connection: _Connection, hang_ups: HangUps) -> None:
+    def _end(self, connection: _Connection) -> None:
         connection.left()
-        hang_ups.forget(connection.sock)
-        connection.sock.close()
+        connection.parking.clear()
         with self._changed:
-            self._connections.discard(connection)
+            del self._connections[connection.sock.fileno()]
+            connection.sock.close()
             self._changed.notify_all()
 
 
@@ -383,16 +485,6 @@ def _let_read(sock: socket.socket) -> None:
         for _ in range(16):
             if not sock.recv(4096):
                 return
-
-
-def _start(thread: threading.Thread) -> None:
-    """Start it with a small stack. The setting is the process's, so it is put back at once."""
-    with _stack:
-        before = threading.stack_size(STACK)
-        try:
-            thread.start()
-        finally:
-            threading.stack_size(before)
 
 
 def _open_files() -> int:

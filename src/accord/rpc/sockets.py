@@ -9,8 +9,7 @@ import contextlib
 import os
 import select
 import socket
-import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 
 from accord.config import address as joined
@@ -88,58 +87,8 @@ def shut_down(sock: socket.socket, how: int) -> None:
         socket.socket.shutdown(sock, how)
 
 
-_HANG_UP = select.EPOLLRDHUP | select.EPOLLHUP | select.EPOLLERR
-
-
-class HangUps:
-    """Calls back, once, for each watched socket whose peer hung up. Begins when it is made."""
-
-    def __init__(self) -> None:
-        self._lock = threading.Lock()
-        self._watched: dict[int, tuple[socket.socket, Callable[[], None]]] = {}
-        self._epoll = select.epoll()
-        self._wake = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
-        self._epoll.register(self._wake, select.EPOLLIN)
-        self._thread = threading.Thread(target=self._run, name="rpc-hang-ups", daemon=True)
-        self._thread.start()
-
-    def stop(self) -> None:
-        """End; nothing is called back after this. To be called once."""
-        os.eventfd_write(self._wake, 1)
-        self._thread.join()
-        with self._lock:
-            self._epoll.close()
-        os.close(self._wake)
-
-    def watch(self, sock: socket.socket, callback: Callable[[], None]) -> None:
-        with self._lock:
-            self._watched[sock.fileno()] = (sock, callback)
-            self._epoll.register(sock.fileno(), select.EPOLLRDHUP | select.EPOLLONESHOT)
-
-    def forget(self, sock: socket.socket) -> None:
-        """Watch it no longer; to be called before the socket is closed."""
-        with self._lock:
-            if self._watched.pop(sock.fileno(), None) and not self._epoll.closed:
-                self._epoll.unregister(sock.fileno())
-
-    def _run(self) -> None:
-        while True:
-            for number, _ in self._epoll.poll():
-                if number == self._wake:
-                    return
-                self._tell(number)
-
-    def _tell(self, number: int) -> None:
-        with self._lock:
-            sock, callback = self._watched.get(number, (None, None))
-            # The number may be another connection's by now: only what is gone is told of.
-            if sock is None or not _gone(sock):
-                return
-        if callback is not None:
-            callback()
-
-
-def _gone(sock: socket.socket) -> bool:
+def gone(sock: socket.socket) -> bool:
+    """Return whether the peer has hung up."""
     state = select.poll()
     state.register(sock, select.POLLRDHUP)
-    return any(events & _HANG_UP for _, events in state.poll(0))
+    return bool(state.poll(0))
