@@ -9,6 +9,7 @@ goes back to the server, and the server is told when to ask again.
 
 from __future__ import annotations
 
+import itertools
 import threading
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -45,6 +46,7 @@ class Poll:
         reporter: Reporter,
         room: Room,
         size: Callable[[str], Room | None],
+        idle: int,
         lock: threading.Lock,
     ) -> None:
         self.reporter = reporter
@@ -53,6 +55,8 @@ class Poll:
         """The room for new work."""
         self.free = room
         """The room that is left after what is promised."""
+        self.idle = idle
+        """Slots that have nothing to do. The rest of the room is for tasks that would wait there."""
         self.size = size
         """Returns the room that work of a queue takes; None where the executor cannot take it."""
         self.changed = threading.Condition(lock)
@@ -89,9 +93,11 @@ class Polls:
 
     # -- the poll's own thread -----------------------------------------------------------
 
-    def enter(self, reporter: Reporter, room: Room, size: Callable[[str], Room | None]) -> Poll:
+    def enter(
+        self, reporter: Reporter, room: Room, size: Callable[[str], Room | None], idle: int = 0
+    ) -> Poll:
         """Hold a poll. An older one of the same executor has ended its last look when this returns."""
-        poll = Poll(reporter, room, size, self._lock)
+        poll = Poll(reporter, room, size, idle, self._lock)
         with self._lock:
             older = self._held.pop(reporter.name, None)
             self._held[reporter.name] = poll
@@ -185,8 +191,9 @@ class Polls:
     # -- under the lock ------------------------------------------------------------------
 
     def _promise(self, class_: str, tried: frozenset[ExecutorName]) -> bool:
-        """Promise one to a poll that has room; whether there is such a poll."""
-        for poll in self._held.values():
+        """Promise one to a poll that has room, first to one with an idle slot. Return False if none has."""
+        idle = (poll for poll in self._held.values() if poll.idle > len(poll.promised))
+        for poll in itertools.chain(idle, self._held.values()):
             if not poll.free.holds(_LEAST) or poll.error is not None or poll.executor in tried:
                 continue
             size = _LEAST if class_ == ANY else poll.size(class_)

@@ -128,8 +128,9 @@ class Reporting:
         held = 0.0
         vacant = 0 if report.draining else max(0, report.vacant)
         named = _Named(tuple((held.task, held.number) for held in report.holds), came)
-        room = room_of(self._current(reporter).info, vacant, report.memory)
-        poll = self._polls.enter(reporter, room, lambda key: self._size(reporter.name, key))
+        info = self._current(reporter).info
+        room, idle = room_of(info, vacant, report.memory), info.slots - len(report.holds)
+        poll = self._polls.enter(reporter, room, lambda key: self._size(reporter.name, key), idle)
         try:
             look = True
             while True:

@@ -133,3 +133,10 @@ def test_whoever_waited_for_everything_leaves_nothing_behind() -> None:
     with watchers.watch(TaskId("mine"), 5):
         pass
     assert not watchers._waiting
+
+
+def test_idle_slots_get_work_before_those_that_ask_ahead(polls: Polls) -> None:
+    busy = enter(polls, "busy", 9)
+    idle = polls.enter(a_reporter("idle"), Room(9, 0), {"c": Room(1, 0)}.get, idle=2)
+    polls.offer("c", number=3)
+    assert (len(idle.promised), len(busy.promised)) == (2, 1)
