@@ -13,13 +13,20 @@ from collections import defaultdict
 from collections.abc import Callable
 from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 from contextlib import closing
+from typing import Any
 
 from accord.client import Client
 from accord.clock import SystemClock
 from accord.config import SandboxSettings
-from accord.core.limits import Limits
+from accord.core.ids import ExecutorName, RegistrationId, TaskId, ulid
+from accord.core.lifecycle import Assimilated, Claimed, Reported, decide, submitted
+from accord.core.limits import CAPS, Limits
+from accord.core.policy import Policy
+from accord.core.replica import Result, StepResult, Verdict
+from accord.core.rules import check_task
 from accord.core.task import NewTask, Spec, Step
 from accord.core.user import LOCAL_USER
+from accord.core.view import index_of
 from accord.executor.sandbox.boxes import LinuxSandbox
 from accord.executor.toolchains import environment
 from accord.ports.sandbox import Command
@@ -28,6 +35,7 @@ from benchmarks.echo import BATCH, CLIENTS, ROUNDS, SINGLES, TASKS, control
 from benchmarks.simulated import executors, platform
 
 ARGV = ("/bin/echo", "1")
+NEW = NewTask(user=LOCAL_USER, spec=Spec(execute=Step(command=ARGV, limits=Limits())))
 
 
 def box_rate(slot: int) -> float:
@@ -41,6 +49,24 @@ def box_rate(slot: int) -> float:
                 assert box.run(command, said.extend, said.extend, stop).exit_code == 0
 
         return 1000 / statistics.mean(times(run, BATCH))
+
+
+def one_life(policy: Policy = Policy()) -> None:
+    """Decide all that becomes of a task, without store, documents and requests."""
+    who: dict[str, Any] = {
+        "executor": ExecutorName("e"),
+        "registration": RegistrationId("r"),
+        "number": 0,
+    }
+    end = Result(verdict=Verdict.OK, execute=StepResult(exit_code=0))
+    check_task(NEW, CAPS)
+    task = submitted(NEW, TaskId(ulid(1)), 1.0, policy)
+    index_of(task)
+    for events in ([Claimed(**who)], [Reported(**who, end=end), Assimilated()]):
+        for event in events:
+            task = decide(task, event, 2.0, policy).task
+        index_of(task)
+    assert task.done_time
 
 
 def times(work: Callable[[], object], count: int) -> list[float]:
@@ -58,7 +84,6 @@ def without_boxes(before: float) -> dict[str, float]:
     with platform() as served, executors(served.judicator, 1, 1, 64):
         clients = [Client(served.url) for _ in range(CLIENTS)]
         first, judicator = clients[0], RemoteJudicator(lambda: [served.judicator])
-        new = NewTask(user=LOCAL_USER, spec=Spec(execute=Step(command=ARGV, limits=Limits())))
 
         def batch() -> None:
             made = first.create_batch(tasks=[{"execute": {"command": ARGV}}] * BATCH)
@@ -69,7 +94,7 @@ def without_boxes(before: float) -> dict[str, float]:
                 list(pool.map(lambda n: clients[n % CLIENTS].run(execute=ARGV), range(TASKS)))
 
         def by_thrift() -> None:
-            assert judicator.get(judicator.add([new])[0].id, 10.0).status.done
+            assert judicator.get(judicator.add([NEW])[0].id, 10.0).status.done
 
         found = {
             "no executor: a batch ÷ control": 1000 * BATCH / times(batch, 1)[0] / before,
@@ -93,6 +118,7 @@ def main() -> None:
         rounds["control, per second"].append(before)
         rounds["boxes alone: runs ÷ control"].append(sum(rates) / before)
         rounds["boxes alone: one run, ms"].append(1000 / statistics.mean(rates))
+        rounds["rules alone: tasks a second"].append(1000 / statistics.mean(times(one_life, BATCH)))
         for name, figure in without_boxes(control()).items():
             rounds[name].append(figure)
     for name, figures in rounds.items():
