@@ -15,7 +15,7 @@ import thriftpy2
 from accord.core.documents import Reader
 from accord.core.replica import Replica, Result, StepResult
 from accord.core.task import Assimilation, Redundancy, Requires, Spec, Task
-from accord.rpc.idl import WIRE
+from accord.rpc.codec import WIRE
 from tests.contract.former import DOCUMENTS, IDL, STORED, examples, schemas
 
 FORMER = thriftpy2.load(str(IDL), module_name="former_thrift")
