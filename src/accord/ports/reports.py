@@ -85,14 +85,13 @@ class Orders(msgspec.Struct, frozen=True, kw_only=True):
     """Seconds for which the poll was held because there was nothing to tell."""
 
 
-class Parking:
+class Parking(msgspec.Struct, eq=False):
     """The place of a connection at which its poll can wait without a thread."""
 
-    def __init__(self, wake: Callable[[], None] | None) -> None:
-        self.wake = wake
-        """The judicator calls it to be asked again. It does not block. None: nobody would ask."""
-        self.rest: Generator[float, None, Orders] | None = None
-        """What the judicator has still to do for the poll that waits here."""
+    wake: Callable[[], None] | None
+    """The judicator calls it to be asked again. It does not block. None: nobody would ask."""
+    rest: Generator[float, None, Orders] | None = None
+    """What the judicator has still to do for the poll that waits here."""
 
     def clear(self) -> None:
         """Give up the poll that waits here, if one does."""
