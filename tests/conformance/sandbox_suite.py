@@ -633,8 +633,8 @@ def the_wall_limit_ends_a_program_that_waits(sandbox: Sandbox) -> None:
 def time_for_which_the_executor_is_busy_is_not_the_programs(sandbox: Sandbox) -> None:
     clock = SystemClock()
 
-    def busy(_: bytes) -> None:
-        until = clock.monotonic() + 1.7
+    def busy(printed: bytes) -> None:
+        until = clock.monotonic() + (1.7 if printed.startswith(b"x") else 0.0)
         while clock.monotonic() < until:
             pass
 
