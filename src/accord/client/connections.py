@@ -43,6 +43,8 @@ def _address(url: str) -> Address:
         host, port = (parts.hostname or "").encode("idna").decode(), parts.port
     except ValueError as error:
         raise AccordClientError(f"{url} is not a valid address: {error}.") from error
+    if not parts.netloc.rpartition("@")[2].isascii():  # Python's old rules may find another host
+        raise AccordClientError(f"{url} is not a valid address. Write its host in ASCII (xn--).")
     if parts.scheme not in _PORTS or not host:
         raise AccordClientError(f"{url} is not an address that begins with http://.")
     usual, name = _PORTS[parts.scheme], f"[{host}]" if ":" in host else host
