@@ -19,7 +19,7 @@ from accord.client import Client
 from accord.clock import SystemClock
 from accord.config import SandboxSettings
 from accord.core.ids import ExecutorName, RegistrationId, TaskId, ulid
-from accord.core.lifecycle import Assimilated, Claimed, Reported, decide, submitted
+from accord.core.lifecycle import Assimilated, Claimed, Event, Reported, decide, submitted
 from accord.core.limits import CAPS, Limits
 from accord.core.policy import Policy
 from accord.core.replica import Result, StepResult, Verdict
@@ -62,7 +62,8 @@ def one_life(policy: Policy = Policy()) -> None:
     check_task(NEW, CAPS)
     task = submitted(NEW, TaskId(ulid(1)), 1.0, policy)
     index_of(task)
-    for events in ([Claimed(**who)], [Reported(**who, end=end), Assimilated()]):
+    writes: list[list[Event]] = [[Claimed(**who)], [Reported(**who, end=end), Assimilated()]]
+    for events in writes:
         for event in events:
             task = decide(task, event, 2.0, policy).task
         index_of(task)
@@ -104,8 +105,9 @@ def without_boxes(before: float) -> dict[str, float]:
             ),
             "no executor, no HTTP: one task, ms": statistics.median(times(by_thrift, SINGLES)),
         }
-        for one in (*clients, judicator):
-            one.close()
+        for client in clients:
+            client.close()
+        judicator.close()
     return found
 
 
