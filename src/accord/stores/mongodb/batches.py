@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
 from typing import TypeAlias
 
 import msgspec
@@ -16,11 +17,19 @@ from accord.core.ids import BatchId
 from accord.core.task import Task
 from accord.core.view import Status
 from accord.ports.store import Notice
-from accord.stores.mongodb.commits import BATCHES, CommitEntry, Commits, is_due, mark_due, sums
+from accord.stores.mongodb.commits import (
+    BATCHES,
+    CommitEntry,
+    Commits,
+    Counted,
+    is_due,
+    mark_due,
+    sums,
+)
 from accord.stores.mongodb.database import Change, Database, Document, Taken, insert, write
 from accord.stores.mongodb.listing import speaking_of
 from accord.stores.mongodb.server_time import ServerTime
-from accord.stores.mongodb.tasks import TaskCollection, key_of, label
+from accord.stores.mongodb.tasks import TaskCollection, key_of, label, looking
 
 _read_batch = Reader(Batch)
 
@@ -33,8 +42,6 @@ PAGE = 200
 """Batches that are looked at together."""
 
 Found: TypeAlias = tuple[Batch, Counters]
-Counted: TypeAlias = tuple[Counters, Document]
-"""Counters, and what is noted beside them: when the batch is due."""
 
 
 class MongoBatches:
@@ -52,25 +59,22 @@ class MongoBatches:
     # -- writing -------------------------------------------------------------------------
 
     def put_batch(self, batch: Batch) -> Batch:
-        entry = CommitEntry(self._time.now(), [Notice(batch=batch.id)])
         document = _inserted(batch)
-        entry.stored[batch.user] = document["size"]
 
-        def work(session: ClientSession) -> None:
+        def work(entry: CommitEntry, session: ClientSession) -> Batch:
             insert(self._database["batches"], [document], session)
             write(self._database["counters"], [_marked(batch)], session)
-            self._commits.write(entry, session)
+            entry.stored[batch.user] = document["size"]
+            entry.notices.append(Notice(batch=batch.id))
+            return batch
 
         while True:
             try:
-                self._commits.transact(work)
+                return self._commits.commit(self._time.now(), work)
             except Taken:
                 holder = self._holder(batch)
                 if holder is not None:  # else it was removed since
                     return holder
-            else:
-                self._commits.tell(entry)
-                return batch
 
     def _holder(self, batch: Batch) -> Batch | None:
         among: list[Document] = [{"_id": batch.id}]
@@ -85,39 +89,25 @@ class MongoBatches:
     def apply_batches(self, changed: Sequence[Batch]) -> list[bool]:
         if not changed:
             return []
-        now = self._time.now()
 
-        def work(session: ClientSession) -> tuple[list[bool], CommitEntry]:
-            entry = CommitEntry(now)
+        def work(entry: CommitEntry, session: ClientSession) -> list[bool]:
             won = self._replace(changed, entry, session)
             entry.notices += [Notice(batch=b.id) for b, w in zip(changed, won, strict=True) if w]
-            self._commits.write(entry, session)
-            return won, entry
+            return won
 
-        won, entry = self._commits.transact(work)
-        self._commits.tell(entry)
-        return won
+        return self._commits.commit(self._time.now(), work)
 
     def add_to_batch(self, batch: Batch, tasks: Sequence[Task]) -> bool:
         rows, now = self._tasks.rows_of(tasks), self._time.now()
 
-        def work(session: ClientSession) -> CommitEntry | None:
-            entry = CommitEntry(now)
-            if self._replace([batch], entry, session) != [True]:
-                return None
-            self._tasks.add_new(entry, rows, session)
-            entry.notices.append(Notice(batch=batch.id))
-            self._commits.write(entry, session)
-            return entry
+        def work(looks: bool, entry: CommitEntry, session: ClientSession) -> bool:  # noqa: FBT001  # as ``looking`` gives it
+            (won,) = self._replace([batch], entry, session)
+            if won:
+                self._tasks.add_new([(rows, now)], looks, entry, session)
+                entry.notices.append(Notice(batch=batch.id))
+            return won
 
-        while True:
-            try:
-                entry = self._commits.transact(work)
-            except Taken:  # another was quicker: look again
-                continue
-            if entry is not None:
-                self._commits.tell(entry)
-            return entry is not None
+        return looking(lambda looks: self._commits.commit(now, partial(work, looks)))
 
     def _replace(
         self, changed: Sequence[Batch], entry: CommitEntry, session: ClientSession
@@ -151,19 +141,14 @@ class MongoBatches:
         """
 
         def ask(session: ClientSession) -> tuple[Counters, Document, dict[Status, int]]:
-            of = self._database["counters"].find({"of": BATCHES + batch}, session=session)
-            counters, marks = sums(of).get(batch, (Counters(), {}))
+            counters, marks = sums(self._database, [batch], session)[batch]
             return counters, marks, self._counted(batch, session) if marks else {}
 
         counters, marks, counts = self._database.read_at_once(ask)
         if not marks or counters.counts == counts:
             return False
-        entry = CommitEntry(self._time.now(), [Notice(batch=batch)])
-        for status in {*counts, *counters.counts}:
-            wrong = counts.get(status, 0) - counters.counts.get(status, 0)
-            entry.fold.batches[batch, status.value] = wrong
 
-        def work(session: ClientSession) -> bool:
+        def work(entry: CommitEntry, session: ClientSession) -> bool:
             recounts = marks.get("recounts", 0)
             done = self._database["counters"].update_one(
                 {"_id": BATCHES + batch, "recounts": recounts or None},
@@ -171,13 +156,13 @@ class MongoBatches:
                 session=session,
             )
             if done.matched_count:
-                self._commits.write(entry, session)
+                entry.notices.append(Notice(batch=batch))
+                for status in {*counts, *counters.counts}:
+                    wrong = counts.get(status, 0) - counters.counts.get(status, 0)
+                    entry.fold.batches[batch, status.value] = wrong
             return bool(done.matched_count)
 
-        corrected = self._commits.transact(work)
-        if corrected:
-            self._commits.tell(entry)
-        return corrected
+        return self._commits.commit(self._time.now(), work)
 
     def _counted(self, id_: BatchId, session: ClientSession) -> dict[Status, int]:
         found = self._database["tasks"].aggregate(
@@ -191,9 +176,7 @@ class MongoBatches:
         return {Status(document["_id"]): document["number"] for document in found}
 
     def purge_batch(self, id_: BatchId) -> bool:
-        entry = CommitEntry(self._time.now(), [Notice(batch=id_)])
-
-        def work(session: ClientSession) -> bool:
+        def work(entry: CommitEntry, session: ClientSession) -> bool:
             counted = {"is_counted": True, "batch": id_}
             if self._database["tasks"].find_one(counted, {"_id": 1}, session=session):
                 return False
@@ -204,13 +187,10 @@ class MongoBatches:
             if gone:
                 entry.stored[gone["user"]] = -gone.get("size", 0)
                 self._database["counters"].delete_many({"of": BATCHES + id_}, session=session)
-                self._commits.write(entry, session)
+                entry.notices.append(Notice(batch=id_))
             return gone is not None
 
-        purged = self._commits.transact(work)
-        if purged:
-            self._commits.tell(entry)
-        return purged
+        return self._commits.commit(self._time.now(), work)
 
     # -- reading -------------------------------------------------------------------------
 
@@ -222,7 +202,7 @@ class MongoBatches:
         def ask(session: ClientSession) -> list[Found]:
             found = self._database["batches"].find(condition, session=session, hint=hint)
             documents = list(found.sort("_id", DESCENDING).limit(limit))
-            counted = self._sums([document["_id"] for document in documents], session)
+            counted = sums(self._database, [document["_id"] for document in documents], session)
             return [(_batch_of(document), counted[document["_id"]][0]) for document in documents]
 
         return self._database.read_at_once(ask)
@@ -279,7 +259,7 @@ class MongoBatches:
             wanted = {flag: True, "_id": {"$gt": BATCHES + (after or "")}}
             found = self._database["counters"].find(wanted, {"_id": 1}, session=session)
             ids = [d["_id"].removeprefix(BATCHES) for d in found.sort("_id").limit(limit)]
-            return self._sums(ids, session)
+            return sums(self._database, ids, session)
 
         return self._database.read_at_once(ask)
 
@@ -288,11 +268,6 @@ class MongoBatches:
         seen = {"_id": marks.get("_id"), "seen": marks.get("seen")}
         change = {"$unset": {"is_due": "", "seen": ""}}
         self._database.write(lambda: self._database["counters"].update_one(seen, change))
-
-    def _sums(self, ids: Sequence[BatchId], session: ClientSession) -> dict[BatchId, Counted]:
-        of = {"of": {"$in": [BATCHES + id_ for id_ in ids]}}
-        found = sums(self._database["counters"].find(of, session=session))
-        return {id_: found.get(id_, (Counters(), {})) for id_ in ids}
 
 
 # -- documents -------------------------------------------------------------------------------
@@ -350,9 +325,10 @@ def _marked(batch: Batch) -> Change:
     marks = marks_of(batch)
     name = BATCHES + batch.id
     there: Document = {"of": name, "open_mark": marks.open, "waiting_mark": marks.waiting}
-    absent: Document = {}
-    (there if max(marks.open, marks.waiting) >= 0 else absent)["is_marked"] = True
-    return UpdateOne({"_id": name}, {"$set": there, "$unset": absent}, upsert=True)
+    change = {"$set": there | {"is_marked": True}}
+    if max(marks.open, marks.waiting) < 0:  # it cannot be due, so nobody has to unmark it later
+        change = {"$set": there, "$unset": {"is_marked": "", "is_due": "", "seen": ""}}
+    return UpdateOne({"_id": name}, change, upsert=True)
 
 
 # -- lists -----------------------------------------------------------------------------------

@@ -1,6 +1,6 @@
 """Counters and notices, written in the same transaction as the tasks and batches that they belong to.
 
-Two transactions that write one document disturb each other. So a counter is kept in shares: each writer
+Two transactions that write one document disturb each other. So a counter is kept in shares: each transaction
 adds to its own, and readers sum them up. Whether a batch is due follows from the sum, so each writer looks
 after its commit; if it dies before, the leader's next full look finds the batch (``batches``).
 """
@@ -9,8 +9,8 @@ from __future__ import annotations
 
 import os
 import threading
-from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections import Counter, deque
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, TypeVar
 
@@ -27,10 +27,12 @@ from accord.core.errors import AccordError, Corrupt, Unavailable
 from accord.core.ids import BatchId, UserName
 from accord.core.view import Status
 from accord.ports.store import Notice
-from accord.stores.mongodb.database import Change, Contended, Database, Document, write
+from accord.stores.mongodb.database import WHOLE, Change, Contended, Database, Document, write
 from accord.stores.shared import CounterChanges, Feeds
 
 T = TypeVar("T")
+Counted = tuple[Counters, Document]
+"""Counters, and what is noted beside them: when the batch is due."""
 
 SHARES = 32
 """Shares of a counter: more than there are writers, so that few meet."""
@@ -45,12 +47,12 @@ _log = logs.get("store")
 class CommitEntry:
     """The counters and notices of one commit."""
 
-    def __init__(self, now: float, notices: Iterable[Notice] = ()) -> None:
+    def __init__(self, now: float) -> None:
         self.now = now
         self.fold = CounterChanges()
         self.stored: Counter[str] = Counter()
         """Bytes that are added to what each user has stored: the sum of the fields ``size``."""
-        self.notices = list(notices)
+        self.notices: list[Notice] = []
 
     def leave(self, state: Document) -> None:
         """A task of that state is removed, or replaced."""
@@ -65,40 +67,57 @@ class CommitEntry:
 
 
 class Commits:
-    """Commits for one writer, one transaction after the other."""
+    """The commits of one store. Any thread may call it."""
 
     def __init__(self, database: Database, feeds: Feeds, store: ObjectId) -> None:
         self._database = database
         self._feeds = feeds
         self._store = store
         """The id of the store that commits: its own feeds are told at once."""
-        self._share = os.urandom(1)[0] % SHARES
+        self._free: deque[int] = deque()
+        """Shares that served well, and that no transaction of this store has at the moment."""
 
-    def transact(self, work: Callable[[ClientSession], T], *, hurried: bool = False) -> T:
-        """Do as the database does. If nobody knows the outcome, the own feeds look at everything again."""
+    def commit(
+        self, now: float, work: Callable[[CommitEntry, ClientSession], T], *, hurried: bool = False
+    ) -> T:
+        """Return what ``work`` returns in a transaction, with the counters and notices that it enters.
+
+        If nobody knows the outcome, the own feeds look at everything again.
+        """
         try:
-            return self._database.transact(work, hurried=hurried)
-        except Contended:
-            raise
-        except Unavailable:
-            self._feeds.tell([Notice()])
-            raise
+            share = self._free.pop()
+        except IndexError:
+            share = os.urandom(1)[0] % SHARES
 
-    def write(self, entry: CommitEntry, session: ClientSession) -> None:
-        """Write it down as a part of a transaction."""
+        def whole(session: ClientSession) -> tuple[T, CommitEntry]:
+            nonlocal share
+            entry = CommitEntry(now)
+            result = work(entry, session)
+            try:
+                write(self._database["counters"], [*_changes(entry, share)], session)
+                if entry.notices:
+                    write(self._database["notices"], [self._note(entry.notices, share)], session)
+            except OperationFailure:  # another has this share
+                share = os.urandom(1)[0] % SHARES
+                raise
+            return result, entry
+
         try:
-            write(self._database["counters"], [*_changes(entry, self._share)], session)
-            if entry.notices:
-                write(self._database["notices"], [self._note(entry.notices)], session)
-        except OperationFailure:
-            self._share = (self._share + 1) % SHARES
+            result, entry = self._database.transact(whole, hurried=hurried)
+            self._tell(entry, share)
+        except Unavailable as error:
+            if not isinstance(error, Contended):
+                self._feeds.tell([Notice()])
             raise
+        finally:
+            self._free.append(share)
+        return result
 
-    def tell(self, entry: CommitEntry) -> None:
+    def _tell(self, entry: CommitEntry, share: int) -> None:
         """Tell of what was committed, and of the batches that are due now."""
         told = entry.notices
         try:
-            told = [*told, *self._look(entry)]
+            told = [*told, *self._look(entry, share)]
         except AccordError as error:
             _log.warning(
                 "Nobody could see whether batches are due; the leader will look at them all",
@@ -107,32 +126,22 @@ class Commits:
             told = [*told, Notice()]
         self._feeds.tell(told)
 
-    def _look(self, entry: CommitEntry) -> list[Notice]:
+    def _look(self, entry: CommitEntry, share: int) -> list[Notice]:
         """Mark the batches that are due now for the leader; notices of those that were not told of."""
-        found = self._sums(entry.batches())
+        found = self._database.read(lambda: sums(self._database, entry.batches()))
         due = mark_due(self._database, found)
         known = {notice.batch for notice in entry.notices}
         notices = [Notice(batch=id_) for id_ in due if id_ not in known]
         if notices:
-            note = self._note(notices)
+            note = self._note(notices, share)
             self._database.write(lambda: self._database["notices"].bulk_write([note]))
         return notices
 
-    def _sums(self, batches: Sequence[BatchId]) -> dict[BatchId, tuple[Counters, Document]]:
-        if not batches:
-            return {}
-        wanted = [BATCHES + id_ for id_ in batches]
-        documents = self._database.read(
-            lambda: list(self._database["counters"].find({"of": {"$in": wanted}}))
-        )
-        return sums(documents)
-
-    def _note(self, notices: Sequence[Notice]) -> Change:
+    def _note(self, notices: Sequence[Notice], share: int) -> Change:
         told = encode(notices)
         if len(told) > LARGEST:
             told = encode([Notice()])
-        note = {"_id": self._share, "by": self._store, "told": told}
-        return ReplaceOne({"_id": self._share}, note, upsert=True)
+        return ReplaceOne({"_id": share}, {"by": self._store, "told": told}, upsert=True)
 
 
 # -- counters --------------------------------------------------------------------------------
@@ -191,12 +200,16 @@ def _bucket(number: int) -> str:
     return f"{number:012d}"
 
 
-def sums(documents: Iterable[Document]) -> dict[BatchId, tuple[Counters, Document]]:
+def sums(
+    database: Database, batches: Sequence[BatchId], session: ClientSession | None = None
+) -> dict[BatchId, Counted]:
     """Return the counters of batches from their shares, and what else is noted of each."""
-    found: dict[BatchId, tuple[Counters, Document]] = {}
-    for document in documents:
+    found: dict[BatchId, Counted] = {id_: (Counters(), {}) for id_ in batches}
+    of = {"of": {"$in": [BATCHES + id_ for id_ in batches]}}
+    shares = database["counters"].find(of, session=session, batch_size=WHOLE) if batches else ()
+    for document in shares:
         id_ = BatchId(document["of"].removeprefix(BATCHES))
-        counters, marks = found.get(id_, (Counters(), {}))
+        counters, marks = found[id_]
         if document["_id"] == document["of"]:
             found[id_] = (counters, document)
         else:
@@ -223,9 +236,7 @@ def is_due(counters: Counters, marks: Document) -> bool:
     )
 
 
-def mark_due(
-    database: Database, found: Mapping[BatchId, tuple[Counters, Document]]
-) -> list[BatchId]:
+def mark_due(database: Database, found: Mapping[BatchId, Counted]) -> list[BatchId]:
     """Mark those of these batches that are due, each with a new mark, and return them."""
     due = [id_ for id_, (counters, marks) in found.items() if is_due(counters, marks)]
     if due:

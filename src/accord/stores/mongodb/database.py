@@ -45,6 +45,8 @@ NAME: Final = "accord"
 """The name of the database."""
 PORTION: Final = 100
 """Documents of one command of a transaction, so that each ends well within the socket's time-out."""
+WHOLE: Final = 1 << 20
+"""Documents of one answer: all that fit. MongoDB's own 101 cost another round trip."""
 
 _LOCAL = ReadConcern("local")  # of a transaction: what it saw is of a majority once it is committed
 _MAJORITY = WriteConcern("majority", j=True)
@@ -74,7 +76,9 @@ class Database:
     def __getitem__(self, name: str) -> Documents:
         """Return a collection. It is made once, for that takes as long as a small call."""
         if name not in self._collections:
-            self._collections[name] = self.all[name]
+            # A task that changes is inserted anew. A read that is not of one moment could meet it twice.
+            moment = ReadConcern("snapshot") if name == "tasks" else None
+            self._collections[name] = self.all.get_collection(name, read_concern=moment)
         return self._collections[name]
 
     def bound_transactions(self) -> None:

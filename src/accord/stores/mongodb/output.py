@@ -6,9 +6,11 @@ at is noted here first, and written a moment later if it still holds.
 
 from __future__ import annotations
 
+import re
 import threading
 from collections.abc import Iterator, Sequence
 
+from bson import Regex
 from pymongo import DeleteMany, UpdateOne
 
 from accord.core.documents import Reader, encode
@@ -16,12 +18,14 @@ from accord.core.ids import TaskId
 from accord.core.replica import Phase
 from accord.ports.store import Chunk, Running
 from accord.stores.mongodb.database import Database, Document
-from accord.stores.shared import PLAIN, Dropped
+from accord.stores.shared import PLAIN, Dropped, portions
 
 _read_running = Reader(Running)
 
 LARGEST = 512 << 10
 """Bytes of a piece."""
+DROPPED = 500
+"""Replicas whose output one command deletes."""
 
 
 def _below(*names: object) -> Document:
@@ -124,13 +128,12 @@ class Progress:
         with self._writing:
             with self._lock:
                 notes, dropped = dict(self._notes), list(self._dropped)
-            if dropped:
-                gone = [
-                    DeleteMany({"_id": _below(task) if number is None else _below(task, number)})
-                    for task, number in dropped
-                ]
+            for some in portions(dropped, lambda _: 1, DROPPED):
+                # MongoDB plans one list of beginnings once, and a list of ranges range by range.
+                names = [f"{task}/" if n is None else f"{task}/{n}/" for task, n in some]
+                gone = DeleteMany({"_id": {"$in": [Regex(f"^{re.escape(n)}") for n in names]}})
                 for name in ("output", "running"):
-                    self._write(name, gone)
+                    self._write(name, [gone])
             if notes:
                 self._write("running", [_written(note) for note in notes.values()])
             with self._lock:

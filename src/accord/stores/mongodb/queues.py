@@ -8,7 +8,7 @@ from __future__ import annotations
 import threading
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
-from itertools import islice
+from typing import TypeVar
 
 import msgspec
 from pymongo.errors import OperationFailure
@@ -17,7 +17,9 @@ from accord.clock import SystemIds
 from accord.core.ids import BatchId, Digest, ExecutorName, TaskId
 from accord.core.view import Status
 from accord.ports.clock import Clock
-from accord.stores.mongodb.database import LONGEST, Database, Document
+from accord.stores.mongodb.database import LONGEST, WHOLE, Database, Document
+
+Ids = TypeVar("Ids", bound=Collection[TaskId])
 
 QUEUES = 200
 """Queues of one query: MongoDB merges no more ranges of an index in order."""
@@ -43,22 +45,11 @@ class Find(msgspec.Struct, frozen=True, kw_only=True):
             sort=list(self.order) or None,
             skip=self.first,
             limit=self.limit,
+            batch_size=WHOLE,
             hint=self.index,
             max_time_ms=LONGEST,
         )
         return list(found)
-
-
-def ready(keys: Collection[str], limit: int, first: int = 0) -> Find:
-    """Return the query for tasks that can be sent, from place ``first`` on: by priority, then age."""
-    return Find(
-        where={"is_ready": True, "ready": {"$in": list(keys)}},
-        index="ready",
-        order=(("priority", -1), ("_id", 1)),
-        first=first,
-        limit=limit,
-        fields=("priority",),
-    )
 
 
 def due(now: float, limit: int) -> Find:
@@ -98,22 +89,22 @@ def values_of(statuses: Sequence[Status]) -> list[str]:
 
 def claimable(
     database: Database, keys: Collection[str], limit: int, skip: Sequence[TaskId], first: int = 0
-) -> list[TaskId]:
-    """Return the ids of ready tasks, from place ``first`` on. The cost follows the limit."""
-    passed = frozenset(skip)
+) -> dict[TaskId, Document]:
+    """Return ready tasks from place ``first`` on: by priority, then age. The cost follows the limit."""
     different = list(dict.fromkeys(keys))
     found: list[Document] = []
     for at in range(0, len(different), QUEUES):
-        query = ready(different[at : at + QUEUES], limit + len(passed), first)
-        found += [d for d in query.run(database) if d["_id"] not in passed]
+        among = {"$in": different[at : at + QUEUES]}
+        found += Find(
+            where={"is_ready": True, "ready": among, "_id": {"$nin": list(skip)}},
+            index="ready",
+            order=(("priority", -1), ("_id", 1)),
+            first=first,
+            limit=limit,
+            fields=("priority", "document"),
+        ).run(database)
     found.sort(key=lambda document: (-document["priority"], document["_id"]))
-    return [TaskId(document["_id"]) for document in islice(found, limit)]
-
-
-def still_ready(ids: Sequence[TaskId], keys: Collection[str]) -> Find:
-    """Return those of these tasks that nobody has claimed since their ids were found."""
-    where = {"_id": {"$in": list(ids)}, "is_ready": True, "ready": {"$in": list(keys)}}
-    return Find(where=where, index="_id_")
+    return {document["_id"]: document for document in found[:limit]}
 
 
 def heads(database: Database) -> dict[str, TaskId]:
@@ -182,7 +173,7 @@ class ClaimOffset:
         self._first = 0
         self._until = 0.0
 
-    def taken(self, find: Callable[[int], list[TaskId]], limit: int) -> list[TaskId]:
+    def taken(self, find: Callable[[int], Ids], limit: int) -> Ids:
         """Return what ``find`` finds from the offset on; from the head of the queue if that is not enough."""
         with self._lock:
             first = self._first if self._clock.monotonic() < self._until else 0

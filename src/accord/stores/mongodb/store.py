@@ -45,8 +45,6 @@ MOST = 500
 """Tasks of one commit, so that the first caller does not wait long."""
 SOON = 0.2
 """Seconds after which progress is written, if it still holds."""
-_LOOKS = 10
-"""Searches of one claim, if others took all that it found."""
 OFTEN = 10.0
 """Seconds between two looks at the server's clock."""
 
@@ -75,18 +73,17 @@ class MongoStore(MongoAccounts, MongoBatches, Store):
         found.bound_transactions()
         prepare(found, restores=restores)
         largest = HEAVIEST if restores else LARGEST  # a backup's tasks have results
-        tasks = TaskCollection(found, largest)
         self._feeds = Feeds(clock, feed_capacity)
         name = ObjectId()
-        # one for each that commits by itself; the last is for what is committed call by call
-        adds, changes, rest = (Commits(found, self._feeds, name) for _ in range(3))
+        committing = Commits(found, self._feeds, name)
+        tasks = TaskCollection(found, committing, largest)
         MongoAccounts.__init__(self, found)
-        MongoBatches.__init__(self, found, tasks, rest, time_of(found, clock, server_time))
+        MongoBatches.__init__(self, found, tasks, committing, time_of(found, clock, server_time))
         self._others = RemoteFeed(self._database, self._feeds, name)
         self._output = LiveOutput(self._database)
         self._progress = Progress(self._database)
-        self._adds = GroupCommit(partial(tasks.add, adds), _size, MOST)
-        self._changes = GroupCommit(partial(tasks.apply, changes), _size, MOST)
+        self._adds = GroupCommit(tasks.add, _size, MOST)
+        self._changes = GroupCommit(tasks.apply, _size, MOST)
         self._head = ClaimOffset(clock)
         self._upkeep = _Upkeep(self._database, self._progress, self._time)
 
@@ -116,7 +113,7 @@ class MongoStore(MongoAccounts, MongoBatches, Store):
         return won
 
     def purge(self, ids: Sequence[TaskId]) -> int:
-        gone = self._tasks.purge(self._commits, ids, self.now()) if ids else []
+        gone = self._tasks.purge(ids, self.now()) if ids else []
         if gone:
             self._progress.drop([(id_, None) for id_ in gone])
             self._upkeep.wake()
@@ -161,18 +158,9 @@ class MongoStore(MongoAccounts, MongoBatches, Store):
     ) -> list[Task]:
         if not keys or limit <= 0:
             return []
-        there: dict[TaskId, Task] = {}
-        for _ in range(_LOOKS):
-            ids = self._head.taken(
-                lambda first: self._database.read(
-                    lambda: queues.claimable(self._database, keys, limit, skip, first)
-                ),
-                limit,
-            )
-            there = {task.id: task for task in self._found(queues.still_ready(ids, keys))}
-            if len(there) == len(ids):  # else others were quicker, and more may be waiting
-                break
-        return [there[id_] for id_ in ids if id_ in there]
+        find = partial(queues.claimable, self._database, keys, limit, skip)
+        found = self._database.read(lambda: self._head.taken(find, limit))
+        return [task_of(document) for document in found.values()]
 
     def queued(self, queue: str, before: TaskId | None = None, most: int | None = None) -> int:
         return self._database.read(lambda: queues.queued(self._database, queue, before, most))

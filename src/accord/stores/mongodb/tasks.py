@@ -1,16 +1,17 @@
 """A task as a document of MongoDB, and how tasks are written.
 
-The task is one value in it; the fields beside it are for queries. A change replaces the document, which
-costs half of an update. What another version of Accord wrote and is unknown here is carried over.
+The task is one value in it; the fields beside it are for queries. A change deletes the document and inserts
+it anew, in one transaction. That costs half of a replacement, for which MongoDB 6 reads its catalogue twice
+for each index. What another version of Accord wrote and is unknown here is carried over.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
-from typing import NamedTuple
+from collections.abc import Callable, Collection, Iterable, Sequence
+from functools import partial
+from typing import NamedTuple, TypeVar
 
 import msgspec
-from pymongo import ReplaceOne
 from pymongo.client_session import ClientSession
 
 from accord.core.documents import Reader, carry, encode, shape_of
@@ -20,8 +21,10 @@ from accord.core.task import NEVER, Task, blobs
 from accord.core.view import Index, index_of
 from accord.ports.store import Notice
 from accord.stores.mongodb.commits import CommitEntry, Commits
-from accord.stores.mongodb.database import Database, Document, Taken, insert, write
+from accord.stores.mongodb.database import WHOLE, Database, Document, Taken, insert
 from accord.stores.shared import notices_of
+
+T = TypeVar("T")
 
 _read_task = Reader(Task)
 
@@ -117,46 +120,35 @@ Call = tuple[Sequence[Row], float]
 class TaskCollection:
     """Writes tasks. ``add`` and ``apply`` are one commit for several callers (``database.GroupCommit``)."""
 
-    def __init__(self, database: Database, largest: int) -> None:
-        self._database = database
+    def __init__(self, database: Database, commits: Commits, largest: int) -> None:
+        self._tasks = database["tasks"]
+        self._commits = commits
         self._largest = largest
 
     def rows_of(self, tasks: Sequence[Task]) -> list[Row]:
         return [row_of(task, self._largest) for task in tasks]
 
-    def add(self, commits: Commits, calls: Sequence[Call], *, alone: bool) -> list[list[Task]]:
+    def add(self, calls: Sequence[Call], *, alone: bool) -> list[list[Task]]:
         """Store the rows of several callers. Return for each what is stored now under its id or key."""
-        now = max(now for _, now in calls)
-        rows = [row for some, _ in calls for row in some]
-        looks = False
+        now, work = max(now for _, now in calls), partial(self.add_new, calls)
+        return looking(
+            lambda looks: self._commits.commit(now, partial(work, looks), hurried=not alone)
+        )
 
-        def work(session: ClientSession) -> tuple[list[list[Task]], CommitEntry]:
-            there = self._holders(rows, session) if looks else {}
-            answers, fresh = _distributed(calls, there)
-            entry = CommitEntry(now)
-            self._insert(entry, fresh, session)
-            if fresh:
-                commits.write(entry, session)
-            return answers, entry
-
-        while True:
-            try:
-                answers, entry = commits.transact(work, hurried=not alone)
-            except Taken:  # rare, so it is looked for only now
-                looks = True
-            else:
-                commits.tell(entry)
-                return answers
-
-    def add_new(self, entry: CommitEntry, rows: Sequence[Row], session: ClientSession) -> None:
-        """Store those whose id and key are free, in a transaction. Raises Taken where another was quicker."""
-        _, fresh = _distributed([(rows, entry.now)], self._holders(rows, session))
-        self._insert(entry, fresh, session)
-
-    def _insert(self, entry: CommitEntry, fresh: Sequence[Row], session: ClientSession) -> None:
+    def add_new(
+        self,
+        calls: Sequence[Call],
+        looks: bool,  # noqa: FBT001  # as ``looking`` gives it
+        entry: CommitEntry,
+        session: ClientSession,
+    ) -> list[list[Task]]:
+        """Do as ``add``, in a transaction. Raises Taken for an id or a key that it has not looked for."""
+        there = self._holders([row for rows, _ in calls for row in rows], session) if looks else {}
+        answers, fresh = _distributed(calls, there)
         for row in fresh:
             _enter(row, None, entry)
-        insert(self._database["tasks"], [document_of(row) for row in fresh], session)
+        insert(self._tasks, [document_of(row) for row in fresh], session)
+        return answers
 
     def _holders(self, rows: Sequence[Row], session: ClientSession) -> dict[str, Task]:
         """Return the tasks that are stored under the ids and keys of these rows, by both."""
@@ -164,44 +156,44 @@ class TaskCollection:
         among = [{"_id": {"$in": [row.task.id for row in rows]}}, {"key": {"$in": keys}}]
         found: dict[str, Task] = {}
         for condition in among:
-            for document in self._database["tasks"].find(condition, session=session):
+            for document in self._tasks.find(condition, session=session):
                 task = found[document["_id"]] = task_of(document)
                 if "key" in document:
                     found[document["key"]] = task
         return found
 
-    def apply(self, commits: Commits, calls: Sequence[Call], *, alone: bool) -> list[list[bool]]:
+    def apply(self, calls: Sequence[Call], *, alone: bool) -> list[list[bool]]:
         """Update each row whose version is one more than what is stored; whether it was so."""
         ids = {row.task.id for rows, _ in calls for row in rows}
-        now = max(now for _, now in calls)
 
-        def work(session: ClientSession) -> tuple[list[list[bool]], CommitEntry]:
+        def work(entry: CommitEntry, session: ClientSession) -> list[list[bool]]:
             stored = self._states(ids, session)
-            entry = CommitEntry(now)
+            strange = {id_ for id_, state in stored.items() if state.get("shape") != SHAPE}
             winners: dict[TaskId, Row] = {}
             won = [[_wins(row, stored, winners, entry) for row in rows] for rows, _ in calls]
-            if winners:
-                self._carry(winners, session)
-                changes = [ReplaceOne({"_id": i}, document_of(r)) for i, r in winners.items()]
-                write(self._database["tasks"], changes, session)
-                commits.write(entry, session)
-            return won, entry
+            self._carry(winners, strange.intersection(winners), session)
+            self._delete(winners, session)
+            insert(self._tasks, [document_of(row) for row in winners.values()], session)
+            return won
 
-        won, entry = commits.transact(work, hurried=not alone)
-        commits.tell(entry)
-        return won
+        return self._commits.commit(max(now for _, now in calls), work, hurried=not alone)
 
     def _states(self, ids: Iterable[TaskId], session: ClientSession) -> dict[TaskId, Document]:
         wanted = {"_id": {"$in": list(ids)}}
-        found = self._database["tasks"].find(wanted, dict.fromkeys(_STATE, 1), session=session)
+        found = self._tasks.find(wanted, _STATE, session=session, batch_size=WHOLE)
         return {document["_id"]: document for document in found}
 
-    def _carry(self, winners: dict[TaskId, Row], session: ClientSession) -> None:
+    def _delete(self, ids: Collection[TaskId], session: ClientSession) -> None:
+        if ids:
+            self._tasks.delete_many({"_id": {"$in": list(ids)}}, session=session)
+
+    def _carry(
+        self, winners: dict[TaskId, Row], strange: Collection[TaskId], session: ClientSession
+    ) -> None:
         """Add what is unknown here of documents that another version of Accord wrote."""
-        strange = [i for i, row in winners.items() if row.fields["shape"] != SHAPE]
         if not strange:
             return
-        for stored in self._database["tasks"].find({"_id": {"$in": strange}}, session=session):
+        for stored in self._tasks.find({"_id": {"$in": list(strange)}}, session=session):
             row = winners[stored["_id"]]
             beside = {name: value for name, value in stored.items() if name not in row.fields}
             whole, is_mixed = carry(row.fields["document"], stored["document"], _read_task)
@@ -209,23 +201,28 @@ class TaskCollection:
             fields = row.fields | {"document": whole, "shape": shape} | beside
             winners[stored["_id"]] = row._replace(fields=fields)
 
-    def purge(self, commits: Commits, ids: Sequence[TaskId], now: float) -> list[TaskId]:
+    def purge(self, ids: Sequence[TaskId], now: float) -> list[TaskId]:
         """Remove tasks; those that there were."""
 
-        def work(session: ClientSession) -> CommitEntry:
-            entry = CommitEntry(now)
-            for id_, state in self._states(ids, session).items():
+        def work(entry: CommitEntry, session: ClientSession) -> list[TaskId]:
+            stored = self._states(ids, session)
+            for id_, state in stored.items():
                 entry.leave(state)
                 entry.notices.append(Notice(task=id_))
-            gone = [notice.task for notice in entry.notices]
-            if gone:
-                self._database["tasks"].delete_many({"_id": {"$in": gone}}, session=session)
-                commits.write(entry, session)
-            return entry
+            self._delete(stored, session)
+            return list(stored)
 
-        entry = commits.transact(work)
-        commits.tell(entry)
-        return [notice.task for notice in entry.notices if notice.task is not None]
+        return self._commits.commit(now, work)
+
+
+def looking(add: Callable[[bool], T]) -> T:
+    """Return what ``add`` returns. It is told to look for taken ids and keys only after it met one."""
+    looks = False
+    while True:
+        try:
+            return add(looks)
+        except Taken:
+            looks = True
 
 
 def _distributed(
@@ -267,6 +264,5 @@ def _wins(
         return False
     entry.leave(there)
     _enter(row, there["status"], entry)
-    winners[row.task.id] = row._replace(fields=row.fields | {"shape": there.get("shape", "")})
-    stored[row.task.id] = there | row.fields | {"shape": there.get("shape", "")}
+    winners[row.task.id], stored[row.task.id] = row, row.fields
     return True
