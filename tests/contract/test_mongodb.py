@@ -20,9 +20,10 @@ from accord.core.executor import Credit
 from accord.core.ids import Digest, ExecutorName, RegistrationId, TaskId, UserName, member
 from accord.core.replica import Content, Phase, Replica
 from accord.core.view import Query, Status, index_of
-from accord.ports.store import Feed, Notice, Running
+from accord.ports.store import Chunk, Feed, Notice, Running
 from accord.stores.mongodb import schema, tasks
 from accord.stores.mongodb.database import Database
+from accord.stores.mongodb.output import DROPPED
 from accord.stores.mongodb.server_time import OFTEN, GivenClock, ServerTime
 from accord.stores.mongodb.store import MongoStore
 from tests.support.clock import FakeClock
@@ -147,6 +148,27 @@ def test_what_a_replica_is_at_is_seen_by_others_a_moment_later(stores):
     until(lambda: other.running(task_id(1)) == {0: note})
     one.drop_output(task_id(1))
     until(lambda: other.running(task_id(1)) == {})
+
+
+def test_the_output_of_many_is_dropped_and_that_of_others_stays(stores):
+    one, other, _ = stores
+    places = [(task_id(n), number) for n in (0, DROPPED) for number in (1, 10)]
+    one.append_output(
+        [Chunk(task=id_, number=n, stream="stdout", offset=0, data=b"x") for id_, n in places]
+    )
+    one._progress.drop([(task_id(n), 1) for n in range(DROPPED + 1)])
+    one._progress.write()
+    assert [other.output(*place, "stdout", 0, 9) for place in places] == [b"", b"x", b"", b"x"]
+
+
+def test_a_read_meets_a_task_once_though_another_judicator_changes_it_meanwhile(
+    stores, replica_set
+):
+    held = stores[0].add([task(n, replicas=(running("e1"),)) for n in range(tasks.MANY)])
+    found = Database(replica_set.client, NAME)["tasks"].find({"held": "e1"}, batch_size=2)
+    first = next(found)
+    assert all(stores[1].apply(held))
+    assert sorted(d["_id"] for d in (first, *found)) == [one.id for one in held]
 
 
 # -- faults of the servers ---------------------------------------------------------------

@@ -151,6 +151,9 @@ CALLS: dict[str, Callable[[MongoStore], object]] = {
     "queues": lambda s: s.queues(),
     "queued": lambda s: s.queued(READY, most=20),
     "claimable": lambda s: s.claimable([READY], 20, [task_id(1)]),
+    "claimable of several queues": lambda s: s.claimable(
+        list(s.queues()), 20, [task_id(n) for n in range(1, 30, 3)]
+    ),
     "due": lambda s: s.due(START + 9, 20),
     "next_due": lambda s: s.next_due(),
     "to_assimilate": lambda s: s.to_assimilate(20, task_id(5)),
@@ -168,6 +171,7 @@ CALLS: dict[str, Callable[[MongoStore], object]] = {
     "running": lambda s: s.running(task_id(1)),
     "output": lambda s: s.output(task_id(1), 0, "stdout", 0, 99),
     "output_sizes": lambda s: s.output_sizes(task_id(1), 0),
+    "drop_output": lambda s: (s.drop_output(task_id(1)), s._progress.write()),
     "token_by_hash": lambda s: s.token_by_hash("x"),
     "token_by_id": lambda s: s.token_by_id(TokenId("x")),
     "users": lambda s: s.users(),

@@ -76,7 +76,7 @@ class Database:
     def __getitem__(self, name: str) -> Documents:
         """Return a collection. It is made once, for that takes as long as a small call."""
         if name not in self._collections:
-            # A task that changes is inserted anew. A read that is not of one moment could meet it twice.
+            # A changed task may be inserted anew. A read that is not of one moment could meet it twice.
             moment = ReadConcern("snapshot") if name == "tasks" else None
             self._collections[name] = self.all.get_collection(name, read_concern=moment)
         return self._collections[name]

@@ -1,8 +1,7 @@
 """A task as a document of MongoDB, and how tasks are written.
 
-The task is one value in it; the fields beside it are for queries. A change deletes the document and inserts
-it anew, in one transaction. That costs half of a replacement, for which MongoDB 6 reads its catalogue twice
-for each index. What another version of Accord wrote and is unknown here is carried over.
+The task is one value in it; the fields beside it are for queries. A change writes the whole document. What
+another version of Accord wrote and is unknown here is carried over.
 """
 
 from __future__ import annotations
@@ -12,6 +11,7 @@ from functools import partial
 from typing import NamedTuple, TypeVar
 
 import msgspec
+from pymongo import ReplaceOne
 from pymongo.client_session import ClientSession
 
 from accord.core.documents import Reader, carry, encode, shape_of
@@ -21,7 +21,7 @@ from accord.core.task import NEVER, Task, blobs
 from accord.core.view import Index, index_of
 from accord.ports.store import Notice
 from accord.stores.mongodb.commits import CommitEntry, Commits
-from accord.stores.mongodb.database import WHOLE, Database, Document, Taken, insert
+from accord.stores.mongodb.database import WHOLE, Database, Document, Taken, insert, write
 from accord.stores.shared import notices_of
 
 T = TypeVar("T")
@@ -32,6 +32,10 @@ LARGEST = 1 << 20
 """Bytes of a new task; what is large in it belongs among the blobs."""
 HEAVIEST = 15 << 20
 """Bytes of a task with its results. MongoDB takes documents of 16 MiB."""
+MANY = 6
+"""From so many tasks on, a commit deletes them and inserts them anew. That costs one more round trip, and
+half as much for each task: for a replacement in a transaction, MongoDB 6 reads its catalogue twice for each
+index."""
 SHAPE = f"{shape_of(Task)}-3"
 """The fields that a task has here; the number rises with those beside it."""
 
@@ -172,8 +176,12 @@ class TaskCollection:
             winners: dict[TaskId, Row] = {}
             won = [[_wins(row, stored, winners, entry) for row in rows] for rows, _ in calls]
             self._carry(winners, strange.intersection(winners), session)
-            self._delete(winners, session)
-            insert(self._tasks, [document_of(row) for row in winners.values()], session)
+            documents = [document_of(row) for row in winners.values()]
+            if len(documents) < MANY:
+                write(self._tasks, [ReplaceOne({"_id": d["_id"]}, d) for d in documents], session)
+            else:
+                self._delete(winners, session)
+                insert(self._tasks, documents, session)
             return won
 
         return self._commits.commit(max(now for _, now in calls), work, hurried=not alone)
@@ -184,8 +192,7 @@ class TaskCollection:
         return {document["_id"]: document for document in found}
 
     def _delete(self, ids: Collection[TaskId], session: ClientSession) -> None:
-        if ids:
-            self._tasks.delete_many({"_id": {"$in": list(ids)}}, session=session)
+        self._tasks.delete_many({"_id": {"$in": list(ids)}}, session=session)
 
     def _carry(
         self, winners: dict[TaskId, Row], strange: Collection[TaskId], session: ClientSession
