@@ -9,13 +9,15 @@ import struct
 import threading
 
 import pytest
+from thriftpy2.thrift import TApplicationException
 
 from accord.core.errors import AccordError, Invalid, NameTaken, TooLarge, Unavailable
 from accord.core.ids import TaskId
 from accord.rpc import frames
-from accord.rpc.binary import CALL, EXCEPTION, ThriftReader, write
-from accord.rpc.idl import WIRE
+from accord.rpc.binary import CALL, EXCEPTION
+from accord.rpc.codec import WIRE
 from accord.rpc.methods import METHODS, Declared
+from tests.rpc.library import read, write
 from tests.rpc.served import (
     PATIENCE,
     PONG,
@@ -138,7 +140,7 @@ def test_millions_of_empty_elements_are_refused_and_the_connection_goes_on(kind)
 
 
 @pytest.mark.parametrize("depth", [500, 5_000, 500_000])
-def test_a_deep_document_is_refused_on_a_small_stack(depth):
+def test_a_deep_document_is_refused_and_the_connection_goes_on(depth):
     payload = WIRE.Judicator.add_args(tasks=[b"\x81\xa1z" + b"\x91" * depth + b"\xc0"])
     with serving() as server, raw(server.address) as sock:
         sock.sendall(framed(write("add", CALL, 1, payload)))
@@ -151,9 +153,8 @@ def test_a_deep_document_is_refused_on_a_small_stack(depth):
 def test_a_method_that_there_is_not_is_said_so_and_the_connection_goes_on():
     with serving() as server, raw(server.address) as sock:
         sock.sendall(framed(write("fly", CALL, 7, WIRE.Judicator.ping_args())))
-        reader = ThriftReader(receive(sock))
-        assert reader.header() == ("fly", EXCEPTION, 7)
-        assert reader.last({2: (8, "type", False)}) == {"type": 1}
+        header, error = read(receive(sock), TApplicationException())
+        assert (header, error.type) == (("fly", EXCEPTION, 7), 1)
         assert pinged(sock)
 
 
@@ -366,14 +367,3 @@ def test_one_that_never_started_stops():
     with serving() as server:
         pass
     server.stop()
-
-
-def test_threads_of_others_keep_their_stacks():
-    before = threading.stack_size(1 << 20)
-    try:
-        with serving() as server, remote(server.address) as client:
-            client.ping()
-        # Only now: the connection's thread may answer before the one that starts it has put it back.
-        assert threading.stack_size() == 1 << 20
-    finally:
-        threading.stack_size(before)

@@ -2,10 +2,14 @@
 
 New work is promised to as many polls as have room for it. A promise is a hint: the claim decides. A poll is
 entered *before* it looks at the store, and marked with what happens meanwhile, so no news is lost.
+
+A few polls wait in their threads, which is quickest. Where there are more, they are *parked*: the thread
+goes back to the server, and the server is told when to ask again.
 """
 
 from __future__ import annotations
 
+import itertools
 import threading
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -28,6 +32,10 @@ TURN = 10.0
 """Seconds for which a poll waits for its predecessor to get out of the store."""
 FEED_WAIT = 3600.0
 """Seconds for which the feed is asked at once; closing it ends the call."""
+FEW = 16
+"""Polls are parked if more than so many are held."""
+
+Wake = Callable[[], None]
 
 
 class Poll:
@@ -38,6 +46,7 @@ class Poll:
         reporter: Reporter,
         room: Room,
         size: Callable[[str], Room | None],
+        idle: int,
         lock: threading.Lock,
     ) -> None:
         self.reporter = reporter
@@ -46,9 +55,13 @@ class Poll:
         """The room for new work."""
         self.free = room
         """The room that is left after what is promised."""
+        self.idle = idle
+        """Slots that have nothing to do. The rest of the room is for tasks that would wait there."""
         self.size = size
         """Returns the room that work of a queue takes; None where the executor cannot take it."""
         self.changed = threading.Condition(lock)
+        self.wake: Wake | None = None
+        """While it is parked: has it taken up again."""
         self.promised: list[str] = []
         """The queues of what it may take, one for each replica; ``ANY`` where that is not known."""
         self.tried: frozenset[ExecutorName] = frozenset()
@@ -64,6 +77,10 @@ class Poll:
         """True if there is a reason to look at the store."""
         return self.look or bool(self.promised) or self.error is not None
 
+    def notify(self) -> None:
+        wake, self.wake = self.wake, None
+        (wake or self.changed.notify_all)()
+
 
 class Polls:
     """See the module's docstring."""
@@ -76,9 +93,11 @@ class Polls:
 
     # -- the poll's own thread -----------------------------------------------------------
 
-    def enter(self, reporter: Reporter, room: Room, size: Callable[[str], Room | None]) -> Poll:
+    def enter(
+        self, reporter: Reporter, room: Room, size: Callable[[str], Room | None], idle: int = 0
+    ) -> Poll:
         """Hold a poll. An older one of the same executor has ended its last look when this returns."""
-        poll = Poll(reporter, room, size, self._lock)
+        poll = Poll(reporter, room, size, idle, self._lock)
         with self._lock:
             older = self._held.pop(reporter.name, None)
             self._held[reporter.name] = poll
@@ -107,13 +126,20 @@ class Polls:
             poll.free = poll.room
             return marks
 
-    def wait(self, poll: Poll, until: float) -> bool:
-        """Wait for a mark, until that monotonic time. Return False where there is none."""
+    def wait(self, poll: Poll, until: float, wake: Wake | None = None) -> bool | None:
+        """Wait for a mark, until that monotonic time. Return False where there is none.
+
+        With ``wake`` it may park the poll instead, and return None. It is to be called again then.
+        """
         with self._lock:
+            poll.wake = None
             while not poll.marked:
                 left = until - self._clock.monotonic()
                 if left <= 0 or self._closed:
                     return False
+                if wake is not None and len(self._held) > FEW:
+                    poll.wake = wake
+                    return None
                 self._clock.wait(poll.changed, left)
             return True
 
@@ -160,13 +186,14 @@ class Polls:
         with self._lock:
             self._closed = True
             for poll in self._held.values():
-                poll.changed.notify_all()
+                poll.notify()
 
     # -- under the lock ------------------------------------------------------------------
 
     def _promise(self, class_: str, tried: frozenset[ExecutorName]) -> bool:
-        """Promise one to a poll that has room; whether there is such a poll."""
-        for poll in self._held.values():
+        """Promise one to a poll that has room, first to one with an idle slot. Return False if none has."""
+        idle = (poll for poll in self._held.values() if poll.idle > len(poll.promised))
+        for poll in itertools.chain(idle, self._held.values()):
             if not poll.free.holds(_LEAST) or poll.error is not None or poll.executor in tried:
                 continue
             size = _LEAST if class_ == ANY else poll.size(class_)
@@ -179,15 +206,15 @@ class Polls:
     def _promise_to(self, poll: Poll, class_: str, size: Room) -> None:
         poll.promised.append(class_)
         poll.free = poll.free.less(size)
-        poll.changed.notify_all()
+        poll.notify()
 
     def _look(self, poll: Poll) -> None:
         poll.look = True
-        poll.changed.notify_all()
+        poll.notify()
 
     def _end(self, poll: Poll, error: AccordError) -> None:
         poll.error = poll.error or error
-        poll.changed.notify_all()
+        poll.notify()
 
 
 class Watch:

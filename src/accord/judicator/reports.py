@@ -10,7 +10,7 @@ import itertools
 import math
 import threading
 from collections import deque
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
 from typing import NamedTuple, TypeVar
 
 import msgspec
@@ -24,6 +24,7 @@ from accord.core.ids import ExecutorName, RegistrationId, TaskId
 from accord.core.judging import answer_of
 from accord.core.lifecycle import Event, HandedBack, Judged, JudgingReturned, Killed, Lost, Reported
 from accord.core.replica import (
+    EMPTY,
     ErrorClass,
     Failure,
     Judging,
@@ -41,10 +42,19 @@ from accord.judicator import live_input
 from accord.judicator.changes import RESULT, result_bytes, task_bytes
 from accord.judicator.claims import ASSIGN_BYTES, Claims, Grant, assignment
 from accord.judicator.connections import Key, Reporter
-from accord.judicator.polls import Poll
+from accord.judicator.polls import Poll, Wake
 from accord.judicator.reading import STREAMS
 from accord.judicator.shared import Shared
-from accord.ports.reports import Assignment, Finished, Held, Orders, Report
+from accord.ports.reports import (
+    Assignment,
+    Finished,
+    Held,
+    Orders,
+    Parked,
+    Parking,
+    Report,
+    ServedPoll,
+)
 from accord.ports.store import Chunk, Running, Store
 
 LONGEST_WAIT = 60.0
@@ -86,6 +96,18 @@ class Reporting:
         self._results = results
 
     def report(self, report: Report) -> Orders:
+        parking = report.parking if isinstance(report, ServedPoll) else Parking(None)
+        rest, parking.rest = parking.rest or self._answer(report, parking.wake), None
+        try:
+            seconds = next(rest)
+        except StopIteration as done:
+            orders: Orders = done.value
+            return orders
+        parking.rest = rest
+        raise Parked(seconds)
+
+    def _answer(self, report: Report, wake: Wake | None) -> Generator[float, None, Orders]:
+        """Return the answer to a report. Yields the seconds that are left whenever a poll is parked."""
         now = self._store.now()
         reporter = self._registrations.admit(report, now)
         if report.hello is not None:
@@ -93,17 +115,22 @@ class Reporting:
             self._polls.end(reporter.name, Superseded(executor=reporter.name), but=reporter)
         stored, output_stored = self._results.take(report, reporter, now)
         orders = Orders(sequence=report.sequence, stored=stored, output_stored=output_stored)
-        return self._hold(report, reporter, orders, now) if report.poll else orders
+        if not report.poll:
+            return orders
+        return (yield from self._hold(report, reporter, orders, now, wake))
 
     # -- polls ---------------------------------------------------------------------------
 
-    def _hold(self, report: Report, reporter: Reporter, orders: Orders, came: float) -> Orders:
+    def _hold(
+        self, report: Report, reporter: Reporter, orders: Orders, came: float, wake: Wake | None
+    ) -> Generator[float, None, Orders]:
         until = self._clock.monotonic() + min(max(finite(report.wait), 0.0), LONGEST_WAIT)
         held = 0.0
         vacant = 0 if report.draining else max(0, report.vacant)
         named = _Named(tuple((held.task, held.number) for held in report.holds), came)
-        room = room_of(self._current(reporter).info, vacant, report.memory)
-        poll = self._polls.enter(reporter, room, lambda key: self._size(reporter.name, key))
+        info = self._current(reporter).info
+        room, idle = room_of(info, vacant, report.memory), info.slots - len(report.holds)
+        poll = self._polls.enter(reporter, room, lambda key: self._size(reporter.name, key), idle)
         try:
             look = True
             while True:
@@ -112,7 +139,8 @@ class Reporting:
                 if _says_something(orders, reporter, self._store.now()):
                     return self._told(orders, reporter, held)
                 began = self._clock.monotonic()
-                awaited = self._polls.wait(poll, until)
+                while (awaited := self._polls.wait(poll, until, wake)) is None:
+                    yield until - self._clock.monotonic()
                 held += self._clock.monotonic() - began
                 if not awaited:
                     return self._told(orders, reporter, held)
@@ -249,14 +277,14 @@ class ReportIntake:
         self._progress(report.progress, reporter, now)
         output = self._output(report.output, reporter)
         stored = self._ends(report.executor, report.complete, now)
-        for finished in report.complete:
-            if (finished.task, finished.number) in stored and isinstance(finished.end, Result):
+        for finished in stored:
+            if isinstance(finished.end, Result):
                 self._ended(finished.task, finished.number, now)
-        return stored, output
+        return tuple([(finished.task, finished.number) for finished in stored]), output
 
     def _ends(
         self, executor: ExecutorName, complete: Sequence[Finished], now: float
-    ) -> tuple[Key, ...]:
+    ) -> Sequence[Finished]:
         events: dict[TaskId, list[Event]] = {}
         for finished in complete:
             events.setdefault(finished.task, []).append(self._event(executor, finished))
@@ -269,7 +297,7 @@ class ReportIntake:
                 _log.info("The end of a replica was not taken", extra=extra)
             if outcome.task and outcome.task.spec.live_input and _unwanted(outcome.task):
                 self._ended(id_, live_input.NUMBER, now)
-        return tuple((f.task, f.number) for f in complete if f.task in changed)
+        return [finished for finished in complete if finished.task in changed]
 
     def _event(self, executor: ExecutorName, finished: Finished) -> Event:
         number, registration = finished.number, finished.registration
@@ -320,7 +348,7 @@ class ReportIntake:
             if one.inline is None:
                 if self._blobs.size(one.digest) != one.size:
                     return f"there is no blob {one.digest} of {one.size} bytes"
-            elif content(one.inline) != one:
+            elif one is not EMPTY and content(one.inline) != one:
                 return f"{one.size} bytes are not of the digest {one.digest}"
         return ""
 

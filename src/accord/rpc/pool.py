@@ -14,7 +14,7 @@ import threading
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple, Protocol
 
-from accord.rpc.binary import Malformed
+from accord.rpc.binary import Frame, Malformed
 from accord.rpc.frames import BadFrameLength, Cut, Frames
 from accord.rpc.methods import Declared
 from accord.rpc.sockets import dial, shut_down, tune
@@ -28,7 +28,7 @@ class Question(Protocol):
     def request(self, sequence: int, arguments: Sequence[Any]) -> bytes:
         """Return the message. Raises Invalid, TooLarge."""
 
-    def response(self, data: bytes | memoryview, sequence: int) -> Any:
+    def response(self, data: Frame, sequence: int) -> Any:
         """Return the result. Raises Declared, Malformed."""
 
 
@@ -101,6 +101,7 @@ class Connection:
         self._sock = sock
         self._patience = patience
         self._frames = Frames(sock, patience)
+        sock.settimeout(patience)
 
     def call(self, method: Question, message: bytes, sequence: int, wait: float) -> Any:
         """Return the result of a call. Raises Unanswered, or Declared: then the connection is sound."""
@@ -119,9 +120,8 @@ class Connection:
     def idle(self) -> bool:
         """Return whether it is open and silent, as one that waits for its next call must be."""
         try:
-            self._sock.setblocking(False)
-            self._sock.recv(1)  # a byte that nobody asked for makes it useless anyway
-        except (BlockingIOError, ssl.SSLWantReadError):
+            os.read(self._sock.fileno(), 1)  # a byte that nobody asked for makes it useless anyway
+        except BlockingIOError:  # a socket with a time-out does not block
             return True
         except OSError:
             return False
