@@ -14,12 +14,12 @@ from pydantic import BaseModel, Field, StringConstraints
 from werkzeug.exceptions import TooManyRequests
 
 from accord.core.batch import BatchQuery
-from accord.core.disclosure import is_secret, teaches
+from accord.core.disclosure import teaches
 from accord.core.documents import encode
 from accord.core.errors import Forbidden, Invalid, NotFound, Unavailable
 from accord.core.explain import plainly
 from accord.core.ids import BatchId, TaskId, UserName, task_id
-from accord.core.task import NewTask, Task, secrets_of
+from accord.core.task import NewTask, Task, is_secret, secrets_of
 from accord.core.user import Role
 from accord.core.view import Query, Status, status_of
 from accord.gateway.access import Caller, caller, gateway, next_large, seen
@@ -32,7 +32,7 @@ from accord.gateway.api.uploads import (
     read_submission,
 )
 from accord.gateway.errors import blueprint
-from accord.gateway.requests import NoQuery, Parameters, labels_of, moment_of
+from accord.gateway.requests import NoQuery, Parameters, labels_of, moment_of, unwrapped
 from accord.ports.judicator import TaskView
 
 IDS = "The id, 26 letters and digits in any case; its beginning, 8 or more of them; or 'last', your newest."
@@ -155,11 +155,11 @@ def submit(query: ReadQuery) -> Response:
     JSON, short or long form; or multipart with the document as the part ``task`` (or as form
     fields) and the files ``source`` (a zip, or one file), ``data`` (a zip) and ``stdin``.
     """
+    asked = unwrapped(request)
     who = caller()
     who.need(Role.SUBMITTER)
-    document, lax = read_submission(request)
-    task = add(who, document, idempotency_key(request), lax=lax)
-    return created(task, query)
+    document, lax = read_submission(asked)
+    return created(add(who, document, idempotency_key(asked), lax=lax), query)
 
 
 def add(who: Caller, document: object, key: str | None = None, *, lax: bool = False) -> Task:
