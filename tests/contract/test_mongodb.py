@@ -422,7 +422,7 @@ def test_unknown_fields_of_a_task_survive_what_an_older_judicator_writes(stores,
     whole = msgspec.msgpack.decode(stored["document"])
     assert (whole["mood"], whole["spec"]["colour"]) == ("good", "blue")
     assert [r.get("weight") for r in whole["replicas"]] == [[1, 2], 3, None]
-    assert [r["executor"] for r in whole["replicas"]] == ["e1", "e2", None]
+    assert [r.get("executor") for r in whole["replicas"]] == ["e1", "e2", None]
 
 
 def test_unknown_fields_of_a_batch_survive_too(stores, replica_set):
@@ -440,8 +440,7 @@ def test_a_task_of_an_older_version_is_read_and_becomes_one_of_this(stores, repl
     one, *_ = stores
     one.add([task(1)])
     older = msgspec.to_builtins(task(1), builtin_types=(bytes,))
-    for name in ("barred", "disputed_by", "judging", "parameters"):
-        del older[name]
+    assert not older.keys() & {"barred", "disputed_by", "judging", "parameters"}
     written_by_another(replica_set, "tasks", task_id(1), older)
     assert one.get([task_id(1)]) == {task_id(1): task(1)}
     assert one.apply([task(1)]) == [True]
