@@ -20,9 +20,10 @@ from accord.core.executor import Credit
 from accord.core.ids import Digest, ExecutorName, RegistrationId, TaskId, UserName, member
 from accord.core.replica import Content, Phase, Replica
 from accord.core.view import Query, Status, index_of
-from accord.ports.store import Feed, Notice, Running
+from accord.ports.store import Chunk, Feed, Notice, Running
 from accord.stores.mongodb import schema, tasks
 from accord.stores.mongodb.database import Database
+from accord.stores.mongodb.output import DROPPED
 from accord.stores.mongodb.server_time import OFTEN, GivenClock, ServerTime
 from accord.stores.mongodb.store import MongoStore
 from tests.support.clock import FakeClock
@@ -147,6 +148,27 @@ def test_what_a_replica_is_at_is_seen_by_others_a_moment_later(stores):
     until(lambda: other.running(task_id(1)) == {0: note})
     one.drop_output(task_id(1))
     until(lambda: other.running(task_id(1)) == {})
+
+
+def test_the_output_of_many_is_dropped_and_that_of_others_stays(stores):
+    one, other, _ = stores
+    places = [(task_id(n), number) for n in (0, DROPPED) for number in (1, 10)]
+    one.append_output(
+        [Chunk(task=id_, number=n, stream="stdout", offset=0, data=b"x") for id_, n in places]
+    )
+    one._progress.drop([(task_id(n), 1) for n in range(DROPPED + 1)])
+    one._progress.write()
+    assert [other.output(*place, "stdout", 0, 9) for place in places] == [b"", b"x", b"", b"x"]
+
+
+def test_a_read_meets_a_task_once_though_another_judicator_changes_it_meanwhile(
+    stores, replica_set
+):
+    held = stores[0].add([task(n, replicas=(running("e1"),)) for n in range(tasks.MANY)])
+    found = Database(replica_set.client, NAME)["tasks"].find({"held": "e1"}, batch_size=2)
+    first = next(found)
+    assert all(stores[1].apply(held))
+    assert sorted(d["_id"] for d in (first, *found)) == [one.id for one in held]
 
 
 # -- faults of the servers ---------------------------------------------------------------
@@ -400,7 +422,7 @@ def test_unknown_fields_of_a_task_survive_what_an_older_judicator_writes(stores,
     whole = msgspec.msgpack.decode(stored["document"])
     assert (whole["mood"], whole["spec"]["colour"]) == ("good", "blue")
     assert [r.get("weight") for r in whole["replicas"]] == [[1, 2], 3, None]
-    assert [r["executor"] for r in whole["replicas"]] == ["e1", "e2", None]
+    assert [r.get("executor") for r in whole["replicas"]] == ["e1", "e2", None]
 
 
 def test_unknown_fields_of_a_batch_survive_too(stores, replica_set):
@@ -418,8 +440,7 @@ def test_a_task_of_an_older_version_is_read_and_becomes_one_of_this(stores, repl
     one, *_ = stores
     one.add([task(1)])
     older = msgspec.to_builtins(task(1), builtin_types=(bytes,))
-    for name in ("barred", "disputed_by", "judging", "parameters"):
-        del older[name]
+    assert not older.keys() & {"barred", "disputed_by", "judging", "parameters"}
     written_by_another(replica_set, "tasks", task_id(1), older)
     assert one.get([task_id(1)]) == {task_id(1): task(1)}
     assert one.apply([task(1)]) == [True]
