@@ -32,7 +32,7 @@ from accord.core.errors import (
     Superseded,
     TooLarge,
 )
-from accord.core.executor import Credit, ExecutorState, Isolation
+from accord.core.executor import MOST_AHEAD, Credit, ExecutorState, Isolation
 from accord.core.ids import (
     BatchId,
     Digest,
@@ -1053,10 +1053,11 @@ class _Trusting:
         greedy, other = Machine(judicator, "e1", slots=1), Machine(judicator, "e2")
         for machine in (greedy, other):
             machine.hello()
-        judicator.add([a_new() for _ in range(40)])
+        most = 2 * (1 + MOST_AHEAD)
+        judicator.add([a_new() for _ in range(most + 6)])
         while greedy.poll(vacant=40, memory=1 << 60).assign:
             pass
-        assert len(greedy.held) == 34
+        assert len(greedy.held) == most
         other.take(6)
         first = Call(partial(greedy.poll, vacant=9, memory=1 << 60, wait=LONG))
         clock.wait_for_wait(LONG)
