@@ -229,6 +229,15 @@ def test_two_hundred_silent_connections_hold_up_nobody():
                 assert client.ping() == PONG
 
 
+def test_connections_that_are_silent_have_no_thread():
+    with serving() as server, contextlib.ExitStack() as stack:
+        before = threading.active_count()
+        for _ in range(100):
+            stack.enter_context(raw(server.address))
+            assert pinged(stack.enter_context(raw(server.address)))
+        assert threading.active_count() < before + 50
+
+
 def test_two_hundred_held_polls_hold_up_nobody_and_are_all_answered():
     service = Scripted()
     with serving(service) as server, contextlib.ExitStack() as stack:

@@ -34,19 +34,11 @@ FEED_WAIT = 3600.0
 FEW = 16
 """Polls are parked if more than so many are held."""
 
-Wake = Callable[[], None]
-
 
 class Poll:
     """One held poll. Its fields change under the lock of Polls."""
 
-    def __init__(
-        self,
-        reporter: Reporter,
-        room: Room,
-        size: Callable[[str], Room | None],
-        lock: threading.Lock,
-    ) -> None:
+    def __init__(self, reporter: Reporter, room: Room, size: Callable[[str], Room | None]) -> None:
         self.reporter = reporter
         self.executor = reporter.name
         self.room = room
@@ -55,9 +47,8 @@ class Poll:
         """The room that is left after what is promised."""
         self.size = size
         """Returns the room that work of a queue takes; None where the executor cannot take it."""
-        self.changed = threading.Condition(lock)
-        self.wake: Wake | None = None
-        """While it is parked: has it taken up again."""
+        self.wake: Callable[[], None] | None = None
+        """While it waits, in its thread or parked: ends that."""
         self.promised: list[str] = []
         """The queues of what it may take, one for each replica; ``ANY`` where that is not known."""
         self.tried: frozenset[ExecutorName] = frozenset()
@@ -66,7 +57,8 @@ class Poll:
         """Something that its executor holds was written."""
         self.error: AccordError | None = None
         """Why it must not go on."""
-        self.left = threading.Event()
+        self.left: threading.Event | None = None
+        """The next poll of its executor waits for this."""
 
     @property
     def marked(self) -> bool:
@@ -75,7 +67,8 @@ class Poll:
 
     def notify(self) -> None:
         wake, self.wake = self.wake, None
-        (wake or self.changed.notify_all)()
+        if wake is not None:
+            wake()
 
 
 class Polls:
@@ -91,20 +84,22 @@ class Polls:
 
     def enter(self, reporter: Reporter, room: Room, size: Callable[[str], Room | None]) -> Poll:
         """Hold a poll. An older one of the same executor has ended its last look when this returns."""
-        poll = Poll(reporter, room, size, self._lock)
+        poll = Poll(reporter, room, size)
         with self._lock:
             older = self._held.pop(reporter.name, None)
             self._held[reporter.name] = poll
             if older is not None:
+                older.left = left = threading.Event()
                 self._end(older, Superseded(executor=reporter.name))
         if older is not None:
-            self._clock.wait_event(older.left, TURN)
+            self._clock.wait_event(left, TURN)
         return poll
 
     def leave(self, poll: Poll) -> None:
         """End holding it. What was promised to it and not looked for goes to others."""
-        poll.left.set()
         with self._lock:
+            if poll.left is not None:
+                poll.left.set()
             if self._held.get(poll.executor) is poll:
                 del self._held[poll.executor]
             for class_ in poll.promised:
@@ -120,7 +115,7 @@ class Polls:
             poll.free = poll.room
             return marks
 
-    def wait(self, poll: Poll, until: float, wake: Wake | None = None) -> bool | None:
+    def wait(self, poll: Poll, until: float, wake: Callable[[], None] | None = None) -> bool | None:
         """Wait for a mark, until that monotonic time. Return False where there is none.
 
         With ``wake`` it may park the poll instead, and return None. It is to be called again then.
@@ -134,7 +129,9 @@ class Polls:
                 if wake is not None and len(self._held) > FEW:
                     poll.wake = wake
                     return None
-                self._clock.wait(poll.changed, left)
+                changed = threading.Condition(self._lock)
+                poll.wake = changed.notify_all
+                self._clock.wait(changed, left)
             return True
 
     # -- others --------------------------------------------------------------------------

@@ -42,7 +42,7 @@ from accord.judicator import live_input
 from accord.judicator.changes import RESULT, result_bytes, task_bytes
 from accord.judicator.claims import ASSIGN_BYTES, Claims, Grant, assignment
 from accord.judicator.connections import Key, Reporter
-from accord.judicator.polls import Poll, Wake
+from accord.judicator.polls import Poll
 from accord.judicator.reading import STREAMS
 from accord.judicator.shared import Shared
 from accord.ports.reports import (
@@ -97,7 +97,7 @@ class Reporting:
 
     def report(self, report: Report) -> Orders:
         parking = report.parking if isinstance(report, ServedPoll) else Parking(None)
-        rest, parking.rest = parking.rest or self._answer(report, parking.wake), None
+        rest, parking.rest = parking.rest or self._answer(report, parking), None
         try:
             seconds = next(rest)
         except StopIteration as done:
@@ -106,7 +106,7 @@ class Reporting:
         parking.rest = rest
         raise Parked(seconds)
 
-    def _answer(self, report: Report, wake: Wake | None) -> Generator[float, None, Orders]:
+    def _answer(self, report: Report, parking: Parking) -> Generator[float, None, Orders]:
         """Return the answer to a report. Yields the seconds that are left whenever a poll is parked."""
         now = self._store.now()
         reporter = self._registrations.admit(report, now)
@@ -117,15 +117,15 @@ class Reporting:
         orders = Orders(sequence=report.sequence, stored=stored, output_stored=output_stored)
         if not report.poll:
             return orders
-        return (yield from self._hold(report, reporter, orders, now, wake))
+        return (yield from self._hold(report, reporter, orders, now, parking))
 
     # -- polls ---------------------------------------------------------------------------
 
     def _hold(
-        self, report: Report, reporter: Reporter, orders: Orders, came: float, wake: Wake | None
+        self, report: Report, reporter: Reporter, orders: Orders, came: float, parking: Parking
     ) -> Generator[float, None, Orders]:
-        until = self._clock.monotonic() + min(max(finite(report.wait), 0.0), LONGEST_WAIT)
-        held = 0.0
+        held = parking.unread
+        until = self._clock.monotonic() + min(max(finite(report.wait), 0.0), LONGEST_WAIT) - held
         vacant = 0 if report.draining else max(0, report.vacant)
         named = _Named(tuple((held.task, held.number) for held in report.holds), came)
         room = room_of(self._current(reporter).info, vacant, report.memory)
@@ -135,10 +135,10 @@ class Reporting:
             while True:
                 marked, tried = self._polls.take(poll)
                 orders = self._look(poll, named, orders, look or marked, tried)
-                if _says_something(orders, reporter, self._store.now()):
+                if _says_something(orders, reporter, self._store.now):
                     return self._told(orders, reporter, held)
                 began = self._clock.monotonic()
-                while (awaited := self._polls.wait(poll, until, wake)) is None:
+                while (awaited := self._polls.wait(poll, until, parking.wake)) is None:
                     yield until - self._clock.monotonic()
                 held += self._clock.monotonic() - began
                 if not awaited:
@@ -176,6 +176,9 @@ class Reporting:
 
     def _compare(self, reporter: Reporter, named: _Named) -> Difference:
         held = self._store.held_by(reporter.name)
+        if not held and not named.keys:
+            reporter.holding = frozenset()
+            return Difference()
         here = {task.id for task in held}
         elsewhere = {id_ for id_, _ in named.keys if id_ not in here}
         others = self._store.get(list(elsewhere)) if elsewhere else {}
@@ -209,14 +212,15 @@ class Reporting:
 
     def _told(self, orders: Orders, reporter: Reporter, held: float) -> Orders:
         """Note what is told, and when it was first."""
-        now = self._store.now()
-        recent = {k: t for k, t in reporter.told.items() if now - t < REPEAT_CANCEL}
-        reporter.told = {key: recent.get(key, now) for key in orders.cancel}
+        if orders.cancel or reporter.told:
+            now = self._store.now()
+            recent = {k: t for k, t in reporter.told.items() if now - t < REPEAT_CANCEL}
+            reporter.told = {key: recent.get(key, now) for key in orders.cancel}
         return msgspec.structs.replace(orders, held=held)
 
 
-def _says_something(orders: Orders, reporter: Reporter, now: float) -> bool:
-    fresh = [k for k in orders.cancel if now - reporter.told.get(k, 0.0) >= REPEAT_CANCEL]
+def _says_something(orders: Orders, reporter: Reporter, now: Callable[[], float]) -> bool:
+    fresh = [k for k in orders.cancel if now() - reporter.told.get(k, 0.0) >= REPEAT_CANCEL]
     return bool(orders.assign or orders.stored or fresh)
 
 
@@ -273,6 +277,8 @@ class ReportIntake:
 
     def take(self, report: Report, reporter: Reporter, now: float) -> tuple[tuple[Key, ...], bool]:
         """Take what the report brings; what of it is stored, and whether its output is."""
+        if not (report.progress or report.output or report.complete):
+            return (), True
         self._progress(report.progress, reporter, now)
         output = self._output(report.output, reporter)
         stored = self._ends(report.executor, report.complete, now)

@@ -91,6 +91,8 @@ class Parking:
     def __init__(self, wake: Callable[[], None] | None) -> None:
         self.wake = wake
         """The judicator calls it to be asked again. It does not block. None: nobody would ask."""
+        self.unread = 0.0
+        """Seconds for which the server left the poll unread. They count as held."""
         self.rest: Generator[float, None, Orders] | None = None
         """What the judicator has still to do for the poll that waits here."""
 

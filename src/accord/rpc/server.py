@@ -28,7 +28,7 @@ from accord.ports.clock import Clock
 from accord.ports.judicator import Judicator
 from accord.ports.reports import Connections, Parked, Parking, Report, ServedPoll
 from accord.rpc import dispatch
-from accord.rpc.binary import Frame, Malformed
+from accord.rpc.binary import Malformed
 from accord.rpc.dispatch import RpcRequest
 from accord.rpc.frames import FRAME, NOT_NOW, BadFrameLength, Cut, Frames
 from accord.rpc.observing import CallObserver
@@ -55,7 +55,6 @@ _SPARE = 256
 """Open files that are left to the rest of the process."""
 
 _log = logs.get("rpc")
-_FREE = contextlib.nullcontext()
 
 
 class ServedJudicator(Judicator, Connections, Protocol):
@@ -81,12 +80,9 @@ class _Allowance:
         self._changed = threading.Condition()
         self._queue: deque[object] = deque()
 
-    def share(self, size: int) -> contextlib.AbstractContextManager[None]:
-        """Have ``size`` bytes. Raises TimeoutError where others hold on to theirs."""
-        return _FREE if size <= SMALL else self._share(size)
-
     @contextlib.contextmanager
-    def _share(self, size: int) -> Iterator[None]:
+    def share(self, size: int) -> Iterator[None]:
+        """Have ``size`` bytes. Raises TimeoutError where others hold on to theirs."""
         self._have(size)
         try:
             yield
@@ -128,10 +124,11 @@ class _Connection:
         """True while a thread attends to it."""
         self.news = False
         """True if that thread is to look again."""
-        self.readable = False
         self.due = False
-        """True if that is because of a tick."""
-        self.muted = False
+        """True if a tick is among the news."""
+        self.readable = False
+        self.muted: float | None = None
+        """The monotonic time since which it is not read, until the next tick."""
         self.expected = math.inf
         """The monotonic time by which it must begin a frame."""
         self.ended = False
@@ -206,7 +203,8 @@ class RpcServer:
         self._parsing = threading.Lock()
         self._listener: socket.socket | None = None
         self._accepting: threading.Thread | None = None
-        self._changed = threading.Condition()
+        self._lock = threading.Lock()
+        self._changed = threading.Condition(self._lock)
         self._connections: dict[int, _Connection] = {}
         """By the numbers of their sockets."""
         self._full = False
@@ -286,47 +284,36 @@ class RpcServer:
             self._clock.wait(self._changed, 1.0)
 
     def _begin(self, sock: socket.socket, peer: str) -> None:
-        if self._security is None:
-            self._admit(sock, peer)
-            return
-        try:  # the handshake is the business of the workers
-            secure = self._security.context().wrap_socket(sock, True, do_handshake_on_connect=False)
-        except OSError as error:
-            sock.close()
-            extra = {"action": "dropped", "peer": peer, "why": str(error)}
-            _log.warning("A connection was dropped", extra=extra)
-            return
-        self._admit(secure, peer)
-
-    def _admit(self, sock: socket.socket, peer: str) -> None:
-        frames, number = Frames(sock, self._stall, self._clock.monotonic), sock.fileno()
-        parking = Parking(partial(self._workers.wake, number))
-        connection = _Connection(sock, peer, frames, self._service, parking)
-        sock.setblocking(False)
-        with self._changed:
-            full = len(self._connections) >= self._most
-            if not full:
-                self._connections[number] = connection
-            news, self._full = full and not self._full, full
+        full = len(self._connections) >= self._most
+        if full and not self._full:
+            extra = {"action": "full", "connections": self._most, "peer": peer}
+            _log.warning("There are too many connections; new ones are closed", extra=extra)
+        self._full = full
         if full:
             sock.close()
-            if news:
-                extra = {"action": "full", "connections": self._most, "peer": peer}
-                _log.warning("There are too many connections; new ones are closed", extra=extra)
             return
         try:
             tune(sock)
-            self._expect(connection)
-            self._workers.watch(sock)
+            if self._security is not None:  # the handshake is the business of the workers
+                context = self._security.context()
+                sock = context.wrap_socket(sock, True, do_handshake_on_connect=False)
+            sock.setblocking(False)
+            frames, number = Frames(sock, self._stall, self._clock.monotonic), sock.fileno()
+            parking = Parking(partial(self._workers.wake, number))
+            connection = _Connection(sock, peer, frames, self._service, parking)
+            with self._lock:  # so that its first news finds it
+                self._workers.watch(sock)
+                self._connections[number] = connection
+                self._expect(connection)
         except OSError as error:
-            self._not_served(connection, str(error))
-            self._end(connection)
+            sock.close()
+            _dropped(peer, error)
 
     # -- the workers ---------------------------------------------------------------------
 
     def _attend(self, number: int, events: int) -> None:
         """Do what there is to do on a connection, or leave word for the thread that is at it."""
-        with self._changed:
+        with self._lock:
             connection = self._connections.get(number)
             if connection is None:
                 return
@@ -349,13 +336,13 @@ class RpcServer:
         goes_on = False
         try:
             while self._converse(connection):
-                with self._changed:
+                with self._lock:
                     connection.busy, connection.news = connection.news, False
                     if not connection.busy:
                         goes_on = True
                         return
         except (Malformed, BadFrameLength, TimeoutError) as error:
-            self._not_served(connection, str(error))
+            _dropped(connection.peer, error)
         except (Cut, OSError) as error:  # the client is gone, which is its right
             extra = {"action": "ended", "peer": connection.peer, "why": str(error)}
             _log.debug("A connection ended", extra=extra)
@@ -369,14 +356,16 @@ class RpcServer:
         if connection.parked and not connection.ended:
             answer = self._answer(connection, connection.parked)
             if answer and due:  # its executor is idle, and the next poll can wait for the next tick
-                connection.muted = True
+                connection.muted = self._clock.monotonic()
                 self._workers.mute(connection.sock, muted=True)
                 self._workers.later(connection.sock.fileno(), 0.0)
             self._send(connection, answer)
-        if muted:
-            connection.readable, connection.muted = True, False
+        if muted is not None:
+            connection.readable, connection.muted = True, None
+            connection.parking.unread = self._clock.monotonic() - muted
         self._read_all(connection)
-        if muted:
+        if muted is not None:
+            connection.parking.unread = 0.0
             self._workers.mute(connection.sock, muted=False)
         if connection.expected <= self._clock.monotonic():
             raise TimeoutError("it has said nothing")
@@ -425,8 +414,11 @@ class RpcServer:
             raise BadFrameLength("its certificate has expired")
         if stranger and size > SMALL:
             raise BadFrameLength(f"a frame of {size} bytes from a node without a certificate")
-        with self._large.share(size):
-            answer = self._answer(connection, self._read(connection, connection.frames.body(size)))
+        if size <= SMALL:
+            answer = self._answer(connection, self._read(connection, size))
+        else:
+            with self._large.share(size):
+                answer = self._answer(connection, self._read(connection, size))
         self._send(connection, answer)
         if stranger:
             self._expect(connection)
@@ -435,13 +427,16 @@ class RpcServer:
         connection.expected = self._clock.monotonic() + self._first
         self._workers.later(connection.sock.fileno(), self._first)
 
-    def _read(self, connection: _Connection, frame: Frame) -> RpcRequest:
-        # One large frame at a time, so that what they unfold to does not add up.
-        with _FREE if len(frame) <= SMALL // 16 else self._parsing:
+    def _read(self, connection: _Connection, size: int) -> RpcRequest:
+        frame = connection.frames.body(size)
+        if size <= SMALL // 16:
             request = dispatch.parse(frame)
+        else:
+            with self._parsing:  # one at a time, so that what frames unfold to does not add up
+                request = dispatch.parse(frame)
         if report := request.report:
             connection.brought(report)
-            if report.wait and len(frame) <= SMALL:  # a large one keeps its share while it waits
+            if report.wait and size <= SMALL:  # a large one keeps its share while it waits
                 fields = msgspec.structs.asdict(report)
                 request.arguments[0] = ServedPoll(**fields, parking=connection.parking)
         return request
@@ -460,13 +455,11 @@ class RpcServer:
         return answer
 
     def _send(self, connection: _Connection, answer: bytes) -> None:
-        if answer:
+        if len(answer) > SMALL:
             with self._large.share(len(answer)):
                 connection.frames.send(answer)
-
-    def _not_served(self, connection: _Connection, why: str) -> None:
-        extra = {"action": "dropped", "peer": connection.peer, "why": why}
-        _log.warning("A connection was dropped", extra=extra)
+        elif answer:
+            connection.frames.send(answer)
 
     def _end(self, connection: _Connection) -> None:
         connection.left()
@@ -475,6 +468,11 @@ class RpcServer:
             del self._connections[connection.sock.fileno()]
             connection.sock.close()
             self._changed.notify_all()
+
+
+def _dropped(peer: str, why: Exception) -> None:
+    extra = {"action": "dropped", "peer": peer, "why": str(why)}
+    _log.warning("A connection was dropped", extra=extra)
 
 
 def _let_read(sock: socket.socket) -> None:

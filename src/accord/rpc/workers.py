@@ -1,4 +1,4 @@
-"""The threads of a server: as many as there are sockets with work, and one more that waits.
+"""The threads of a server: as many as there are sockets with work, and a few that wait.
 
 All idle threads wait in one epoll, so the one that the kernel wakes does the work itself. What is not urgent
 is gathered for a tick, and one thread does it in a row: that costs a third, because threads that work at
@@ -22,10 +22,10 @@ READABLE = select.EPOLLIN
 HANG_UP = select.EPOLLRDHUP | select.EPOLLHUP | select.EPOLLERR
 WOKEN, DUE = 0, 1 << 20
 """Events beside those of epoll: see ``wake`` and ``later``."""
-TICK = 0.1
+TICK = 0.2
 """Seconds by which ``later`` may be late."""
-SPARE = 5.0
-"""Seconds after which a thread without work ends, unless it is the last."""
+SPARE, KEPT = 5.0, 4
+"""Seconds after which a thread without work ends, unless fewer than so many others wait."""
 _HELPERS = 8
 """Threads that are added in each tick while the work of an earlier one is left."""
 _BACKLOG = -1
@@ -48,7 +48,7 @@ class Workers:
         self._threads = self._idle = 0
         self._stopped = False
         self._woken: deque[int] = deque()
-        self._later: defaultdict[int, set[int]] = defaultdict(set)
+        self._later: defaultdict[int, dict[int, None]] = defaultdict(dict)
         """By the number of the tick."""
         self._due: deque[int] = deque()
         self._epoll = select.epoll()
@@ -78,7 +78,7 @@ class Workers:
         """Have a socket attended to in the first tick after so many seconds."""
         with self._lock:
             first = not self._later
-            self._later[int((self._clock.monotonic() + seconds) / TICK) + 1].add(number)
+            self._later[int((self._clock.monotonic() + seconds) / TICK) + 1][number] = None
         if first:
             self._ticks.kick()
 
@@ -94,7 +94,7 @@ class Workers:
         with self._lock:
             helpers = _HELPERS if self._due else 1  # a peer or the store may hold up a thread
             for over in [one for one in self._later if one <= tick]:
-                self._due += self._later.pop(over)
+                self._due += reversed(self._later.pop(over))
             pause = TICK - since if self._later or self._due else _LONG
         for _ in range(min(helpers, len(self._due))):
             self.wake(_BACKLOG)
@@ -132,7 +132,7 @@ class Workers:
             self._idle -= 1
             last, more = not self._idle, False
             if self._stopped or not found:
-                return last and not self._stopped
+                return self._idle < KEPT and not self._stopped
             ((number, events),) = found
             if number == self._bell:
                 number, events, more = self._woken.popleft(), WOKEN, bool(self._woken)

@@ -25,7 +25,8 @@ def enter(polls: Polls, name: str = "e1", vacant: int = 1, fits: str = "c") -> P
 
 
 @pytest.fixture
-def polls() -> Polls:
+def polls(monkeypatch: pytest.MonkeyPatch) -> Polls:
+    monkeypatch.setattr("accord.judicator.polls.TURN", 0.0)  # no thread is there to leave
     return Polls(FakeClock())
 
 
@@ -85,7 +86,6 @@ def test_work_that_was_passed_on_is_not_offered_to_those_who_tried(polls: Polls)
 
 def test_a_poll_that_was_ended_says_why(polls: Polls) -> None:
     older = enter(polls)
-    older.left.set()
     newer = enter(polls)
     with pytest.raises(Superseded):
         polls.take(older)
@@ -102,7 +102,6 @@ def test_ending_spares_the_poll_of_the_line_that_is_named(polls: Polls) -> None:
 
 def test_leaving_does_not_remove_the_successor(polls: Polls) -> None:
     older = enter(polls)
-    older.left.set()
     newer = enter(polls)
     polls.leave(older)
     polls.offer("c")
