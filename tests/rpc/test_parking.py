@@ -10,12 +10,13 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from msgspec.structs import asdict
 
 from accord.clock import SystemClock
 from accord.core.errors import Forbidden, Superseded
 from accord.core.ids import ExecutorName
 from accord.judicator import polls
-from accord.ports.reports import Orders
+from accord.ports.reports import Orders, Parking, ServedPoll
 from accord.rpc.methods import METHODS, Declared
 from accord.rpc.pool import secured
 from accord.rpc.workers import DUE, Workers
@@ -116,16 +117,25 @@ def test_parked_polls_have_no_thread_and_each_gets_work(lot: Lot) -> None:
 
 
 def test_it_is_answered_when_its_time_is_over_and_the_next_one_is_heard(lot: Lot) -> None:
-    sock = lot.park("e1", wait=0.01)
-    lot.clock.advance(0.01)
-    assert orders(sock).assign == ()
+    sock = lot.connect("e1")
+    for _ in range(3):
+        lot.park("e1", wait=1.0, on=sock)
+        lot.clock.advance(1.0)
+        assert orders(sock).assign == ()
     lot.park("e1", on=sock)
     lot.service.add([a_new()])
-    given = orders(sock)
-    assert given.assign
-    assert given.held > 0, "the time for which it lay unread is no part of the way"
+    assert orders(sock).assign
     sock.sendall(framed(METHODS["authority"].request(2, [])))
     assert receive(sock), "it is read at once again"
+
+
+def test_the_time_for_which_it_lay_unread_counts_as_held(lot: Lot) -> None:
+    """Else its executor would take the judicator for far away, and ask for too much."""
+    lot.connect("e1")
+    parking = Parking(None)
+    parking.unread = 0.25
+    poll = ServedPoll(**asdict(a_report(poll=True, wait=0.25)), parking=parking)
+    assert lot.service.report(poll).held == 0.25
 
 
 def test_a_call_that_was_sent_behind_it_is_answered_after_it(lot: Lot) -> None:
