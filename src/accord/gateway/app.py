@@ -105,7 +105,7 @@ def make_app(judicator: Judicator, settings: Settings, clock: Clock, ids: Ids) -
     app.register_blueprint(pages.blueprint)
     for name in settings.gateway.doors:
         app.register_blueprint(_DOORS[name])
-    metrics.install(app)
+    app.register_blueprint(metrics.blueprint)
     return app
 
 
