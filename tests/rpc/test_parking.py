@@ -125,8 +125,9 @@ def test_it_is_answered_when_its_time_is_over_and_the_next_one_is_heard(lot: Lot
     lot.park("e1", on=sock)
     lot.service.add([a_new()])
     assert orders(sock).assign
-    sock.sendall(framed(METHODS["authority"].request(2, [])))
-    assert receive(sock), "it is read at once again"
+    for _ in range(50):
+        sock.sendall(framed(METHODS["ping"].request(2, [])))
+        assert receive(sock), "it is read at once again"
 
 
 def test_the_time_for_which_it_lay_unread_counts_as_held(lot: Lot) -> None:
