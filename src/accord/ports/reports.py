@@ -92,6 +92,8 @@ class Parking(msgspec.Struct, eq=False):
     """The judicator calls it to be asked again. It does not block. None: nobody would ask."""
     rest: Generator[float, None, Orders] | None = None
     """What the judicator has still to do for the poll that waits here."""
+    unread: float = 0.0
+    """Seconds for which the server left the poll unread. They count as held."""
 
     def clear(self) -> None:
         """Give up the poll that waits here, if one does."""
