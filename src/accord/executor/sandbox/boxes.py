@@ -310,12 +310,12 @@ class LinuxBox:
 
     def _send(self, head: Sequence[bytes], chunks: Iterable[bytes]) -> BoxFrame:
         with self._talking():
-            self._started.connection.send(*head)
+            self._started.connection.send(*head, more=True)
             try:
                 for chunk in chunks:
                     for at in range(0, len(chunk), frames.LARGEST_CHUNK):
                         self._started.connection.send(
-                            b"data", chunk[at : at + frames.LARGEST_CHUNK]
+                            b"data", chunk[at : at + frames.LARGEST_CHUNK], more=True
                         )
             finally:
                 self._started.connection.send(b"end")

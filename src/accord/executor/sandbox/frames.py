@@ -21,6 +21,8 @@ LARGEST_FRAME = 8 << 20
 LARGEST_CHUNK = 64 << 10
 """Bytes of a file in one frame."""
 _MOST_FDS = 16
+_MOST_HELD = 2000
+"""Bytes that every socket delivers in one piece: the head of a frame must not be cut."""
 _LENGTH = struct.Struct("!I")
 _CREDENTIALS = struct.Struct("3i")
 _BESIDE = _socket.CMSG_SPACE(4 * _MOST_FDS) + _socket.CMSG_SPACE(_CREDENTIALS.size)
@@ -53,6 +55,7 @@ class FrameSocket:
     def __init__(self, sock: _socket.socket) -> None:
         self.socket = sock
         self._timeout = sock.gettimeout()
+        self._held = b""
 
     def set_timeout(self, seconds: float) -> None:
         """Set how many seconds a call may wait from now on."""
@@ -60,13 +63,18 @@ class FrameSocket:
             self.socket.settimeout(seconds)
             self._timeout = seconds
 
-    def send(self, *fields: bytes, fds: Sequence[int] = ()) -> None:
-        """Send a frame. Raises ConnectionBroken where nobody is there to read it."""
+    def send(self, *fields: bytes, fds: Sequence[int] = (), more: bool = False) -> None:
+        """Send a frame. With ``more`` a short one without descriptors waits for the next, so that the other
+        end wakes only once. Raises ConnectionBroken where nobody is there to read it.
+        """
         payload = b"".join([_LENGTH.pack(len(field)) + field for field in fields])
         if len(payload) > LARGEST_FRAME:
             raise ConnectionBroken(f"a frame of {len(payload)} bytes")
         beside = [(_socket.SOL_SOCKET, _socket.SCM_RIGHTS, struct.pack(f"{len(fds)}i", *fds))]
-        whole = _LENGTH.pack(len(payload)) + payload
+        whole, self._held = self._held + _LENGTH.pack(len(payload)) + payload, b""
+        if more and len(whole) <= _MOST_HELD:
+            self._held = whole
+            return
         try:
             sent = self.socket.sendmsg([whole], beside if fds else [])
             if sent < len(whole):

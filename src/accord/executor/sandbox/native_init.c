@@ -58,7 +58,7 @@ static unsigned char *put_number(unsigned char *at, uint32_t number)
 /* The length of the next frame with its head, where it has that verb; it stays unread. */
 static size_t next_is(int connection, const char *verb)
 {
-    unsigned char head[12];
+    unsigned char head[16]; /* two lengths and the longest verb */
     size_t length = strlen(verb), size;
     ssize_t got;
     do
