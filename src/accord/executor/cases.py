@@ -56,6 +56,8 @@ _NUMPY = re.compile(rb"^[ \t]*(?:import|from)[ \t]+numpy\b", re.MULTILINE)
 """Within a line, else it would take hours for a program of empty lines."""
 _WORTH_IT = 3
 """Cases for which a box is made that has a module already."""
+_SMALL, _FEW = 64 << 10, 30
+"""Up to these bytes and cases, to write a file for each case takes less time than to save and watch it."""
 
 replace = msgspec.structs.replace
 
@@ -82,6 +84,14 @@ def preloads_of(spec: Spec, read: Callable[[Content], Iterable[bytes]]) -> str:
     return "numpy" if _NUMPY.search(b"".join(read(source.files[_PROGRAM]))) else ""
 
 
+def _is_small(spec: Spec) -> bool:
+    """Return whether a few cases need no more than one small file of the task."""
+    if spec.compile or spec.data or (spec.source and spec.source.zip) or len(spec.cases) > _FEW:
+        return False
+    sizes = [file.size for file in spec.source.files.values()] if spec.source else []
+    return len(sizes) <= 1 and sum(sizes) <= _SMALL
+
+
 class CaseRun(CheckedRun):
     """The run of one case. ``ended`` is called once, then ``forget``."""
 
@@ -101,12 +111,18 @@ class CaseRun(CheckedRun):
         self.stuck: str | None = None
         """The reason why a box could not be emptied; None where all could."""
 
+    def _open(self) -> Box:
+        self._box = box = super()._open()
+        if self._saved is None:
+            self._place(box)
+        return box
+
     def ended(self, box: Box | None) -> Result:
         """Run it, in this box if there is one, where all is prepared. Raises what keeps it from running."""
         try:
             self._box = box
             if box is None:
-                self._box = box = self._open()
+                box = self._open()
             else:
                 self._tools.jobs.attach(self._job, box)
             result = self._steps(box)
@@ -126,7 +142,7 @@ class CaseRun(CheckedRun):
             raise SandboxError(stuck)
         self.forget()
         self._files.clear()
-        self._box = box = self._open()
+        box = self._open()
         self._spec = replace(self._spec, execute=replace(self._spec.execute, stdin=stdin))
         result = self._steps(box)
         one, other = before.execute, result.execute
@@ -207,8 +223,8 @@ class CasesRun(ReplicaRun):
     def __init__(self, tools: Tools, slot: int, job: Job, assignment: Assignment) -> None:
         super().__init__(tools, slot, job, assignment)
         self.tools, self.assignment = tools, assignment
-        self.prepared = self._folder / "prepared"
-        """All that a program finds in its work directory."""
+        self.prepared: Path | None = None
+        """All that a program finds in its work directory, if that is saved."""
         self.of_problem = False
         """True if the tests are those of a problem."""
         self.hidden: frozenset[int] = frozenset()
@@ -254,7 +270,8 @@ class CasesRun(ReplicaRun):
         if verdict is not Verdict.OK:
             return Result(verdict=verdict, compile=compiled, points=0.0 if self._tests else None)
         number = len(self._spec.cases)
-        if number * passes_of(self._spec) > 1:
+        if number * passes_of(self._spec) > 1 and not _is_small(self._spec):
+            self.prepared = self._folder / "prepared"
             save_directory(box, self.prepared, self._disk)
         streams = [self._capture(name) for name in _STREAMS]
         self._started = True
@@ -264,7 +281,7 @@ class CasesRun(ReplicaRun):
             self._run_part(part, self._slot)
         for ended in self._waiting.values():  # they come after the first that failed
             ended.run.forget()
-        for path in (self.prepared, *self._folder.glob(f"{JUDGES}*")):
+        for path in filter(None, (self.prepared, *self._folder.glob(f"{JUDGES}*"))):
             path.unlink(missing_ok=True)
         if self._error is not None:
             raise self._error

@@ -115,6 +115,27 @@ def test_cases_use_the_free_slots_and_their_results_keep_the_order(slots: Slots)
     assert found.execute.stdout.inline == b"123?"
 
 
+@pytest.mark.parametrize(("names", "saved"), [(("a",), False), (("a", "b"), True)])
+def test_each_case_finds_the_files_and_a_single_small_one_is_not_saved_for_that(
+    slots: Slots, tmp_path: Path, names: tuple[str, ...], saved: bool
+) -> None:
+    ready = threading.Event()
+    source = Source(files=dict.fromkeys(names, content(b"x")))
+    slots.cases({name: Act(until=ready) for name in (b"1", b"2", b"3")}, source=source)
+    slots.running("cat", "cat", "cat")
+    assert [box.files for box in slots.sandbox.boxes] == [dict.fromkeys(names, b"x")] * 3
+    assert any(tmp_path.rglob("prepared")) == saved
+    ready.set()
+    slots.end()
+
+
+@pytest.mark.parametrize("quorum", [1, 2])
+def test_replicas_that_are_compared_share_no_interpreter(slots: Slots, quorum: int) -> None:
+    slots.cases({b"1": Act()}, min_quorum=quorum, target_replicas=quorum)
+    slots.end()
+    assert [one.own_interpreter for one in slots.sandbox.boxes[0].commands] == [quorum > 1]
+
+
 def test_a_task_that_comes_gets_a_slot_at_once_and_the_case_is_run_again(slots: Slots) -> None:
     ready = threading.Event()
     slots.cases({name: Act(echo_stdin=True, until=ready) for name in (b"1", b"2", b"3")})
