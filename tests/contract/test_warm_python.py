@@ -96,6 +96,19 @@ def test_a_program_does_the_same(what, sandbox):
     assert one[1] or one[2] or one[0].exit_code, "it shows nothing"
 
 
+@pytest.mark.parametrize("what", [what for what in PROGRAMS if what != "modules"])
+def test_a_program_does_the_same_where_a_module_is_there_already(what, sandbox):
+    """It brings threading and random along, as numpy does, which not every machine has."""
+    found = []
+    for own in (True, False):
+        box = sandbox.open(0, DISK, user="ann", preloads="multiprocessing.heap")
+        box.write("main.py", [f"import multiprocessing.heap\n{PROGRAMS[what]}".encode()])
+        ran, *said = ended(box, own_interpreter=own)
+        box.close()
+        found.append((ran.exit_code, ran.signal, *said))
+    assert found[1] == found[0]
+
+
 @pytest.mark.parametrize(
     "env",
     [{"PYTHONHASHSEED": "0"}, {"LANG": "C"}, {"PATH": "/nowhere:/usr/bin"}, {"HOME": "/tmp"}],
@@ -159,6 +172,29 @@ for fd in range(3, 50):
     )
     with pytest.raises(SandboxError, match="has ended"):
         ended(box)
+    box.close()
+
+
+def test_a_program_that_runs_to_its_last_line_copies_no_memory_only_to_free_it(sandbox):
+    def faults(program):
+        box = sandbox.open(0, DISK, user="ann")
+        box.write("main.py", [program])
+        counts = Path(f"/proc/{box.init}/stat")
+        before = int(counts.read_text().split()[10])  # of its children
+        ended(box)
+        after = int(counts.read_text().split()[10])
+        box.close()
+        return after - before
+
+    assert faults(b"pass") < 0.9 * faults(b"raise SystemExit")
+
+
+def test_a_file_is_written_without_a_fork(sandbox):
+    box = sandbox.open(0, DISK, user="ann")
+    box.write("main.py", [b"import os; print(os.getpid())"])
+    before = int(ended(box)[1])
+    box.write("other", [b"x" * 200_000])
+    assert int(ended(box)[1]) == before + 1
     box.close()
 
 

@@ -33,6 +33,8 @@ __all__ = ["begin", "main"]  # the second is for boxes whose init starts no prog
 _PR_SET_DUMPABLE = 4
 _CLOSE_RANGE = 436
 _CLEARED = ("sys", "builtins", "__main__")
+_UNTRIED = (3, 14)
+"""The first version of Python of which nobody has seen that ``_has_returned`` is right."""
 
 
 def begin(before: Collection[str], fd: int, library: int, preloaded: int) -> None:
@@ -47,15 +49,18 @@ def begin(before: Collection[str], fd: int, library: int, preloaded: int) -> Non
         for name in [name for name in sys.modules if name not in before]:
             del sys.modules[name]
         gc.collect()
-        program = sys.modules["__main__"]
-        kept = [one for one in gc.get_objects() if one is not program and one is not vars(program)]
+        end = _End([name for name in before if name not in _CLEARED], _ctypes.dlsym(libc, "exit"))
+        os.register_at_fork(after_in_child=end)
+        free = {id(one) for one in gc.get_referrers(end)} | {id(end)}
+        kept = [one for one in gc.get_objects() if id(one) not in free]
         kept.append(kept)
         gc.freeze()
+        atexit.register(end.begin)
+        _renew_main()
 
     try:
         connection = serve(fd, PLACES, library, Confinement(), settle, preloaded)
         _become(connection, syscall)
-        atexit.register(_spare, [name for name in before if name not in _CLEARED])
     except ConnectionBroken:
         os._exit(1)  # also of a fork that answers for us
     except BaseException as error:  # noqa: BLE001 - else Python would go on to run main.py as the init
@@ -91,7 +96,6 @@ def _become(connection: FrameSocket, syscall: int) -> None:
     sys.argv[1:] = words
     if hasattr(sys, "orig_argv"):  # since Python 3.10
         sys.orig_argv[2:] = words
-    _renew_main()
     _open_streams()
     _renew_preloaded()
 
@@ -121,12 +125,6 @@ def _renew_preloaded() -> None:
         sys.modules["numpy.random"].seed()
 
 
-def _spare(names: Collection[str]) -> None:
-    """Take the modules that Python starts with out of its sight when it ends: to clear them copies memory."""
-    for name in names:
-        sys.modules.pop(name, None)
-
-
 def _open_streams() -> None:
     """Open them as Python does at its start: what they are to is known only now."""
     for fd, name in enumerate(("stdin", "stdout", "stderr")):
@@ -140,3 +138,54 @@ def _open_streams() -> None:
         stream.mode = mode  # type: ignore[misc]
         setattr(sys, name, stream)
         setattr(sys, f"__{name}__", stream)
+
+
+class _End:
+    """Spares a fork the part of Python's end that only frees memory: each page would be copied for it.
+
+    Python lets go of the hooks for forks when all modules are gone. This is one, so it learns of that moment.
+    """
+
+    __call__ = int
+
+    def __init__(self, modules: Collection[str], leave: int) -> None:
+        self._modules = modules
+        self._leave = leave
+        self._succeeds = False
+
+    def begin(self) -> None:
+        """Take the modules that Python starts with out of its sight, and see if the exit code will be 0."""
+        for name in self._modules:
+            sys.modules.pop(name, None)
+        self._succeeds = _has_returned() and _flushed()
+
+    def __del__(self) -> None:
+        if self._succeeds:
+            gc.callbacks.clear()
+            gc.collect()
+            _ctypes.call_function(self._leave, (0,))
+
+
+def _has_returned() -> bool:
+    """Return True if main.py ran to its last line. Python then takes two names from it, but not after
+    ``sys.exit``. Nothing else tells the exit code.
+    """
+    names = getattr(sys.modules.get("__main__"), "__dict__", {})
+    return (
+        sys.version_info < _UNTRIED
+        and type(names.get("__loader__")).__name__ == "SourceFileLoader"
+        and not names.keys() & {"__file__", "__cached__"}
+        and not hasattr(sys, "last_type")
+    )
+
+
+def _flushed() -> bool:
+    """Return True if all that was printed is written. Else the exit code may be 120."""
+    try:
+        for stream in (sys.stdout, sys.stderr):
+            if type(stream) is not io.TextIOWrapper:
+                return False
+            stream.flush()
+    except (AttributeError, OSError, ValueError):  # Python will find the same, and tell
+        return False
+    return True
