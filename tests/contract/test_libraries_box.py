@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shutil
 import threading
 
@@ -12,7 +13,7 @@ from accord.clock import SystemClock
 from accord.config import SandboxSettings
 from accord.core.languages import AIDS, PRESETS
 from accord.core.limits import COMPILE_DEFAULTS
-from accord.executor.libraries import Libraries, aid
+from accord.executor.libraries import HEADERS, Libraries, aid
 from accord.executor.sandbox.boxes import LinuxSandbox
 from accord.executor.toolchains import Toolchain, environment
 from accord.ports.sandbox import Command, Kept
@@ -26,6 +27,8 @@ PROGRAMS = {
 }
 USED = {"cpp": "! /", "java": "source: shared objects file (top)"}
 """What the compiler says when it uses the library."""
+COMPILER = {"cpp": "/cc1plus", "java": "/lib/modules"}
+"""The file by which a new compiler is noticed."""
 LOOK = {"cpp": ("-H",), "java": ("-Xlog:class+load",)}
 
 
@@ -43,6 +46,8 @@ def test_a_compiler_makes_the_same_with_what_was_compiled_ahead(language, tmp_pa
         libraries = Libraries(tmp_path / "libraries", sandbox, SystemClock())
         place = libraries.of(preset, preset.compile, Toolchain(), "1", threading.Event())
         assert place is not None
+        (watched,) = tmp_path.glob(f"libraries/*/{HEADERS}")
+        assert re.search(rf"{COMPILER[language]} \d+ \d+$", watched.read_text())
         found = []
         for first in ((), ("bash", "-c", waiting.use, place)):
             box = sandbox.open(0, COMPILE_DEFAULTS.disk, libraries.mounts)

@@ -89,6 +89,9 @@ def _all_files(compiler: str, pattern: str) -> str:
 
 QUICK_JAVA = ("-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1")
 """Flags by which short programs in Java, such as compilers, take less time."""
+_JAVA = ("java", "-XX:+UseSerialGC", "-XX:-UsePerfData", "-XX:CompileThresholdScaling=5")
+"""Short programs spend a third of their time on compiling methods that they hardly call again. With these
+flags that begins some thousand calls later, which long programs do not notice."""
 _JAVA_COMPILER = ("java", *QUICK_JAVA, f"{AIDS}/Compile.java")
 _JAVA_ARCHIVE = f"""set -e
 echo 'class Main {{ public static void main(String[] a) {{ System.out.println("" + 1); }} }}' > Main.java
@@ -97,6 +100,7 @@ jar cf {AIDS}/compile.jar -C /tmp/compile .
 touch -d @1000000000 {AIDS}/compile.jar
 java {" ".join(QUICK_JAVA)} -XX:ArchiveClassesAtExit=compile.jsa -cp {AIDS}/compile.jar Compile
 mv {AIDS}/compile.jar .
+echo "$(dirname "$(realpath "$(command -v java)")")/../lib/modules" > headers
 rm -r {AIDS} Main.* main.*"""
 """The JVM accepts the archive only with the same jar file: its path, size and time of the last change."""
 _C_FLAGS = ("-O2", "-fopenmp", "-Wl,--as-needed", "-DONLINE_JUDGE")
@@ -105,6 +109,7 @@ _CPP_HEADERS = """set -e
 mkdir -p bits/stdc++.h.gch
 echo '#include <bits/stdc++.h>' > /tmp/all.cpp
 g++ "$@" -M /tmp/all.cpp | grep -o '/[^ ]*' | grep -v ^/tmp/ > headers
+g++ -print-prog-name=cc1plus >> headers
 cp "$(grep /bits/stdc++.h$ headers)" bits/
 g++ "$@" -x c++-header bits/stdc++.h -o bits/stdc++.h.gch/all"""
 
@@ -204,7 +209,7 @@ PRESETS: Mapping[str, Preset] = {
                 'exec "${@:1:$#-1}" -XX:SharedArchiveFile="$0/compile.jsa" '
                 f"-cp {AIDS}/compile.jar Compile",
             ),
-            run=("java", "-XX:+UseSerialGC", "-DONLINE_JUDGE=true", "-cp", ".", "@main.class.txt"),
+            run=(*_JAVA, "-DONLINE_JUDGE=true", "-cp", ".", "@main.class.txt"),
             probe=("javac", "-version"),
         ),
         Preset(
@@ -216,7 +221,7 @@ PRESETS: Mapping[str, Preset] = {
             package="kotlin",
             compile=(*_KOTLINC, "main.kt"),
             compile_all=(*_KOTLINC, "."),
-            run=("java", "-XX:+UseSerialGC", "-jar", "main.jar"),
+            run=(*_JAVA, "-jar", "main.jar"),
             probe=("bash", "-c", "kotlinc -version 2>&1 | grep -o 'kotlinc-.*'"),  # after warnings
             env={"JAVA_OPTS": f"-Xmx1024M {' '.join(QUICK_JAVA)}"},
         ),

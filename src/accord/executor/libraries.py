@@ -33,7 +33,7 @@ SHOWN = "/libraries"
 """Where programs see them, in boxes that can show a folder at another place. Below /tmp, where the folder may
 lie, a box could not be emptied and used again."""
 HEADERS = "headers"
-"""The file that lists what a library was made from. It is made again when one of them has changed."""
+"""The file that lists the headers and the compiler of a library. It is made again when one has changed."""
 _MOST_FILES = 20_000
 _MOST_BYTES = 1024 * MIB
 _MOST_LIBRARIES = 8
