@@ -143,6 +143,11 @@ def assert_cheap(among: Store, call: Callable[[], object], *, walks: bool = Fals
         assert walks or keys <= 2 * returned + 70, answer["command"]
 
 
+def drop_output(store: MongoStore) -> None:
+    store.drop_output(task_id(1))
+    store._progress.write()
+
+
 CALLS: dict[str, Callable[[MongoStore], object]] = {
     "get": lambda s: s.get([task_id(1), task_id(2)]),
     "add": lambda s: s.add([task(MANY + 1, key="new")]),
@@ -171,7 +176,7 @@ CALLS: dict[str, Callable[[MongoStore], object]] = {
     "running": lambda s: s.running(task_id(1)),
     "output": lambda s: s.output(task_id(1), 0, "stdout", 0, 99),
     "output_sizes": lambda s: s.output_sizes(task_id(1), 0),
-    "drop_output": lambda s: (s.drop_output(task_id(1)), s._progress.write()),
+    "drop_output": drop_output,
     "token_by_hash": lambda s: s.token_by_hash("x"),
     "token_by_id": lambda s: s.token_by_id(TokenId("x")),
     "users": lambda s: s.users(),
