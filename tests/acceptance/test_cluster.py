@@ -107,8 +107,9 @@ def test_what_a_user_has_stored_is_counted_until_it_is_purged(client: Client) ->
     before = used()
     task = client.run("print('y' * 5_000_000)", language="python")
     until(lambda: used() > before + 5_000_000, 60.0, what="the result counts")
+    most = used()  # files of the test before may have been counted only now
     client.purge(task.id)
-    until(lambda: used() < before + 1_000_000, 60.0, what="the purged result counts no more")
+    until(lambda: used() < most - 4_000_000, 60.0, what="the purged result counts no more")
     disk = client.storage()
     assert 0 < disk["disk_reserve"] < disk["disk_free"] <= disk["disk_size"]
 
