@@ -20,7 +20,7 @@ from accord.ports.store import Chunk
 from accord.stores.sqlite import SqliteStore, database
 from accord.stores.sqlite.database import Ballast, connect, migrate, migrations
 from accord.stores.sqlite.queues import KEPT
-from accord.stores.sqlite.writer import WriterThread
+from accord.stores.sqlite.writer import WritingConnection
 from tests.support.clock import FakeClock
 from tests.support.samples import START, batch, batch_id, running, succeeded, task, task_id
 from tests.support.together import in_background, together
@@ -227,7 +227,7 @@ class Recorder:
         )
         self.commits = 0
         self.db.set_trace_callback(self._count)
-        self.writer = WriterThread(self.db, Ballast(path.parent))
+        self.writer = WritingConnection(self.db, Ballast(path.parent))
         self.held, self.go_on = threading.Event(), threading.Event()
         self.first = in_background(lambda: self.writer.do(self._hold))
         self.held.wait()
@@ -373,7 +373,7 @@ def test_on_a_full_disk_the_ballast_goes_and_no_write_is_lost(tmp_path):
     ballast = Room(tmp_path, db)
     ballast.keep()
     assert (tmp_path / "ballast").stat().st_size > 0
-    writer = WriterThread(db, ballast)
+    writer = WritingConnection(db, ballast)
     insert = "INSERT INTO t VALUES (zeroblob(100000))"
     assert writer.do(lambda db: db.execute(insert).rowcount) == 1
     assert not (tmp_path / "ballast").exists()

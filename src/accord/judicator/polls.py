@@ -85,7 +85,7 @@ class Polls:
         self._held: dict[ExecutorName, Poll] = {}
         self._closed = False
 
-    # -- the poll's own thread -----------------------------------------------------------
+    # -- who serves the poll -------------------------------------------------------------
 
     def enter(
         self, reporter: Reporter, room: Room, size: Callable[[str], Room | None], idle: int = 0

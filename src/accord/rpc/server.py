@@ -443,7 +443,7 @@ class RpcServer:
 
     def _answer(self, connection: _Connection, request: RpcRequest) -> bytes:
         """Return the answer; nothing if the call is parked."""
-        assert connection.permitted is not None  # noqa: S101  # see _converse
+        assert connection.permitted is not None  # noqa: S101  # see _read_all
         try:
             answer = dispatch.answer(connection.permitted, request, self._watch)
         except Parked as parked:

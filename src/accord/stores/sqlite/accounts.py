@@ -20,7 +20,7 @@ from accord.stores.shared import (
     same_executor,
 )
 from accord.stores.sqlite.database import Readers
-from accord.stores.sqlite.writer import WriterThread
+from accord.stores.sqlite.writer import WritingConnection
 
 _read_user = Reader(User)
 _read_token = Reader(Token)
@@ -44,7 +44,7 @@ CREDIT = "SELECT kind, name, amount FROM credit ORDER BY kind, name"
 class SqliteAccounts:
     """The part of the store that keeps them."""
 
-    def __init__(self, writer: WriterThread, readers: Readers) -> None:
+    def __init__(self, writer: WritingConnection, readers: Readers) -> None:
         self._writer = writer
         self._readers = readers
         self._known = ExecutorReader()

@@ -16,7 +16,7 @@ from accord.core.replica import Phase
 from accord.ports.store import Chunk, Running
 from accord.stores.shared import PLAIN, Dropped
 from accord.stores.sqlite.database import Readers
-from accord.stores.sqlite.writer import WriterThread
+from accord.stores.sqlite.writer import WritingConnection
 
 _read_running = Reader(Running)
 
@@ -49,7 +49,7 @@ SIZES = (
 class SqliteOutput:
     """The part of the store that keeps them."""
 
-    def __init__(self, writer: WriterThread, readers: Readers) -> None:
+    def __init__(self, writer: WritingConnection, readers: Readers) -> None:
         self._writer = writer
         self._readers = readers
         with readers.one() as db:

@@ -19,7 +19,7 @@ import msgspec
 from accord.core.ids import TaskId
 from accord.ports.clock import Clock
 from accord.stores.sqlite.database import Readers
-from accord.stores.sqlite.writer import WriterThread
+from accord.stores.sqlite.writer import WritingConnection
 
 AGAIN = 10.0
 """Seconds between two looks at all queues."""
@@ -168,7 +168,7 @@ class QueueNumbers:
     sometimes clears away those in which nobody waits. Any thread may call this.
     """
 
-    def __init__(self, writer: WriterThread, clock: Clock) -> None:
+    def __init__(self, writer: WritingConnection, clock: Clock) -> None:
         self._writer = writer
         self._clock = clock
         self._lock = threading.Lock()

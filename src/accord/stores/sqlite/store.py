@@ -47,7 +47,7 @@ from accord.stores.sqlite.database import (
 )
 from accord.stores.sqlite.output import SqliteOutput
 from accord.stores.sqlite.queues import QueueNumbers
-from accord.stores.sqlite.writer import WriterThread
+from accord.stores.sqlite.writer import WritingConnection
 
 _read_batch = Reader(Batch)
 _PAGES = ("freelist_count", "page_size")
@@ -69,7 +69,7 @@ class SqliteStore(SqliteAccounts, SqliteOutput, Store):
         db = _opened(path, clock)
         self._folder = path.parent
         self._ballast = Ballast(path.parent)
-        writer, readers = WriterThread(db, self._ballast), Readers(path)
+        writer, readers = WritingConnection(db, self._ballast), Readers(path)
         SqliteAccounts.__init__(self, writer, readers)
         SqliteOutput.__init__(self, writer, readers)
         self._classes = QueueNumbers(self._writer, clock)

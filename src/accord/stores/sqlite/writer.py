@@ -76,7 +76,7 @@ def _grouped(jobs: Sequence[_Job[Any]]) -> Iterator[list[_Job[Any]]]:
         yield others
 
 
-class WriterThread:
+class WritingConnection:
     """Owns the writing connection, which ``close`` closes. When the disk is full, ``ballast`` makes room."""
 
     def __init__(self, db: sqlite3.Connection, ballast: Ballast) -> None:
