@@ -18,19 +18,26 @@ from typing import Any
 from accord.client import Client
 from accord.clock import SystemClock
 from accord.config import SandboxSettings
-from accord.core.ids import ExecutorName, RegistrationId, TaskId, ulid
-from accord.core.lifecycle import Assimilated, Claimed, Event, Reported, decide, submitted
-from accord.core.limits import CAPS, Limits
-from accord.core.policy import Policy
-from accord.core.replica import Result, StepResult, Verdict
-from accord.core.rules import check_task
-from accord.core.task import NewTask, Spec, Step
-from accord.core.user import LOCAL_USER
-from accord.core.view import index_of
-from accord.executor.sandbox.boxes import LinuxSandbox
+from accord.core.lifecycle.admission import check_task
+from accord.core.lifecycle.state_machine import (
+    Assimilated,
+    Claimed,
+    Event,
+    Reported,
+    decide,
+    submitted,
+)
+from accord.core.lifecycle.status import index_of
+from accord.core.model.ids import ExecutorName, RegistrationId, TaskId, ulid
+from accord.core.model.limits import CAPS, Limits
+from accord.core.model.policy import Policy
+from accord.core.model.replica import Result, StepResult, Verdict
+from accord.core.model.task import NewTask, Spec, Step
+from accord.core.model.user import LOCAL_USER
 from accord.executor.toolchains import environment
 from accord.ports.sandbox import Command
 from accord.rpc.client import RemoteJudicator
+from accord.sandbox.linux import LinuxSandbox
 from benchmarks.echo import BATCH, CLIENTS, ROUNDS, SINGLES, TASKS, control
 from benchmarks.simulated import executors, platform
 

@@ -14,9 +14,9 @@ import time
 
 from accord.clock import SystemClock
 from accord.config import SandboxSettings
-from accord.core.limits import MIB, Limits
-from accord.executor.sandbox.boxes import LinuxSandbox
+from accord.core.model.limits import MIB, Limits
 from accord.ports.sandbox import Command
+from accord.sandbox.linux import LinuxSandbox
 
 PAIRS = 1000
 DISK = 256 * MIB

@@ -18,8 +18,8 @@ from pathlib import Path
 import psutil
 from tests.support.clusters import RunningCluster
 
-from accord.boot.layout import processes
-from accord.cli.local import Cluster
+from accord.boot.data_dir import processes
+from accord.cli.admin.local_cluster import Cluster
 from accord.client import Client
 from benchmarks.echo import batch_rate, control, echo, latencies
 from benchmarks.idle import waiting

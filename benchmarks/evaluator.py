@@ -28,13 +28,13 @@ from tests.support.servers import replica_set
 from tests.support.shared_cluster import Cluster
 
 from accord.clock import SystemClock, SystemIds
-from accord.core.assignment import Queue, room_of
-from accord.core.executor import Executor
-from accord.core.ids import TaskId, UserName
-from accord.core.limits import MIB
-from accord.core.policy import Policy
-from accord.core.task import Requires, Task
-from accord.judicator.evaluator import Evaluator
+from accord.core.model.ids import TaskId, UserName
+from accord.core.model.limits import MIB
+from accord.core.model.policy import Policy
+from accord.core.model.task import Requires, Task
+from accord.core.scheduling.executor import Executor
+from accord.core.scheduling.matching import Queue, room_of
+from accord.judicator.scheduler.evaluator import Evaluator
 from accord.ports.store import Store
 from accord.stores.mongodb.store import MongoStore
 from accord.stores.sqlite import SqliteStore

@@ -20,10 +20,10 @@ from tests.support.scripted_sandbox import Act, ScriptedSandbox
 
 from accord.clock import SystemClock, SystemIds
 from accord.config import ExecutorSettings, Settings
-from accord.core.executor import Pace
-from accord.core.ids import UserName
-from accord.core.limits import Limits
-from accord.core.task import NewTask, Spec, Step
+from accord.core.model.ids import UserName
+from accord.core.model.limits import Limits
+from accord.core.model.task import NewTask, Spec, Step
+from accord.core.scheduling.executor import Pace
 from accord.executor.service import ExecutorService
 from accord.judicator.service import JudicatorService
 from accord.judicator.signing import StoreSigner

@@ -1,8 +1,8 @@
 """How many wrong results are accepted, and what it costs: ``python -m benchmarks.integrity``.
 
 A hundred thousand tasks over a thousand simulated executors, some of which err, lie together or
-vanish, under several policies of redundancy. Every task lives by ``accord.core.lifecycle``, trust
-by ``accord.core.reliability`` and ``accord.core.reliability``; simulated are only the executors, the
+vanish, under several policies of redundancy. Every task lives by ``accord.core.lifecycle.state_machine``, trust
+by ``accord.core.scheduling.reputation`` and ``accord.core.scheduling.reputation``; simulated are only the executors, the
 choice among those that are idle, and time. The docs (explanation/trust.md) say what is assumed.
 
 Figures are of the tasks of the last half, and over all seeds; the whole run stands beside them.
@@ -26,14 +26,15 @@ import msgspec
 from rich.console import Console
 from rich.table import Table
 
-from accord.core import lifecycle, reliability
-from accord.core.assignment import occupied
-from accord.core.ids import ExecutorName, RegistrationId, TaskId, UserName
-from accord.core.limits import EXECUTE_DEFAULTS
-from accord.core.policy import Policy
-from accord.core.reliability import AuditPolicy, Kind, Lesson, Reliability, TrustPolicy
-from accord.core.replica import ReplicaState, Result, StepResult, Verdict, content
-from accord.core.task import NewTask, Redundancy, Spec, Step, Task, quorum_of
+from accord.core.lifecycle import state_machine as lifecycle
+from accord.core.model.ids import ExecutorName, RegistrationId, TaskId, UserName
+from accord.core.model.limits import EXECUTE_DEFAULTS
+from accord.core.model.policy import Policy
+from accord.core.model.replica import ReplicaState, Result, StepResult, Verdict, content
+from accord.core.model.task import NewTask, Redundancy, Spec, Step, Task, quorum_of
+from accord.core.scheduling import reputation as reliability
+from accord.core.scheduling.matching import occupied
+from accord.core.scheduling.reputation import AuditPolicy, Kind, Lesson, Reliability, TrustPolicy
 
 EXECUTORS = 1000
 RATE = 4.0

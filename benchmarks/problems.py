@@ -17,18 +17,18 @@ from functools import partial
 import msgspec
 from tests.support.samples import succeeded
 
+from accord.apps.problems.handler import ENTRIES, version_key
+from accord.apps.problems.model import GroupOutline, Version, entry_of
 from accord.client import Client
 from accord.config import Settings
-from accord.core.documents import encode
-from accord.core.ids import ProblemName, UserName
-from accord.core.pack import TestGroup, TestSet, described, packed
-from accord.core.problem import GroupOutline, Version, entry_of
-from accord.core.replica import Content, content
-from accord.core.task import Case, Task
-from accord.judicator.problems import ENTRIES, version_key
+from accord.core.grading.case_pack import TestGroup, TestSet, described, packed
+from accord.core.model.ids import ProblemName, UserName
+from accord.core.model.replica import Content, content
+from accord.core.model.serialization import encode
+from accord.core.model.task import Case, Task
 from accord.ports.blobs import Blobs
 from accord.ports.store import Store
-from accord.stores.opening import opened
+from accord.stores.factory import opened
 from benchmarks.echo import platform
 
 PROBLEMS, TESTS = 35_000, 20

@@ -17,15 +17,15 @@ from tests.support.judicator_parts import a_new
 from tests.support.memory.store import MemoryStore
 from tests.support.samples import executor
 
-from accord.core.executor import Executor
-from accord.core.lifecycle import Claimed, Event, Reported, decide, submitted
-from accord.core.policy import Policy
-from accord.core.reliability import TrustPolicy, granted
-from accord.core.replica import Result, StepResult, Verdict
-from accord.core.task import Task
-from accord.judicator.claims import Quotas
-from accord.judicator.connections import ExecutorCache
-from accord.judicator.reputation import Reputation
+from accord.core.lifecycle.state_machine import Claimed, Event, Reported, decide, submitted
+from accord.core.model.policy import Policy
+from accord.core.model.replica import Result, StepResult, Verdict
+from accord.core.model.task import Task
+from accord.core.scheduling.executor import Executor
+from accord.core.scheduling.reputation import TrustPolicy, granted
+from accord.judicator.scheduler.claims import Quotas
+from accord.judicator.state.executor_sessions import ExecutorCache
+from accord.judicator.state.reputation import Reputation
 
 TASKS = 20_000
 PORTION = 32

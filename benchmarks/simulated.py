@@ -57,7 +57,7 @@ class Served:
 @contextmanager
 def platform(where: str | None = None) -> Iterator[Served]:
     """Bring one up."""
-    from accord.cli.platform import free_ports
+    from accord.cli.admin.launcher import free_ports
 
     (port,) = free_ports(1)
     with tempfile.TemporaryDirectory(dir=where) as data:
@@ -140,9 +140,9 @@ class Simulated:
     """One simulated executor."""
 
     def __init__(self, judicator: str, name: str, vacant: int) -> None:
-        from accord.core.executor import ExecutorInfo, Isolation
-        from accord.core.ids import ExecutorName, RegistrationId
-        from accord.core.replica import Result, StepResult, Verdict, content
+        from accord.core.model.ids import ExecutorName, RegistrationId
+        from accord.core.model.replica import Result, StepResult, Verdict, content
+        from accord.core.scheduling.executor import ExecutorInfo, Isolation
         from accord.rpc.client import RemoteJudicator
 
         dial = dial_as(name)

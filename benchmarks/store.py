@@ -27,9 +27,9 @@ from tests.support import servers
 from tests.support.samples import ended, running, task
 
 from accord.clock import SystemClock, SystemIds
-from accord.core.ids import ExecutorName
-from accord.core.task import NEVER, Task
-from accord.core.view import Query, Status
+from accord.core.lifecycle.status import Query, Status
+from accord.core.model.ids import ExecutorName
+from accord.core.model.task import NEVER, Task
 from accord.ports.store import Store
 from accord.stores.mongodb.store import MongoStore
 from accord.stores.sqlite import SqliteStore

@@ -18,9 +18,10 @@ import typer.main
 
 from accord import config
 from accord.cli import settings
-from accord.cli.app import app
-from accord.core import errors, failures, languages, limits, metrics
-from accord.gateway.api.schemas import schemas
+from accord.core.model import errors, failures, languages, limits
+from accord.entrypoints.cli import app
+from accord.gateway.api.intake.schemas import schemas
+from accord.metrics import catalog as metrics
 
 DOCS = Path(__file__).parent
 SAMPLE = DOCS / "reference" / "accord.toml"

@@ -12,7 +12,7 @@ import msgspec
 import pytest
 
 if TYPE_CHECKING:
-    from accord.core.certificate import Verify
+    from accord.core.lifecycle.certificate import Verify
     from tests.support.engine import Engine
     from tests.support.etcds import EtcdServer
     from tests.support.platforms import RunningPlatform
@@ -99,7 +99,7 @@ def verify() -> Verify:
 @pytest.fixture(scope="session")
 def shared_platform(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningPlatform]:
     """``accord up`` in a directory of its own."""
-    from accord.cli.platform import free_ports
+    from accord.cli.admin.launcher import free_ports
     from tests.support.platforms import RunningPlatform
 
     ports = zip(("judicator", "executor"), free_ports(2), strict=True)

@@ -1,6 +1,6 @@
 """``python -m accord``: the command line."""
 
-from accord.cli.main import main
+from accord.entrypoints.main import main
 
 if __name__ == "__main__":
     main()

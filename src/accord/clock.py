@@ -10,8 +10,8 @@ from concurrent.futures import ThreadPoolExecutor, wait
 from typing import TypeVar
 
 from accord import logs
-from accord.core.failures import doubled
-from accord.core.ids import BatchId, TaskId, TokenId, ulid
+from accord.core.model.failures import doubled
+from accord.core.model.ids import BatchId, TaskId, TokenId, ulid
 from accord.ports.clock import Clock
 
 _Asked = TypeVar("_Asked")

@@ -20,14 +20,14 @@ from typing import Any, get_args, get_origin
 
 import msgspec
 
-from accord.core.errors import Invalid
-from accord.core.executor import FASTEST, base_of
-from accord.core.languages import PRESETS
-from accord.core.limits import CAPS, Limits
-from accord.core.policy import Policy
-from accord.core.reliability import MOST_ASKED, AuditPolicy, TrustPolicy
-from accord.core.scaling import Pool
-from accord.core.task import ISOLATION_LEVELS
+from accord.apps.autoscale.planner import Pool
+from accord.core.model.errors import Invalid
+from accord.core.model.languages import PRESETS
+from accord.core.model.limits import CAPS, Limits
+from accord.core.model.policy import Policy
+from accord.core.model.task import ISOLATION_LEVELS
+from accord.core.scheduling.executor import FASTEST, base_of
+from accord.core.scheduling.reputation import MOST_ASKED, AuditPolicy, TrustPolicy
 from accord.ports.sandbox import Mount
 
 _ADDRESS = re.compile(r"(\[[0-9a-fA-F:.]+\]|[^\s:/=,\[\]]+):[0-9]{1,5}")

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from accord.config import Settings
-from accord.stores.opening import opened
+from accord.stores.factory import opened
 from tests.support.platforms import clean_env
 from tests.support.samples import succeeded, task
 

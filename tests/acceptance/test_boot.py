@@ -14,11 +14,11 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from accord.boot import pids
-from accord.boot.keeper import HEALTH_EVERY, HEALTH_STRIKES, READY_POLL, backoff
-from accord.boot.layout import Layout
-from accord.boot.pids import identify
+from accord.boot import pidfile as pids
+from accord.boot.data_dir import Layout
+from accord.boot.pidfile import identify
 from accord.boot.process import RotatingLog
+from accord.boot.service_monitor import HEALTH_EVERY, HEALTH_STRIKES, READY_POLL, backoff
 from accord.boot.supervisor import AlreadyRunning, StartFailed, Supervisor, stop_leftovers
 from accord.clock import SystemClock
 from tests.support.clock import FakeClock
@@ -163,8 +163,8 @@ def test_what_children_print_becomes_json_lines(boot, layout):
 _BOOT = """
 import pathlib, sys, threading
 from accord.clock import SystemClock
-from accord.boot.keeper import HEALTH_EVERY, HEALTH_STRIKES, READY_POLL, backoff
-from accord.boot.layout import Layout
+from accord.boot.service_monitor import HEALTH_EVERY, HEALTH_STRIKES, READY_POLL, backoff
+from accord.boot.data_dir import Layout
 from accord.boot.process import RotatingLog
 from accord.boot.supervisor import Supervisor
 from tests.acceptance.toys import toy

@@ -17,16 +17,16 @@ import httpx
 import psutil
 import pytest
 
-from accord.boot.layout import processes
+from accord.apps.chaos.invariants import violations
+from accord.apps.chaos.workload import Load
+from accord.boot.data_dir import processes
 from accord.boot.mongodb.mongod import answers
-from accord.chaos.history import violations
-from accord.chaos.load import Load
-from accord.cli.failure import UNREACHABLE
-from accord.cli.local import Cluster
+from accord.cli.admin.local_cluster import Cluster
+from accord.cli.errors import UNREACHABLE
 from accord.client import Client
 from accord.clock import SystemClock
-from accord.core.errors import Forbidden, Unavailable
-from accord.core.ids import ExecutorName, RegistrationId
+from accord.core.model.errors import Forbidden, Unavailable
+from accord.core.model.ids import ExecutorName, RegistrationId
 from accord.ports.reports import Report
 from accord.rpc.client import RemoteJudicator
 from accord.rpc.pool import secured

@@ -157,7 +157,7 @@ def test_what_the_platform_refuses_is_told_by_each_call(platform: RunningPlatfor
 def test_the_caller_is_told_why_nothing_begins(
     platform: RunningPlatform, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("accord.client.following._PATIENCE", 0.0)
+    monkeypatch.setattr("accord.client.batch_watcher._PATIENCE", 0.0)
     monkeypatch.setattr(sys, "stderr", said := io.StringIO())
     executor = Executor(platform.url, requires={"tags": ["quantum"]})
     try:

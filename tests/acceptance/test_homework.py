@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from accord.cli.platform import free_ports
+from accord.cli.admin.launcher import free_ports
 from tests.support.platforms import RunningPlatform, clean_env
 
 PAGE = Path(__file__).parents[2] / "docs" / "howto" / "homework.md"

@@ -15,11 +15,11 @@ from pathlib import Path
 import psutil
 import pytest
 
-from accord.chaos.network import Network, missing, run
-from accord.cli.platform import free_ports
-from accord.cli.target import answers
+from accord.apps.chaos.network import Network, missing, run
+from accord.cli.admin.launcher import free_ports
+from accord.cli.connection import answers
 from accord.client import Client, spec
-from accord.core import joining
+from accord.core.cluster import join_token as joining
 from tests.support.platforms import RunningPlatform, clean_env
 from tests.support.waiting import until
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from accord.core.languages import PRESETS
-from accord.gateway.web.forms import samples
+from accord.core.model.languages import PRESETS
+from accord.gateway.web.pages.forms import samples
 from tests.support.absent import absent
 from tests.support.waiting import until
 

@@ -8,7 +8,7 @@ import re
 import psutil
 import pytest
 
-from accord.boot.layout import Layout
+from accord.boot.data_dir import Layout
 from tests.support.platforms import RunningPlatform
 from tests.support.waiting import until
 

@@ -23,9 +23,9 @@ import yaml
 
 from accord.boot.services import ROLES
 from accord.boot.uwsgi import answers
-from accord.cli.app import app
 from accord.cli.settings import settings
 from accord.config import Settings, debug_service, is_loopback, load
+from accord.entrypoints.cli import app
 from tests.support.absent import absent
 from tests.support.published import APIS
 

@@ -9,10 +9,10 @@ from typing import Any
 import pytest
 import typer
 
-from accord.cli.app import app
-from accord.core.replica import ErrorClass, Outcome, ReplicaState, Verdict
-from accord.core.task import ISOLATION_LEVELS
-from accord.core.view import OPEN, Reason, Status
+from accord.core.lifecycle.status import OPEN, Reason, Status
+from accord.core.model.replica import ErrorClass, Outcome, ReplicaState, Verdict
+from accord.core.model.task import ISOLATION_LEVELS
+from accord.entrypoints.cli import app
 
 ROOT = Path(__file__).parents[2]
 PAGES = [

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from accord.core.metrics import METRICS, MetricKind
+from accord.metrics.catalog import METRICS, MetricKind
 
 ROOT = Path(__file__).parents[2]
 ALERTS = ROOT / "deploy" / "prometheus" / "alerts.yml"

@@ -6,13 +6,13 @@ from pathlib import Path
 
 import pytest
 
-from accord.boot.layout import Layout
-from accord.cli.app import app
-from accord.cli.failure import CliError
+from accord.boot.data_dir import Layout
+from accord.cli.errors import CliError
 from accord.config import Settings
-from accord.core.errors import Corrupt, Invalid, Unavailable
-from accord.core.ids import TaskId
-from accord.stores.opening import opened
+from accord.core.model.errors import Corrupt, Invalid, Unavailable
+from accord.core.model.ids import TaskId
+from accord.entrypoints.cli import app
+from accord.stores.factory import opened
 from tests.support.samples import succeeded, task, task_id
 
 NUMBER = 1200

@@ -19,13 +19,14 @@ from typing import ClassVar
 
 import pytest
 
-from accord.cli import mapping, progress
-from accord.cli.failure import CliError
-from accord.cli.mapping import Arguments, Flight, MapJob, filled, job_task, maker, tagged
+from accord.cli import progress
+from accord.cli.errors import CliError
 from accord.cli.progress import PlainLines, ProgressState
-from accord.cli.templates import check_used, finishing, parameters, template
+from accord.cli.user import map as mapping
+from accord.cli.user.batch_params import check_used, finishing, parameters, template
+from accord.cli.user.map import Arguments, Flight, MapJob, filled, job_task, maker, tagged
 from accord.client import AccordClientError, Batch, Client, Unreachable, spec
-from accord.core.parameters import Range
+from accord.core.model.parameters import Range
 from tests.support.clock import FakeClock
 
 # -- parameters ------------------------------------------------------------------------------

@@ -16,17 +16,19 @@ import pytest
 from examples.run import ClientExample, ExpectLines, load_examples, of_client
 
 from accord import __version__
-from accord.cli import app, failure, target
-from accord.cli.failure import CliError
+from accord.apps.problems.course_handler import CourseBook
+from accord.cli import connection as target
+from accord.cli import errors as failure
+from accord.cli.admin.launcher import free_ports
+from accord.cli.admin.users import new_token
+from accord.cli.errors import CliError
 from accord.cli.options import checked, seconds, size, typed
 from accord.cli.output import print_table
-from accord.cli.platform import free_ports
-from accord.cli.tasks import agreement, await_, replica_row
-from accord.cli.users import new_token
+from accord.cli.user.tasks import agreement, await_, replica_row
 from accord.client import Client, Executor, Task, Unauthenticated
-from accord.core.ids import UserName
-from accord.core.user import Role
-from accord.judicator.courses import CourseBook
+from accord.core.model.ids import UserName
+from accord.core.model.user import Role
+from accord.entrypoints import cli as app
 from tests.support.clock import FakeClock, FakeIds
 from tests.support.memory import MemoryStore
 

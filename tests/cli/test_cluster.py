@@ -8,11 +8,11 @@ from itertools import count
 
 import pytest
 
-from accord.cli import local
-from accord.cli.joining import write_tokens
-from accord.cli.local import Cluster
-from accord.core import joining
-from accord.core.errors import Invalid
+from accord.cli.admin import local_cluster as local
+from accord.cli.admin.join_tokens import write_tokens
+from accord.cli.admin.local_cluster import Cluster
+from accord.core.cluster import join_token as joining
+from accord.core.model.errors import Invalid
 from accord.tls.authority import make_authority
 
 

@@ -10,13 +10,13 @@ from typing import Any
 
 import pytest
 
-from accord.core.batch import BatchQuery, BatchSource, BatchStatus, NewBatch
-from accord.core.errors import AlreadyDone, Invalid, KeyReused, NotDone, NotFound
-from accord.core.ids import BatchId, UserName, place
-from accord.core.parameters import Range, Rows, Values
-from accord.core.replica import Result, StepResult, Verdict, content
-from accord.core.task import Assimilation, Redundancy, Spec
-from accord.core.view import Query, Status
+from accord.core.lifecycle.batch import BatchQuery, BatchSource, BatchStatus, NewBatch
+from accord.core.lifecycle.status import Query, Status
+from accord.core.model.errors import AlreadyDone, Invalid, KeyReused, NotDone, NotFound
+from accord.core.model.ids import BatchId, UserName, place
+from accord.core.model.parameters import Range, Rows, Values
+from accord.core.model.replica import Result, StepResult, Verdict, content
+from accord.core.model.task import Assimilation, Redundancy, Spec
 from accord.ports.judicator import Judicator
 from accord.ports.reports import Assignment
 from tests.support.clock import FakeClock

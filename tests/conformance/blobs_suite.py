@@ -10,9 +10,9 @@ import threading
 from collections.abc import Callable, Iterator
 from functools import partial
 
-from accord.core.errors import Invalid, NotFound
-from accord.core.ids import Digest, UserName
-from accord.core.user import LEAST_FILE
+from accord.core.model.errors import Invalid, NotFound
+from accord.core.model.ids import Digest, UserName
+from accord.core.model.user import LEAST_FILE
 from accord.ports.blobs import Blobs
 from accord.ports.clock import Clock
 from tests.support.clock import FakeClock

@@ -8,7 +8,7 @@ from __future__ import annotations
 import threading
 from functools import partial
 
-from accord.core import ids
+from accord.core.model import ids
 from accord.ports.clock import Clock, Ids
 from tests.support.together import in_background, together
 

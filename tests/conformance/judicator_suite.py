@@ -17,10 +17,18 @@ from typing import Any
 import msgspec
 import pytest
 
-from accord.core.activity import Ended
-from accord.core.certificate import CertifiedPart, Verify, check, statement_of
-from accord.core.course import CourseChange
-from accord.core.errors import (
+from accord.apps.problems.course_model import CourseChange
+from accord.apps.problems.model import (
+    Audience,
+    ProblemQuery,
+    Rejudged,
+    ScoresQuery,
+    Version,
+    judged_by,
+)
+from accord.core.lifecycle.certificate import CertifiedPart, Verify, check, statement_of
+from accord.core.lifecycle.status import Query, Status
+from accord.core.model.errors import (
     AlreadyDone,
     Invalid,
     KeyReused,
@@ -32,8 +40,7 @@ from accord.core.errors import (
     Superseded,
     TooLarge,
 )
-from accord.core.executor import MOST_AHEAD, Credit, ExecutorState, Isolation
-from accord.core.ids import (
+from accord.core.model.ids import (
     BatchId,
     Digest,
     ExecutorName,
@@ -43,9 +50,8 @@ from accord.core.ids import (
     TokenId,
     UserName,
 )
-from accord.core.limits import EXECUTE_DEFAULTS, MIB, Limits
-from accord.core.problem import Audience, ProblemQuery, Rejudged, ScoresQuery, Version, judged_by
-from accord.core.replica import (
+from accord.core.model.limits import EXECUTE_DEFAULTS, MIB, Limits
+from accord.core.model.replica import (
     Content,
     ErrorClass,
     Failure,
@@ -55,7 +61,7 @@ from accord.core.replica import (
     Verdict,
     content,
 )
-from accord.core.task import (
+from accord.core.model.task import (
     Case,
     Comparator,
     CsvForm,
@@ -78,8 +84,9 @@ from accord.core.task import (
     Tests,
     TokensComparator,
 )
-from accord.core.user import Role, Token, User, hash_of
-from accord.core.view import Query, Status
+from accord.core.model.user import Role, Token, User, hash_of
+from accord.core.scheduling.activity import Ended
+from accord.core.scheduling.executor import MOST_AHEAD, Credit, ExecutorState, Isolation
 from accord.ports.judicator import Figures, Judicator
 from accord.ports.reports import Assignment, Finished, Held, LiveInput, Orders
 from accord.ports.store import Chunk

@@ -11,9 +11,10 @@ from typing import Any
 
 import pytest
 
-from accord.core.judging import BUILT_IN
-from accord.core.limits import EXECUTE_DEFAULTS
-from accord.core.replica import (
+from accord.core.lifecycle.status import Reason, Status, reason_of
+from accord.core.model.comparison import BUILT_IN
+from accord.core.model.limits import EXECUTE_DEFAULTS
+from accord.core.model.replica import (
     ErrorClass,
     Failure,
     JudgingState,
@@ -24,7 +25,7 @@ from accord.core.replica import (
     Verdict,
     content,
 )
-from accord.core.task import (
+from accord.core.model.task import (
     JsonComparator,
     LinesComparator,
     NumbersComparator,
@@ -34,7 +35,6 @@ from accord.core.task import (
     Step,
     Task,
 )
-from accord.core.view import Reason, Status, reason_of
 from accord.ports.judicator import Judicator
 from accord.ports.reports import Assignment
 from tests.support.clock import FakeClock

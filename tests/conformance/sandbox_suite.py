@@ -19,10 +19,10 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 import msgspec
 
 from accord.clock import SystemClock
-from accord.core.errors import AccordError, Invalid, SandboxError
-from accord.core.executor import Isolation
-from accord.core.limits import MIB, Limits
-from accord.core.replica import Raised
+from accord.core.model.errors import AccordError, Invalid, SandboxError
+from accord.core.model.limits import MIB, Limits
+from accord.core.model.replica import Raised
+from accord.core.scheduling.executor import Isolation
 from accord.ports.sandbox import Box, Command, Kept, Mount, Ran, Sandbox
 from tests.support.archives import Unseekable, entry, hostile_archives, zipped
 

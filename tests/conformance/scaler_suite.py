@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from accord.core.ids import ExecutorName
-from accord.core.scaling import Pool
-from accord.ports.scaler import Scaler
+from accord.apps.autoscale.interface import Scaler
+from accord.apps.autoscale.planner import Pool
+from accord.core.model.ids import ExecutorName
 
 POOL = Pool(name="lab", maximum=8)
 

@@ -13,11 +13,11 @@ from typing import Any
 
 import msgspec
 
-from accord.core.batch import BatchQuery
-from accord.core.dependencies import TELLS, holder
-from accord.core.documents import encode
-from accord.core.executor import Credit, Executor, ExecutorState
-from accord.core.ids import (
+from accord.apps.problems.model import Attempt, ScoresQuery
+from accord.core.lifecycle.batch import BatchQuery
+from accord.core.lifecycle.status import TOTAL_CEILING, Page, Query, Status, index_of
+from accord.core.model.dependencies import TELLS, holder
+from accord.core.model.ids import (
     Digest,
     ExecutorName,
     ProblemName,
@@ -26,10 +26,8 @@ from accord.core.ids import (
     TokenId,
     UserName,
 )
-from accord.core.limits import EXECUTE_DEFAULTS
-from accord.core.problem import Attempt, ScoresQuery
-from accord.core.reliability import Average, Reliability
-from accord.core.replica import (
+from accord.core.model.limits import EXECUTE_DEFAULTS
+from accord.core.model.replica import (
     Content,
     Outcome,
     Phase,
@@ -40,9 +38,11 @@ from accord.core.replica import (
     StepResult,
     Verdict,
 )
-from accord.core.task import Dependency, End, ErrorMask, Spec, Step, Task, Tests
-from accord.core.user import Role, Token, User
-from accord.core.view import TOTAL_CEILING, Page, Query, Status, index_of
+from accord.core.model.serialization import encode
+from accord.core.model.task import Dependency, End, ErrorMask, Spec, Step, Task, Tests
+from accord.core.model.user import Role, Token, User
+from accord.core.scheduling.executor import Credit, Executor, ExecutorState
+from accord.core.scheduling.reputation import Average, Reliability
 from accord.ports.clock import Clock
 from accord.ports.store import Chunk, Feed, KeptValue, Notice, Record, RecordKind, Running, Store
 from tests.conformance.batch_store_suite import BatchStoreSuite

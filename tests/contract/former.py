@@ -17,12 +17,12 @@ import msgspec
 from hypothesis import HealthCheck, Phase, given, settings
 
 from accord import __version__
-from accord.core.batch import Batch
-from accord.core.documents import encode
-from accord.core.executor import Credit, Executor
-from accord.core.reliability import Reliability
-from accord.core.task import Task
-from accord.core.user import Token, User
+from accord.core.lifecycle.batch import Batch
+from accord.core.model.serialization import encode
+from accord.core.model.task import Task
+from accord.core.model.user import Token, User
+from accord.core.scheduling.executor import Credit, Executor
+from accord.core.scheduling.reputation import Reliability
 from accord.ports.store import KeptValue, Running
 from accord.rpc.codec import PATH
 from tests.rpc.values import values

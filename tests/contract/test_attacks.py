@@ -1,6 +1,6 @@
 """What strangers' programs try, and what becomes of it, at every level of isolation that this machine offers.
 
-To add an attack, write a function in ``accord.executor.sandbox.attacks``. The self-test at each executor's
+To add an attack, write a function in ``accord.sandbox.guest.attacks``. The self-test at each executor's
 start tries it, with its control outside, and the first test here does in every kind of box. What needs more
 time or preparation is a test here. Each of those was seen to succeed where its guard is taken away.
 """
@@ -20,12 +20,14 @@ import pytest
 
 from accord.clock import SystemClock
 from accord.config import SandboxSettings
-from accord.core.errors import Invalid, SandboxError
-from accord.core.limits import MIB
-from accord.executor.sandbox import code_bundle, layout, seccomp, selftest
-from accord.executor.sandbox.attacks import ATTACKS, ROOTS
-from accord.executor.sandbox.boxes import LinuxSandbox
+from accord.core.model.errors import Invalid, SandboxError
+from accord.core.model.limits import MIB
 from accord.ports.sandbox import Command
+from accord.sandbox import selftest
+from accord.sandbox.guest.attacks import ATTACKS, ROOTS
+from accord.sandbox.launch import code_bundle, seccomp
+from accord.sandbox.launch import mounts as layout
+from accord.sandbox.linux import LinuxSandbox
 from tests.conformance.sandbox_suite import (
     LIMITS,
     PATH,
@@ -330,10 +332,10 @@ except OSError: pass
 
 STDIN_AS_A_USER = """
 import json, os, tempfile, threading
-from accord.executor.sandbox.boxes import LinuxSandbox
+from accord.sandbox.linux import LinuxSandbox
 from accord.clock import SystemClock
 from accord.config import SandboxSettings
-from accord.core.limits import Limits
+from accord.core.model.limits import Limits
 from accord.ports.sandbox import Command
 made = LinuxSandbox(SandboxSettings(), SystemClock())
 box = made.open(0, 1 << 20)

@@ -13,8 +13,8 @@ from pathlib import Path
 import gridfs
 import pytest
 
-from accord.core.errors import Unavailable
-from accord.core.ids import Digest
+from accord.core.model.errors import Unavailable
+from accord.core.model.ids import Digest
 from accord.stores.mongodb.blobs import GridBlobs
 from accord.stores.sqlite import FileBlobs
 from tests.conformance.blobs_suite import GRACE, MIB, BlobsSuite, digest_of
@@ -113,8 +113,8 @@ import resource, signal, sys
 from pathlib import Path
 from accord.stores.sqlite import FileBlobs
 from accord.clock import SystemClock
-from accord.core.errors import Unavailable
-from accord.core.ids import Digest
+from accord.core.model.errors import Unavailable
+from accord.core.model.ids import Digest
 blobs = FileBlobs(Path(sys.argv[1]), SystemClock())
 signal.signal(signal.SIGXFSZ, signal.SIG_IGN)
 resource.setrlimit(resource.RLIMIT_FSIZE, (4096, 4096))

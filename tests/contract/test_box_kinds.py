@@ -13,21 +13,18 @@ import pytest
 
 from accord.clock import SystemClock
 from accord.config import SandboxSettings
-from accord.core.errors import SandboxError
-from accord.core.limits import MIB
-from accord.executor.sandbox import attacks, box_kinds, cgroup, landlock_launch
-from accord.executor.sandbox.boxes import LinuxSandbox
-from accord.executor.sandbox.diagnose import (
-    HostFacts,
-    better_accounting,
-    better_boxes,
-    diagnose,
-    look,
-)
-from accord.executor.sandbox.launch import BwrapLauncher
-from accord.executor.sandbox.pool import gone
-from accord.executor.sandbox.proc_accounting import descendants, niceness
+from accord.core.model.errors import SandboxError
+from accord.core.model.limits import MIB
 from accord.ports.sandbox import Mount
+from accord.sandbox.accounting import cgroup
+from accord.sandbox.accounting.procfs import descendants, niceness
+from accord.sandbox.diagnose import HostFacts, better_accounting, better_boxes, diagnose, look
+from accord.sandbox.guest import attacks
+from accord.sandbox.launch import backends as box_kinds
+from accord.sandbox.launch import landlock as landlock_launch
+from accord.sandbox.launch.bwrap import BwrapLauncher
+from accord.sandbox.linux import LinuxSandbox
+from accord.sandbox.pool import gone
 from tests.conformance.sandbox_suite import DISK, bash, execute, opened, python
 from tests.contract import ordinary
 
@@ -116,10 +113,8 @@ def test_a_kind_that_was_asked_for_is_not_replaced(no_user_namespaces):
 
 
 def test_a_box_with_a_hole_is_no_reason_to_take_a_worse_one(monkeypatch):
-    monkeypatch.setattr(
-        "accord.executor.sandbox.layout.guarded", lambda: ["--ro-bind", "/", "/host"]
-    )
-    monkeypatch.setattr("accord.executor.sandbox.selftest._secret", _seen_below("/host"))
+    monkeypatch.setattr("accord.sandbox.launch.mounts.guarded", lambda: ["--ro-bind", "/", "/host"])
+    monkeypatch.setattr("accord.sandbox.selftest._secret", _seen_below("/host"))
     made = make()
     try:
         with pytest.raises(SandboxError, match=r"not safe.*read a file of the machine"):
@@ -187,10 +182,10 @@ def test_boxes_have_their_folders_where_every_user_may_make_some(scratch):
 
 EXECUTOR = """
 import os, sys, threading
-from accord.executor.sandbox.boxes import LinuxSandbox
+from accord.sandbox.linux import LinuxSandbox
 from accord.clock import SystemClock
 from accord.config import SandboxSettings
-from accord.core.limits import Limits
+from accord.core.model.limits import Limits
 from accord.ports.sandbox import Command
 settings = SandboxSettings(kind="landlock", scratch=sys.argv[1])
 box = LinuxSandbox(settings, SystemClock(), int(sys.argv[2])).open(0, 1 << 20)
@@ -205,7 +200,7 @@ import json, os
 os.setgroups([])
 os.setresgid(*[{FIRST_UID}] * 3)
 os.setresuid(*[{FIRST_UID}] * 3)
-from accord.executor.sandbox.boxes import LinuxSandbox
+from accord.sandbox.linux import LinuxSandbox
 from accord.clock import SystemClock
 from accord.config import SandboxSettings
 from tests.conformance.sandbox_suite import bash, opened
@@ -470,7 +465,7 @@ def real_version2(monkeypatch):
 
 def test_a_command_runs_in_a_real_group_of_version_2(real_version2, monkeypatch):
     accounting = cgroup.CgroupV2(SystemClock(), real_version2)
-    monkeypatch.setattr("accord.executor.sandbox.boxes.choose_accounting", lambda *_: accounting)
+    monkeypatch.setattr("accord.sandbox.linux.choose_accounting", lambda *_: accounting)
     groups: set[str] = set()
     made = LinuxSandbox(SandboxSettings(kind="bwrap"), SystemClock(), FIRST_UID)
     attach = cgroup._V2Meter.attach
@@ -565,7 +560,7 @@ def test_how_to_have_memory_counted_is_told(machine, command):
 @needs_landlock
 def test_the_doctor_tells_of_a_machine_like_ubuntu(no_user_namespaces, monkeypatch):
     monkeypatch.setattr(box_kinds, "may_mount", lambda: False)
-    monkeypatch.setattr("accord.executor.sandbox.diagnose.look", lambda: UBUNTU)
+    monkeypatch.setattr("accord.sandbox.diagnose.look", lambda: UBUNTU)
     found = diagnose(SandboxSettings(), SystemClock(), FIRST_UID)
     text = "\n".join(f"{finding.what} {finding.detail} {finding.remedy}" for finding in found)
     assert all(finding.ok for finding in found), text
@@ -576,9 +571,7 @@ def test_the_doctor_tells_of_a_machine_like_ubuntu(no_user_namespaces, monkeypat
 def test_the_doctor_tells_what_to_do_where_there_is_no_box(no_user_namespaces, monkeypatch):
     monkeypatch.setattr(box_kinds, "may_mount", lambda: False)
     monkeypatch.setattr(landlock_launch, "landlock_version", lambda: 0)
-    monkeypatch.setattr(
-        "accord.executor.sandbox.diagnose.look", lambda: HostFacts(container="Docker")
-    )
+    monkeypatch.setattr("accord.sandbox.diagnose.look", lambda: HostFacts(container="Docker"))
     found = diagnose(SandboxSettings(), SystemClock(), FIRST_UID)
     assert [finding.what for finding in found if not finding.ok] == ["box"]
     advice = [finding.remedy for finding in found if finding.what == "better boxes"]
@@ -602,7 +595,7 @@ sys.stdin.read()
 """
 _COUNT = """
 import os, sys
-from accord.executor.sandbox import landlock_init
+from accord.sandbox import landlock_init
 os.setresuid(*3 * [int(sys.argv[1])])
 print(landlock_init._threads_of(os.getuid()))
 """

@@ -7,7 +7,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 
-from accord.core.errors import Unavailable
+from accord.core.model.errors import Unavailable
 from accord.stores.etcd.client import NOT_FOUND, Etcd, EtcdRefused, if_absent, if_equal, to_put
 from tests.support.etcds import EtcdServer
 from tests.support.waiting import until

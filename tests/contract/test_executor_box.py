@@ -14,12 +14,12 @@ import pytest
 
 from accord.clock import SystemClock
 from accord.config import LanguageSettings, SandboxSettings
-from accord.core.languages import PRESETS
-from accord.core.limits import Limits
-from accord.core.replica import Result, Verdict, content
-from accord.core.task import Case, ProgramAnswer, Requires, Secret, Source, Spec, Task
-from accord.core.view import Status, status_of
-from accord.executor.sandbox.boxes import LinuxSandbox
+from accord.core.lifecycle.status import Status, status_of
+from accord.core.model.languages import PRESETS
+from accord.core.model.limits import Limits
+from accord.core.model.replica import Result, Verdict, content
+from accord.core.model.task import Case, ProgramAnswer, Requires, Secret, Source, Spec, Task
+from accord.sandbox.linux import LinuxSandbox
 from tests.support.archives import zipped
 from tests.support.builders import a_compile_step, a_spec, a_step, fill
 from tests.support.virtual_platform import PATIENCE, Platform

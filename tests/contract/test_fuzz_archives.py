@@ -18,9 +18,9 @@ from pathlib import Path
 
 import pytest
 
-from accord.executor.sandbox import archive
-from accord.executor.sandbox.archive import BadArchive, Caps
-from accord.executor.sandbox.paths import Folder
+from accord.sandbox.guest import unzip as archive
+from accord.sandbox.guest.safe_paths import Folder
+from accord.sandbox.guest.unzip import BadArchive, Caps
 from tests.contract.wild_archives import wild_archive
 
 CAPS = Caps(size=256 << 10, entries=12, depth=6)

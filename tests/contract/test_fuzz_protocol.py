@@ -19,14 +19,17 @@ import msgspec
 import pytest
 
 from accord.clock import SystemClock
-from accord.core.errors import Invalid, SandboxError
-from accord.core.limits import Limits
-from accord.executor.sandbox import boxes, command_run, frames, launch
-from accord.executor.sandbox.box_kinds import USER_NAMESPACE
-from accord.executor.sandbox.boxes import LinuxBox, LinuxSandbox
-from accord.executor.sandbox.frames import ConnectionBroken
-from accord.executor.sandbox.paths import LISTED
+from accord.core.model.errors import Invalid, SandboxError
+from accord.core.model.limits import Limits
 from accord.ports.sandbox import Box, Command, Kept
+from accord.sandbox import command as command_run
+from accord.sandbox import linux as boxes
+from accord.sandbox.guest import frames
+from accord.sandbox.guest.frames import ConnectionBroken
+from accord.sandbox.guest.safe_paths import LISTED
+from accord.sandbox.launch import bwrap as launch
+from accord.sandbox.launch.backends import USER_NAMESPACE
+from accord.sandbox.linux import LinuxBox, LinuxSandbox
 from tests.conformance.sandbox_suite import DISK, PATH, bash, execute, opened, python
 from tests.contract.test_sandbox import SETTINGS
 from tests.contract.test_sandbox_parts import Liar

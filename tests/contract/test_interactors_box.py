@@ -9,12 +9,12 @@ import pytest
 
 from accord.clock import SystemClock
 from accord.config import SandboxSettings
-from accord.core.checking import score_of
-from accord.core.limits import Limits
-from accord.core.replica import Result, content
-from accord.core.task import Case, Interactor, LinesAnswer, ProgramAnswer, Spec, Task
-from accord.core.view import Status, reason_of, status_of
-from accord.executor.sandbox.boxes import LinuxSandbox
+from accord.core.grading.checks import score_of
+from accord.core.lifecycle.status import Status, reason_of, status_of
+from accord.core.model.limits import Limits
+from accord.core.model.replica import Result, content
+from accord.core.model.task import Case, Interactor, LinesAnswer, ProgramAnswer, Spec, Task
+from accord.sandbox.linux import LinuxSandbox
 from tests.support.builders import a_spec, a_step
 from tests.support.virtual_platform import Platform
 

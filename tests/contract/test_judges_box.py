@@ -10,12 +10,13 @@ import pytest
 
 from accord.clock import SystemClock
 from accord.config import SandboxSettings
-from accord.core import checking
-from accord.core.checking import score_of
-from accord.core.languages import PRESETS
-from accord.core.limits import Limits
-from accord.core.replica import Content, Finding, Result, content
-from accord.core.task import (
+from accord.core.grading import checks as checking
+from accord.core.grading.checks import score_of
+from accord.core.lifecycle.status import Status, reason_of, status_of
+from accord.core.model.languages import PRESETS
+from accord.core.model.limits import Limits
+from accord.core.model.replica import Content, Finding, Result, content
+from accord.core.model.task import (
     Case,
     Form,
     LinesAnswer,
@@ -26,8 +27,7 @@ from accord.core.task import (
     TokensAnswer,
     type_of,
 )
-from accord.core.view import Status, reason_of, status_of
-from accord.executor.sandbox.boxes import LinuxSandbox
+from accord.sandbox.linux import LinuxSandbox
 from tests.support.builders import a_compile_step, a_spec, a_step
 from tests.support.virtual_platform import Platform
 

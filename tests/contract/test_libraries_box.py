@@ -11,12 +11,12 @@ import pytest
 
 from accord.clock import SystemClock
 from accord.config import SandboxSettings
-from accord.core.languages import AIDS, PRESETS
-from accord.core.limits import COMPILE_DEFAULTS
-from accord.executor.libraries import HEADERS, Libraries, aid
-from accord.executor.sandbox.boxes import LinuxSandbox
+from accord.core.model.languages import AIDS, PRESETS
+from accord.core.model.limits import COMPILE_DEFAULTS
+from accord.executor.cache.precompiled import HEADERS, Libraries, aid
 from accord.executor.toolchains import Toolchain, environment
 from accord.ports.sandbox import Command, Kept
+from accord.sandbox.linux import LinuxSandbox
 from tests.support.absent import absent
 
 pytestmark = [pytest.mark.box, pytest.mark.timeout(600)]

@@ -14,12 +14,12 @@ import msgspec
 import pytest
 
 from accord.clock import SystemClock
-from accord.core.documents import encode
-from accord.core.errors import Corrupt, TooLarge, Unavailable
-from accord.core.executor import Credit
-from accord.core.ids import Digest, ExecutorName, RegistrationId, TaskId, UserName, member
-from accord.core.replica import Content, Phase, Replica
-from accord.core.view import Query, Status, index_of
+from accord.core.lifecycle.status import Query, Status, index_of
+from accord.core.model.errors import Corrupt, TooLarge, Unavailable
+from accord.core.model.ids import Digest, ExecutorName, RegistrationId, TaskId, UserName, member
+from accord.core.model.replica import Content, Phase, Replica
+from accord.core.model.serialization import encode
+from accord.core.scheduling.executor import Credit
 from accord.ports.store import Chunk, Feed, Notice, Running
 from accord.stores.mongodb import schema, tasks
 from accord.stores.mongodb.database import Database

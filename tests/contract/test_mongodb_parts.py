@@ -8,8 +8,8 @@ from functools import partial
 
 import pytest
 
-from accord.core.errors import Corrupt, Unavailable
-from accord.core.ids import TaskId
+from accord.core.model.errors import Corrupt, Unavailable
+from accord.core.model.ids import TaskId
 from accord.stores.mongodb.database import Contended, GroupCommit
 from accord.stores.mongodb.queues import MOMENT, STEP, STEPS, ClaimOffset
 from tests.support.clock import FakeClock

@@ -17,10 +17,10 @@ import pytest
 from pymongo.monitoring import CommandListener
 from pymongo.write_concern import WriteConcern
 
-from accord.core.batch import BatchQuery
-from accord.core.ids import ExecutorName, TokenId, UserName, member
-from accord.core.user import User
-from accord.core.view import Query, Status, index_of
+from accord.core.lifecycle.batch import BatchQuery
+from accord.core.lifecycle.status import Query, Status, index_of
+from accord.core.model.ids import ExecutorName, TokenId, UserName, member
+from accord.core.model.user import User
 from accord.stores.mongodb import schema, tasks
 from accord.stores.mongodb.client import REPLICA_SET
 from accord.stores.mongodb.database import Database

@@ -3,7 +3,7 @@
 import pytest
 
 from accord.clock import SystemClock
-from accord.core.errors import Unavailable
+from accord.core.model.errors import Unavailable
 from accord.stores.mongodb.backup import RestoreMark
 from accord.stores.mongodb.store import MongoStore
 

@@ -13,14 +13,21 @@ from typing import Any
 
 import pytest
 
-from accord.boot.certificate import NodeCertificate
+from accord.boot.enrollment import NodeCertificate
 from accord.clock import SystemIds
 from accord.config import NodeSettings, Settings
-from accord.core import joining
-from accord.core.errors import AccordError, Forbidden, Invalid, NameTaken, NotFound, Unavailable
-from accord.core.identity import Peer
-from accord.core.joining import JoinToken
-from accord.judicator.permissions import Permissions
+from accord.core.cluster import join_token as joining
+from accord.core.cluster.join_token import JoinToken
+from accord.core.cluster.node_identity import Peer
+from accord.core.model.errors import (
+    AccordError,
+    Forbidden,
+    Invalid,
+    NameTaken,
+    NotFound,
+    Unavailable,
+)
+from accord.judicator.authorization import Permissions
 from accord.judicator.service import JudicatorService
 from accord.judicator.signing import StoreSigner
 from accord.ports.nodes import Application

@@ -8,13 +8,14 @@ import sqlite3
 import msgspec
 import pytest
 
-from accord.core.batch import BatchQuery
-from accord.core.ids import UserName, member
-from accord.core.problem import ScoresQuery
-from accord.core.view import Page, Query, Status, index_of
-from accord.stores.shared import CounterChanges, next_version
-from accord.stores.sqlite import accounts, batches, listing, output, queues, rows
+from accord.apps.problems.model import ScoresQuery
+from accord.core.lifecycle.batch import BatchQuery
+from accord.core.lifecycle.status import Page, Query, Status, index_of
+from accord.core.model.ids import UserName, member
+from accord.stores.common import CounterChanges, next_version
+from accord.stores.sqlite import accounts, batches, output, queues, rows
 from accord.stores.sqlite import queues as classes
+from accord.stores.sqlite import search as listing
 from accord.stores.sqlite.database import connect, migrate, migrations
 from tests.support.clock import FakeClock
 from tests.support.samples import START, batch, batch_id, running, succeeded, task, task_id

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from accord.core.errors import Corrupt, Unavailable
+from accord.core.model.errors import Corrupt, Unavailable
 from accord.ports.registry import Member
 from accord.stores.etcd.client import Etcd
 from accord.stores.etcd.registry import EtcdRegistry

@@ -20,16 +20,18 @@ import pytest
 
 from accord.clock import SystemClock
 from accord.config import SandboxSettings
-from accord.core.errors import SandboxError
-from accord.core.limits import MIB
+from accord.core.model.errors import SandboxError
+from accord.core.model.limits import MIB
 from accord.executor.network_guard import check_guarded
-from accord.executor.sandbox import cgroup, landlock_launch, launch
-from accord.executor.sandbox.box_kinds import may_mount
-from accord.executor.sandbox.boxes import LinuxSandbox
-from accord.executor.sandbox.diagnose import diagnose
-from accord.executor.sandbox.pool import gone
-from accord.executor.sandbox.proc_accounting import descendants
 from accord.ports.sandbox import Command, Mount
+from accord.sandbox.accounting import cgroup
+from accord.sandbox.accounting.procfs import descendants
+from accord.sandbox.diagnose import diagnose
+from accord.sandbox.launch import bwrap as launch
+from accord.sandbox.launch import landlock as landlock_launch
+from accord.sandbox.launch.backends import may_mount
+from accord.sandbox.linux import LinuxSandbox
+from accord.sandbox.pool import gone
 from tests.conformance.sandbox_suite import (
     EXCEPTIONS,
     LIMITS,
@@ -82,7 +84,7 @@ def test_it_promises_that(promise, sandbox):
 
 RUN_ALL = f"""
 import json, resource
-from accord.executor.sandbox.boxes import LinuxSandbox
+from accord.sandbox.linux import LinuxSandbox
 from accord.clock import SystemClock
 from accord.config import SandboxSettings
 from tests.conformance.sandbox_suite import run_all
@@ -273,7 +275,7 @@ def test_each_slot_has_its_own_uid_and_no_rights(any_sandbox):
 
 GROUPS = """
 from pathlib import Path
-from accord.executor.sandbox.boxes import LinuxSandbox
+from accord.sandbox.linux import LinuxSandbox
 from accord.clock import SystemClock
 from accord.config import SandboxSettings
 made = LinuxSandbox(SandboxSettings(), SystemClock())
@@ -386,10 +388,10 @@ def test_two_hundred_boxes_leave_nothing_behind(kind, monkeypatch, tmp_path):
 
 EXECUTOR = """
 import os, threading
-from accord.executor.sandbox.boxes import LinuxSandbox
+from accord.sandbox.linux import LinuxSandbox
 from accord.clock import SystemClock
 from accord.config import SandboxSettings
-from accord.core.limits import Limits
+from accord.core.model.limits import Limits
 from accord.ports.sandbox import Command
 made = LinuxSandbox(SandboxSettings(), SystemClock())
 box = made.open(0, 1 << 20)

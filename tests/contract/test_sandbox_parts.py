@@ -22,17 +22,22 @@ from hypothesis import strategies as st
 
 from accord.clock import SystemClock
 from accord.config import SandboxSettings
-from accord.core.errors import SandboxError
-from accord.core.globs import matcher
-from accord.core.limits import MIB, Limits
-from accord.executor.sandbox import archive, cgroup, disk_usage, frames, paths, seccomp
-from accord.executor.sandbox.boxes import LinuxBox, LinuxSandbox, choose_accounting
-from accord.executor.sandbox.frames import ConnectionBroken, FrameSocket
-from accord.executor.sandbox.launch import StartedBox
-from accord.executor.sandbox.pool import RunningBox
-from accord.executor.sandbox.proc_accounting import ProcAccounting, Processors
-from accord.executor.sandbox.seccomp_supervisor import SUPERVISED_CALLS
+from accord.core.model.errors import SandboxError
+from accord.core.model.globs import matcher
+from accord.core.model.limits import MIB, Limits
 from accord.ports.sandbox import Command
+from accord.sandbox.accounting import cgroup
+from accord.sandbox.accounting import disk as disk_usage
+from accord.sandbox.accounting.procfs import ProcAccounting, Processors
+from accord.sandbox.guest import frames
+from accord.sandbox.guest import safe_paths as paths
+from accord.sandbox.guest import unzip as archive
+from accord.sandbox.guest.frames import ConnectionBroken, FrameSocket
+from accord.sandbox.guest.seccomp_supervisor import SUPERVISED_CALLS
+from accord.sandbox.launch import seccomp
+from accord.sandbox.launch.bwrap import StartedBox
+from accord.sandbox.linux import LinuxBox, LinuxSandbox, choose_accounting
+from accord.sandbox.pool import RunningBox
 from tests.support.archives import zipped
 
 # -- the filter ------------------------------------------------------------------------------

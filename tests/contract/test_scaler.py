@@ -15,15 +15,15 @@ import urllib3
 import yaml
 from kubernetes import client, config
 
-from accord.boot import pids
-from accord.boot.pool import LocalScaler
+from accord.apps.autoscale.planner import Pool
+from accord.apps.autoscale.scalers import kubernetes, swarm
+from accord.apps.autoscale.scalers.kubernetes import CHEAP, COST, KubernetesScaler
+from accord.apps.autoscale.scalers.local import LocalScaler
+from accord.apps.autoscale.scalers.swarm import SwarmScaler
+from accord.boot import pidfile as pids
 from accord.clock import SystemClock, SystemIds
 from accord.config import Settings
-from accord.core.errors import Invalid, Unavailable
-from accord.core.scaling import Pool
-from accord.judicator.scalers import kubernetes, swarm
-from accord.judicator.scalers.kubernetes import CHEAP, COST, KubernetesScaler
-from accord.judicator.scalers.swarm import SwarmScaler
+from accord.core.model.errors import Invalid, Unavailable
 from tests.architecture.test_deploy import DEPLOY
 from tests.conformance.scaler_suite import ScalerSuite
 from tests.support.memory.scaler import MemoryScaler

@@ -11,11 +11,11 @@ from pathlib import Path
 
 import pytest
 
-from accord.core.batch import Counters
-from accord.core.documents import encode
-from accord.core.errors import AccordError, Corrupt, NotDone, Unavailable
-from accord.core.ids import ExecutorName, TaskId, UserName, place
-from accord.core.view import Query, Status, index_of
+from accord.core.lifecycle.batch import Counters
+from accord.core.lifecycle.status import Query, Status, index_of
+from accord.core.model.errors import AccordError, Corrupt, NotDone, Unavailable
+from accord.core.model.ids import ExecutorName, TaskId, UserName, place
+from accord.core.model.serialization import encode
 from accord.ports.store import Chunk
 from accord.stores.sqlite import SqliteStore, database
 from accord.stores.sqlite.database import Ballast, connect, migrate, migrations
@@ -493,7 +493,7 @@ import sys
 from pathlib import Path
 from accord.stores.sqlite import SqliteStore
 from accord.clock import SystemClock
-from accord.core.user import Role, Token, User
+from accord.core.model.user import Role, Token, User
 store = SqliteStore(Path(sys.argv[1]), SystemClock())
 for n in range(20):
     token = Token(id=str(n), user="bob", role=Role.ADMIN, hash=f"h{n}", created=float(n))

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from accord.core.documents import encode
+from accord.core.model.serialization import encode
 from accord.stores.mongodb.commits import BATCHES
 from accord.stores.mongodb.store import MongoStore
 from accord.stores.sqlite import SqliteStore

@@ -12,9 +12,9 @@ import msgspec
 import pytest
 import thriftpy2
 
-from accord.core.documents import Reader
-from accord.core.replica import Replica, Result, StepResult
-from accord.core.task import Assimilation, Redundancy, Requires, Spec, Task
+from accord.core.model.replica import Replica, Result, StepResult
+from accord.core.model.serialization import Reader
+from accord.core.model.task import Assimilation, Redundancy, Requires, Spec, Task
 from accord.rpc.codec import WIRE
 from tests.contract.former import DOCUMENTS, IDL, STORED, examples, schemas
 

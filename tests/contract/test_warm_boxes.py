@@ -14,15 +14,16 @@ import msgspec
 import pytest
 
 from accord.clock import SystemClock
-from accord.core.errors import SandboxError
-from accord.core.limits import MIB
-from accord.executor.sandbox import code_bundle, proc_accounting
-from accord.executor.sandbox.accounting import UsageTotal
-from accord.executor.sandbox.box_kinds import may_mount
-from accord.executor.sandbox.boxes import LinuxBox, LinuxSandbox
-from accord.executor.sandbox.landlock_launch import OLDEST_LANDLOCK, landlock_version
-from accord.executor.sandbox.pool import RunningBox, gone
+from accord.core.model.errors import SandboxError
+from accord.core.model.limits import MIB
 from accord.ports.sandbox import Command, Mount
+from accord.sandbox.accounting import procfs as proc_accounting
+from accord.sandbox.accounting.base import UsageTotal
+from accord.sandbox.launch import code_bundle
+from accord.sandbox.launch.backends import may_mount
+from accord.sandbox.launch.landlock import OLDEST_LANDLOCK, landlock_version
+from accord.sandbox.linux import LinuxBox, LinuxSandbox
+from accord.sandbox.pool import RunningBox, gone
 from tests.conformance.sandbox_suite import (
     DISK,
     LIMITS,

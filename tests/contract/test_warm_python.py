@@ -12,13 +12,13 @@ import msgspec
 import pytest
 
 from accord.clock import SystemClock
-from accord.core.errors import SandboxError
-from accord.core.limits import MIB
-from accord.executor.sandbox.attacks import ATTACKS, ROOTS
-from accord.executor.sandbox.boxes import LinuxBox, LinuxSandbox
-from accord.executor.sandbox.selftest import SelfTest
+from accord.core.model.errors import SandboxError
+from accord.core.model.limits import MIB
 from accord.executor.toolchains import environment
 from accord.ports.sandbox import Command
+from accord.sandbox.guest.attacks import ATTACKS, ROOTS
+from accord.sandbox.linux import LinuxBox, LinuxSandbox
+from accord.sandbox.selftest import SelfTest
 from tests.conformance.sandbox_suite import DISK, LIMITS, _readable, opened
 from tests.contract.test_sandbox import SETTINGS
 from tests.support.absent import absent

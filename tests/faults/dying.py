@@ -13,7 +13,7 @@ from typing import Any
 
 from accord.boot.mongodb.membership import INITIATOR, SET
 from accord.boot.mongodb.mongod import Mongod
-from accord.cli.serve import serve
+from accord.entrypoints.serve import serve
 from accord.stores.etcd.client import Etcd
 
 STEPS = ("chosen", "initiated", "primary", "declared")

@@ -14,10 +14,10 @@ import msgspec
 import psutil
 
 from accord.boot import etcd
-from accord.boot.server import ServerProcess
-from accord.cli.platform import free_ports
+from accord.boot.child_server import ServerProcess
+from accord.cli.admin.launcher import free_ports
 from accord.config import Settings, load
-from accord.core.errors import Unavailable
+from accord.core.model.errors import Unavailable
 from tests.support.etcds import program
 from tests.support.waiting import until
 

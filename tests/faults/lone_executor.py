@@ -13,7 +13,7 @@ from typing import Any
 
 from accord.boot.process import PARENT
 from accord.config import ExecutorSettings, JudicatorSettings, Settings, dump
-from accord.executor.sandbox.proc_accounting import descendants
+from accord.sandbox.accounting.procfs import descendants
 from tests.support.waiting import until
 
 PATIENCE = 120.0
@@ -21,7 +21,7 @@ _MAIN = """
 import sys
 from accord.core import languages
 languages.PRESETS.clear()  # their probes take longer than all the rest
-from accord.cli.serve import serve
+from accord.entrypoints.serve import serve
 sys.exit(serve(sys.argv[1:]))
 """
 

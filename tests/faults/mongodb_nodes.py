@@ -17,9 +17,9 @@ from pymongo.errors import ConfigurationError
 from accord.boot import mongodb
 from accord.boot.mongodb import MongodLocation
 from accord.boot.process import PARENT
-from accord.cli.platform import free_ports
+from accord.cli.admin.launcher import free_ports
 from accord.config import Settings, load
-from accord.core.errors import AccordError
+from accord.core.model.errors import AccordError
 from accord.stores.etcd.client import Etcd
 from accord.stores.mongodb.client import (
     Client,

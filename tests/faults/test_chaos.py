@@ -14,8 +14,8 @@ from typing import Any
 import psutil
 import pytest
 
-from accord.boot.server import ETCD, MONGOD, find_program
-from accord.core.errors import Unavailable
+from accord.boot.child_server import ETCD, MONGOD, find_program
+from accord.core.model.errors import Unavailable
 from tests.faults.scenes import scene
 from tests.support.absent import absent
 from tests.support.platforms import clean_env

@@ -1,6 +1,6 @@
 """Whatever one machine of a cluster suffers, nothing is lost, and work goes on.
 
-``accord.chaos`` brings the harm, waits until new work is done again, heals what it did, and has the whole
+``accord.apps.chaos`` brings the harm, waits until new work is done again, heals what it did, and has the whole
 history judged. The time until work flowed again is printed.
 """
 
@@ -15,10 +15,11 @@ from functools import partial
 
 import pytest
 
-from accord.chaos import machines, network
-from accord.chaos.campaign import Campaign
-from accord.chaos.faults import FAULTS
-from accord.cli.chaos import running
+from accord.apps.chaos import network
+from accord.apps.chaos import nodes as machines
+from accord.apps.chaos.campaign import Campaign
+from accord.apps.chaos.cli import running
+from accord.apps.chaos.faults import FAULTS
 from tests.support.absent import absent
 from tests.support.waiting import until
 

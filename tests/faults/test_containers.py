@@ -15,8 +15,8 @@ from pathlib import Path
 
 import pytest
 
-from accord.boot.layout import Layout
-from accord.chaos.network import Network, missing, run
+from accord.apps.chaos.network import Network, missing, run
+from accord.boot.data_dir import Layout
 from tests.architecture.test_deploy import pods
 from tests.support.absent import absent
 from tests.support.platforms import Site, clean_env

@@ -8,8 +8,8 @@ import time
 import pytest
 
 from accord.boot import etcd
-from accord.boot.etcd.location import EtcdLocation
-from accord.core.errors import Invalid, NotFound, Unavailable
+from accord.boot.etcd.paths import EtcdLocation
+from accord.core.model.errors import Invalid, NotFound, Unavailable
 from tests.faults.etcds import Nodes
 from tests.faults.scenes import scene
 from tests.support.waiting import until

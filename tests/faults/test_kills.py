@@ -13,8 +13,8 @@ from pathlib import Path
 import psutil
 import pytest
 
-from accord.chaos.history import violations
-from accord.chaos.load import Load
+from accord.apps.chaos.invariants import violations
+from accord.apps.chaos.workload import Load
 from tests.support.platforms import RunningPlatform
 from tests.support.waiting import until
 

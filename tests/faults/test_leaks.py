@@ -14,11 +14,11 @@ from random import Random  # noqa: TID251 - seeded
 
 import pytest
 
-from accord.core.ids import TaskId, UserName
-from accord.core.limits import MIB, Limits
-from accord.core.replica import content
-from accord.core.task import NewTask
-from accord.core.view import Status
+from accord.core.lifecycle.status import Status
+from accord.core.model.ids import TaskId, UserName
+from accord.core.model.limits import MIB, Limits
+from accord.core.model.replica import content
+from accord.core.model.task import NewTask
 from tests.faults.lone_executor import PATIENCE, LoneExecutor
 from tests.rpc.served import serving
 from tests.support.archives import zipped

@@ -5,10 +5,10 @@ from collections.abc import Iterator
 
 import pytest
 
-from accord.boot.mongodb import leaving as mongodb
+from accord.boot.child_server import MONGOD, find_program
+from accord.boot.mongodb import decommission as mongodb
 from accord.boot.mongodb.mongod import TIMES
-from accord.boot.server import MONGOD, find_program
-from accord.core.errors import Invalid, NotFound, Unavailable
+from accord.core.model.errors import Invalid, NotFound, Unavailable
 from accord.stores.mongodb.client import REGISTERED
 from tests.faults.dying import STEPS
 from tests.faults.mongodb_nodes import PATIENT, MongodbNodes

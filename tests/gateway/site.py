@@ -15,16 +15,16 @@ from typing import Any
 from flask.testing import FlaskClient
 from werkzeug.test import TestResponse
 
+from accord.apps.autoscale.planner import Pool
+from accord.apps.problems.course_model import CourseChange
 from accord.clock import SystemClock, SystemIds
 from accord.config import GatewaySettings, SandboxSettings, Settings
-from accord.core.course import CourseChange
-from accord.core.executor import ExecutorInfo, Isolation
-from accord.core.ids import ExecutorName, RegistrationId, TaskId, TokenId, UserName
-from accord.core.replica import Failure, Phase, Result
-from accord.core.scaling import Pool
-from accord.core.user import Role, Token
+from accord.core.model.ids import ExecutorName, RegistrationId, TaskId, TokenId, UserName
+from accord.core.model.replica import Failure, Phase, Result
+from accord.core.model.user import Role, Token
+from accord.core.scheduling.executor import ExecutorInfo, Isolation
 from accord.gateway.app import make_app
-from accord.judicator.assimilators import Append
+from accord.judicator.daemons.assimilator import Append
 from accord.judicator.service import JudicatorService
 from accord.judicator.signing import StoreSigner
 from accord.ports.reports import Assignment, Finished, Held, Report

@@ -13,10 +13,10 @@ from urllib.parse import parse_qs, urlsplit
 
 import pytest
 
-from accord.core.errors import Unavailable
-from accord.core.ids import TaskId, TokenId, UserName
-from accord.core.user import Role, Token
-from accord.gateway.access import COOKIE, TokenCache
+from accord.core.model.errors import Unavailable
+from accord.core.model.ids import TaskId, TokenId, UserName
+from accord.core.model.user import Role, Token
+from accord.gateway.http.auth import COOKIE, TokenCache
 from tests.gateway.site import BASE, Site, a_site
 from tests.support.builders import a_result, a_step_result
 from tests.support.clock import FakeClock
@@ -378,7 +378,7 @@ def test_what_this_site_sends_is_answered(shared: Site, host: str, headers: dict
 
 def test_beyond_loopback_tokens_are_needed_whatever_is_configured(guarded: Site) -> None:
     from accord.config import GatewaySettings
-    from accord.gateway.access import needs_tokens
+    from accord.gateway.http.auth import needs_tokens
 
     assert needs_tokens(GatewaySettings(host="0.0.0.0"))  # noqa: S104  # that is the point
     assert needs_tokens(GatewaySettings(host="gateway.example"))

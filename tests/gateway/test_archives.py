@@ -11,9 +11,9 @@ import zipfile
 import pytest
 
 from accord.config import SandboxSettings
-from accord.core.errors import Invalid
-from accord.core.rules import check_path, check_paths
-from accord.gateway.api.uploads import check_zip
+from accord.core.lifecycle.admission import check_path, check_paths
+from accord.core.model.errors import Invalid
+from accord.gateway.api.intake.uploads import check_zip
 
 CAPS = SandboxSettings(archive_bytes=10_000, archive_entries=50)
 

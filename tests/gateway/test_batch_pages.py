@@ -8,20 +8,13 @@ from typing import Any
 
 import pytest
 
-from accord.core.batch import (
-    BUCKET,
-    Batch,
-    BatchSource,
-    BatchStatus,
-    BatchView,
-    Counters,
-)
-from accord.core.ids import BatchId
-from accord.core.replica import Content, Verdict, content
-from accord.core.user import LOCAL_USER, Role
-from accord.core.view import Status
-from accord.gateway.api.documents import batch_out
-from accord.gateway.web.progress import WIDTH, segments, throughput
+from accord.core.lifecycle.batch import BUCKET, Batch, BatchSource, BatchStatus, BatchView, Counters
+from accord.core.lifecycle.status import Status
+from accord.core.model.ids import BatchId
+from accord.core.model.replica import Content, Verdict, content
+from accord.core.model.user import LOCAL_USER, Role
+from accord.gateway.api.responses import batch_out
+from accord.gateway.web.widgets.progress_bar import WIDTH, segments, throughput
 from tests.gateway.site import Site
 from tests.gateway.test_batches import submit
 from tests.support.builders import a_result, a_step_result

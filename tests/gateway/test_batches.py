@@ -13,17 +13,24 @@ import pytest
 from werkzeug.test import TestResponse
 
 from accord.clock import SystemClock, SystemIds
-from accord.core.batch import Batch, BatchSource, BatchStatus, BatchView, Counters, NewBatch
-from accord.core.ids import BatchId, UserName
-from accord.core.replica import StepResult, Verdict
-from accord.core.task import INLINE_STREAM
-from accord.core.user import LOCAL_USER, Role
-from accord.core.view import Status
-from accord.gateway.api.batch_intake import MOST_LISTED, fingerprint_of
+from accord.core.lifecycle.batch import (
+    Batch,
+    BatchSource,
+    BatchStatus,
+    BatchView,
+    Counters,
+    NewBatch,
+)
+from accord.core.lifecycle.status import Status
+from accord.core.model.ids import BatchId, UserName
+from accord.core.model.replica import StepResult, Verdict
+from accord.core.model.task import INLINE_STREAM
+from accord.core.model.user import LOCAL_USER, Role
 from accord.gateway.api.batches import news_of
-from accord.gateway.api.documents import batch_out
+from accord.gateway.api.intake.batch import MOST_LISTED, fingerprint_of
+from accord.gateway.api.responses import batch_out
 from accord.gateway.app import make_app
-from accord.gateway.requests import LINES, LONGEST_LINE
+from accord.gateway.http.parsing import LINES, LONGEST_LINE
 from accord.rpc.client import RemoteJudicator
 from accord.rpc.frames import FRAME
 from tests.gateway.site import BASE, Site

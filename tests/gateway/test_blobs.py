@@ -11,8 +11,8 @@ from typing import Any
 
 import pytest
 
-from accord.core.replica import Content, Result, StepResult, Verdict
-from accord.core.user import Role
+from accord.core.model.replica import Content, Result, StepResult, Verdict
+from accord.core.model.user import Role
 from tests.gateway.site import Site, a_site
 
 DATA = bytes(range(256)) * 9000

@@ -16,16 +16,16 @@ import pytest
 from werkzeug.exceptions import BadRequest
 from werkzeug.test import EnvironBuilder
 
+from accord.apps.problems.statement import formula, statement
 from accord.config import SandboxSettings
-from accord.core import answers
-from accord.core.errors import Invalid
-from accord.core.user import Role
-from accord.gateway.api.batch_intake import read_table
-from accord.gateway.api.uploads import check_zip
-from accord.gateway.requests import LARGEST_DOCUMENT, Request, is_large, parse_json
-from accord.gateway.web import colours
-from accord.gateway.web.differences import compare
-from accord.gateway.web.statement import formula, statement
+from accord.core.grading import diff as answers
+from accord.core.model.errors import Invalid
+from accord.core.model.user import Role
+from accord.gateway.api.intake.batch import read_table
+from accord.gateway.api.intake.uploads import check_zip
+from accord.gateway.http.parsing import LARGEST_DOCUMENT, Request, is_large, parse_json
+from accord.gateway.web.widgets import highlight as colours
+from accord.gateway.web.widgets.diff import compare
 from tests.gateway.site import BASE, Site, a_site
 from tests.support.builders import a_result
 
@@ -209,7 +209,7 @@ ALONE = """
 from gevent import monkey
 monkey.patch_all()
 import gevent
-from accord.gateway.busy import apart, let_others
+from accord.gateway.http.fairness import apart, let_others
 
 def wait(others_go_on):
     going = []
@@ -236,7 +236,7 @@ def test_others_go_on_while_one_is_busy(busy: str) -> None:
 
 SLOW_DISK = """
 import os
-from accord.gateway.requests import UploadedFile
+from accord.gateway.http.parsing import UploadedFile
 source, target = os.pipe()
 file = UploadedFile()
 file._file, file._rolled = open(target, "wb", 0), True
@@ -259,7 +259,7 @@ BURST = """
 from gevent import monkey
 monkey.patch_all()
 import gevent
-from accord.gateway.busy import entrance
+from accord.gateway.http.fairness import entrance
 
 answered = []
 entrance.know("mallory")
@@ -320,7 +320,7 @@ def test_lines_that_are_not_shown_are_not_compared(monkeypatch: pytest.MonkeyPat
 
 BLANK_LINES = """
 import socket
-from accord.gateway.requests import lines_of
+from accord.gateway.http.parsing import lines_of
 gevent.setswitchinterval(3600)  # else the loop also looks for data when some time has passed
 one, other = socket.socketpair()
 waiting = gevent.spawn(other.recv, 1)

@@ -7,13 +7,13 @@ from typing import Any
 import msgspec
 import pytest
 
-from accord.core.certificate import check, from_pem
-from accord.core.ids import ExecutorName, UserName
-from accord.core.policy import Policy
-from accord.core.replica import Judgement, Judging, JudgingState, Verdict
-from accord.core.task import ErrorMask, NumbersComparator, Task
-from accord.core.user import Role
-from accord.core.validation import validate
+from accord.core.lifecycle.certificate import check, from_pem
+from accord.core.lifecycle.validator import validate
+from accord.core.model.ids import ExecutorName, UserName
+from accord.core.model.policy import Policy
+from accord.core.model.replica import Judgement, Judging, JudgingState, Verdict
+from accord.core.model.task import ErrorMask, NumbersComparator, Task
+from accord.core.model.user import Role
 from accord.judicator.signing import verify
 from tests.gateway.site import Site
 from tests.support.builders import NOW, a_result, a_step_result, a_task_of

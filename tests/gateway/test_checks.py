@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
-from accord.core.checking import file_of_cases, without_most
-from accord.core.replica import CaseResult, Content, Finding, Verdict, content
-from accord.core.task import (
+from accord.core.grading.checks import file_of_cases, without_most
+from accord.core.model.replica import CaseResult, Content, Finding, Verdict, content
+from accord.core.model.task import (
     CsvForm,
     JsonForm,
     LinesAnswer,

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from accord.gateway.connections import PATIENCE, Doorman, client_of, is_over, waiting
+from accord.gateway.http.slow_clients import PATIENCE, Doorman, client_of, is_over, waiting
 from accord.tls.credentials import MARK
 from tests.support.clock import FakeClock
 

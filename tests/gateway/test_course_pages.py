@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from accord.core.replica import Verdict
-from accord.core.user import Role
+from accord.core.model.replica import Verdict
+from accord.core.model.user import Role
 from tests.gateway.site import Site
 from tests.gateway.test_access import MACHINES, PAGE
 from tests.gateway.test_problems import PROGRAM, judge, put, submit

@@ -6,11 +6,11 @@ from typing import Any
 
 import pytest
 
-from accord.core.course import table_of
-from accord.core.errors import Invalid
-from accord.core.replica import Verdict
-from accord.core.user import Role
-from accord.judicator import courses
+from accord.apps.problems import course_handler as courses
+from accord.apps.problems.course_model import table_of
+from accord.core.model.errors import Invalid
+from accord.core.model.replica import Verdict
+from accord.core.model.user import Role
 from tests.gateway.site import Site
 from tests.gateway.test_problems import SUM, judge, put, submit
 

@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
-from accord.core.replica import ErrorClass, Raised, StepResult, Verdict
-from accord.core.user import Role
-from accord.gateway.api import dead
+from accord.core.model.replica import ErrorClass, Raised, StepResult, Verdict
+from accord.core.model.user import Role
+from accord.gateway.api import dead_letters as dead
 from tests.gateway.site import Site
 from tests.support.builders import a_failure, a_result
 

@@ -13,13 +13,13 @@ from flask.testing import FlaskClient
 from werkzeug.test import TestResponse
 
 from accord.clock import SystemClock, SystemIds
-from accord.core.errors import Corrupt
-from accord.core.replica import ErrorClass
-from accord.core.user import Role
+from accord.core.model.errors import Corrupt
+from accord.core.model.replica import ErrorClass
+from accord.core.model.user import Role
 from accord.gateway.app import PortRouter
-from accord.gateway.debugging import make_debug_app, note
-from accord.gateway.requests import Environ, StartResponse
-from accord.rpc.observing import ObservedPool
+from accord.gateway.debug import make_debug_app, note
+from accord.gateway.http.parsing import Environ, StartResponse
+from accord.rpc.tracing import ObservedPool
 from tests.gateway.site import Site, a_site
 from tests.gateway.test_access import DOCUMENT, EVERY
 from tests.rpc.served import remote, serving

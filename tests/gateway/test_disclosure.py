@@ -16,9 +16,9 @@ from typing import Any
 import msgspec
 import pytest
 
-from accord.core.ids import Digest
-from accord.core.problem import Version
-from accord.core.replica import (
+from accord.apps.problems.model import Version
+from accord.core.model.ids import Digest
+from accord.core.model.replica import (
     CaseResult,
     Content,
     ErrorClass,
@@ -31,7 +31,7 @@ from accord.core.replica import (
     Verdict,
     content,
 )
-from accord.core.user import Role
+from accord.core.model.user import Role
 from tests.gateway.site import Site
 
 INPUT, ANSWER, CHECKER = "SECRET-INPUT-4711", "SECRET-ANSWER-0815", "# SECRET-CHECKER-1234"

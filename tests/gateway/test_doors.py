@@ -10,11 +10,11 @@ from typing import Any
 
 import pytest
 
+from accord.apps.compat import common as doors
+from accord.apps.compat import mcp, sandboxfusion
 from accord.config import DOORS
-from accord.core.replica import ErrorClass, Failure, Verdict
-from accord.core.user import Role
-from accord.gateway.doors import mcp, sandboxfusion
-from accord.gateway.doors import running as doors
+from accord.core.model.replica import ErrorClass, Failure, Verdict
+from accord.core.model.user import Role
 from accord.ports.reports import Assignment
 from tests.gateway.site import Site, a_site
 from tests.gateway.test_execute import running

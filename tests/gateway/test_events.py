@@ -8,8 +8,8 @@ import threading
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 
-from accord.core.errors import Unavailable
-from accord.core.replica import Phase
+from accord.core.model.errors import Unavailable
+from accord.core.model.replica import Phase
 from accord.gateway.api import events
 from accord.ports.judicator import News
 from tests.gateway.site import BASE, Site

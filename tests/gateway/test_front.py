@@ -12,7 +12,7 @@ import pytest
 from gevent.event import Event
 
 from accord.config import GatewaySettings, Settings
-from accord.gateway import front
+from accord.gateway import proxy as front
 from accord.tls.credentials import SOCKET
 
 REQUEST = b"POST /run_code HTTP/1.1\r\nContent-Length: 2\r\n\r\n{}"

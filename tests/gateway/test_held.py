@@ -10,8 +10,8 @@ import msgspec
 import pytest
 from werkzeug.test import TestResponse
 
-from accord.core.errors import Unauthenticated
-from accord.core.user import Role
+from accord.core.model.errors import Unauthenticated
+from accord.core.model.user import Role
 from accord.gateway.app import make_app
 from tests.gateway.site import BASE, Site, a_site
 from tests.support.builders import a_result

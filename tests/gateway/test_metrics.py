@@ -9,12 +9,12 @@ import pytest
 from prometheus_client import values
 from prometheus_client.parser import text_string_to_metric_families
 
-from accord.core.errors import Unavailable
-from accord.core.metrics import METRICS, MetricKind, MetricSource
-from accord.core.scaling import Pool, PoolRecord, Pools
-from accord.core.user import Role
-from accord.gateway import access
+from accord.apps.autoscale.planner import Pool, PoolRecord, Pools
+from accord.core.model.errors import Unavailable
+from accord.core.model.user import Role
 from accord.gateway.app import make_app
+from accord.gateway.http import auth as access
+from accord.metrics.catalog import METRICS, MetricKind, MetricSource
 from accord.metrics.endpoint import page
 from accord.ports.judicator import Figures, Pong, Server
 from tests.gateway.site import BASE, Site

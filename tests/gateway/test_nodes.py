@@ -18,14 +18,14 @@ from schemathesis.specs.openapi.checks import (
     status_code_conformance,
 )
 
-from accord.core.activity import Activity
-from accord.core.errors import Corrupt, Unavailable
-from accord.core.executor import Credit, Executor, ExecutorInfo, Isolation
-from accord.core.ids import ExecutorName, RegistrationId
-from accord.core.languages import PRESETS
-from accord.core.replica import ErrorClass, Failure, Result, StepResult, Verdict
-from accord.core.scaling import Pools
-from accord.core.user import LOCAL_USER, User
+from accord.apps.autoscale.planner import Pools
+from accord.core.model.errors import Corrupt, Unavailable
+from accord.core.model.ids import ExecutorName, RegistrationId
+from accord.core.model.languages import PRESETS
+from accord.core.model.replica import ErrorClass, Failure, Result, StepResult, Verdict
+from accord.core.model.user import LOCAL_USER, User
+from accord.core.scheduling.activity import Activity
+from accord.core.scheduling.executor import Credit, Executor, ExecutorInfo, Isolation
 from accord.gateway.app import make_app
 from accord.ports.judicator import Pong, Server
 from tests.gateway.site import BASE, Site

@@ -11,11 +11,11 @@ from typing import Any
 import msgspec
 import pytest
 
-from accord.core.activity import Activity, Ended, Run, RunSum
-from accord.core.replica import CaseResult, Verdict, content
-from accord.core.task import NumbersComparator
-from accord.core.user import Role, hash_of
-from accord.gateway.web import task_list
+from accord.core.model.replica import CaseResult, Verdict, content
+from accord.core.model.task import NumbersComparator
+from accord.core.model.user import Role, hash_of
+from accord.core.scheduling.activity import Activity, Ended, Run, RunSum
+from accord.gateway.web.pages import task_list
 from tests.gateway.site import Executor, Site
 from tests.gateway.test_archives import a_zip
 from tests.support.builders import a_result, a_step_result

@@ -9,21 +9,14 @@ from typing import Any
 import msgspec
 import pytest
 
+from accord.apps.problems.model import ProblemQuery
 from accord.clock import SystemClock
-from accord.core.checking import result_of_cases
-from accord.core.ids import UserName
-from accord.core.problem import ProblemQuery
-from accord.core.replica import (
-    EMPTY,
-    CaseResult,
-    ErrorClass,
-    Failure,
-    StepResult,
-    Verdict,
-)
-from accord.core.user import Role
-from accord.gateway.requests import LINES
-from accord.judicator.duties.upkeep import SweepBlobs
+from accord.core.grading.checks import result_of_cases
+from accord.core.model.ids import UserName
+from accord.core.model.replica import EMPTY, CaseResult, ErrorClass, Failure, StepResult, Verdict
+from accord.core.model.user import Role
+from accord.gateway.http.parsing import LINES
+from accord.judicator.daemons.purge import SweepBlobs
 from accord.stores import backup
 from tests.gateway.site import Site
 from tests.support.certified import Shifted

@@ -15,8 +15,8 @@ from werkzeug.datastructures import Headers
 from werkzeug.exceptions import BadRequest
 from werkzeug.test import EnvironBuilder
 
-from accord.core.errors import Invalid
-from accord.gateway.requests import (
+from accord.core.model.errors import Invalid
+from accord.gateway.http.parsing import (
     LONGEST_LINE,
     Request,
     RequestMiddleware,

@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from accord.core.ids import ExecutorName
-from accord.core.scaling import Pool, PoolRecord, RemovalPhase, ScalingDecision
-from accord.core.user import Role
-from accord.judicator.executors import PoolRecords
+from accord.apps.autoscale.planner import Pool, PoolRecord, RemovalPhase, ScalingDecision
+from accord.core.model.ids import ExecutorName
+from accord.core.model.user import Role
+from accord.judicator.handlers.executors import PoolRecords
 from tests.gateway.site import Site, a_site
 
 LAB = PoolRecord(

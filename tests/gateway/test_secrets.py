@@ -9,10 +9,10 @@ from typing import Any
 
 import pytest
 
-from accord.cli.failure import CliError
+from accord.cli.errors import CliError
 from accord.cli.options import secrets
-from accord.core.task import Secret, Step
-from accord.core.user import Role
+from accord.core.model.task import Secret, Step
+from accord.core.model.user import Role
 from tests.gateway.site import Site, a_site
 from tests.support.builders import a_result
 

@@ -6,8 +6,8 @@ import io
 
 import pytest
 
-from accord.core.errors import Invalid
-from accord.gateway.api.batch_intake import read_table
+from accord.core.model.errors import Invalid
+from accord.gateway.api.intake.batch import read_table
 
 
 def test_a_row_that_no_task_could_hold_is_refused_with_its_line() -> None:

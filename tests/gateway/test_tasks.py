@@ -11,9 +11,9 @@ from typing import Any
 
 import pytest
 
-from accord.core.replica import Phase, StepResult, Verdict, content
-from accord.core.task import INLINE_STREAM
-from accord.core.user import Role
+from accord.core.model.replica import Phase, StepResult, Verdict, content
+from accord.core.model.task import INLINE_STREAM
+from accord.core.model.user import Role
 from tests.gateway.site import Site
 from tests.gateway.test_archives import a_zip
 from tests.gateway.test_execute import running

@@ -13,13 +13,14 @@ from typing import Any, TypeGuard
 
 import msgspec
 
-from accord.core import lifecycle
-from accord.core.assignment import occupied
-from accord.core.ids import ExecutorName, RegistrationId, TaskId
-from accord.core.judging import ready
-from accord.core.lifecycle import Event
-from accord.core.policy import Policy
-from accord.core.replica import (
+from accord.core.lifecycle import state_machine as lifecycle
+from accord.core.lifecycle.state_machine import Event
+from accord.core.lifecycle.status import Status, status_of
+from accord.core.lifecycle.transitioner import check_invariants
+from accord.core.model.comparison import ready
+from accord.core.model.ids import ExecutorName, RegistrationId, TaskId
+from accord.core.model.policy import Policy
+from accord.core.model.replica import (
     ErrorClass,
     Judgement,
     Judging,
@@ -31,9 +32,8 @@ from accord.core.replica import (
     Stage,
     Validity,
 )
-from accord.core.task import NEVER, ErrorMask, Spec, Task, quorum_of
-from accord.core.transition import check_invariants
-from accord.core.view import Status, status_of
+from accord.core.model.task import NEVER, ErrorMask, Spec, Task, quorum_of
+from accord.core.scheduling.matching import occupied
 from tests.properties.oracle import missed, naive_status
 from tests.support.builders import NOW, a_failure, a_new_task, a_result, a_task_id
 from tests.support.effects import Decision, StopRun, TaskEnded, decide

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from accord.core.replica import Replica
-from accord.core.task import Task
-from accord.core.view import Status
+from accord.core.lifecycle.status import Status
+from accord.core.model.replica import Replica
+from accord.core.model.task import Task
 
 WENT_WRONG = ("client_error", "no_reply", "validate_error", "aborted", "detached")
 

@@ -9,8 +9,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from accord.core.policy import Policy
-from accord.core.task import Task
+from accord.core.model.policy import Policy
+from accord.core.model.task import Task
 
 Wu = dict[str, Any]
 NEVER = 1e18

@@ -10,11 +10,18 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from accord.core.certificate import Refused, Unreadable, canonical, check, statement_of, written
-from accord.core.policy import Policy
-from accord.core.replica import content
-from accord.core.task import NumbersComparator, Task
-from accord.core.validation import validate
+from accord.core.lifecycle.certificate import (
+    Refused,
+    Unreadable,
+    canonical,
+    check,
+    statement_of,
+    written,
+)
+from accord.core.lifecycle.validator import validate
+from accord.core.model.policy import Policy
+from accord.core.model.replica import content
+from accord.core.model.task import NumbersComparator, Task
 from accord.judicator.signing import StoreSigner, verify
 from tests.support.builders import NOW, a_result, a_task_id, a_task_of, over
 from tests.support.clock import FakeClock

@@ -22,7 +22,7 @@ from hypothesis.stateful import (
     run_state_machine_as_test,
 )
 
-from accord.core.view import Reason
+from accord.core.lifecycle.status import Reason
 from tests.properties.trouble import HAPPENINGS, POLICIES, Trouble
 
 RUNS, STEPS = 600, 50

@@ -13,11 +13,14 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from accord.core import transition, validation
-from accord.core.lifecycle import Tick, decide
-from accord.core.policy import Policy
-from accord.core.replica import ErrorClass, Replica, Stage
-from accord.core.task import (
+from accord.core.lifecycle import transitioner as transition
+from accord.core.lifecycle import validator as validation
+from accord.core.lifecycle.state_machine import Tick, decide
+from accord.core.lifecycle.transitioner import check_invariants
+from accord.core.lifecycle.validator import Readability
+from accord.core.model.policy import Policy
+from accord.core.model.replica import ErrorClass, Replica, Stage
+from accord.core.model.task import (
     NEVER,
     FilesComparator,
     JsonComparator,
@@ -25,8 +28,6 @@ from accord.core.task import (
     ProgramComparator,
     Task,
 )
-from accord.core.transition import check_invariants
-from accord.core.validation import Readability
 from tests.properties import rules
 from tests.support.builders import CODES, NOW, a_coded_replica, a_step, a_task_of, spelled_all
 

@@ -11,13 +11,13 @@ from hypothesis import Phase as Step
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
-from accord.core.batch import BatchQuery
-from accord.core.executor import ExecutorState
-from accord.core.ids import Digest, RegistrationId, member
-from accord.core.parameters import Rows
-from accord.core.replica import Content, Phase, Replica, Result, Stage, StepResult, Verdict
-from accord.core.task import NEVER, Task
-from accord.core.view import Query, Status, index_of
+from accord.core.lifecycle.batch import BatchQuery
+from accord.core.lifecycle.status import Query, Status, index_of
+from accord.core.model.ids import Digest, RegistrationId, member
+from accord.core.model.parameters import Rows
+from accord.core.model.replica import Content, Phase, Replica, Result, Stage, StepResult, Verdict
+from accord.core.model.task import NEVER, Task
+from accord.core.scheduling.executor import ExecutorState
 from accord.ports.store import Chunk, Running
 from accord.stores.sqlite import SqliteStore
 from tests.support.clock import FakeClock

@@ -10,11 +10,11 @@ from collections import Counter
 from collections.abc import Mapping, Sequence
 from typing import Any, TypeVar
 
-from accord.core import lifecycle
-from accord.core.ids import ExecutorName, TaskId
-from accord.core.lifecycle import Event
-from accord.core.task import LinesComparator, ProgramComparator, Spec
-from accord.core.view import reason_of, status_of
+from accord.core.lifecycle import state_machine as lifecycle
+from accord.core.lifecycle.state_machine import Event
+from accord.core.lifecycle.status import reason_of, status_of
+from accord.core.model.ids import ExecutorName, TaskId
+from accord.core.model.task import LinesComparator, ProgramComparator, Spec
 from tests.properties.cluster import AFTER, BEFORE, Cluster, End
 from tests.support.builders import a_spec, a_step
 from tests.support.effects import Decision

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 from accord.clock import SystemClock
-from accord.core.ids import ExecutorName, RegistrationId
+from accord.core.model.ids import ExecutorName, RegistrationId
 from accord.ports.judicator import Pong
 from accord.ports.reports import Orders, Report
 from accord.rpc.client import RemoteJudicator

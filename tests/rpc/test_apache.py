@@ -18,11 +18,11 @@ from hypothesis import strategies as st
 from msgspec import msgpack
 from thrift.Thrift import TType
 
+from accord.apps.autoscale.planner import Pool, PoolRecord
 from accord.clock import SystemClock, SystemIds
-from accord.core.errors import NameTaken
-from accord.core.joining import JoinToken
-from accord.core.scaling import Pool, PoolRecord
-from accord.judicator.executors import PoolRecords
+from accord.core.cluster.join_token import JoinToken
+from accord.core.model.errors import NameTaken
+from accord.judicator.handlers.executors import PoolRecords
 from accord.judicator.service import JudicatorService
 from accord.judicator.signing import StoreSigner
 from accord.ports.judicator import Judicator as Port

@@ -15,10 +15,10 @@ import pytest
 from thriftpy2.thrift import TApplicationException
 
 from accord.clock import SystemClock
-from accord.core.batch import BatchQuery, BatchSource, NewBatch
-from accord.core.errors import NotFound, NotYet, TooLarge, Unavailable
-from accord.core.ids import Digest, RegistrationId, TaskId, UserName
-from accord.core.replica import Result, Verdict, content
+from accord.core.lifecycle.batch import BatchQuery, BatchSource, NewBatch
+from accord.core.model.errors import NotFound, NotYet, TooLarge, Unavailable
+from accord.core.model.ids import Digest, RegistrationId, TaskId, UserName
+from accord.core.model.replica import Result, Verdict, content
 from accord.ports.reports import Finished, Held, Orders, Report
 from accord.rpc.binary import EXCEPTION, ThriftReader
 from accord.rpc.client import RemoteJudicator
@@ -425,8 +425,8 @@ GEVENT = """
 from gevent import monkey
 monkey.patch_all()
 import sys, gevent
-from accord.core.ids import RegistrationId, TaskId, UserName
-from accord.core.replica import Result, Verdict, content
+from accord.core.model.ids import RegistrationId, TaskId, UserName
+from accord.core.model.replica import Result, Verdict, content
 from accord.rpc.client import RemoteJudicator
 client = RemoteJudicator(lambda: sys.argv[1:])
 calls = [gevent.spawn(client.explain, TaskId(f"{n:026d}")) for n in range(60)]

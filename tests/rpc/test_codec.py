@@ -16,8 +16,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from accord.core import documents
-from accord.core.batch import (
+from accord.core.lifecycle.batch import (
     Batch,
     BatchPage,
     BatchSource,
@@ -26,12 +25,13 @@ from accord.core.batch import (
     Counters,
     NewBatch,
 )
-from accord.core.errors import AccordError, Corrupt, Invalid, NotFound, TooLarge, all_errors
-from accord.core.executor import Executor, ExecutorInfo, ExecutorState, Isolation
-from accord.core.ids import BatchId, ExecutorName, RegistrationId, TaskId, UserName
-from accord.core.limits import EXECUTE_DEFAULTS
-from accord.core.parameters import Values
-from accord.core.replica import (
+from accord.core.lifecycle.status import Page, Query, Status, Summary
+from accord.core.model import serialization as documents
+from accord.core.model.errors import AccordError, Corrupt, Invalid, NotFound, TooLarge, all_errors
+from accord.core.model.ids import BatchId, ExecutorName, RegistrationId, TaskId, UserName
+from accord.core.model.limits import EXECUTE_DEFAULTS
+from accord.core.model.parameters import Values
+from accord.core.model.replica import (
     Content,
     ErrorClass,
     Failure,
@@ -42,9 +42,9 @@ from accord.core.replica import (
     Verdict,
     content,
 )
-from accord.core.task import NewTask, Spec, Step
-from accord.core.user import Role, Token
-from accord.core.view import Page, Query, Status, Summary
+from accord.core.model.task import NewTask, Spec, Step
+from accord.core.model.user import Role, Token
+from accord.core.scheduling.executor import Executor, ExecutorInfo, ExecutorState, Isolation
 from accord.ports.judicator import Figures, Judicator, News, Pong, Results, Server, TaskView
 from accord.ports.reports import Assignment, Finished, Held, Orders, Report
 from accord.ports.store import Chunk

@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from accord.core.documents import encode
-from accord.core.ids import TaskId
+from accord.core.model.ids import TaskId
+from accord.core.model.serialization import encode
 from accord.rpc.binary import CALL
 from accord.rpc.codec import WIRE
 from accord.rpc.frames import FRAME

@@ -13,12 +13,12 @@ import pytest
 from thriftpy2.thrift import TApplicationException
 
 from accord.clock import SystemClock
-from accord.core.errors import Invalid, NotFound
+from accord.core.model.errors import Invalid, NotFound
 from accord.rpc.binary import CALL, EXCEPTION, UNKNOWN_METHOD
 from accord.rpc.codec import WIRE
 from accord.rpc.dispatch import answer, parse
 from accord.rpc.methods import METHODS, unknown
-from accord.rpc.observing import NAME, Call, CallObserver, ObservedPool
+from accord.rpc.tracing import NAME, Call, CallObserver, ObservedPool
 from tests.rpc.library import read, write
 from tests.rpc.served import PONG, Scripted, framed, remote, serving
 from tests.rpc.test_client import peer

@@ -13,9 +13,9 @@ import pytest
 from msgspec.structs import asdict
 
 from accord.clock import SystemClock
-from accord.core.errors import Forbidden, Superseded
-from accord.core.ids import ExecutorName
-from accord.judicator import polls
+from accord.core.model.errors import Forbidden, Superseded
+from accord.core.model.ids import ExecutorName
+from accord.judicator.state import long_poll as polls
 from accord.ports.reports import Orders, Parking, ServedPoll
 from accord.rpc.methods import METHODS, Declared
 from accord.rpc.pool import secured

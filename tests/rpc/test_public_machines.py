@@ -9,14 +9,15 @@ from typing import Any
 import pytest
 
 from accord.clock import SystemClock
-from accord.core.errors import AccordError, Forbidden, Invalid
-from accord.core.ids import Digest, ExecutorName, UserName
-from accord.core.replica import Content, StepResult, content
-from accord.core.task import Redundancy, Secret, Source, Task, Tests
-from accord.core.user import Space
-from accord.core.view import Query, Status
-from accord.judicator import connections, storage
-from accord.judicator.permissions import Permissions
+from accord.core.lifecycle.status import Query, Status
+from accord.core.model.errors import AccordError, Forbidden, Invalid
+from accord.core.model.ids import Digest, ExecutorName, UserName
+from accord.core.model.replica import Content, StepResult, content
+from accord.core.model.task import Redundancy, Secret, Source, Task, Tests
+from accord.core.model.user import Space
+from accord.judicator.authorization import Permissions
+from accord.judicator.state import executor_sessions as connections
+from accord.judicator.state import storage_quota as storage
 from accord.ports.reports import Finished, Held, Report
 from accord.ports.store import Chunk
 from accord.rpc.client import RemoteJudicator

@@ -11,8 +11,8 @@ import threading
 import pytest
 from thriftpy2.thrift import TApplicationException
 
-from accord.core.errors import AccordError, Invalid, NameTaken, TooLarge, Unavailable
-from accord.core.ids import TaskId
+from accord.core.model.errors import AccordError, Invalid, NameTaken, TooLarge, Unavailable
+from accord.core.model.ids import TaskId
 from accord.rpc import frames
 from accord.rpc.binary import CALL, EXCEPTION
 from accord.rpc.codec import WIRE

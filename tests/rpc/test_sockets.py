@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from accord.core.errors import Unavailable
+from accord.core.model.errors import Unavailable
 from tests.rpc.served import PONG, Scripted, a_report, remote, serving
 from tests.support.strangers import needs_root, open_folder, stranger
 

@@ -9,13 +9,13 @@ from pathlib import Path
 import pytest
 
 from accord.clock import SystemClock
-from accord.core.errors import Forbidden, Unavailable
-from accord.core.identity import Peer
-from accord.core.ids import TaskId
-from accord.core.replica import Content, Phase, content
-from accord.core.task import Source
-from accord.core.view import Query
-from accord.judicator.permissions import Permissions
+from accord.core.cluster.node_identity import Peer
+from accord.core.lifecycle.status import Query
+from accord.core.model.errors import Forbidden, Unavailable
+from accord.core.model.ids import TaskId
+from accord.core.model.replica import Content, Phase, content
+from accord.core.model.task import Source
+from accord.judicator.authorization import Permissions
 from accord.judicator.service import JudicatorService
 from accord.judicator.signing import StoreSigner
 from accord.ports.nodes import Application

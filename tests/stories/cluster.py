@@ -13,11 +13,12 @@ from typing import Any
 
 import msgspec
 
-from accord.core.errors import AccordError
-from accord.core.ids import RegistrationId, TaskId
-from accord.core.lifecycle import submitted
-from accord.core.limits import EXECUTE_DEFAULTS
-from accord.core.replica import (
+from accord.core.lifecycle.state_machine import submitted
+from accord.core.lifecycle.status import reason_of
+from accord.core.model.errors import AccordError
+from accord.core.model.ids import RegistrationId, TaskId
+from accord.core.model.limits import EXECUTE_DEFAULTS
+from accord.core.model.replica import (
     ErrorClass,
     Failure,
     Phase,
@@ -27,8 +28,13 @@ from accord.core.replica import (
     Verdict,
     content,
 )
-from accord.core.task import Comparator, LinesComparator, NumbersComparator, Redundancy, Requires
-from accord.core.view import reason_of
+from accord.core.model.task import (
+    Comparator,
+    LinesComparator,
+    NumbersComparator,
+    Redundancy,
+    Requires,
+)
 from accord.ports.reports import Assignment, Finished, Held, Orders
 from accord.ports.store import Chunk
 from tests.conformance.judicator_suite import Reader

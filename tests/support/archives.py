@@ -10,7 +10,7 @@ import warnings
 import zipfile
 from collections.abc import Mapping
 
-from accord.core.limits import MIB
+from accord.core.model.limits import MIB
 
 
 def zipped(entries: Mapping[str, bytes], method: int = zipfile.ZIP_DEFLATED) -> bytes:

@@ -14,11 +14,10 @@ from typing import Any
 
 import msgspec
 
-from accord.core.executor import Executor, ExecutorInfo, Isolation
-from accord.core.ids import ExecutorName, RegistrationId, TaskId, UserName
-from accord.core.languages import preset
-from accord.core.limits import COMPILE_DEFAULTS, EXECUTE_DEFAULTS, MIB
-from accord.core.replica import (
+from accord.core.model.ids import ExecutorName, RegistrationId, TaskId, UserName
+from accord.core.model.languages import preset
+from accord.core.model.limits import COMPILE_DEFAULTS, EXECUTE_DEFAULTS, MIB
+from accord.core.model.replica import (
     Content,
     ErrorClass,
     Failure,
@@ -31,7 +30,8 @@ from accord.core.replica import (
     Verdict,
     content,
 )
-from accord.core.task import NEVER, NewTask, Redundancy, Source, Spec, Step, Task
+from accord.core.model.task import NEVER, NewTask, Redundancy, Source, Spec, Step, Task
+from accord.core.scheduling.executor import Executor, ExecutorInfo, Isolation
 
 NOW = 1_700_000_000.0
 """When tests begin."""

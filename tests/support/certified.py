@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from accord.clock import SystemClock
-from accord.core.identity import Peer
+from accord.core.cluster.node_identity import Peer
 from accord.tls.authority import Authority, new_key, request_for
 from accord.tls.credentials import Credentials
 

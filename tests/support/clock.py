@@ -12,7 +12,7 @@ import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
-from accord.core.ids import BatchId, TaskId, TokenId, ulid
+from accord.core.model.ids import BatchId, TaskId, TokenId, ulid
 
 PATIENCE = 30.0
 """Real seconds after which waiting for a waiter fails: then the code under test is stuck."""

@@ -22,8 +22,8 @@ from pathlib import Path
 
 import psutil
 
-from accord.boot.layout import processes
-from accord.cli.local import Cluster
+from accord.boot.data_dir import processes
+from accord.cli.admin.local_cluster import Cluster
 from tests.support.platforms import Site, clean_env
 from tests.support.waiting import until
 

@@ -7,12 +7,19 @@ from __future__ import annotations
 
 import msgspec
 
-from accord.core import lifecycle
-from accord.core.ids import ExecutorName, RegistrationId, TaskId
-from accord.core.lifecycle import Event, Judged, JudgingReturned, Lost, _concerns, _concerns_judging
-from accord.core.policy import Policy
-from accord.core.replica import Judging, JudgingState, Outcome, Replica, ReplicaState
-from accord.core.task import Task
+from accord.core.lifecycle import state_machine as lifecycle
+from accord.core.lifecycle.state_machine import (
+    Event,
+    Judged,
+    JudgingReturned,
+    Lost,
+    _concerns,
+    _concerns_judging,
+)
+from accord.core.model.ids import ExecutorName, RegistrationId, TaskId
+from accord.core.model.policy import Policy
+from accord.core.model.replica import Judging, JudgingState, Outcome, Replica, ReplicaState
+from accord.core.model.task import Task
 
 
 class WorkReady(msgspec.Struct, frozen=True, kw_only=True, tag=True):

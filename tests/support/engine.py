@@ -17,8 +17,8 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
-from accord.boot.server import MONGOD, find_program
-from accord.chaos import network
+from accord.apps.chaos import network
+from accord.boot.child_server import MONGOD, find_program
 from tests.support.absent import absent
 from tests.support.servers import launched
 from tests.support.waiting import until

@@ -8,10 +8,10 @@ import os
 import signal
 from pathlib import Path
 
+from accord.boot.child_server import ETCD, ServerProcess, find_program
 from accord.boot.etcd.service import secured
-from accord.boot.server import ETCD, ServerProcess, find_program
-from accord.cli.platform import free_ports
-from accord.core.errors import Unavailable
+from accord.cli.admin.launcher import free_ports
+from accord.core.model.errors import Unavailable
 from accord.stores.etcd.client import Etcd
 from accord.tls.credentials import Credentials
 from tests.support.absent import absent

@@ -6,12 +6,12 @@ import threading
 from collections.abc import Callable, Sequence
 from typing import Any, Generic, TypeVar
 
-from accord.core.errors import AccordError
-from accord.core.executor import ExecutorInfo, Isolation
-from accord.core.ids import ExecutorName, RegistrationId, TaskId, UserName
-from accord.core.limits import EXECUTE_DEFAULTS, MIB
-from accord.core.replica import Failure, Result, StepResult, Verdict, content
-from accord.core.task import NewTask, Spec, Step, Task
+from accord.core.model.errors import AccordError
+from accord.core.model.ids import ExecutorName, RegistrationId, TaskId, UserName
+from accord.core.model.limits import EXECUTE_DEFAULTS, MIB
+from accord.core.model.replica import Failure, Result, StepResult, Verdict, content
+from accord.core.model.task import NewTask, Spec, Step, Task
+from accord.core.scheduling.executor import ExecutorInfo, Isolation
 from accord.ports.judicator import Judicator
 from accord.ports.reports import Assignment, Finished, Held, Orders, Report
 

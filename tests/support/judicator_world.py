@@ -5,18 +5,18 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any
 
+from accord.apps.autoscale.interface import Scaler
+from accord.apps.autoscale.planner import Pool
 from accord.config import JudicatorSettings
-from accord.core.executor import Executor
-from accord.core.ids import ExecutorName
-from accord.core.policy import Policy
-from accord.core.reliability import AuditPolicy, Reliability, TrustPolicy
-from accord.core.scaling import Pool
-from accord.core.task import Task
-from accord.core.view import Status
+from accord.core.lifecycle.status import Status
+from accord.core.model.ids import ExecutorName
+from accord.core.model.policy import Policy
+from accord.core.model.task import Task
+from accord.core.scheduling.executor import Executor
+from accord.core.scheduling.reputation import AuditPolicy, Reliability, TrustPolicy
 from accord.judicator.service import JudicatorService
 from accord.judicator.signing import StoreSigner
 from accord.ports.assimilator import Assimilator
-from accord.ports.scaler import Scaler
 from tests.support.clock import FakeClock, FakeIds
 from tests.support.judicator_parts import Machine, a_new
 from tests.support.memory.blobs import MemoryBlobs

@@ -15,7 +15,7 @@ from typing import Any
 
 import psutil
 
-from accord.boot.layout import Layout
+from accord.boot.data_dir import Layout
 from accord.client import Client, Conflict
 from accord.client.model import OPEN
 from tests.support.waiting import until

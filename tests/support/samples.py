@@ -4,11 +4,10 @@ from __future__ import annotations
 
 from typing import Any
 
-from accord.core.batch import Batch, BatchSource
-from accord.core.executor import Executor, ExecutorInfo, Isolation
-from accord.core.ids import BatchId, ExecutorName, RegistrationId, TaskId, UserName, member
-from accord.core.limits import EXECUTE_DEFAULTS
-from accord.core.replica import (
+from accord.core.lifecycle.batch import Batch, BatchSource
+from accord.core.model.ids import BatchId, ExecutorName, RegistrationId, TaskId, UserName, member
+from accord.core.model.limits import EXECUTE_DEFAULTS
+from accord.core.model.replica import (
     ErrorClass,
     Outcome,
     Replica,
@@ -17,7 +16,8 @@ from accord.core.replica import (
     StepResult,
     Verdict,
 )
-from accord.core.task import NEVER, ErrorMask, Spec, Step, Task
+from accord.core.model.task import NEVER, ErrorMask, Spec, Step, Task
+from accord.core.scheduling.executor import Executor, ExecutorInfo, Isolation
 
 START = 1_700_000_000.0
 """When a FakeClock begins."""

@@ -16,8 +16,8 @@ from fnmatch import fnmatch
 
 import msgspec
 
-from accord.core.errors import Invalid, SandboxError
-from accord.core.executor import Isolation
+from accord.core.model.errors import Invalid, SandboxError
+from accord.core.scheduling.executor import Isolation
 from accord.ports.sandbox import Command, Kept, Mount, ProgramFiles, Ran, Sink
 
 SIGKILL = 9

@@ -18,10 +18,10 @@ import pymongo
 from pymongo.errors import PyMongoError
 from pymongo.write_concern import WriteConcern
 
+from accord.boot.child_server import MONGOD, find_program
 from accord.boot.mongodb.mongod import SWITCH, TIMES
-from accord.boot.server import MONGOD, find_program
-from accord.cli.platform import free_ports
-from accord.core.errors import Unavailable
+from accord.cli.admin.launcher import free_ports
+from accord.core.model.errors import Unavailable
 from accord.stores.mongodb.client import REPLICA_SET, Client, connect
 from accord.stores.mongodb.schema import COLLECTIONS
 from tests.support.absent import absent

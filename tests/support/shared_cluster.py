@@ -13,12 +13,12 @@ from typing import NamedTuple
 
 import msgspec
 
-from accord.core.assignment import Room, Turn, room_of
-from accord.core.executor import Executor
-from accord.core.ids import ExecutorName, TaskId, UserName
-from accord.core.policy import Policy
-from accord.core.task import Requires, Task
-from accord.judicator.evaluator import Evaluator, Waiting
+from accord.core.model.ids import ExecutorName, TaskId, UserName
+from accord.core.model.policy import Policy
+from accord.core.model.task import Requires, Task
+from accord.core.scheduling.executor import Executor
+from accord.core.scheduling.matching import Room, Turn, room_of
+from accord.judicator.scheduler.evaluator import Evaluator, Waiting
 from tests.support.builders import NOW, a_spec, a_task, sent
 from tests.support.clock import FakeClock, FakeIds
 from tests.support.memory.store import MemoryStore

@@ -9,11 +9,11 @@ from typing import Any
 
 from accord.clock import SystemClock, SystemIds
 from accord.config import ExecutorSettings, JudicatorSettings, SandboxSettings, Settings
-from accord.core.errors import Unavailable
-from accord.core.ids import Digest, TaskId
-from accord.core.languages import Preset
-from accord.core.policy import Policy
-from accord.core.task import Task
+from accord.core.model.errors import Unavailable
+from accord.core.model.ids import Digest, TaskId
+from accord.core.model.languages import Preset
+from accord.core.model.policy import Policy
+from accord.core.model.task import Task
 from accord.executor.service import ExecutorService
 from accord.judicator.service import JudicatorService
 from accord.judicator.signing import StoreSigner

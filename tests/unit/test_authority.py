@@ -4,8 +4,8 @@ import pytest
 from cryptography import x509
 from cryptography.x509.oid import ExtendedKeyUsageOID as Use
 
-from accord.core.errors import Invalid
-from accord.core.identity import ROLES, Peer
+from accord.core.cluster.node_identity import ROLES, Peer
+from accord.core.model.errors import Invalid
 from accord.tls import authority as making
 from accord.tls.authority import LENIENCE, Authority, new_key, request_for
 

@@ -6,8 +6,8 @@ import msgspec
 import pytest
 
 from accord.config import POLICY, check_alone, load
-from accord.core.errors import Invalid
-from accord.core.limits import CAPS
+from accord.core.model.errors import Invalid
+from accord.core.model.limits import CAPS
 
 
 @pytest.fixture

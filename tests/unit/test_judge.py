@@ -13,11 +13,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 import accord
-from accord.core import texts
-from accord.core.answers import ANSWERS, difference
-from accord.core.task import Answer, Form, type_of
-from accord.judge.forms import FORMS
-from accord.judge.main import judged
+from accord.checker.formats import FORMS
+from accord.checker.main import judged
+from accord.core.grading import compare as texts
+from accord.core.grading.diff import ANSWERS, difference
+from accord.core.model.task import Answer, Form, type_of
 
 
 def test_what_may_be_asked_for_is_what_the_judge_knows():

@@ -9,9 +9,9 @@ import msgspec
 import pytest
 
 from accord.cli import settings
-from accord.cli.node import _GROUPS
+from accord.cli.admin.node import _GROUPS
 from accord.config import Settings, load
-from accord.core.errors import Invalid
+from accord.core.model.errors import Invalid
 
 SAMPLE = Path(__file__).parents[2] / "docs" / "reference" / "accord.toml"
 

@@ -18,7 +18,7 @@ from typing import IO
 
 import msgspec
 
-from accord.boot.pids import Identity, identify
+from accord.boot.pidfile import Identity, identify
 from accord.ports.clock import Clock
 
 LARGEST_LINE = 64 * 1024

@@ -13,12 +13,12 @@ from pathlib import Path
 import msgspec
 
 from accord.boot import uwsgi
-from accord.boot.layout import Layout
+from accord.boot.data_dir import Layout
 from accord.boot.process import Service
 from accord.clock import SystemClock
 from accord.config import JudicatorSettings, Settings, check_alone, dump, is_loopback, misconfigured
-from accord.core.errors import AccordError, Unavailable
-from accord.core.ids import Digest
+from accord.core.model.errors import AccordError, Unavailable
+from accord.core.model.ids import Digest
 from accord.ports.clock import Clock
 from accord.ports.judicator import Judicator
 

@@ -10,11 +10,11 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path
 
 from accord import logs
-from accord.boot import pids
-from accord.boot.keeper import Keeper
-from accord.boot.layout import Layout
-from accord.boot.pids import Identity, identify
+from accord.boot import pidfile as pids
+from accord.boot.data_dir import Layout
+from accord.boot.pidfile import Identity, identify
 from accord.boot.process import Service
+from accord.boot.service_monitor import Keeper
 from accord.ports.clock import Clock
 
 LEFTOVER_GRACE = 3.0

@@ -16,13 +16,13 @@ import sys
 from collections.abc import Mapping
 from pathlib import Path
 
-from accord.boot.layout import Layout
+from accord.boot.data_dir import Layout
 from accord.boot.process import Service
 from accord.config import GatewaySettings, address, debug_service, reachable
 from accord.rpc.sockets import dial
 from accord.tls.credentials import SOCKET
 
-APPLICATION = "accord.gateway.main:application()"
+APPLICATION = "accord.entrypoints.gateway:application()"
 CONFIG = "ACCORD_CONFIG"
 """In uWSGI's environment: the settings file that the application reads."""
 RELOAD = "gateway.reload"

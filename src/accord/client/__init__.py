@@ -11,6 +11,7 @@ Errors are told apart by class, each a subclass of ``AccordClientError``.
 from typing import TYPE_CHECKING, Any
 
 from accord.client.api import DEFAULT_URL, Client
+from accord.client.case_folders import cases_in
 from accord.client.errors import (
     AccordClientError,
     Conflict,
@@ -38,13 +39,12 @@ from accord.client.model import (
     Server,
     Task,
 )
-from accord.client.packages import read_package
+from accord.client.problems.kattis import read_package
 from accord.client.specs import spec
-from accord.client.testsets import cases_in
 from accord.client.transport import fresh_key
 
 if TYPE_CHECKING:
-    from accord.client.awaiting import AsyncClient
+    from accord.client.async_client import AsyncClient
 
 __all__ = [
     "DEFAULT_URL",
@@ -83,7 +83,7 @@ __all__ = [
 def __getattr__(name: str) -> Any:
     """Return AsyncClient. It is imported when it is needed, since asyncio loads slowly."""
     if name == "AsyncClient":
-        from accord.client.awaiting import AsyncClient
+        from accord.client.async_client import AsyncClient
 
         return AsyncClient
     raise AttributeError(f"module {__name__} has no attribute {name}")

@@ -10,10 +10,10 @@ from typing import IO, Any, Self
 from urllib.parse import quote
 
 from accord.client.batches import changed
-from accord.client.courses import CourseMethods
 from accord.client.errors import AccordClientError
 from accord.client.events import parse_events
 from accord.client.model import Case, Event, Executor, Judicator, Server, Task
+from accord.client.problems.courses import CourseMethods
 from accord.client.specs import EnvValue, Source, Uploaded, spec
 from accord.client.transport import HELD, Transport, fresh_key, listed, waited
 

@@ -71,7 +71,7 @@ class Transport:
 
     @functools.cached_property
     def _connections(self) -> Connections:
-        from accord.client.connections import Connections  # it loads slowly
+        from accord.client.connections import Connections
 
         return Connections(self.url)
 

@@ -12,8 +12,8 @@ import threading
 from collections.abc import Sequence
 
 from accord.config import is_loopback
-from accord.core.errors import SandboxError
-from accord.core.limits import MIB, Limits
+from accord.core.model.errors import SandboxError
+from accord.core.model.limits import MIB, Limits
 from accord.executor.toolchains import environment
 from accord.ports.sandbox import Command, Sandbox
 

@@ -18,11 +18,11 @@ import msgspec
 
 from accord import logs
 from accord.config import ExecutorSettings
-from accord.core import documents
-from accord.core.errors import AccordError, NameTaken, NotRegistered, Superseded, Unavailable
-from accord.core.executor import ExecutorInfo
-from accord.core.failures import Backoff, doubled
-from accord.executor.jobs import OUTPUT_DELAY, PHASE_DELAY, Job, JobTable
+from accord.core.model import serialization as documents
+from accord.core.model.errors import AccordError, NameTaken, NotRegistered, Superseded, Unavailable
+from accord.core.model.failures import Backoff, doubled
+from accord.core.scheduling.executor import ExecutorInfo
+from accord.executor.job_table import OUTPUT_DELAY, PHASE_DELAY, Job, JobTable
 from accord.executor.spool import Key, Spool
 from accord.ports.clock import Clock, Ids
 from accord.ports.reports import ExecutorCalls, Finished, Held, Orders, Report

@@ -14,30 +14,31 @@ from pathlib import Path
 
 from accord import logs
 from accord.config import Settings
-from accord.core import checking, metrics
-from accord.core.assignment import ExecutorResources
-from accord.core.errors import AccordError, Corrupt, SandboxError
-from accord.core.executor import Isolation
-from accord.core.failures import Backoff
-from accord.core.ids import Digest, RegistrationId
-from accord.core.languages import PRESETS, Preset
-from accord.core.metrics import Sample
-from accord.core.replica import ErrorClass, Failure, Result
-from accord.core.task import Spec
-from accord.executor import machine
-from accord.executor.cases import CasesRun
-from accord.executor.checked_run import CheckedRun
-from accord.executor.compile_cache import CompileCache
-from accord.executor.disk_cache import DiskCache
-from accord.executor.environments import EnvironmentFolder
-from accord.executor.inputs import Inputs
-from accord.executor.jobs import Job, JobTable, Part
-from accord.executor.libraries import Libraries
+from accord.core.grading import checks as checking
+from accord.core.model.errors import AccordError, Corrupt, SandboxError
+from accord.core.model.failures import Backoff
+from accord.core.model.ids import Digest, RegistrationId
+from accord.core.model.languages import PRESETS, Preset
+from accord.core.model.replica import ErrorClass, Failure, Result
+from accord.core.model.task import Spec
+from accord.core.scheduling.executor import Isolation
+from accord.core.scheduling.matching import ExecutorResources
+from accord.executor import host_info as machine
+from accord.executor.cache.compiled import CompileCache
+from accord.executor.cache.disk import DiskCache
+from accord.executor.cache.environments import EnvironmentFolder
+from accord.executor.cache.inputs import Inputs
+from accord.executor.cache.precompiled import Libraries
+from accord.executor.job_table import Job, JobTable, Part
 from accord.executor.network_guard import check_guarded
 from accord.executor.report_loop import POLLERS, LinkState, Outbox, Poller, Pusher, Watchdog
-from accord.executor.run import ReplicaRun, RunEnd, Tools, unforeseen
+from accord.executor.run.cases import CasesRun
+from accord.executor.run.checked import CheckedRun
+from accord.executor.run.replica import ReplicaRun, RunEnd, Tools, unforeseen
 from accord.executor.spool import Spool, Spooled, chunks_of
 from accord.executor.toolchains import Toolchains, presets_with
+from accord.metrics import catalog as metrics
+from accord.metrics.catalog import Sample
 from accord.ports.clock import Clock, Ids
 from accord.ports.reports import ExecutorCalls, Finished
 from accord.ports.sandbox import Sandbox

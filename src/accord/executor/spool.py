@@ -20,13 +20,13 @@ from pathlib import Path
 import msgspec
 
 from accord import logs
-from accord.core import documents
-from accord.core.errors import Corrupt, Invalid
-from accord.core.ids import Digest, TaskId, task_id
-from accord.core.replica import EMPTY, Content
-from accord.core.task import INLINE_STREAM
-from accord.executor.sandbox.archive import write_all
+from accord.core.model import serialization as documents
+from accord.core.model.errors import Corrupt, Invalid
+from accord.core.model.ids import Digest, TaskId, task_id
+from accord.core.model.replica import EMPTY, Content
+from accord.core.model.task import INLINE_STREAM
 from accord.ports.reports import Finished
+from accord.sandbox.guest.unzip import write_all
 
 _MARK = b"ACCORD-RESULT-1\n"
 _SUFFIX = ".result"
@@ -182,7 +182,7 @@ def decode_entry(data: bytes) -> Spooled:
 
     >>> decode_entry(b"")
     Traceback (most recent call last):
-    accord.core.errors.Corrupt: The entry is torn: its checksum does not match.
+    accord.core.model.errors.Corrupt: The entry is torn: its checksum does not match.
     """
     head = len(_MARK)
     digest, payload = data[head : head + 32], data[head + 32 :]

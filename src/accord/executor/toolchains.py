@@ -14,11 +14,11 @@ import msgspec
 
 from accord import logs
 from accord.config import LanguageSettings
-from accord.core.errors import SandboxError
-from accord.core.executor import base_of, toolchain_for
-from accord.core.languages import PRESETS, QUICK_JAVA, Preset
-from accord.core.limits import MIB, Limits
-from accord.core.task import Spec
+from accord.core.model.errors import SandboxError
+from accord.core.model.languages import PRESETS, QUICK_JAVA, Preset
+from accord.core.model.limits import MIB, Limits
+from accord.core.model.task import Spec
+from accord.core.scheduling.executor import base_of, toolchain_for
 from accord.ports.sandbox import Box, Command, Mount, Ran, Sandbox
 
 PATH = "/usr/local/bin:/usr/bin:/bin"

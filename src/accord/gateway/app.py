@@ -17,31 +17,34 @@ from pydantic import ValidationError
 from werkzeug.routing import PathConverter
 
 from accord import __version__
+from accord.apps.autoscale import api as scaling
+from accord.apps.compat import judge0, mcp, piston, sandboxfusion
+from accord.apps.problems import api as problems
+from accord.apps.problems import course_api as courses
 from accord.config import Settings
-from accord.core.errors import AccordError
-from accord.gateway import access, errors, requests, web
+from accord.core.model.errors import AccordError
+from accord.gateway import web
 from accord.gateway.api import (
     batches,
     blobs,
     cases,
     certificates,
-    courses,
-    dead,
     environments,
     events,
     execute,
     files,
     metrics,
-    nodes,
-    problems,
-    scaling,
     tasks,
 )
-from accord.gateway.api.schemas import schemas
-from accord.gateway.doors import judge0, mcp, piston, sandboxfusion
-from accord.gateway.glance import glance
-from accord.gateway.requests import Environ, StartResponse
-from accord.gateway.web import pages
+from accord.gateway.api import cluster as nodes
+from accord.gateway.api import dead_letters as dead
+from accord.gateway.api.intake.schemas import schemas
+from accord.gateway.http import auth as access
+from accord.gateway.http import errors
+from accord.gateway.http import parsing as requests
+from accord.gateway.http.overview import glance
+from accord.gateway.http.parsing import Environ, StartResponse
+from accord.gateway.web import site as pages
 from accord.ports.clock import Clock, Ids
 from accord.ports.judicator import Judicator
 

@@ -29,36 +29,37 @@ from types import MappingProxyType
 from typing import Any
 
 from accord import logs
+from accord.apps.autoscale.controller import Scale
+from accord.apps.autoscale.interface import Scaler
+from accord.apps.autoscale.planner import Pool
+from accord.apps.problems.course_handler import CourseBook
+from accord.apps.problems.handler import Problems, problem_bytes
 from accord.config import JudicatorSettings
-from accord.core import metrics
-from accord.core.errors import NotRegistered
-from accord.core.limits import CAPS, Limits
-from accord.core.metrics import Sample
-from accord.core.policy import Policy
-from accord.core.reliability import AuditPolicy, TrustPolicy
-from accord.core.scaling import Pool
-from accord.judicator.assimilators import Append
-from accord.judicator.audits import Audits
-from accord.judicator.batches import BatchService
-from accord.judicator.claims import Claims
-from accord.judicator.courses import CourseBook
-from accord.judicator.dependencies import Dependencies
-from accord.judicator.duties.duty import Duties
-from accord.judicator.duties.scale import Scale
-from accord.judicator.duties.transition import Expire
-from accord.judicator.environments import EnvironmentService
-from accord.judicator.evaluator import Evaluator, Shares
-from accord.judicator.executors import ExecutorControl, PoolRecords
-from accord.judicator.leader import Leader
-from accord.judicator.live_input import LiveInputs
-from accord.judicator.members import Ask, Members, Statistics
-from accord.judicator.polls import Notices
-from accord.judicator.problems import Problems, problem_bytes
-from accord.judicator.reading import TaskReader
-from accord.judicator.reports import DropOutput, Reporting, ReportIntake
-from accord.judicator.shared import Shared
-from accord.judicator.storage import UploadSpool
-from accord.judicator.tasks import Adding, Tasks
+from accord.core.model.errors import NotRegistered
+from accord.core.model.limits import CAPS, Limits
+from accord.core.model.policy import Policy
+from accord.core.scheduling.reputation import AuditPolicy, TrustPolicy
+from accord.judicator.context import Shared
+from accord.judicator.daemons.assimilator import Append
+from accord.judicator.daemons.audits import Audits
+from accord.judicator.daemons.leader import Leader
+from accord.judicator.daemons.periodic import Duties
+from accord.judicator.daemons.transitioner import Expire
+from accord.judicator.handlers.batches import BatchService
+from accord.judicator.handlers.cluster import Ask, Members, Statistics
+from accord.judicator.handlers.environments import EnvironmentService
+from accord.judicator.handlers.executors import ExecutorControl, PoolRecords
+from accord.judicator.handlers.live_input import LiveInputs
+from accord.judicator.handlers.task_reader import TaskReader
+from accord.judicator.handlers.tasks import Adding, Tasks
+from accord.judicator.scheduler.claims import Claims
+from accord.judicator.scheduler.evaluator import Evaluator, Shares
+from accord.judicator.scheduler.reports import DropOutput, Reporting, ReportIntake
+from accord.judicator.state.dependencies import Dependencies
+from accord.judicator.state.long_poll import Notices
+from accord.judicator.state.storage_quota import UploadSpool
+from accord.metrics import catalog as metrics
+from accord.metrics.catalog import Sample
 from accord.ports import calls_of
 from accord.ports import judicator as port
 from accord.ports.assimilator import AUDIT, Assimilator
@@ -68,7 +69,6 @@ from accord.ports.judicator import Server
 from accord.ports.nodes import Nodes, Signer
 from accord.ports.registry import Member, Registry
 from accord.ports.reports import Connections
-from accord.ports.scaler import Scaler
 from accord.ports.store import Store
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
 
-from accord.core.errors import Corrupt
+from accord.core.model.errors import Corrupt
 from accord.ports.store import Store
 
 NAME = "cluster-key"

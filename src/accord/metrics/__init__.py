@@ -6,8 +6,8 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 
 from accord.clock import SystemClock
-from accord.core.metrics import Sample
-from accord.core.user import Token
+from accord.core.model.user import Token
+from accord.metrics.catalog import Sample
 
 
 @contextmanager

@@ -10,10 +10,18 @@ from bisect import bisect_right
 from collections.abc import Callable, Collection, Iterable
 from typing import Any, TypeVar, cast
 
-from accord.core import metrics
-from accord.core.metrics import Metric, Sample
-from accord.core.replica import ErrorClass, Failure, Outcome, Replica, ReplicaState, Result, Verdict
-from accord.core.task import Task
+from accord.core.model.replica import (
+    ErrorClass,
+    Failure,
+    Outcome,
+    Replica,
+    ReplicaState,
+    Result,
+    Verdict,
+)
+from accord.core.model.task import Task
+from accord.metrics import catalog as metrics
+from accord.metrics.catalog import Metric, Sample
 from accord.ports import calls_of
 from accord.ports.clock import Clock
 from accord.ports.judicator import Judicator

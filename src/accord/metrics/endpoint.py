@@ -28,10 +28,10 @@ from prometheus_client.utils import floatToGoString
 
 from accord import logs
 from accord.config import is_loopback
-from accord.core.errors import AccordError
-from accord.core.metrics import Metric as Described
-from accord.core.metrics import MetricKind, Sample
-from accord.core.user import Token, hash_of
+from accord.core.model.errors import AccordError
+from accord.core.model.user import Token, hash_of
+from accord.metrics.catalog import Metric as Described
+from accord.metrics.catalog import MetricKind, Sample
 from accord.ports.clock import Clock
 
 

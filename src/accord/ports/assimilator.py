@@ -11,8 +11,8 @@ from typing import Any, Protocol
 
 import msgspec
 
-from accord.core.replica import Content
-from accord.core.task import Task
+from accord.core.model.replica import Content
+from accord.core.model.task import Task
 
 KEEP = "keep"
 """The handler of tasks that name none: the result stays where it is, and nobody is called."""

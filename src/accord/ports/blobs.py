@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Protocol
 
-from accord.core.ids import Digest, UserName
+from accord.core.model.ids import Digest, UserName
 
 RENEWED = 60.0
 """Seconds for which a blob counts as just put."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import threading
 from typing import Protocol
 
-from accord.core.ids import BatchId, TaskId, TokenId
+from accord.core.model.ids import BatchId, TaskId, TokenId
 
 
 class Clock(Protocol):

@@ -16,12 +16,9 @@ from typing import Protocol
 
 import msgspec
 
-from accord.core.activity import Activity, Backlog
-from accord.core.batch import Batch, BatchPage, BatchQuery, BatchView, NewBatch
-from accord.core.course import Course, CourseChange, Courses, Enrolment
-from accord.core.executor import Credit, Executor
-from accord.core.ids import BatchId, Digest, ExecutorName, TaskId, TokenId, UserName
-from accord.core.problem import (
+from accord.apps.autoscale.planner import PoolRecord, Pools
+from accord.apps.problems.course_model import Course, CourseChange, Courses, Enrolment
+from accord.apps.problems.model import (
     ProblemEntry,
     ProblemPage,
     ProblemQuery,
@@ -30,12 +27,15 @@ from accord.core.problem import (
     ScoresQuery,
     Version,
 )
-from accord.core.replica import Phase
-from accord.core.scaling import PoolRecord, Pools
-from accord.core.scoreboard import Verdicts
-from accord.core.task import Environment, Environments, NewTask, Task
-from accord.core.user import Accounts, Storage, Token, User
-from accord.core.view import Groups, Page, Query, Status
+from accord.apps.problems.scoreboard import Verdicts
+from accord.core.lifecycle.batch import Batch, BatchPage, BatchQuery, BatchView, NewBatch
+from accord.core.lifecycle.status import Groups, Page, Query, Status
+from accord.core.model.ids import BatchId, Digest, ExecutorName, TaskId, TokenId, UserName
+from accord.core.model.replica import Phase
+from accord.core.model.task import Environment, Environments, NewTask, Task
+from accord.core.model.user import Accounts, Storage, Token, User
+from accord.core.scheduling.activity import Activity, Backlog
+from accord.core.scheduling.executor import Credit, Executor
 from accord.ports.nodes import Nodes
 from accord.ports.registry import Member
 from accord.ports.reports import BlobCalls, ExecutorCalls

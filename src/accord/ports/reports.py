@@ -7,10 +7,10 @@ from typing import Protocol
 
 import msgspec
 
-from accord.core.executor import ExecutorInfo
-from accord.core.ids import Digest, ExecutorName, RegistrationId, TaskId
-from accord.core.replica import Failure, Phase, Result
-from accord.core.task import Task
+from accord.core.model.ids import Digest, ExecutorName, RegistrationId, TaskId
+from accord.core.model.replica import Failure, Phase, Result
+from accord.core.model.task import Task
+from accord.core.scheduling.executor import ExecutorInfo
 from accord.ports.store import Chunk
 
 

@@ -13,8 +13,8 @@ from typing import Protocol
 
 import msgspec
 
-from accord.core.executor import Isolation
-from accord.core.limits import Limits
+from accord.core.model.limits import Limits
+from accord.core.scheduling.executor import Isolation
 
 Sink = Callable[[bytes], None]
 """Takes output as it comes. Called from one thread at a time; must not block for long."""

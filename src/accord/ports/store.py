@@ -15,9 +15,10 @@ from typing import NamedTuple, Protocol
 
 import msgspec
 
-from accord.core.batch import Batch, BatchQuery, Counters
-from accord.core.executor import Credit, Executor
-from accord.core.ids import (
+from accord.apps.problems.model import Attempt, ScoresQuery
+from accord.core.lifecycle.batch import Batch, BatchQuery, Counters
+from accord.core.lifecycle.status import Group, Page, Query, Status
+from accord.core.model.ids import (
     BatchId,
     Digest,
     ExecutorName,
@@ -27,12 +28,11 @@ from accord.core.ids import (
     TokenId,
     UserName,
 )
-from accord.core.problem import Attempt, ScoresQuery
-from accord.core.reliability import Reliability
-from accord.core.replica import Phase
-from accord.core.task import Task
-from accord.core.user import Space, Token, User
-from accord.core.view import Group, Page, Query, Status
+from accord.core.model.replica import Phase
+from accord.core.model.task import Task
+from accord.core.model.user import Space, Token, User
+from accord.core.scheduling.executor import Credit, Executor
+from accord.core.scheduling.reputation import Reliability
 
 
 class Running(msgspec.Struct, frozen=True, kw_only=True):

@@ -18,7 +18,7 @@ from typing import Any, NamedTuple
 import msgspec
 from thriftpy2.thrift import TMessageType, TType
 
-from accord.core.errors import Invalid, TooLarge
+from accord.core.model.errors import Invalid, TooLarge
 
 ELEMENTS = 65_536
 """The most fields, list elements and map entries of one request. The largest report of an executor

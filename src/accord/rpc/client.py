@@ -16,8 +16,8 @@ from typing import Any
 
 import msgspec
 
-from accord.core.errors import TooLarge, Unavailable
-from accord.core.ids import Digest
+from accord.core.model.errors import TooLarge, Unavailable
+from accord.core.model.ids import Digest
 from accord.ports.judicator import Judicator
 from accord.ports.reports import Orders, Report
 from accord.rpc.methods import METHODS

@@ -20,13 +20,9 @@ import msgspec
 import thriftpy2
 from thriftpy2.thrift import TType
 
-from accord.core import documents, ids
-from accord.core.activity import Activity, Backlog
-from accord.core.batch import Batch, BatchPage, BatchQuery, BatchView, NewBatch
-from accord.core.course import Course, CourseChange, Courses, Enrolment
-from accord.core.errors import AccordError, Corrupt, Invalid, TooLarge, all_errors
-from accord.core.ids import BatchId, Digest, ExecutorName, TaskId, TokenId, UserName
-from accord.core.problem import (
+from accord.apps.autoscale.planner import PoolRecord, Pools
+from accord.apps.problems.course_model import Course, CourseChange, Courses, Enrolment
+from accord.apps.problems.model import (
     ProblemEntry,
     ProblemPage,
     ProblemQuery,
@@ -35,12 +31,17 @@ from accord.core.problem import (
     ScoresQuery,
     Version,
 )
-from accord.core.replica import CaseResult, Failure, ManyCases, Raised, Result
-from accord.core.scaling import PoolRecord, Pools
-from accord.core.scoreboard import Verdicts
-from accord.core.task import Environment, Environments, NewTask, Task
-from accord.core.user import Accounts, Storage, Token, User
-from accord.core.view import Groups, Page, Query
+from accord.apps.problems.scoreboard import Verdicts
+from accord.core.lifecycle.batch import Batch, BatchPage, BatchQuery, BatchView, NewBatch
+from accord.core.lifecycle.status import Groups, Page, Query
+from accord.core.model import ids
+from accord.core.model import serialization as documents
+from accord.core.model.errors import AccordError, Corrupt, Invalid, TooLarge, all_errors
+from accord.core.model.ids import BatchId, Digest, ExecutorName, TaskId, TokenId, UserName
+from accord.core.model.replica import CaseResult, Failure, ManyCases, Raised, Result
+from accord.core.model.task import Environment, Environments, NewTask, Task
+from accord.core.model.user import Accounts, Storage, Token, User
+from accord.core.scheduling.activity import Activity, Backlog
 from accord.ports.reports import Finished
 from accord.rpc import binary
 from accord.rpc.binary import BadValue, Shape, WireField

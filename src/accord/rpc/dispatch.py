@@ -9,13 +9,14 @@ from typing import Any
 import msgspec
 
 from accord import logs
-from accord.core.errors import AccordError, Invalid
+from accord.core.model.errors import AccordError, Invalid
 from accord.ports.judicator import Judicator
 from accord.ports.reports import Parked, Report
-from accord.rpc import binary, methods, observing
+from accord.rpc import binary, methods
+from accord.rpc import tracing as observing
 from accord.rpc.binary import Frame, Header, Malformed, ThriftReader
 from accord.rpc.methods import Method
-from accord.rpc.observing import CallObserver
+from accord.rpc.tracing import CallObserver
 
 _log = logs.get("rpc")
 

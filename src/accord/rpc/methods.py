@@ -10,11 +10,11 @@ from typing import Any
 import msgspec
 from thriftpy2.thrift import TApplicationException
 
-from accord.core import ids
-from accord.core.batch import BatchPage
-from accord.core.errors import AccordError, Invalid, NotFound, NotYet, TooLarge
-from accord.core.ids import BatchId, TaskId
-from accord.core.view import Page
+from accord.core.lifecycle.batch import BatchPage
+from accord.core.lifecycle.status import Page
+from accord.core.model import ids
+from accord.core.model.errors import AccordError, Invalid, NotFound, NotYet, TooLarge
+from accord.core.model.ids import BatchId, TaskId
 from accord.ports import calls_of
 from accord.ports.judicator import Judicator, Results
 from accord.ports.reports import Orders

@@ -21,9 +21,9 @@ from typing import NamedTuple, Protocol
 import msgspec
 
 from accord import logs
-from accord.core.errors import Unavailable
-from accord.core.identity import Peer, peer_of
-from accord.core.ids import ExecutorName, RegistrationId
+from accord.core.cluster.node_identity import Peer, peer_of
+from accord.core.model.errors import Unavailable
+from accord.core.model.ids import ExecutorName, RegistrationId
 from accord.ports.clock import Clock
 from accord.ports.judicator import Judicator
 from accord.ports.reports import Connections, Parked, Parking, Report, ServedPoll
@@ -31,8 +31,8 @@ from accord.rpc import dispatch
 from accord.rpc.binary import Malformed
 from accord.rpc.dispatch import RpcRequest
 from accord.rpc.frames import FRAME, NOT_NOW, BadFrameLength, Cut, Frames
-from accord.rpc.observing import CallObserver
 from accord.rpc.sockets import address_of, gone, listen, shut_down, tune
+from accord.rpc.tracing import CallObserver
 from accord.rpc.workers import DUE, HANG_UP, WOKEN, Workers
 
 BACKLOG = 1024

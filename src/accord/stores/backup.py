@@ -32,17 +32,17 @@ from typing import IO, Any, cast
 
 import msgspec
 
-from accord.core.batch import Batch
-from accord.core.documents import FORMAT, Reader, encode
-from accord.core.errors import Corrupt, NotFound
-from accord.core.executor import Credit, Executor, ExecutorState
-from accord.core.ids import RegistrationId, UserName
-from accord.core.reliability import Reliability
-from accord.core.task import Task
-from accord.core.user import Token, User
+from accord.core.lifecycle.batch import Batch
+from accord.core.model.errors import Corrupt, NotFound
+from accord.core.model.ids import RegistrationId, UserName
+from accord.core.model.serialization import FORMAT, Reader, encode
+from accord.core.model.task import Task
+from accord.core.model.user import Token, User
+from accord.core.scheduling.executor import Credit, Executor, ExecutorState
+from accord.core.scheduling.reputation import Reliability
 from accord.ports.blobs import Blobs
 from accord.ports.store import KeptValue, Record, RecordKind, Store
-from accord.stores.shared import portions
+from accord.stores.common import portions
 
 PORTION = 4 << 20
 """Bytes of the documents of one member of the archive, about."""

@@ -5,8 +5,8 @@ from __future__ import annotations
 from concurrent.futures import ThreadPoolExecutor
 
 from accord.clock import ask_all
-from accord.core.errors import Unavailable
-from accord.core.etcd_bootstrap import EtcdMember
+from accord.core.cluster.etcd_bootstrap import EtcdMember
+from accord.core.model.errors import Unavailable
 from accord.ports.judicator import Server
 from accord.stores.etcd.client import Etcd, EtcdStatus
 from accord.stores.mongodb.client import Client, MongoMember, members_of

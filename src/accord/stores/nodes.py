@@ -10,10 +10,11 @@ from typing import Protocol
 
 import msgspec
 
-from accord.core import identity, joining
-from accord.core.errors import Forbidden, NameTaken, NotFound
-from accord.core.identity import EXECUTOR, JUDICATOR, PUBLIC, Peer, shut_out
-from accord.core.joining import JoinToken
+from accord.core.cluster import join_token as joining
+from accord.core.cluster import node_identity as identity
+from accord.core.cluster.join_token import JoinToken
+from accord.core.cluster.node_identity import EXECUTOR, JUDICATOR, PUBLIC, Peer, shut_out
+from accord.core.model.errors import Forbidden, NameTaken, NotFound
 from accord.ports.clock import Clock
 from accord.ports.nodes import Admission, Application, Nodes, Renewal
 from accord.ports.store import Store

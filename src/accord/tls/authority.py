@@ -19,10 +19,10 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from accord.core import joining
-from accord.core.errors import Invalid
-from accord.core.identity import EXECUTOR, JUDICATOR, Peer, peer_of
-from accord.core.joining import JoinToken
+from accord.core.cluster import join_token as joining
+from accord.core.cluster.join_token import JoinToken
+from accord.core.cluster.node_identity import EXECUTOR, JUDICATOR, Peer, peer_of
+from accord.core.model.errors import Invalid
 from accord.tls.credentials import Credentials
 
 LIFETIME = 20 * 365 * 86400.0

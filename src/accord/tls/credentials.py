@@ -13,8 +13,8 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 
 from accord.config import Settings
-from accord.core.errors import Invalid
-from accord.core.identity import Peer, peer_of
+from accord.core.cluster.node_identity import Peer, peer_of
+from accord.core.model.errors import Invalid
 
 SOCKET = "gateway.socket"
 """The gateway listens there if ``gateway.front`` takes the connections: in the folder in which both run."""

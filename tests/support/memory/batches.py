@@ -7,9 +7,9 @@ from collections.abc import Iterable, Iterator
 
 import msgspec
 
-from accord.core.batch import Batch, BatchQuery, Counters, marks_of
-from accord.core.ids import BatchId, UserName
-from accord.core.view import Index, Status
+from accord.core.lifecycle.batch import Batch, BatchQuery, Counters, marks_of
+from accord.core.lifecycle.status import Index, Status
+from accord.core.model.ids import BatchId, UserName
 
 Delta = tuple[BatchId, Status]
 

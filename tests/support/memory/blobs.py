@@ -7,10 +7,10 @@ import threading
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 
-from accord.core import ids
-from accord.core.errors import NotFound
-from accord.core.ids import Digest, UserName
-from accord.core.user import LEAST_FILE
+from accord.core.model import ids
+from accord.core.model.errors import NotFound
+from accord.core.model.ids import Digest, UserName
+from accord.core.model.user import LEAST_FILE
 from accord.ports.clock import Clock
 
 CHUNK = 1 << 20

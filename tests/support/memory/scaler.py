@@ -5,7 +5,7 @@ from __future__ import annotations
 import threading
 from collections.abc import Collection
 
-from accord.core.ids import ExecutorName
+from accord.core.model.ids import ExecutorName
 
 
 class MemoryScaler:

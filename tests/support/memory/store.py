@@ -20,23 +20,9 @@ from typing import Any, Protocol, TypeVar
 
 import msgspec
 
-from accord.core.batch import Batch, BatchQuery, Counters, batch_blobs
-from accord.core.documents import encode
-from accord.core.executor import Credit, Executor
-from accord.core.ids import (
-    BatchId,
-    Digest,
-    ExecutorName,
-    ProblemName,
-    TaskId,
-    TokenId,
-    UserName,
-)
-from accord.core.problem import Attempt, ScoresQuery
-from accord.core.reliability import Reliability
-from accord.core.task import NEVER, Task, blobs
-from accord.core.user import Space, Token, User
-from accord.core.view import (
+from accord.apps.problems.model import Attempt, ScoresQuery
+from accord.core.lifecycle.batch import Batch, BatchQuery, Counters, batch_blobs
+from accord.core.lifecycle.status import (
     TOTAL_CEILING,
     Group,
     Index,
@@ -47,9 +33,23 @@ from accord.core.view import (
     index_of,
     summary_of,
 )
+from accord.core.model.ids import (
+    BatchId,
+    Digest,
+    ExecutorName,
+    ProblemName,
+    TaskId,
+    TokenId,
+    UserName,
+)
+from accord.core.model.serialization import encode
+from accord.core.model.task import NEVER, Task, blobs
+from accord.core.model.user import Space, Token, User
+from accord.core.scheduling.executor import Credit, Executor
+from accord.core.scheduling.reputation import Reliability
 from accord.ports.clock import Clock
 from accord.ports.store import Chunk, Feed, KeptValue, Notice, Record, RecordKind, Running
-from accord.stores.shared import CAPACITY, Feeds, StoreTime, notices_of
+from accord.stores.common import CAPACITY, Feeds, StoreTime, notices_of
 from tests.support.memory.batches import Batches, Folding
 
 

@@ -8,9 +8,9 @@ import sys
 import msgspec
 import pytest
 
-from accord.boot import server
-from accord.boot.server import ETCD, MONGOD, KeptServer, find_program
-from accord.core.errors import Unavailable
+from accord.boot import child_server as server
+from accord.boot.child_server import ETCD, MONGOD, KeptServer, find_program
+from accord.core.model.errors import Unavailable
 
 
 @pytest.fixture

@@ -9,15 +9,15 @@ import msgspec
 import pytest
 import requests
 
+from accord.boot.child_server import EtcdOutput
+from accord.boot.data_dir import set_aside
 from accord.boot.etcd import client, discovery, host
 from accord.boot.etcd.discovery import PROMISE, Discovery, Peers, ProbeServer, find_location
-from accord.boot.etcd.location import EtcdLocation, address_of
-from accord.boot.layout import set_aside
-from accord.boot.server import EtcdOutput
-from accord.cli.platform import free_ports
+from accord.boot.etcd.paths import EtcdLocation, address_of
+from accord.cli.admin.launcher import free_ports
 from accord.config import Settings, load
-from accord.core.errors import Invalid
-from accord.core.etcd_bootstrap import EtcdMember, NoCluster
+from accord.core.cluster.etcd_bootstrap import EtcdMember, NoCluster
+from accord.core.model.errors import Invalid
 from tests.support.clock import FakeClock
 
 

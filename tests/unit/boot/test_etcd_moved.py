@@ -11,11 +11,11 @@ from contextlib import suppress
 import pytest
 
 from accord.boot.etcd.discovery import Peers
-from accord.boot.etcd.location import EtcdLocation
-from accord.boot.etcd.moved import MemberProxy
+from accord.boot.etcd.paths import EtcdLocation
+from accord.boot.etcd.readdress import MemberProxy
 from accord.clock import SystemClock
 from accord.config import EtcdSettings
-from accord.core.etcd_bootstrap import EtcdMember
+from accord.core.cluster.etcd_bootstrap import EtcdMember
 from accord.tls.authority import Authority
 from accord.tls.credentials import Credentials
 from tests.support.certified import certified

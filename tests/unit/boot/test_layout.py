@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
-from accord.boot.layout import Layout
+from accord.boot.data_dir import Layout
 from tests.support.strangers import needs_root
 
 SOMEBODY = 12_345

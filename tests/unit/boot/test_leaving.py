@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import pytest
 
-from accord.boot import etcd, leaving
-from accord.boot.layout import Layout
-from accord.boot.mongodb import leaving as mongodb
+from accord.boot import decommission as leaving
+from accord.boot import etcd
+from accord.boot.data_dir import Layout
+from accord.boot.mongodb import decommission as mongodb
 from accord.config import NodeSettings, Settings
-from accord.core.errors import Unavailable
+from accord.core.model.errors import Unavailable
 
 SETTINGS = Settings(node=NodeSettings(role="judicator", name="a", host="127.0.0.1"))
 

@@ -7,13 +7,13 @@ from typing import Any
 
 import pytest
 
+from accord.boot.child_server import MongodOutput
 from accord.boot.mongodb import MongodLocation
 from accord.boot.mongodb.membership import Membership, SilentMembers, check_host
 from accord.boot.mongodb.service import HangDetector
-from accord.boot.server import MongodOutput
 from accord.clock import SystemClock
 from accord.config import MongodbSettings, NodeSettings, Settings
-from accord.core.errors import Invalid, Unavailable
+from accord.core.model.errors import Invalid, Unavailable
 from accord.stores.mongodb.client import shared_key
 from tests.support.clock import FakeClock
 

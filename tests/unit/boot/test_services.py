@@ -10,11 +10,11 @@ from pathlib import Path
 
 import pytest
 
-from accord.boot.layout import Layout
+from accord.boot.data_dir import Layout
 from accord.boot.process import Service
 from accord.boot.services import SILENCE, Signs, environment, node_services
 from accord.config import GatewaySettings, NodeSettings, Settings
-from accord.core.errors import Invalid, Unavailable
+from accord.core.model.errors import Invalid, Unavailable
 from tests.support.clock import FakeClock
 
 LATE = Unavailable(tried="127.0.0.1:7001: timed out")

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from accord.boot.layout import Layout
+from accord.boot.data_dir import Layout
 from accord.boot.uwsgi import debug_url, is_free, service
 from accord.config import GatewaySettings
 

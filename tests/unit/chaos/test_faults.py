@@ -2,7 +2,7 @@
 
 from itertools import islice
 
-from accord.chaos.faults import FAULTS, KINDS, Means, left_out, order
+from accord.apps.chaos.faults import FAULTS, KINDS, Means, left_out, order
 
 
 def first(count, seed, faults=FAULTS):

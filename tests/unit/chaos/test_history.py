@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from accord.chaos.history import History, violations
+from accord.apps.chaos.invariants import History, violations
 
 
 def replica(number=0, outcome="success", canonical=True) -> dict[str, Any]:

@@ -5,8 +5,8 @@ import re
 
 import pytest
 
-from accord.chaos.campaign import Played
-from accord.chaos.report import CampaignReport, as_json, as_page, summed
+from accord.apps.chaos.campaign import Played
+from accord.apps.chaos.report import CampaignReport, as_json, as_page, summed
 
 
 def played(at=0.0, flowed=1.0, **more) -> Played:

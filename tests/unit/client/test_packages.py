@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from accord.client import cases_in, read_package
-from accord.client.packages import Package
+from accord.client.problems.kattis import Package
 from tests.support.absent import absent
 
 

@@ -7,7 +7,12 @@ from typing import Any
 import msgspec
 import pytest
 
-from accord.core.assignment import (
+from accord.core.model.ids import ExecutorName
+from accord.core.model.limits import MIB, Limits
+from accord.core.model.replica import Judging, Outcome, Replica
+from accord.core.model.task import Requires
+from accord.core.scheduling.executor import ExecutorState, Isolation
+from accord.core.scheduling.matching import (
     PATIENCE,
     RequirementClass,
     avoids,
@@ -23,11 +28,6 @@ from accord.core.assignment import (
     takes_work,
     waits_since,
 )
-from accord.core.executor import ExecutorState, Isolation
-from accord.core.ids import ExecutorName
-from accord.core.limits import MIB, Limits
-from accord.core.replica import Judging, Outcome, Replica
-from accord.core.task import Requires
 from tests.support.builders import (
     NOW,
     a_compile_step,

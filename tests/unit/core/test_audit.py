@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from accord.core import reliability
-from accord.core.ids import ExecutorName
-from accord.core.reliability import AuditPolicy
+from accord.core.model.ids import ExecutorName
+from accord.core.scheduling import reputation as reliability
+from accord.core.scheduling.reputation import AuditPolicy
 
 POLICY = AuditPolicy()
 

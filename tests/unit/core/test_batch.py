@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from accord.core.batch import (
+from accord.core.lifecycle.batch import (
     ALWAYS,
     Batch,
     BatchSource,
@@ -19,9 +19,18 @@ from accord.core.batch import (
     next_step,
     status_of_batch,
 )
-from accord.core.errors import Invalid
-from accord.core.ids import MOST_ATTEMPTS, MOST_MEMBERS, BatchId, TaskId, UserName, member, place
-from accord.core.parameters import (
+from accord.core.lifecycle.status import Status
+from accord.core.model.errors import Invalid
+from accord.core.model.ids import (
+    MOST_ATTEMPTS,
+    MOST_MEMBERS,
+    BatchId,
+    TaskId,
+    UserName,
+    member,
+    place,
+)
+from accord.core.model.parameters import (
     Axis,
     Range,
     Rows,
@@ -32,9 +41,8 @@ from accord.core.parameters import (
     filler,
     grid_size,
 )
-from accord.core.replica import content
-from accord.core.task import Source
-from accord.core.view import Status
+from accord.core.model.replica import content
+from accord.core.model.task import Source
 from tests.support.judicator_parts import a_new, a_step
 
 BATCH = BatchId("01ARZ3NDEKTSV4RRFFQ69G5FAV")

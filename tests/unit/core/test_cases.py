@@ -7,13 +7,15 @@ from typing import Any
 import msgspec
 import pytest
 
-from accord.core.certificate import result_digest
-from accord.core.checking import points_of, result_of_cases, score_of
-from accord.core.limits import Limits
-from accord.core.parameters import fill
-from accord.core.policy import Policy
-from accord.core.replica import EMPTY, CaseResult, Result, Verdict, content
-from accord.core.task import (
+from accord.core.grading.checks import points_of, result_of_cases, score_of
+from accord.core.lifecycle.certificate import result_digest
+from accord.core.lifecycle.transitioner import delay_bound
+from accord.core.lifecycle.validator import agree
+from accord.core.model.limits import Limits
+from accord.core.model.parameters import fill
+from accord.core.model.policy import Policy
+from accord.core.model.replica import EMPTY, CaseResult, Result, Verdict, content
+from accord.core.model.task import (
     Case,
     CsvForm,
     DefaultComparator,
@@ -22,8 +24,6 @@ from accord.core.task import (
     LinesComparator,
     ProgramAnswer,
 )
-from accord.core.transition import delay_bound
-from accord.core.validation import agree
 from tests.support.builders import a_spec, a_step, a_step_result, a_task
 from tests.support.judicator_parts import a_new
 

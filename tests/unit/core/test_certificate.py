@@ -7,8 +7,8 @@ from typing import Any
 import msgspec
 import pytest
 
-from accord.core import lifecycle
-from accord.core.certificate import (
+from accord.core.lifecycle import state_machine as lifecycle
+from accord.core.lifecycle.certificate import (
     KIND,
     CertifiedPart,
     Statement,
@@ -26,12 +26,13 @@ from accord.core.certificate import (
     to_pem,
     written,
 )
-from accord.core.errors import Invalid, NoResult, NotDone
-from accord.core.ids import ExecutorName, RegistrationId, TaskId
-from accord.core.lifecycle import Judged, JudgingClaimed, Reported, Tick
-from accord.core.limits import Limits
-from accord.core.policy import Policy
-from accord.core.replica import (
+from accord.core.lifecycle.state_machine import Judged, JudgingClaimed, Reported, Tick
+from accord.core.lifecycle.validator import validate
+from accord.core.model.errors import Invalid, NoResult, NotDone
+from accord.core.model.ids import ExecutorName, RegistrationId, TaskId
+from accord.core.model.limits import Limits
+from accord.core.model.policy import Policy
+from accord.core.model.replica import (
     Content,
     Judgement,
     Judging,
@@ -42,7 +43,7 @@ from accord.core.replica import (
     Verdict,
     content,
 )
-from accord.core.task import (
+from accord.core.model.task import (
     ErrorMask,
     ExactComparator,
     FilesComparator,
@@ -54,7 +55,6 @@ from accord.core.task import (
     Step,
     Task,
 )
-from accord.core.validation import validate
 from tests.support.builders import (
     NOW,
     a_compile_step,

@@ -7,8 +7,9 @@ from typing import Any
 import msgspec
 import pytest
 
-from accord.core.replica import Result, Verdict, content
-from accord.core.task import (
+from accord.core.lifecycle.validator import PARSE_MOST, agree, unreadable
+from accord.core.model.replica import Result, Verdict, content
+from accord.core.model.task import (
     Comparator,
     DefaultComparator,
     ExactComparator,
@@ -19,7 +20,6 @@ from accord.core.task import (
     ProgramComparator,
     TokensComparator,
 )
-from accord.core.validation import PARSE_MOST, agree, unreadable
 from tests.support.builders import a_result, a_step, a_step_result
 
 

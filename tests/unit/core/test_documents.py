@@ -6,10 +6,10 @@ import sys
 import msgspec
 import pytest
 
-from accord.core.documents import Reader, carry, encode, shape_of
-from accord.core.errors import Corrupt
-from accord.core.replica import Replica
-from accord.core.task import Task
+from accord.core.model.errors import Corrupt
+from accord.core.model.replica import Replica
+from accord.core.model.serialization import Reader, carry, encode, shape_of
+from accord.core.model.task import Task
 from tests.support.samples import running, succeeded, task
 
 READ = Reader(Task)
@@ -75,8 +75,8 @@ def test_what_is_no_document_is_corrupt():
 AT_ONCE = """
 import sys, threading
 from accord.rpc import methods  # and with it all that travels
-from accord.core.documents import encode
-from accord.core.view import summary_of
+from accord.core.model.serialization import encode
+from accord.core.lifecycle.status import summary_of
 from tests.support.samples import succeeded
 from accord.stores.sqlite import listing, rows
 sys.setswitchinterval(1e-6)

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from accord.core.etcd_bootstrap import (
+from accord.core.cluster.etcd_bootstrap import (
     Begin,
     EtcdCluster,
     EtcdMember,

@@ -7,7 +7,12 @@ from typing import Any
 
 import pytest
 
-from accord.core.assignment import (
+from accord.core.lifecycle.status import index_of
+from accord.core.model.ids import TaskId, UserName
+from accord.core.model.limits import COMPILE_DEFAULTS, MIB, Limits
+from accord.core.model.replica import Content, content
+from accord.core.model.task import Case, Requires, Source
+from accord.core.scheduling.matching import (
     Claimant,
     ExecutorResources,
     Offer,
@@ -24,11 +29,6 @@ from accord.core.assignment import (
     size_of,
     turns,
 )
-from accord.core.ids import TaskId, UserName
-from accord.core.limits import COMPILE_DEFAULTS, MIB, Limits
-from accord.core.replica import Content, content
-from accord.core.task import Case, Requires, Source
-from accord.core.view import index_of
 from tests.support.builders import a_compile_step, a_spec, a_step, a_task, a_task_id, an_executor
 
 GIB = 1024 * MIB

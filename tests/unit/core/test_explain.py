@@ -8,11 +8,12 @@ from typing import Any
 import msgspec
 import pytest
 
-from accord.core.executor import ExecutorState, Isolation, Standing
-from accord.core.explain import Surroundings, explain
-from accord.core.ids import ExecutorName
-from accord.core.limits import Limits
-from accord.core.replica import (
+from accord.apps.autoscale.planner import Pool, PoolRecord
+from accord.core.lifecycle.explain import Surroundings, explain
+from accord.core.lifecycle.status import Status, status_of
+from accord.core.model.ids import ExecutorName
+from accord.core.model.limits import Limits
+from accord.core.model.replica import (
     Finding,
     Judging,
     JudgingState,
@@ -23,9 +24,8 @@ from accord.core.replica import (
     Validity,
     Verdict,
 )
-from accord.core.scaling import Pool, PoolRecord
-from accord.core.task import ErrorMask, Requires, Task
-from accord.core.view import Status, status_of
+from accord.core.model.task import ErrorMask, Requires, Task
+from accord.core.scheduling.executor import ExecutorState, Isolation, Standing
 from tests.support.builders import (
     NOW,
     a_compile_step,
@@ -387,7 +387,7 @@ def test_a_cancelled_task_tells_how_long_it_took() -> None:
 
 def test_every_status_that_a_task_can_have_is_explained() -> None:
     """Skipped is for a dependency that failed, which no task can have."""
-    from accord.core.explain import _TEXTS
+    from accord.core.lifecycle.explain import _TEXTS
 
     assert set(_TEXTS) == set(Status)
 

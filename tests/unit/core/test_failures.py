@@ -6,9 +6,9 @@ import json
 
 import pytest
 
-from accord.core import failures
-from accord.core.failures import cause_of, failure_of, read_record
-from accord.core.replica import ErrorClass, Finding, Raised, Replica, StepResult, Verdict
+from accord.core.model import failures
+from accord.core.model.failures import cause_of, failure_of, read_record
+from accord.core.model.replica import ErrorClass, Finding, Raised, Replica, StepResult, Verdict
 from tests.support.builders import a_result, a_spec
 
 OSERROR = ("OSError", "Exception", "BaseException", "object")

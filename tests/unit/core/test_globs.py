@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as some
 
-from accord.core.globs import matcher
+from accord.core.model.globs import matcher
 
 ITEMS = some.sampled_from(["a", "b", "*", "?", "[ab]", "[!a]", "[b-a]", "/", "/", "/**/"])
 

@@ -2,10 +2,11 @@
 
 import pytest
 
-from accord.core import identity, joining
-from accord.core.errors import Forbidden, Invalid
-from accord.core.identity import Peer, peer_of
-from accord.core.joining import JoinToken
+from accord.core.cluster import join_token as joining
+from accord.core.cluster import node_identity as identity
+from accord.core.cluster.join_token import JoinToken
+from accord.core.cluster.node_identity import Peer, peer_of
+from accord.core.model.errors import Forbidden, Invalid
 
 SECRET = b"of the authority"
 

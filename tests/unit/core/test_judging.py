@@ -6,11 +6,8 @@ from typing import Any
 
 import pytest
 
-from accord.core import lifecycle
-from accord.core.assignment import avoids_judging
-from accord.core.ids import ExecutorName, RegistrationId
-from accord.core.judging import answered as judging_answered
-from accord.core.lifecycle import (
+from accord.core.lifecycle import state_machine as lifecycle
+from accord.core.lifecycle.state_machine import (
     CancelRequested,
     Judged,
     JudgingClaimed,
@@ -20,10 +17,13 @@ from accord.core.lifecycle import (
     Tick,
     Unsendable,
 )
-from accord.core.policy import Policy
-from accord.core.replica import Judgement, Judging, JudgingState
-from accord.core.task import NEVER, ProgramComparator, Task
-from accord.core.view import Reason, Status, index_of, reason_of, status_of
+from accord.core.lifecycle.status import Reason, Status, index_of, reason_of, status_of
+from accord.core.model.comparison import answered as judging_answered
+from accord.core.model.ids import ExecutorName, RegistrationId
+from accord.core.model.policy import Policy
+from accord.core.model.replica import Judgement, Judging, JudgingState
+from accord.core.model.task import NEVER, ProgramComparator, Task
+from accord.core.scheduling.matching import avoids_judging
 from tests.support.builders import NOW, a_failure, a_result, a_step, a_task_of, spelled_all
 from tests.support.effects import Decision, JudgingReady, StopRun, decide
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from accord.core.errors import Invalid
-from accord.core.languages import PRESETS, preset
-from accord.core.replica import content
+from accord.core.model.errors import Invalid
+from accord.core.model.languages import PRESETS, preset
+from accord.core.model.replica import content
 from tests.support.builders import fill
 
 HELLO = content(b"hello")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from accord.core.executor import Contact, Lease, lost
+from accord.core.scheduling.executor import Contact, Lease, lost
 
 LEASE = Lease(lease=15.0, reconnect=3.0)
 

@@ -7,10 +7,8 @@ from typing import Any
 import msgspec
 import pytest
 
-from accord.core import transition
-from accord.core.errors import Invalid, InvalidTransition
-from accord.core.ids import ExecutorName, RegistrationId
-from accord.core.lifecycle import (
+from accord.core.lifecycle import transitioner as transition
+from accord.core.lifecycle.state_machine import (
     CancelRequested,
     Claimed,
     Event,
@@ -22,8 +20,12 @@ from accord.core.lifecycle import (
     Unsendable,
     submitted,
 )
-from accord.core.policy import Policy
-from accord.core.replica import (
+from accord.core.lifecycle.status import Reason, Status, reason_of, status_of
+from accord.core.lifecycle.transitioner import check_invariants
+from accord.core.model.errors import Invalid, InvalidTransition
+from accord.core.model.ids import ExecutorName, RegistrationId
+from accord.core.model.policy import Policy
+from accord.core.model.replica import (
     ErrorClass,
     Judging,
     Outcome,
@@ -34,9 +36,7 @@ from accord.core.replica import (
     Verdict,
     content,
 )
-from accord.core.task import NEVER, ErrorMask, Task, Tests
-from accord.core.transition import check_invariants
-from accord.core.view import Reason, Status, reason_of, status_of
+from accord.core.model.task import NEVER, ErrorMask, Task, Tests
 from tests.support.builders import (
     NOW,
     a_compile_step,

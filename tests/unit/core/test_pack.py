@@ -7,13 +7,13 @@ from typing import Any
 import msgspec
 import pytest
 
-from accord.core import pack
-from accord.core.checking import spec_for
-from accord.core.errors import Corrupt
-from accord.core.limits import Limits
-from accord.core.pack import Pack
-from accord.core.replica import CaseResult, Content, Verdict, content
-from accord.core.task import (
+from accord.core.grading import case_pack as pack
+from accord.core.grading.case_pack import Pack
+from accord.core.grading.checks import spec_for
+from accord.core.model.errors import Corrupt
+from accord.core.model.limits import Limits
+from accord.core.model.replica import CaseResult, Content, Verdict, content
+from accord.core.model.task import (
     Case,
     Interactor,
     LinesAnswer,

@@ -5,8 +5,8 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from accord.core.executor import MOST_AHEAD, Pace
-from accord.executor.jobs import RESULT_DELAY, Job, JobTable
+from accord.core.scheduling.executor import MOST_AHEAD, Pace
+from accord.executor.job_table import RESULT_DELAY, Job, JobTable
 from accord.executor.report_loop import Outbox
 from accord.executor.spool import Capture, Spool
 from accord.ports.reports import Orders

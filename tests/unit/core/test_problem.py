@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from accord.core.ids import ProblemName, TaskId, UserName
-from accord.core.problem import Attempt, ProblemEntry, scores_of, to_judge
+from accord.apps.problems.model import Attempt, ProblemEntry, scores_of, to_judge
+from accord.core.model.ids import ProblemName, TaskId, UserName
 
 SUM, SAM, TOM = ProblemName("sum"), UserName("sam"), UserName("tom")
 

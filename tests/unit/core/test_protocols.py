@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from accord.core.checking import Asked, Ruling
-from accord.core.errors import Invalid
-from accord.core.protocols import FEEDBACK, MESSAGE, JudgeAnswer, call_of, ruling_of
-from accord.core.replica import StepResult, Verdict
-from accord.core.task import ProgramAnswer
+from accord.core.grading.checker_protocols import FEEDBACK, MESSAGE, JudgeAnswer, call_of, ruling_of
+from accord.core.grading.checks import Asked, Ruling
+from accord.core.model.errors import Invalid
+from accord.core.model.replica import StepResult, Verdict
+from accord.core.model.task import ProgramAnswer
 from tests.support.builders import a_step
 
 

@@ -6,10 +6,8 @@ from typing import Any
 
 import pytest
 
-from accord.core import transition
-from accord.core.errors import Invalid
-from accord.core.ids import ExecutorName, RegistrationId, TaskId
-from accord.core.lifecycle import (
+from accord.core.lifecycle import transitioner as transition
+from accord.core.lifecycle.state_machine import (
     Claimed,
     Disputed,
     Event,
@@ -19,10 +17,12 @@ from accord.core.lifecycle import (
     Tick,
     submitted,
 )
-from accord.core.policy import Policy
-from accord.core.replica import ErrorClass, Stage
-from accord.core.task import NEVER, ErrorMask, NumbersComparator, Task, quorum_of
-from accord.core.view import Status, status_of
+from accord.core.lifecycle.status import Status, status_of
+from accord.core.model.errors import Invalid
+from accord.core.model.ids import ExecutorName, RegistrationId, TaskId
+from accord.core.model.policy import Policy
+from accord.core.model.replica import ErrorClass, Stage
+from accord.core.model.task import NEVER, ErrorMask, NumbersComparator, Task, quorum_of
 from tests.support.builders import (
     NOW,
     a_coded_replica,

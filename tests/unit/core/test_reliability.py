@@ -6,12 +6,13 @@ from typing import Any
 
 import pytest
 
-from accord.core import lifecycle, reliability
-from accord.core.documents import Reader, encode
-from accord.core.ids import ExecutorName, RegistrationId
-from accord.core.policy import Policy
-from accord.core.reliability import Average, Kind, Reliability, TrustPolicy
-from accord.core.replica import ErrorClass, Outcome, Replica, Validity
+from accord.core.lifecycle import state_machine as lifecycle
+from accord.core.model.ids import ExecutorName, RegistrationId
+from accord.core.model.policy import Policy
+from accord.core.model.replica import ErrorClass, Outcome, Replica, Validity
+from accord.core.model.serialization import Reader, encode
+from accord.core.scheduling import reputation as reliability
+from accord.core.scheduling.reputation import Average, Kind, Reliability, TrustPolicy
 from tests.support.builders import (
     NOW,
     a_failure,

@@ -6,7 +6,7 @@ import msgspec
 from hypothesis import given
 from hypothesis import strategies as st
 
-from accord.core.replica_set import (
+from accord.core.cluster.replica_set import (
     MOST_MEMBERS,
     MOST_VOTERS,
     Add,

@@ -6,11 +6,11 @@ from typing import Any
 
 import pytest
 
-from accord.core import transition
-from accord.core.lifecycle import Assimilated, CancelRequested, Tick, decide, replace
-from accord.core.policy import Policy
-from accord.core.replica import Content, Stage
-from accord.core.task import Source, Task, blobs
+from accord.core.lifecycle import transitioner as transition
+from accord.core.lifecycle.state_machine import Assimilated, CancelRequested, Tick, decide, replace
+from accord.core.model.policy import Policy
+from accord.core.model.replica import Content, Stage
+from accord.core.model.task import Source, Task, blobs
 from tests.support.builders import (
     NOW,
     a_result,

@@ -6,16 +6,16 @@ from typing import Any
 
 import pytest
 
-from accord.core import failures
-from accord.core.assignment import avoids, requirement_class
-from accord.core.explain import Surroundings, explain
-from accord.core.ids import ExecutorName, RegistrationId
-from accord.core.lifecycle import Claimed, Lost, Reported, Tick, decide, submitted
-from accord.core.limits import MIB
-from accord.core.policy import Policy
-from accord.core.replica import ErrorClass, Outcome, Raised, StepResult, Verdict
-from accord.core.task import RetryRule, Task
-from accord.core.view import Reason, Status, letter_of, reason_of, result_of, status_of
+from accord.core.lifecycle.explain import Surroundings, explain
+from accord.core.lifecycle.state_machine import Claimed, Lost, Reported, Tick, decide, submitted
+from accord.core.lifecycle.status import Reason, Status, letter_of, reason_of, result_of, status_of
+from accord.core.model import failures
+from accord.core.model.ids import ExecutorName, RegistrationId
+from accord.core.model.limits import MIB
+from accord.core.model.policy import Policy
+from accord.core.model.replica import ErrorClass, Outcome, Raised, StepResult, Verdict
+from accord.core.model.task import RetryRule, Task
+from accord.core.scheduling.matching import avoids, requirement_class
 from tests.support.builders import NOW, a_failure, a_new_task, a_result, a_spec, a_task_id
 
 POLICY = Policy()

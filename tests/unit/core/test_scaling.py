@@ -8,11 +8,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from accord.core.assignment import RequirementClass
-from accord.core.executor import Executor, ExecutorInfo, ExecutorState, Isolation
-from accord.core.ids import ExecutorName, RegistrationId
-from accord.core.limits import MIB
-from accord.core.scaling import (
+from accord.apps.autoscale.planner import (
     DECISIONS,
     Pool,
     PoolMachine,
@@ -22,6 +18,10 @@ from accord.core.scaling import (
     View,
     decide,
 )
+from accord.core.model.ids import ExecutorName, RegistrationId
+from accord.core.model.limits import MIB
+from accord.core.scheduling.executor import Executor, ExecutorInfo, ExecutorState, Isolation
+from accord.core.scheduling.matching import RequirementClass
 
 SETTLED = 15.0
 POOL = Pool(name="lab", maximum=10, cooldown=60.0)

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from accord.core.replica import Outcome, Validity
-from accord.core.story import Spent, spent, story
+from accord.core.lifecycle.history import Spent, spent, story
+from accord.core.model.replica import Outcome, Validity
 from tests.support.builders import NOW, a_replica, a_result, a_step_result, a_task, over, sent
 
 

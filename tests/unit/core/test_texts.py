@@ -11,16 +11,16 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from accord.core import texts
-from accord.core.judging import program_of
-from accord.core.task import (
+from accord.core.grading import compare as texts
+from accord.core.lifecycle.validator import agree
+from accord.core.model.comparison import program_of
+from accord.core.model.task import (
     Comparator,
     JsonComparator,
     LinesComparator,
     NumbersComparator,
     TokensComparator,
 )
-from accord.core.validation import agree
 from tests.support.builders import a_result
 
 COMPARATORS: list[Comparator] = [

@@ -6,10 +6,10 @@ from typing import Any
 
 import pytest
 
-from accord.core import transition
-from accord.core.policy import Policy
-from accord.core.replica import Outcome, Stage
-from accord.core.task import NEVER, ErrorMask, Task
+from accord.core.lifecycle import transitioner as transition
+from accord.core.model.policy import Policy
+from accord.core.model.replica import Outcome, Stage
+from accord.core.model.task import NEVER, ErrorMask, Task
 from tests.support.builders import NOW, a_task_of, replicas, spelled_all
 
 POLICY = Policy(delete_delay=0.0)

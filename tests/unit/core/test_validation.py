@@ -6,11 +6,22 @@ from typing import Any
 
 import pytest
 
-from accord.core import judging, validation
-from accord.core.ids import ExecutorName, RegistrationId
-from accord.core.policy import Policy
-from accord.core.replica import Judgement, Judging, JudgingState, Replica, Stage, Verdict, content
-from accord.core.task import (
+from accord.core.lifecycle import validator as validation
+from accord.core.lifecycle.transitioner import replace_replicas
+from accord.core.lifecycle.validator import Readability
+from accord.core.model import comparison as judging
+from accord.core.model.ids import ExecutorName, RegistrationId
+from accord.core.model.policy import Policy
+from accord.core.model.replica import (
+    Judgement,
+    Judging,
+    JudgingState,
+    Replica,
+    Stage,
+    Verdict,
+    content,
+)
+from accord.core.model.task import (
     NEVER,
     ErrorMask,
     FilesComparator,
@@ -19,8 +30,6 @@ from accord.core.task import (
     ProgramComparator,
     Task,
 )
-from accord.core.transition import replace_replicas
-from accord.core.validation import Readability
 from tests.support.builders import (
     NOW,
     a_coded_replica,

@@ -16,13 +16,22 @@ from typing import Any
 
 import pytest
 
-from accord.core import reliability, transition, validation
-from accord.core.ids import ExecutorName, RegistrationId
-from accord.core.lifecycle import Assimilated, Claimed, Decision, Reported, Tick, decide
-from accord.core.policy import Policy
-from accord.core.reliability import Reliability, TrustPolicy
-from accord.core.replica import Outcome, ReplicaState, Result, Stage, Validity
-from accord.core.task import NEVER, ErrorMask, Task
+from accord.core.lifecycle import transitioner as transition
+from accord.core.lifecycle import validator as validation
+from accord.core.lifecycle.state_machine import (
+    Assimilated,
+    Claimed,
+    Decision,
+    Reported,
+    Tick,
+    decide,
+)
+from accord.core.model.ids import ExecutorName, RegistrationId
+from accord.core.model.policy import Policy
+from accord.core.model.replica import Outcome, ReplicaState, Result, Stage, Validity
+from accord.core.model.task import NEVER, ErrorMask, Task
+from accord.core.scheduling import reputation as reliability
+from accord.core.scheduling.reputation import Reliability, TrustPolicy
 from tests.support.builders import (
     NOW,
     a_failure,

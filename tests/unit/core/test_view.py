@@ -6,9 +6,16 @@ from typing import Any
 
 import pytest
 
-from accord.core.replica import Outcome, Phase, Stage, Validity, Verdict
-from accord.core.task import ErrorMask, Task
-from accord.core.view import Reason, Status, reason_of, shown_replica, status_of, summary_of
+from accord.core.lifecycle.status import (
+    Reason,
+    Status,
+    reason_of,
+    shown_replica,
+    status_of,
+    summary_of,
+)
+from accord.core.model.replica import Outcome, Phase, Stage, Validity, Verdict
+from accord.core.model.task import ErrorMask, Task
 from tests.support.builders import NOW, a_replica, a_result, a_step_result, a_task, over, sent
 
 

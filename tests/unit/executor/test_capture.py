@@ -8,7 +8,7 @@ import os
 
 import pytest
 
-from accord.core.task import INLINE_STREAM
+from accord.core.model.task import INLINE_STREAM
 from accord.executor import spool
 from accord.executor.spool import IN_MEMORY, Capture
 

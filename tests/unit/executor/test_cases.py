@@ -11,16 +11,16 @@ from typing import Any
 import msgspec
 import pytest
 
-from accord.core.errors import SandboxError
-from accord.core.ids import RegistrationId
-from accord.core.replica import Failure, Result, Verdict, content
-from accord.core.task import Case, LinesAnswer, Source
-from accord.executor.cases import preloads_of
-from accord.executor.jobs import NEXT_TASK, Job, JobTable
-from accord.executor.sandbox.archive import LARGEST_TEXT
+from accord.core.model.errors import SandboxError
+from accord.core.model.ids import RegistrationId
+from accord.core.model.replica import Failure, Result, Verdict, content
+from accord.core.model.task import Case, LinesAnswer, Source
+from accord.executor.job_table import NEXT_TASK, Job, JobTable
+from accord.executor.run.cases import preloads_of
 from accord.executor.service import Slot
 from accord.ports.reports import Assignment, Finished
 from accord.ports.sandbox import Command
+from accord.sandbox.guest.unzip import LARGEST_TEXT
 from tests.support.builders import a_spec, a_step, a_task, a_task_id
 from tests.support.scripted_sandbox import Act
 from tests.unit.executor.test_run import Bench

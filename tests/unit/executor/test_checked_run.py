@@ -9,13 +9,23 @@ from typing import Any
 import msgspec
 import pytest
 
-from accord.core import checking, pack
-from accord.core.checking import with_few_findings
-from accord.core.disclosure import disclosed
-from accord.core.errors import SandboxError
-from accord.core.policy import Policy
-from accord.core.replica import CaseResult, Content, ErrorClass, Finding, Phase, Verdict, content
-from accord.core.task import (
+from accord.core.grading import case_pack as pack
+from accord.core.grading import checks as checking
+from accord.core.grading.checks import with_few_findings
+from accord.core.grading.redaction import disclosed
+from accord.core.lifecycle.status import Status, status_of
+from accord.core.model.errors import SandboxError
+from accord.core.model.policy import Policy
+from accord.core.model.replica import (
+    CaseResult,
+    Content,
+    ErrorClass,
+    Finding,
+    Phase,
+    Verdict,
+    content,
+)
+from accord.core.model.task import (
     CASES_INLINE,
     INLINE_STREAM,
     Case,
@@ -25,12 +35,11 @@ from accord.core.task import (
     RegexForm,
     Source,
 )
-from accord.core.view import Status, status_of
-from accord.executor import cases as runs_of_cases
-from accord.executor import checked_run
-from accord.executor.checked_run import CheckedRun
-from accord.executor.judges import FIRST_SLOT
-from accord.executor.run import RunEnd
+from accord.executor.run import cases as runs_of_cases
+from accord.executor.run import checked as checked_run
+from accord.executor.run.checked import CheckedRun
+from accord.executor.run.checker_runner import FIRST_SLOT
+from accord.executor.run.replica import RunEnd
 from accord.executor.service import run_of
 from tests.support.builders import a_compile_step, a_spec, a_step
 from tests.support.scripted_sandbox import Act, ScriptedBox

@@ -10,16 +10,16 @@ from typing import Any
 import msgspec
 import pytest
 
-from accord.core.errors import SandboxError
-from accord.core.ids import RegistrationId, UserName
-from accord.core.limits import Limits
-from accord.core.replica import Content, ErrorClass, Verdict, content
-from accord.core.task import Source, Spec
-from accord.core.view import Status, status_of
-from accord.executor.compile_cache import NOT_COMPILED, CompileCache
-from accord.executor.disk_cache import DiskCache, Stopped
-from accord.executor.jobs import Job
-from accord.executor.run import ReplicaRun
+from accord.core.lifecycle.status import Status, status_of
+from accord.core.model.errors import SandboxError
+from accord.core.model.ids import RegistrationId, UserName
+from accord.core.model.limits import Limits
+from accord.core.model.replica import Content, ErrorClass, Verdict, content
+from accord.core.model.task import Source, Spec
+from accord.executor.cache.compiled import NOT_COMPILED, CompileCache
+from accord.executor.cache.disk import DiskCache, Stopped
+from accord.executor.job_table import Job
+from accord.executor.run.replica import ReplicaRun
 from accord.executor.toolchains import Toolchain, Toolchains
 from accord.ports.reports import Assignment
 from accord.ports.sandbox import Command, Mount

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from accord.executor.disk_cache import DiskCache, SingleFlight, Stopped, pieces
+from accord.executor.cache.disk import DiskCache, SingleFlight, Stopped, pieces
 from tests.support.clock import FakeClock
 
 HEAD = 32

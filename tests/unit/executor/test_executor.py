@@ -12,12 +12,12 @@ from typing import Any
 import msgspec
 import pytest
 
-from accord.core.errors import NameTaken, SandboxError
-from accord.core.executor import MOST_AHEAD, ExecutorState, Isolation
-from accord.core.ids import TaskId
-from accord.core.replica import ErrorClass, Outcome, Phase, ReplicaState, Verdict, content
-from accord.core.task import Source
-from accord.core.view import Status, status_of
+from accord.core.lifecycle.status import Status, status_of
+from accord.core.model.errors import NameTaken, SandboxError
+from accord.core.model.ids import TaskId
+from accord.core.model.replica import ErrorClass, Outcome, Phase, ReplicaState, Verdict, content
+from accord.core.model.task import Source
+from accord.core.scheduling.executor import MOST_AHEAD, ExecutorState, Isolation
 from accord.ports.reports import Orders, Report
 from accord.ports.sandbox import Command
 from tests.support.builders import a_compile_step, a_spec, a_step
@@ -149,7 +149,7 @@ def test_no_more_waits_than_is_asked_ahead_and_what_waits_is_handed_back_on_drai
 
 
 def test_long_runs_are_not_asked_ahead_for(platform, monkeypatch):
-    monkeypatch.setattr("accord.core.executor.SHORT", 0.0)  # so every run is long
+    monkeypatch.setattr("accord.core.scheduling.executor.SHORT", 0.0)  # so every run is long
     polls = platform.line()
     polls.altered = lambda report, orders: msgspec.structs.replace(orders, held=orders.held + 1.0)
     platform.executor({"/bin/echo": HELLO}, slots=2, polls=polls)

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from accord.core.ids import RegistrationId
-from accord.core.replica import Phase
-from accord.executor.jobs import JobTable
+from accord.core.model.ids import RegistrationId
+from accord.core.model.replica import Phase
+from accord.executor.job_table import JobTable
 from accord.ports.reports import Assignment, Finished
 from tests.support.builders import a_result, a_task, a_task_id
 from tests.support.clock import FakeClock

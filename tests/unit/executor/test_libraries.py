@@ -10,9 +10,9 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from accord.core.languages import PRESETS, Library
-from accord.executor import libraries as module
-from accord.executor.libraries import Libraries, aid
+from accord.core.model.languages import PRESETS, Library
+from accord.executor.cache import precompiled as module
+from accord.executor.cache.precompiled import Libraries, aid
 from accord.executor.toolchains import Toolchain
 from tests.support.clock import FakeClock
 from tests.support.scripted_sandbox import Act, ScriptedSandbox

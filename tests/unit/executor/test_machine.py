@@ -7,10 +7,10 @@ import stat
 import pytest
 
 from accord.config import ExecutorSettings
-from accord.core.errors import Corrupt, Invalid, NameTaken
-from accord.core.executor import Isolation
-from accord.core.ids import RegistrationId
-from accord.executor import machine
+from accord.core.model.errors import Corrupt, Invalid, NameTaken
+from accord.core.model.ids import RegistrationId
+from accord.core.scheduling.executor import Isolation
+from accord.executor import host_info as machine
 from tests.support.clock import FakeIds
 
 

@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from accord.config import ExecutorSettings, LanguageSettings, SandboxSettings, Settings
-from accord.core.errors import SandboxError
-from accord.executor.main import make_sandbox
+from accord.core.model.errors import SandboxError
+from accord.entrypoints.executor import make_sandbox
 from accord.ports.sandbox import Mount
 
 

@@ -10,10 +10,10 @@ import msgspec
 import pytest
 
 from accord.config import SandboxSettings
-from accord.core.errors import Invalid, SandboxError
-from accord.core.policy import Policy
-from accord.core.replica import ErrorClass
-from accord.core.view import Status, status_of
+from accord.core.lifecycle.status import Status, status_of
+from accord.core.model.errors import Invalid, SandboxError
+from accord.core.model.policy import Policy
+from accord.core.model.replica import ErrorClass
 from accord.executor.network_guard import check_guarded
 from accord.ports.sandbox import Command
 from tests.support.builders import a_spec

@@ -5,7 +5,7 @@ import subprocess
 
 import pytest
 
-from accord.executor.sandbox.proc_accounting import Processors
+from accord.sandbox.accounting.procfs import Processors
 
 
 @pytest.fixture

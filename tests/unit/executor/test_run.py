@@ -14,19 +14,19 @@ import msgspec
 import pytest
 
 from accord.config import SandboxSettings
-from accord.core.errors import Invalid, NotFound, SandboxError, Unavailable
-from accord.core.ids import Digest, RegistrationId, UserName
-from accord.core.limits import Limits
-from accord.core.replica import Content, ErrorClass, Failure, Phase, Result, Verdict, content
-from accord.core.task import Secret, Source
-from accord.core.user import AUDITOR
-from accord.executor.compile_cache import CompileCache
-from accord.executor.disk_cache import DiskCache
-from accord.executor.environments import EnvironmentFolder
-from accord.executor.inputs import Inputs
-from accord.executor.jobs import Job, JobTable
-from accord.executor.libraries import Libraries
-from accord.executor.run import ReplicaRun, RunEnd, Tools, verdict_of
+from accord.core.model.errors import Invalid, NotFound, SandboxError, Unavailable
+from accord.core.model.ids import Digest, RegistrationId, UserName
+from accord.core.model.limits import Limits
+from accord.core.model.replica import Content, ErrorClass, Failure, Phase, Result, Verdict, content
+from accord.core.model.task import Secret, Source
+from accord.core.model.user import AUDITOR
+from accord.executor.cache.compiled import CompileCache
+from accord.executor.cache.disk import DiskCache
+from accord.executor.cache.environments import EnvironmentFolder
+from accord.executor.cache.inputs import Inputs
+from accord.executor.cache.precompiled import Libraries
+from accord.executor.job_table import Job, JobTable
+from accord.executor.run.replica import ReplicaRun, RunEnd, Tools, verdict_of
 from accord.executor.spool import Spool
 from accord.executor.toolchains import Toolchains
 from accord.ports.reports import Assignment, Finished

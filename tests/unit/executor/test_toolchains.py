@@ -7,10 +7,10 @@ import logging
 import pytest
 
 from accord.config import LanguageSettings
-from accord.core.errors import SandboxError
-from accord.core.languages import Preset
-from accord.core.limits import MIB, Limits
-from accord.core.task import Requires
+from accord.core.model.errors import SandboxError
+from accord.core.model.languages import Preset
+from accord.core.model.limits import MIB, Limits
+from accord.core.model.task import Requires
 from accord.executor.toolchains import PATH, Toolchains, environment, fitted, presets_with
 from accord.ports.sandbox import Command, Mount
 from tests.support.builders import a_spec

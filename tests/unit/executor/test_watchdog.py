@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from accord.config import ExecutorSettings, Settings
-from accord.core.errors import Unavailable
+from accord.core.model.errors import Unavailable
 from accord.executor.report_loop import Watchdog
 from accord.executor.service import ExecutorService
 from accord.ports.reports import Orders, Report

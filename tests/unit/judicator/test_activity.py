@@ -5,9 +5,9 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from accord.core.activity import WINDOW, Ended
-from accord.core.replica import Outcome, ReplicaState, Verdict
-from accord.judicator.activity import RecentRuns
+from accord.core.model.replica import Outcome, ReplicaState, Verdict
+from accord.core.scheduling.activity import WINDOW, Ended
+from accord.judicator.state.recent_runs import RecentRuns
 from tests.support.builders import (
     NOW,
     a_result,

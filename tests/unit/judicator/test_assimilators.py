@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from accord.judicator.assimilators import Append, assimilators
+from accord.judicator.daemons.assimilator import Append, assimilators
 
 MODULE = """
 class Handler:

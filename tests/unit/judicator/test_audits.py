@@ -8,11 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from accord.core.errors import Invalid
-from accord.core.executor import Executor
-from accord.core.reliability import AuditPolicy, TrustPolicy
-from accord.core.replica import Stage
-from accord.core.task import (
+from accord.core.lifecycle.status import Query, Status
+from accord.core.model.errors import Invalid
+from accord.core.model.replica import Stage
+from accord.core.model.task import (
     Assimilation,
     Comparator,
     DefaultComparator,
@@ -21,8 +20,9 @@ from accord.core.task import (
     Redundancy,
     Task,
 )
-from accord.core.user import AUDITOR
-from accord.core.view import Query, Status
+from accord.core.model.user import AUDITOR
+from accord.core.scheduling.executor import Executor
+from accord.core.scheduling.reputation import AuditPolicy, TrustPolicy
 from accord.ports.reports import Assignment
 from tests.support.judicator_parts import Machine, a_new, a_result, a_step
 from tests.support.judicator_world import World

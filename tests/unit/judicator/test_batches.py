@@ -12,16 +12,16 @@ from typing import Any
 import msgspec
 import pytest
 
-from accord.core.batch import SILENCE, Batch, BatchQuery, BatchStatus
-from accord.core.errors import AlreadyDone, Invalid, NotDone, NotFound, Unavailable
-from accord.core.ids import MOST_ATTEMPTS, UserName, member, place
-from accord.core.parameters import Range, Rows, Values
-from accord.core.replica import Stage, Verdict, content
-from accord.core.task import Assimilation, Redundancy, Task
-from accord.core.view import Query, Status
-from accord.judicator.assimilators import Append
-from accord.judicator.duties import upkeep
-from accord.judicator.result_lines import Archive
+from accord.core.lifecycle.batch import SILENCE, Batch, BatchQuery, BatchStatus
+from accord.core.lifecycle.status import Query, Status
+from accord.core.model.errors import AlreadyDone, Invalid, NotDone, NotFound, Unavailable
+from accord.core.model.ids import MOST_ATTEMPTS, UserName, member, place
+from accord.core.model.parameters import Range, Rows, Values
+from accord.core.model.replica import Stage, Verdict, content
+from accord.core.model.task import Assimilation, Redundancy, Task
+from accord.judicator.daemons import purge as upkeep
+from accord.judicator.daemons.assimilator import Append
+from accord.judicator.handlers.result_export import Archive
 from accord.ports.assimilator import Ending
 from tests.conformance.batch_suite import a_batch, a_sweep
 from tests.support.judicator_parts import Machine, a_new, a_result, a_step

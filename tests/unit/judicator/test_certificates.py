@@ -7,12 +7,12 @@ from typing import Any
 import msgspec
 import pytest
 
-from accord.core.certificate import check
-from accord.core.errors import TooLarge
-from accord.core.policy import Policy
-from accord.core.replica import Stage, content
-from accord.core.task import FilesComparator, Task
-from accord.core.validation import validate
+from accord.core.lifecycle.certificate import check
+from accord.core.lifecycle.validator import validate
+from accord.core.model.errors import TooLarge
+from accord.core.model.policy import Policy
+from accord.core.model.replica import Stage, content
+from accord.core.model.task import FilesComparator, Task
 from accord.judicator.signing import verify
 from tests.support.builders import NOW, a_result, a_task_of, over
 from tests.support.judicator_world import World

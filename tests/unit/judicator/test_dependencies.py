@@ -7,14 +7,14 @@ from typing import Any
 
 import pytest
 
-from accord.core.batch import BatchSource
-from accord.core.errors import Invalid, NotFound
-from accord.core.ids import UserName
-from accord.core.replica import Verdict, content
-from accord.core.task import Dependency, Source, Task
-from accord.core.view import Reason, Status, reason_of
-from accord.judicator import dependencies
-from accord.judicator.changes import task_bytes
+from accord.core.lifecycle.batch import BatchSource
+from accord.core.lifecycle.status import Reason, Status, reason_of
+from accord.core.model.errors import Invalid, NotFound
+from accord.core.model.ids import UserName
+from accord.core.model.replica import Verdict, content
+from accord.core.model.task import Dependency, Source, Task
+from accord.judicator.state import dependencies
+from accord.judicator.state.task_updater import task_bytes
 from accord.rpc.frames import FRAME
 from tests.conformance.batch_suite import a_batch, a_sweep
 from tests.support.judicator_parts import NOBODY, Machine, a_new, a_result, names

@@ -8,12 +8,12 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from accord.core.checking import score_of
-from accord.core.documents import encode
-from accord.core.errors import Invalid
-from accord.core.ids import Digest
-from accord.core.limits import CAPS
-from accord.core.replica import (
+from accord.core.grading.checks import score_of
+from accord.core.lifecycle.status import Status, result_of
+from accord.core.model.errors import Invalid
+from accord.core.model.ids import Digest
+from accord.core.model.limits import CAPS
+from accord.core.model.replica import (
     CaseResult,
     Content,
     ErrorClass,
@@ -23,9 +23,9 @@ from accord.core.replica import (
     Verdict,
     content,
 )
-from accord.core.task import Case, Redundancy
-from accord.core.view import Status, result_of
-from accord.judicator.changes import HEAVIEST, RESULT
+from accord.core.model.serialization import encode
+from accord.core.model.task import Case, Redundancy
+from accord.judicator.state.task_updater import HEAVIEST, RESULT
 from accord.ports.store import Chunk
 from accord.stores.mongodb.tasks import HEAVIEST as LIMIT
 from tests.support.judicator_parts import Machine, a_new, a_result, a_step

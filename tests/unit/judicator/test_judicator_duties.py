@@ -10,17 +10,17 @@ import msgspec
 import pytest
 
 from accord.config import JudicatorSettings
-from accord.core.batch import BatchSource, NewBatch
-from accord.core.errors import NameTaken, NotFound, NotRegistered, Unavailable
-from accord.core.executor import Executor, ExecutorState, Isolation
-from accord.core.ids import ExecutorName, TaskId, UserName
-from accord.core.lifecycle import submitted
-from accord.core.limits import Limits
-from accord.core.policy import Policy
-from accord.core.reliability import DAY
-from accord.core.replica import ErrorClass, Failure, Outcome, ReplicaState, Stage
-from accord.core.task import NumbersComparator, Redundancy, Requires
-from accord.core.view import Query, Reason, Status, reason_of
+from accord.core.lifecycle.batch import BatchSource, NewBatch
+from accord.core.lifecycle.state_machine import submitted
+from accord.core.lifecycle.status import Query, Reason, Status, reason_of
+from accord.core.model.errors import NameTaken, NotFound, NotRegistered, Unavailable
+from accord.core.model.ids import ExecutorName, TaskId, UserName
+from accord.core.model.limits import Limits
+from accord.core.model.policy import Policy
+from accord.core.model.replica import ErrorClass, Failure, Outcome, ReplicaState, Stage
+from accord.core.model.task import NumbersComparator, Redundancy, Requires
+from accord.core.scheduling.executor import Executor, ExecutorState, Isolation
+from accord.core.scheduling.reputation import DAY
 from accord.ports.store import Chunk
 from tests.conformance.redundancy_suite import LARGE, large
 from tests.support.judicator_parts import Machine, a_new, a_result, a_step

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from accord.core.assignment import Room
-from accord.core.errors import NotRegistered, Superseded
-from accord.core.ids import ExecutorName, RegistrationId, TaskId
-from accord.judicator.connections import Reporter
-from accord.judicator.polls import Poll, Polls, Watchers
+from accord.core.model.errors import NotRegistered, Superseded
+from accord.core.model.ids import ExecutorName, RegistrationId, TaskId
+from accord.core.scheduling.matching import Room
+from accord.judicator.state.executor_sessions import Reporter
+from accord.judicator.state.long_poll import Poll, Polls, Watchers
 from tests.support.clock import FakeClock
 
 NOW = 0.0
@@ -26,7 +26,7 @@ def enter(polls: Polls, name: str = "e1", vacant: int = 1, fits: str = "c") -> P
 
 @pytest.fixture
 def polls(monkeypatch: pytest.MonkeyPatch) -> Polls:
-    monkeypatch.setattr("accord.judicator.polls.TURN", 0.0)  # no thread is there to leave
+    monkeypatch.setattr("accord.judicator.state.long_poll.TURN", 0.0)  # no thread is there to leave
     return Polls(FakeClock())
 
 

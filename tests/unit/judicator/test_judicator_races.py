@@ -12,13 +12,13 @@ from typing import Any
 import msgspec
 import pytest
 
-from accord.core.errors import AlreadyDone, NotRegistered, Superseded, Unavailable
-from accord.core.executor import ExecutorState
-from accord.core.ids import TaskId
-from accord.core.replica import ErrorClass, Failure
-from accord.core.task import INLINE_DOCUMENT, INLINE_STREAM, Task
-from accord.core.view import Status
-from accord.judicator.changes import ATTEMPTS
+from accord.core.lifecycle.status import Status
+from accord.core.model.errors import AlreadyDone, NotRegistered, Superseded, Unavailable
+from accord.core.model.ids import TaskId
+from accord.core.model.replica import ErrorClass, Failure
+from accord.core.model.task import INLINE_DOCUMENT, INLINE_STREAM, Task
+from accord.core.scheduling.executor import ExecutorState
+from accord.judicator.state.task_updater import ATTEMPTS
 from accord.ports.reports import Finished, Orders
 from accord.ports.store import Chunk
 from tests.support.judicator_parts import LONG, Call, Machine, a_new, a_result

@@ -8,11 +8,11 @@ from pathlib import Path
 
 import pytest
 
-from accord.core.ids import UserName
-from accord.core.limits import MIB
-from accord.core.replica import Content, content
-from accord.core.task import Requires
-from accord.core.user import User
+from accord.core.model.ids import UserName
+from accord.core.model.limits import MIB
+from accord.core.model.replica import Content, content
+from accord.core.model.task import Requires
+from accord.core.model.user import User
 from tests.support.judicator_parts import LONG, Call, Machine, a_new, names
 from tests.support.judicator_world import World
 

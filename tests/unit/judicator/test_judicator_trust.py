@@ -9,13 +9,13 @@ from typing import Any
 import msgspec
 import pytest
 
-from accord.core.errors import Invalid
-from accord.core.executor import Credit
-from accord.core.lifecycle import submitted
-from accord.core.reliability import AuditPolicy, Reliability, TrustPolicy
-from accord.core.replica import ErrorClass, Failure, Outcome, Validity, content
-from accord.core.task import JsonComparator, Redundancy, Task
-from accord.core.view import Status
+from accord.core.lifecycle.state_machine import submitted
+from accord.core.lifecycle.status import Status
+from accord.core.model.errors import Invalid
+from accord.core.model.replica import ErrorClass, Failure, Outcome, Validity, content
+from accord.core.model.task import JsonComparator, Redundancy, Task
+from accord.core.scheduling.executor import Credit
+from accord.core.scheduling.reputation import AuditPolicy, Reliability, TrustPolicy
 from accord.ports.reports import Assignment
 from tests.support.builders import fill
 from tests.support.judicator_parts import Machine, a_new, a_result, names

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from accord.core.errors import Unavailable
-from accord.judicator.leader import Leadership
+from accord.core.model.errors import Unavailable
+from accord.judicator.daemons.leader import Leadership
 from accord.ports.registry import Member
 from tests.support.clock import FakeClock
 from tests.support.memory.registry import MemoryRegistry

@@ -7,8 +7,8 @@ import threading
 import pytest
 
 from accord.config import NodeSettings, Settings
-from accord.core.errors import Unavailable
-from accord.judicator import main
+from accord.core.model.errors import Unavailable
+from accord.entrypoints import judicator as main
 from accord.stores.mongodb import blobs, store
 
 

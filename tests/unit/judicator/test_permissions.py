@@ -1,9 +1,9 @@
 """Which calls of a judicator each node may make."""
 
-from accord.core import identity
-from accord.core.errors import Forbidden
-from accord.core.identity import Peer
-from accord.judicator.permissions import check_call
+from accord.core.cluster import node_identity as identity
+from accord.core.cluster.node_identity import Peer
+from accord.core.model.errors import Forbidden
+from accord.judicator.authorization import check_call
 from accord.rpc.methods import METHODS
 
 NODES = {role: Peer(role=role, name="n1") for role in identity.ROLES}

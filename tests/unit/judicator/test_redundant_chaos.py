@@ -12,9 +12,18 @@ from typing import Any
 
 import pytest
 
-from accord.core.errors import AccordError, Unavailable
-from accord.core.replica import ErrorClass, Failure, Outcome, Result, StepResult, Verdict, content
-from accord.core.task import (
+from accord.core.lifecycle.status import Status, status_of
+from accord.core.model.errors import AccordError, Unavailable
+from accord.core.model.replica import (
+    ErrorClass,
+    Failure,
+    Outcome,
+    Result,
+    StepResult,
+    Verdict,
+    content,
+)
+from accord.core.model.task import (
     Comparator,
     DefaultComparator,
     NumbersComparator,
@@ -22,7 +31,6 @@ from accord.core.task import (
     Task,
     quorum_of,
 )
-from accord.core.view import Status, status_of
 from accord.ports.reports import Assignment
 from tests.support.judicator_parts import Machine, a_new
 from tests.support.judicator_world import World

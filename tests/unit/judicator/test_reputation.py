@@ -7,16 +7,16 @@ from typing import Any
 
 import pytest
 
-from accord.core import lifecycle
-from accord.core.errors import Unavailable
-from accord.core.executor import Credit, Executor
-from accord.core.ids import ExecutorName, RegistrationId
-from accord.core.policy import Policy
-from accord.core.reliability import ANY, CLASSES, Reliability, TrustPolicy
-from accord.core.replica import ErrorClass, Failure
-from accord.core.task import Task
-from accord.judicator.connections import ExecutorCache
-from accord.judicator.reputation import Reputation
+from accord.core.lifecycle import state_machine as lifecycle
+from accord.core.model.errors import Unavailable
+from accord.core.model.ids import ExecutorName, RegistrationId
+from accord.core.model.policy import Policy
+from accord.core.model.replica import ErrorClass, Failure
+from accord.core.model.task import Task
+from accord.core.scheduling.executor import Credit, Executor
+from accord.core.scheduling.reputation import ANY, CLASSES, Reliability, TrustPolicy
+from accord.judicator.state.executor_sessions import ExecutorCache
+from accord.judicator.state.reputation import Reputation
 from tests.support.clock import FakeClock, FakeIds
 from tests.support.judicator_parts import a_new, a_result
 from tests.support.memory.store import MemoryStore

@@ -9,13 +9,13 @@ from typing import Any
 
 import pytest
 
-from accord.core.errors import Invalid, NotFound, Unavailable
-from accord.core.executor import ExecutorState
-from accord.core.ids import ExecutorName
-from accord.core.scaling import Pool, PoolRecord, ScalingDecision
-from accord.core.task import Redundancy, Requires
-from accord.judicator.duties.scale import QUEUES
-from accord.judicator.executors import PoolRecords
+from accord.apps.autoscale.controller import QUEUES
+from accord.apps.autoscale.planner import Pool, PoolRecord, ScalingDecision
+from accord.core.model.errors import Invalid, NotFound, Unavailable
+from accord.core.model.ids import ExecutorName
+from accord.core.model.task import Redundancy, Requires
+from accord.core.scheduling.executor import ExecutorState
+from accord.judicator.handlers.executors import PoolRecords
 from accord.ports.reports import Assignment
 from tests.support.judicator_parts import Machine
 from tests.support.judicator_world import World

@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
-from accord.core.limits import MIB
-from accord.core.policy import Policy
-from accord.core.task import Requires
+from accord.core.model.limits import MIB
+from accord.core.model.policy import Policy
+from accord.core.model.task import Requires
 from tests.support.builders import an_executor
 from tests.support.shared_cluster import Cluster, Run
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from accord.core.ids import ExecutorName, TaskId, UserName
-from accord.judicator.evaluator import HALF_LIFE, SILENT, Shares
+from accord.core.model.ids import ExecutorName, TaskId, UserName
+from accord.judicator.scheduler.evaluator import HALF_LIFE, SILENT, Shares
 
 E1, E2 = ExecutorName("e1"), ExecutorName("e2")
 ALICE, BOB = UserName("alice"), UserName("bob")

@@ -12,8 +12,8 @@ from cryptography.hazmat.primitives.serialization import (
     load_pem_public_key,
 )
 
-from accord.core.certificate import from_pem, to_pem
-from accord.core.errors import Corrupt
+from accord.core.lifecycle.certificate import from_pem, to_pem
+from accord.core.model.errors import Corrupt
 from accord.judicator.signing import NAME, StoreSigner, verify
 from tests.support.clock import FakeClock
 from tests.support.memory.store import MemoryStore

@@ -7,8 +7,8 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from accord.core.limits import EXECUTE_DEFAULTS
-from accord.judicator.duties import stalls
+from accord.core.model.limits import EXECUTE_DEFAULTS
+from accord.judicator.daemons import stall_alarm as stalls
 from tests.support.judicator_parts import Machine, a_step
 from tests.support.judicator_world import World
 

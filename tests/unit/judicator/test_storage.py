@@ -6,17 +6,17 @@ from pathlib import Path
 
 import pytest
 
-from accord.core.batch import BatchSource, NewBatch
-from accord.core.errors import Invalid, StorageFull
-from accord.core.ids import ProblemName, UserName
-from accord.core.parameters import Range
-from accord.core.problem import Version
-from accord.core.replica import content
-from accord.core.task import Assimilation, Environment, Tests
-from accord.core.user import Space, User
-from accord.core.view import Query, Status
-from accord.judicator import environments
-from accord.judicator.assimilators import Append
+from accord.apps.problems.model import Version
+from accord.core.lifecycle.batch import BatchSource, NewBatch
+from accord.core.lifecycle.status import Query, Status
+from accord.core.model.errors import Invalid, StorageFull
+from accord.core.model.ids import ProblemName, UserName
+from accord.core.model.parameters import Range
+from accord.core.model.replica import content
+from accord.core.model.task import Assimilation, Environment, Tests
+from accord.core.model.user import Space, User
+from accord.judicator.daemons.assimilator import Append
+from accord.judicator.handlers import environments
 from tests.support.judicator_parts import a_new, a_result
 from tests.support.judicator_world import World
 

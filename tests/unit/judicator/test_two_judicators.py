@@ -9,11 +9,11 @@ from typing import Any
 
 import pytest
 
-from accord.core.executor import ExecutorState
-from accord.core.replica import ReplicaState
-from accord.core.view import Status
-from accord.judicator.polls import Watchers
+from accord.core.lifecycle.status import Status
+from accord.core.model.replica import ReplicaState
+from accord.core.scheduling.executor import ExecutorState
 from accord.judicator.service import JudicatorService
+from accord.judicator.state.long_poll import Watchers
 from tests.support.clock import FakeClock
 from tests.support.judicator_parts import LONG, Call, Machine
 from tests.support.judicator_world import World

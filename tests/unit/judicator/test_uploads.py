@@ -8,11 +8,11 @@ from typing import Any
 import pytest
 
 from accord.config import JudicatorSettings
-from accord.core.errors import Invalid, NotFound, StorageFull, TooLarge, Unavailable
-from accord.core.replica import content
-from accord.core.user import LEAST_FILE
-from accord.judicator import storage as incoming
-from accord.judicator.storage import FORGOTTEN_AFTER, StorageLimits, UploadSpool
+from accord.core.model.errors import Invalid, NotFound, StorageFull, TooLarge, Unavailable
+from accord.core.model.replica import content
+from accord.core.model.user import LEAST_FILE
+from accord.judicator.state import storage_quota as incoming
+from accord.judicator.state.storage_quota import FORGOTTEN_AFTER, StorageLimits, UploadSpool
 from tests.support.clock import FakeClock
 from tests.support.memory import MemoryStore
 from tests.support.memory.blobs import MemoryBlobs

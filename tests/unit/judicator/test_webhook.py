@@ -12,11 +12,11 @@ from typing import Any
 
 import pytest
 
-from accord.core.errors import Invalid
-from accord.core.replica import Stage
-from accord.core.task import Assimilation
-from accord.core.view import Status
-from accord.judicator.duties.webhook import NAME, Webhook
+from accord.core.lifecycle.status import Status
+from accord.core.model.errors import Invalid
+from accord.core.model.replica import Stage
+from accord.core.model.task import Assimilation
+from accord.judicator.daemons.webhook import NAME, Webhook
 from accord.judicator.signing import StoreSigner, verify
 from tests.conformance.batch_suite import a_sweep
 from tests.support.judicator_world import World

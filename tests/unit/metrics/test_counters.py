@@ -2,7 +2,7 @@
 
 import pytest
 
-from accord.core.metrics import Metric, MetricKind, MetricSource
+from accord.metrics.catalog import Metric, MetricKind, MetricSource
 from accord.metrics.counters import Counts, Times, Timing, timed
 from accord.ports.reports import Orders
 from tests.support.clock import FakeClock

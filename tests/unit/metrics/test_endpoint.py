@@ -11,11 +11,11 @@ import httpx
 import pytest
 
 from accord.clock import SystemClock
-from accord.core.errors import Unavailable
-from accord.core.ids import TokenId, UserName
-from accord.core.metrics import CLAIMS, RUN, Sample
-from accord.core.user import Role, Token, hash_of
+from accord.core.model.errors import Unavailable
+from accord.core.model.ids import TokenId, UserName
+from accord.core.model.user import Role, Token, hash_of
 from accord.metrics import endpoint as endpoint_module
+from accord.metrics.catalog import CLAIMS, RUN, Sample
 from accord.metrics.endpoint import BELIEVED, Endpoint, Guard
 from tests.support.clock import FakeClock
 

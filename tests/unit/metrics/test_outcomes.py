@@ -8,9 +8,8 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from accord.core.metrics import Sample
-from accord.core.policy import Policy
-from accord.core.replica import (
+from accord.core.model.policy import Policy
+from accord.core.model.replica import (
     ErrorClass,
     Failure,
     Outcome,
@@ -20,7 +19,8 @@ from accord.core.replica import (
     StepResult,
     Verdict,
 )
-from accord.judicator import members as figures
+from accord.judicator.handlers import cluster as figures
+from accord.metrics.catalog import Sample
 from accord.metrics.counters import SlotMetrics
 from tests.support.judicator_parts import Machine, a_result, a_step
 from tests.support.judicator_world import World

@@ -7,9 +7,9 @@ from collections import Counter
 import pytest
 
 from accord.clock import SystemIds
-from accord.core.errors import Unavailable
+from accord.core.model.errors import Unavailable
 from accord.ports.registry import Member
-from accord.rpc.choice import REST, SPREAD, Choice
+from accord.rpc.failover import REST, SPREAD, Choice
 from tests.support.clock import FakeClock
 from tests.support.memory.registry import MemoryRegistry
 

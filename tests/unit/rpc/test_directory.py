@@ -6,9 +6,9 @@ from collections.abc import Sequence
 
 import pytest
 
-from accord.core.errors import Unavailable
+from accord.core.model.errors import Unavailable
 from accord.ports.registry import Member
-from accord.rpc.connect import Directory
+from accord.rpc.discovery import Directory
 
 
 class Judicators:

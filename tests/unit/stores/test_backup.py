@@ -8,12 +8,12 @@ import tarfile
 import msgspec
 import pytest
 
-from accord.core.documents import FORMAT
-from accord.core.errors import Corrupt
-from accord.core.executor import Credit, ExecutorState
-from accord.core.ids import ExecutorName, TokenId, UserName
-from accord.core.reliability import Reliability
-from accord.core.user import Role, Token, User
+from accord.core.model.errors import Corrupt
+from accord.core.model.ids import ExecutorName, TokenId, UserName
+from accord.core.model.serialization import FORMAT
+from accord.core.model.user import Role, Token, User
+from accord.core.scheduling.executor import Credit, ExecutorState
+from accord.core.scheduling.reputation import Reliability
 from accord.ports.store import RecordKind
 from accord.rpc.methods import METHODS
 from accord.stores import backup

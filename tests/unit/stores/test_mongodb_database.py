@@ -6,7 +6,7 @@ import pymongo
 import pytest
 from pymongo.errors import WriteConcernError
 
-from accord.core.errors import Corrupt
+from accord.core.model.errors import Corrupt
 from accord.stores.mongodb.database import Database
 
 

@@ -7,10 +7,10 @@ from typing import Any
 
 from bson import ObjectId
 
-from accord.core.documents import encode
+from accord.core.model.serialization import encode
 from accord.ports.store import Notice
+from accord.stores.common import Feeds
 from accord.stores.mongodb.commits import RemoteFeed
-from accord.stores.shared import Feeds
 from tests.support.clock import FakeClock
 from tests.support.samples import task_id
 

@@ -7,15 +7,15 @@ from collections.abc import Sequence
 from contextlib import suppress
 
 from accord import logs
+from accord.boot.child_server import ETCD, KeptServer, find_program
 from accord.boot.etcd.discovery import ESTABLISHED, ROUND, Resolve, find_location, resolve
-from accord.boot.etcd.location import MEMBER_ROLE, EtcdLocation, clients_of
+from accord.boot.etcd.paths import MEMBER_ROLE, EtcdLocation, clients_of
 from accord.boot.etcd.service import GatewayService, MemberService
-from accord.boot.server import ETCD, KeptServer, find_program
 from accord.clock import SystemClock
 from accord.config import Settings
-from accord.core import etcd_bootstrap
-from accord.core.errors import Invalid, NotFound, Unavailable
-from accord.core.etcd_bootstrap import EtcdMember
+from accord.core.cluster import etcd_bootstrap
+from accord.core.cluster.etcd_bootstrap import EtcdMember
+from accord.core.model.errors import Invalid, NotFound, Unavailable
 from accord.stores.etcd.client import UNAVAILABLE, Etcd, EtcdRefused
 
 _log = logs.get("etcd")

@@ -15,12 +15,11 @@ import msgspec
 import requests
 
 from accord import logs
-from accord.boot.etcd.location import MEMBER_ROLE, EtcdLocation, address_of, clients_of, host_of
+from accord.boot.etcd.paths import MEMBER_ROLE, EtcdLocation, address_of, clients_of, host_of
 from accord.clock import SystemIds
 from accord.config import EtcdSettings, Settings, is_loopback, misconfigured
-from accord.core import etcd_bootstrap
-from accord.core.errors import Unavailable
-from accord.core.etcd_bootstrap import (
+from accord.core.cluster import etcd_bootstrap
+from accord.core.cluster.etcd_bootstrap import (
     Answer,
     Begin,
     EtcdCluster,
@@ -31,6 +30,7 @@ from accord.core.etcd_bootstrap import (
     Step,
     Wait,
 )
+from accord.core.model.errors import Unavailable
 from accord.ports.clock import Clock
 from accord.stores.etcd.client import Etcd, EtcdRefused, new_session, to_member
 from accord.tls.credentials import Credentials

@@ -12,6 +12,8 @@ from contextlib import suppress
 from pathlib import Path
 
 from accord import logs
+from accord.boot.child_server import EtcdOutput, KeptServer, ServerProcess
+from accord.boot.data_dir import set_aside
 from accord.boot.etcd.discovery import (
     ESTABLISHED,
     ROUND,
@@ -21,14 +23,12 @@ from accord.boot.etcd.discovery import (
     Resolve,
     ask,
 )
-from accord.boot.etcd.location import EtcdLocation, clients_of
-from accord.boot.etcd.moved import MemberProxy
-from accord.boot.layout import set_aside
-from accord.boot.server import EtcdOutput, KeptServer, ServerProcess
+from accord.boot.etcd.paths import EtcdLocation, clients_of
+from accord.boot.etcd.readdress import MemberProxy
 from accord.config import EtcdSettings, misconfigured
-from accord.core import etcd_bootstrap
-from accord.core.errors import Unavailable
-from accord.core.etcd_bootstrap import EtcdCluster, EtcdMember, Join
+from accord.core.cluster import etcd_bootstrap
+from accord.core.cluster.etcd_bootstrap import EtcdCluster, EtcdMember, Join
+from accord.core.model.errors import Unavailable
 from accord.ports.clock import Clock
 from accord.stores.etcd.client import EtcdRefused, EtcdStatus
 from accord.tls.credentials import Credentials

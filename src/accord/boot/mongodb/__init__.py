@@ -9,7 +9,7 @@ from pathlib import Path
 
 import msgspec
 
-from accord.boot.pids import PidFile, identify
+from accord.boot.pidfile import PidFile, identify
 from accord.config import Settings, address, is_loopback, misconfigured
 
 LEAST_CACHE = 0.25

@@ -13,13 +13,12 @@ from contextlib import closing
 from pymongo.errors import PyMongoError
 
 from accord import logs
-from accord.boot.keeper import backoff
 from accord.boot.mongodb import MongodLocation
 from accord.boot.mongodb.mongod import MemberState, Mongod, MongodStatus, answers, belongs_to_none
+from accord.boot.service_monitor import backoff
 from accord.config import is_loopback, misconfigured
-from accord.core.errors import AccordError, Invalid, Unavailable
-from accord.core.etcd_bootstrap import majority
-from accord.core.replica_set import (
+from accord.core.cluster.etcd_bootstrap import majority
+from accord.core.cluster.replica_set import (
     SetMember,
     SetView,
     StepDown,
@@ -29,6 +28,7 @@ from accord.core.replica_set import (
     next_change,
     voters,
 )
+from accord.core.model.errors import AccordError, Invalid, Unavailable
 from accord.ports.clock import Clock
 from accord.stores.etcd.client import Etcd
 from accord.stores.mongodb.client import PREFIX, REGISTERED, registered_in

@@ -11,7 +11,7 @@ import msgspec
 from pymongo import ReadPreference
 from pymongo.errors import AutoReconnect, OperationFailure, PyMongoError
 
-from accord.core.replica_set import SetMember
+from accord.core.cluster.replica_set import SetMember
 from accord.stores.mongodb.client import REPLICA_SET, connect_to, renew
 from accord.tls.credentials import Credentials
 

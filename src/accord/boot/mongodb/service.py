@@ -10,15 +10,15 @@ from pathlib import Path
 from pymongo.errors import PyMongoError
 
 from accord import logs
+from accord.boot.child_server import MONGOD, KeptServer, MongodOutput, ServerProcess
+from accord.boot.data_dir import set_aside
 from accord.boot.etcd import client
-from accord.boot.layout import set_aside
 from accord.boot.mongodb import MongodLocation
 from accord.boot.mongodb.membership import ForeignReplicaSet, Initiation, Membership
 from accord.boot.mongodb.mongod import SWITCH, MemberState, Mongod
-from accord.boot.server import MONGOD, KeptServer, MongodOutput, ServerProcess
 from accord.clock import SystemClock, SystemIds
 from accord.config import Settings, is_loopback
-from accord.core.errors import Unavailable
+from accord.core.model.errors import Unavailable
 from accord.ports.clock import Clock, Ids
 from accord.stores.etcd.client import Etcd
 from accord.stores.mongodb.client import KEY, REPLICA_SET, shared_key

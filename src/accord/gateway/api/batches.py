@@ -11,8 +11,9 @@ from flask import Response, request
 from pydantic import BaseModel, Field
 
 from accord import logs
-from accord.core.batch import RETRIED, Batch, BatchQuery, BatchSource, BatchView, NewBatch
-from accord.core.errors import (
+from accord.core.lifecycle.batch import RETRIED, Batch, BatchQuery, BatchSource, BatchView, NewBatch
+from accord.core.lifecycle.status import Query
+from accord.core.model.errors import (
     AccordError,
     AlreadyDone,
     Forbidden,
@@ -23,13 +24,12 @@ from accord.core.errors import (
     TooLarge,
     Unavailable,
 )
-from accord.core.ids import BatchId, ProblemName, successor, task_id
-from accord.core.task import NewTask
-from accord.core.user import Role
-from accord.core.view import Query
-from accord.gateway.access import Caller, Services, caller, gateway, recheck, seen
-from accord.gateway.api.batch_adding import Portions, Stream, add_list, add_stream
-from accord.gateway.api.batch_intake import (
+from accord.core.model.ids import BatchId, ProblemName, successor, task_id
+from accord.core.model.task import NewTask
+from accord.core.model.user import Role
+from accord.gateway.api.dead_letters import TICK, ReplayOut, ReplayQuery
+from accord.gateway.api.events import BEAT, EVENTS, RECONNECT, described, event_stream
+from accord.gateway.api.intake.batch import (
     BatchHead,
     BatchIn,
     BatchIntake,
@@ -38,9 +38,11 @@ from accord.gateway.api.batch_intake import (
     fingerprint_of,
     given,
 )
-from accord.gateway.api.batch_intake import read as read_head
-from accord.gateway.api.dead import TICK, ReplayOut, ReplayQuery
-from accord.gateway.api.documents import (
+from accord.gateway.api.intake.batch import read as read_head
+from accord.gateway.api.intake.batch_stream import Portions, Stream, add_list, add_stream
+from accord.gateway.api.intake.task import Intake
+from accord.gateway.api.intake.uploads import idempotency_key, key_parameter, pending_blobs
+from accord.gateway.api.responses import (
     API,
     BatchOut,
     BatchPageOut,
@@ -49,8 +51,6 @@ from accord.gateway.api.documents import (
     batch_page_out,
     iso,
 )
-from accord.gateway.api.events import BEAT, EVENTS, RECONNECT, described, event_stream
-from accord.gateway.api.submissions import Intake
 from accord.gateway.api.tasks import (
     EDIT,
     IDS,
@@ -65,10 +65,10 @@ from accord.gateway.api.tasks import (
     tasks_query,
     user_of,
 )
-from accord.gateway.api.uploads import idempotency_key, key_parameter, pending_blobs
-from accord.gateway.busy import let_others
-from accord.gateway.errors import blueprint
-from accord.gateway.requests import (
+from accord.gateway.http.auth import Caller, Services, caller, gateway, recheck, seen
+from accord.gateway.http.errors import blueprint
+from accord.gateway.http.fairness import let_others
+from accord.gateway.http.parsing import (
     LINES,
     NoQuery,
     Parameters,

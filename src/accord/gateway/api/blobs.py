@@ -14,15 +14,15 @@ from pydantic import BaseModel, Field
 from werkzeug.exceptions import BadRequest
 from werkzeug.http import parse_content_range_header
 
-from accord.core.errors import Invalid, NotFound, Unavailable
-from accord.core.ids import Digest, UserName
-from accord.core.user import Role
-from accord.gateway.access import caller, gateway, recheck
-from accord.gateway.api.documents import API
+from accord.core.model.errors import Invalid, NotFound, Unavailable
+from accord.core.model.ids import Digest, UserName
+from accord.core.model.user import Role
 from accord.gateway.api.files import BINARY, Download, send
+from accord.gateway.api.responses import API
 from accord.gateway.api.tasks import answer
-from accord.gateway.errors import blueprint, error_response
-from accord.gateway.requests import NoQuery, open_body
+from accord.gateway.http.auth import caller, gateway, recheck
+from accord.gateway.http.errors import blueprint, error_response
+from accord.gateway.http.parsing import NoQuery, open_body
 from accord.ports.judicator import Judicator
 
 OFFSET = "Upload-Offset"

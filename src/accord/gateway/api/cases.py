@@ -7,15 +7,15 @@ from flask_openapi3.blueprint import APIBlueprint
 from flask_openapi3.models.tag import Tag
 from pydantic import BaseModel, Field
 
-from accord.core.checking import place_of
-from accord.core.documents import Reader
-from accord.core.replica import EMPTY, CaseResult, Result, Verdict
-from accord.core.view import result_of
-from accord.gateway.access import gateway
-from accord.gateway.api.documents import API, CaseOut, cases_out, read_content
+from accord.core.grading.checks import place_of
+from accord.core.lifecycle.status import result_of
+from accord.core.model.replica import EMPTY, CaseResult, Result, Verdict
+from accord.core.model.serialization import Reader
+from accord.gateway.api.responses import API, CaseOut, cases_out, read_content
 from accord.gateway.api.tasks import TaskPath, answer, read
-from accord.gateway.errors import ERRORS
-from accord.gateway.requests import Parameters
+from accord.gateway.http.auth import gateway
+from accord.gateway.http.errors import ERRORS
+from accord.gateway.http.parsing import Parameters
 
 _PAGE = 100
 

@@ -7,13 +7,13 @@ from typing import Any
 from flask import Response
 from flask_openapi3.types import ResponseDict
 
-from accord.core.certificate import to_pem
-from accord.core.user import Role
-from accord.gateway.access import caller, gateway
-from accord.gateway.api.documents import API
+from accord.core.lifecycle.certificate import to_pem
+from accord.core.model.user import Role
+from accord.gateway.api.responses import API
 from accord.gateway.api.tasks import TaskPath, read
-from accord.gateway.errors import blueprint
-from accord.gateway.requests import NoQuery
+from accord.gateway.http.auth import caller, gateway
+from accord.gateway.http.errors import blueprint
+from accord.gateway.http.parsing import NoQuery
 
 PEM = "application/x-pem-file"
 

@@ -7,14 +7,14 @@ from flask_openapi3.blueprint import APIBlueprint
 from flask_openapi3.models.tag import Tag
 from pydantic import BaseModel, Field
 
-from accord.core.task import Environment
-from accord.core.user import Role
-from accord.gateway.access import caller, gateway
-from accord.gateway.api.documents import API
+from accord.core.model.task import Environment
+from accord.core.model.user import Role
+from accord.gateway.api.intake.uploads import pending_blobs
+from accord.gateway.api.responses import API
 from accord.gateway.api.tasks import answer
-from accord.gateway.api.uploads import pending_blobs
-from accord.gateway.errors import ERRORS
-from accord.gateway.requests import NoQuery
+from accord.gateway.http.auth import caller, gateway
+from accord.gateway.http.errors import ERRORS
+from accord.gateway.http.parsing import NoQuery
 
 api = APIBlueprint(
     "environments",

@@ -14,14 +14,14 @@ from flask_openapi3.types import ResponseDict
 from pydantic import Field
 
 from accord import logs
-from accord.core.errors import AccordError
-from accord.core.ids import TaskId
-from accord.core.view import summary_of
-from accord.gateway.access import caller, gateway, recheck
-from accord.gateway.api.documents import API, SummaryOut
+from accord.core.lifecycle.status import summary_of
+from accord.core.model.errors import AccordError
+from accord.core.model.ids import TaskId
+from accord.gateway.api.responses import API, SummaryOut
 from accord.gateway.api.tasks import TaskPath, read
-from accord.gateway.errors import blueprint
-from accord.gateway.requests import Parameters
+from accord.gateway.http.auth import caller, gateway, recheck
+from accord.gateway.http.errors import blueprint
+from accord.gateway.http.parsing import Parameters
 from accord.ports.judicator import Judicator, News, TaskView
 from accord.ports.store import Chunk
 

@@ -14,18 +14,18 @@ from flask_openapi3.types import ResponseDict
 from pydantic import Field
 from werkzeug.exceptions import BadRequest, MethodNotAllowed
 
-from accord.core.errors import Forbidden, Invalid, TooLarge
-from accord.core.replica import Content, Result, Verdict, content
-from accord.core.task import Comparator, plain_types
-from accord.core.user import Role
-from accord.core.view import result_of, status_of
-from accord.gateway.access import caller, gateway, next_large, signed_in
-from accord.gateway.api.documents import API, read_content
+from accord.core.lifecycle.status import result_of, status_of
+from accord.core.model.errors import Forbidden, Invalid, TooLarge
+from accord.core.model.replica import Content, Result, Verdict, content
+from accord.core.model.task import Comparator, plain_types
+from accord.core.model.user import Role
 from accord.gateway.api.files import pieces
+from accord.gateway.api.intake.uploads import idempotency_key
+from accord.gateway.api.responses import API, read_content
 from accord.gateway.api.tasks import add, at_end, shown
-from accord.gateway.api.uploads import idempotency_key
-from accord.gateway.errors import blueprint, error_response
-from accord.gateway.requests import Parameters, parameter
+from accord.gateway.http.auth import caller, gateway, next_large, signed_in
+from accord.gateway.http.errors import blueprint, error_response
+from accord.gateway.http.parsing import Parameters, parameter
 from accord.ports.judicator import Judicator, TaskView
 
 MOST_BY_GET = 48 * 1024

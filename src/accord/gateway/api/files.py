@@ -16,16 +16,16 @@ from pydantic import BaseModel, Field
 from werkzeug.datastructures import ContentRange
 from werkzeug.exceptions import RequestedRangeNotSatisfiable
 
-from accord.core.errors import NotDone, NotFound, TooLarge
-from accord.core.replica import Content, Replica, StepResult
-from accord.core.task import Task
-from accord.core.view import done
-from accord.gateway.access import caller, gateway
-from accord.gateway.api.documents import API, FileOut, file_out, pack_of, read_content
+from accord.core.lifecycle.status import done
+from accord.core.model.errors import NotDone, NotFound, TooLarge
+from accord.core.model.replica import Content, Replica, StepResult
+from accord.core.model.task import Task
+from accord.gateway.api.responses import API, FileOut, file_out, pack_of, read_content
 from accord.gateway.api.tasks import TaskPath, answer, read
-from accord.gateway.busy import apart
-from accord.gateway.errors import blueprint
-from accord.gateway.requests import Parameters
+from accord.gateway.http.auth import caller, gateway
+from accord.gateway.http.errors import blueprint
+from accord.gateway.http.fairness import apart
+from accord.gateway.http.parsing import Parameters
 
 _PIECE = 256 * 1024
 _ZIP_TIME = (1980, 1, 1, 0, 0, 0)

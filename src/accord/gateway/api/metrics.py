@@ -10,13 +10,13 @@ from collections.abc import Sequence
 
 from flask import Blueprint, Response, request
 
-from accord.core import metrics
-from accord.core.errors import AccordError
-from accord.core.executor import ExecutorState
-from accord.core.metrics import Sample
-from accord.core.view import Status
-from accord.gateway.access import answered, caller, gateway
-from accord.gateway.api.nodes import needs_seen
+from accord.core.lifecycle.status import Status
+from accord.core.model.errors import AccordError
+from accord.core.scheduling.executor import ExecutorState
+from accord.gateway.api.cluster import needs_seen
+from accord.gateway.http.auth import answered, caller, gateway
+from accord.metrics import catalog as metrics
+from accord.metrics.catalog import Sample
 from accord.metrics.endpoint import Samples, Together, page
 from accord.ports.judicator import Figures, Judicator, Pong, Server
 

@@ -13,26 +13,26 @@ from flask import Request, Response, request
 from pydantic import BaseModel, Field, StringConstraints
 from werkzeug.exceptions import TooManyRequests
 
-from accord.core.batch import BatchQuery
-from accord.core.disclosure import teaches
-from accord.core.documents import encode
-from accord.core.errors import Forbidden, Invalid, NotFound, Unavailable
-from accord.core.explain import plainly
-from accord.core.ids import BatchId, TaskId, UserName, task_id
-from accord.core.task import NewTask, Task, is_secret, secrets_of
-from accord.core.user import Role
-from accord.core.view import Query, Status, status_of
-from accord.gateway.access import Caller, caller, gateway, next_large, seen
-from accord.gateway.api.documents import API, PageOut, TaskOut, short_form, task_out
-from accord.gateway.api.submissions import HARMLESS, Intake
-from accord.gateway.api.uploads import (
+from accord.core.grading.redaction import teaches
+from accord.core.lifecycle.batch import BatchQuery
+from accord.core.lifecycle.explain import plainly
+from accord.core.lifecycle.status import Query, Status, status_of
+from accord.core.model.errors import Forbidden, Invalid, NotFound, Unavailable
+from accord.core.model.ids import BatchId, TaskId, UserName, task_id
+from accord.core.model.serialization import encode
+from accord.core.model.task import NewTask, Task, is_secret, secrets_of
+from accord.core.model.user import Role
+from accord.gateway.api.intake.task import HARMLESS, Intake
+from accord.gateway.api.intake.uploads import (
     idempotency_key,
     key_parameter,
     pending_blobs,
     read_submission,
 )
-from accord.gateway.errors import blueprint
-from accord.gateway.requests import NoQuery, Parameters, labels_of, moment_of, unwrapped
+from accord.gateway.api.responses import API, PageOut, TaskOut, short_form, task_out
+from accord.gateway.http.auth import Caller, caller, gateway, next_large, seen
+from accord.gateway.http.errors import blueprint
+from accord.gateway.http.parsing import NoQuery, Parameters, labels_of, moment_of, unwrapped
 from accord.ports.judicator import TaskView
 
 IDS = "The id, 26 letters and digits in any case; its beginning, 8 or more of them; or 'last', your newest."

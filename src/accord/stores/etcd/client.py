@@ -15,8 +15,8 @@ from typing import Any, NamedTuple
 import msgspec
 import requests
 
-from accord.core.errors import Unavailable
-from accord.core.etcd_bootstrap import EtcdMember
+from accord.core.cluster.etcd_bootstrap import EtcdMember
+from accord.core.model.errors import Unavailable
 from accord.ports.clock import Clock
 from accord.tls.credentials import Credentials
 

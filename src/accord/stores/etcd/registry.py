@@ -8,7 +8,7 @@ from typing import TypeVar
 
 import msgspec
 
-from accord.core.errors import Corrupt
+from accord.core.model.errors import Corrupt
 from accord.ports.registry import Member, Registry
 from accord.stores.etcd.client import NOT_FOUND, Etcd, EtcdRefused, if_absent, if_equal, to_put
 

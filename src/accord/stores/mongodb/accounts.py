@@ -9,14 +9,13 @@ import msgspec
 from pymongo import UpdateOne
 from pymongo.client_session import ClientSession
 
-from accord.core.documents import Reader, carry, encode
-from accord.core.executor import Credit, Executor
-from accord.core.ids import ExecutorName, TokenId
-from accord.core.reliability import Reliability
-from accord.core.user import Token, User
+from accord.core.model.ids import ExecutorName, TokenId
+from accord.core.model.serialization import Reader, carry, encode
+from accord.core.model.user import Token, User
+from accord.core.scheduling.executor import Credit, Executor
+from accord.core.scheduling.reputation import Reliability
 from accord.ports.store import KeptValue
-from accord.stores.mongodb.database import Change, Database, Document, write
-from accord.stores.shared import (
+from accord.stores.common import (
     LAST,
     ExecutorReader,
     credit_entries,
@@ -24,6 +23,7 @@ from accord.stores.shared import (
     executor_of,
     same_executor,
 )
+from accord.stores.mongodb.database import Change, Database, Document, write
 
 _read_reliability = Reader(Reliability)
 _read_user = Reader(User)

@@ -9,8 +9,8 @@ from pymongo.client_session import ClientSession
 from pymongo.errors import OperationFailure
 
 from accord.clock import SystemIds
-from accord.core.documents import encode
-from accord.core.errors import Unavailable
+from accord.core.model.errors import Unavailable
+from accord.core.model.serialization import encode
 from accord.ports.store import KeptValue, Record, RecordKind
 from accord.stores.mongodb.accounts import MongoAccounts
 from accord.stores.mongodb.client import Client

@@ -10,12 +10,12 @@ import msgspec
 from pymongo import DESCENDING, UpdateOne
 from pymongo.client_session import ClientSession
 
-from accord.core.batch import Batch, BatchQuery, Counters, batch_blobs, marks_of
-from accord.core.documents import Reader, carry, encode, shape_of
-from accord.core.errors import TooLarge
-from accord.core.ids import BatchId
-from accord.core.task import Task
-from accord.core.view import Status
+from accord.core.lifecycle.batch import Batch, BatchQuery, Counters, batch_blobs, marks_of
+from accord.core.lifecycle.status import Status
+from accord.core.model.errors import TooLarge
+from accord.core.model.ids import BatchId
+from accord.core.model.serialization import Reader, carry, encode, shape_of
+from accord.core.model.task import Task
 from accord.ports.store import Notice
 from accord.stores.mongodb.commits import (
     BATCHES,
@@ -27,7 +27,7 @@ from accord.stores.mongodb.commits import (
     sums,
 )
 from accord.stores.mongodb.database import Change, Database, Document, Taken, insert, write
-from accord.stores.mongodb.listing import speaking_of
+from accord.stores.mongodb.search import speaking_of
 from accord.stores.mongodb.server_time import ServerTime
 from accord.stores.mongodb.tasks import TaskCollection, key_of, label, looking
 

@@ -17,16 +17,16 @@ from typing import IO
 from pymongo import IndexModel, UpdateOne
 from pymongo.client_session import ClientSession
 
-from accord.core import ids
-from accord.core.errors import Corrupt, NotFound, Unavailable
-from accord.core.ids import Digest, UserName
-from accord.core.user import LEAST_FILE
+from accord.core.model import ids
+from accord.core.model.errors import Corrupt, NotFound, Unavailable
+from accord.core.model.ids import Digest, UserName
+from accord.core.model.user import LEAST_FILE
 from accord.ports.blobs import RENEWED, Blobs
 from accord.ports.clock import Clock
+from accord.stores.common import portions
 from accord.stores.mongodb.client import Client
 from accord.stores.mongodb.database import NAME, Database, Document, Documents, Taken, insert
 from accord.stores.mongodb.server_time import time_of
-from accord.stores.shared import portions
 
 CHUNK = 512 << 10
 """Bytes of a chunk, the last one aside. What is stored counts on it, so it stays."""

@@ -17,7 +17,7 @@ from pymongo import MongoClient, ReadPreference
 from pymongo.errors import PyMongoError
 
 from accord.config import misconfigured
-from accord.core.errors import Unavailable
+from accord.core.model.errors import Unavailable
 from accord.stores.etcd.client import Etcd
 from accord.tls.credentials import Credentials
 

@@ -21,14 +21,14 @@ from pymongo.client_session import ClientSession
 from pymongo.errors import ConnectionFailure, InvalidOperation, OperationFailure, PyMongoError
 
 from accord import logs
-from accord.core.batch import BUCKET, BUCKETS, Counters
-from accord.core.documents import Reader, encode
-from accord.core.errors import AccordError, Corrupt, Unavailable
-from accord.core.ids import BatchId, UserName
-from accord.core.view import Status
+from accord.core.lifecycle.batch import BUCKET, BUCKETS, Counters
+from accord.core.lifecycle.status import Status
+from accord.core.model.errors import AccordError, Corrupt, Unavailable
+from accord.core.model.ids import BatchId, UserName
+from accord.core.model.serialization import Reader, encode
 from accord.ports.store import Notice
+from accord.stores.common import CounterChanges, Feeds
 from accord.stores.mongodb.database import WHOLE, Change, Contended, Database, Document, write
-from accord.stores.shared import CounterChanges, Feeds
 
 T = TypeVar("T")
 Counted = tuple[Counters, Document]

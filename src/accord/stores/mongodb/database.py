@@ -25,7 +25,7 @@ from pymongo.read_concern import ReadConcern
 from pymongo.write_concern import WriteConcern
 
 from accord.clock import SystemClock, SystemIds
-from accord.core.errors import AccordError, Corrupt, Unavailable
+from accord.core.model.errors import AccordError, Corrupt, Unavailable
 from accord.stores.mongodb.client import Client
 
 T = TypeVar("T")

@@ -13,12 +13,12 @@ from collections.abc import Iterator, Sequence
 from bson import Regex
 from pymongo import DeleteMany, UpdateOne
 
-from accord.core.documents import Reader, encode
-from accord.core.ids import TaskId
-from accord.core.replica import Phase
+from accord.core.model.ids import TaskId
+from accord.core.model.replica import Phase
+from accord.core.model.serialization import Reader, encode
 from accord.ports.store import Chunk, Running
+from accord.stores.common import PLAIN, Dropped, portions
 from accord.stores.mongodb.database import Database, Document
-from accord.stores.shared import PLAIN, Dropped, portions
 
 _read_running = Reader(Running)
 

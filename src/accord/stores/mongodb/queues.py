@@ -14,8 +14,8 @@ import msgspec
 from pymongo.errors import OperationFailure
 
 from accord.clock import SystemIds
-from accord.core.ids import BatchId, Digest, ExecutorName, TaskId
-from accord.core.view import Status
+from accord.core.lifecycle.status import Status
+from accord.core.model.ids import BatchId, Digest, ExecutorName, TaskId
 from accord.ports.clock import Clock
 from accord.stores.mongodb.database import LONGEST, WHOLE, Database, Document
 

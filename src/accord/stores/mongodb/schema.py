@@ -13,7 +13,7 @@ from typing import Any
 from pymongo import ASCENDING, DESCENDING, IndexModel
 from pymongo.errors import OperationFailure
 
-from accord.core.errors import Corrupt, Unavailable
+from accord.core.model.errors import Corrupt, Unavailable
 from accord.stores.mongodb.database import Database
 
 NEEDS = 1

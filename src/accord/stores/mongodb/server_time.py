@@ -12,8 +12,8 @@ from datetime import UTC
 from typing import NamedTuple, Protocol
 
 from accord.ports.clock import Clock
+from accord.stores.common import StoreTime
 from accord.stores.mongodb.database import Database
-from accord.stores.shared import StoreTime
 
 PROMPT = 0.5
 """Seconds; an answer that took longer says too little of the time at which it came."""

@@ -13,15 +13,17 @@ from functools import partial
 from bson import ObjectId
 
 from accord import logs
-from accord.core.errors import AccordError
-from accord.core.ids import BatchId, Digest, ExecutorName, ProblemName, TaskId, UserName
-from accord.core.problem import Attempt, ScoresQuery
-from accord.core.task import Task
-from accord.core.user import Space
-from accord.core.view import Group, Page, Query, Status
+from accord.apps.problems.model import Attempt, ScoresQuery
+from accord.core.lifecycle.status import Group, Page, Query, Status
+from accord.core.model.errors import AccordError
+from accord.core.model.ids import BatchId, Digest, ExecutorName, ProblemName, TaskId, UserName
+from accord.core.model.task import Task
+from accord.core.model.user import Space
 from accord.ports.clock import Clock
 from accord.ports.store import Chunk, Feed, Record, Running, Store
-from accord.stores.mongodb import backup, commits, listing, queues
+from accord.stores.common import CAPACITY, Feeds, Shown, next_version, shown_of
+from accord.stores.mongodb import backup, commits, queues
+from accord.stores.mongodb import search as listing
 from accord.stores.mongodb.accounts import MongoAccounts
 from accord.stores.mongodb.batches import MongoBatches
 from accord.stores.mongodb.client import Client
@@ -31,15 +33,7 @@ from accord.stores.mongodb.output import LiveOutput, Progress
 from accord.stores.mongodb.queues import ClaimOffset, Find
 from accord.stores.mongodb.schema import prepare
 from accord.stores.mongodb.server_time import ServerTime, time_of
-from accord.stores.mongodb.tasks import (
-    HEAVIEST,
-    LARGEST,
-    Call,
-    TaskCollection,
-    row_of,
-    task_of,
-)
-from accord.stores.shared import CAPACITY, Feeds, Shown, next_version, shown_of
+from accord.stores.mongodb.tasks import HEAVIEST, LARGEST, Call, TaskCollection, row_of, task_of
 
 MOST = 500
 """Tasks of one commit, so that the first caller does not wait long."""

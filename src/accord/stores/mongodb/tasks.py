@@ -14,15 +14,15 @@ import msgspec
 from pymongo import ReplaceOne
 from pymongo.client_session import ClientSession
 
-from accord.core.documents import Reader, carry, encode, shape_of
-from accord.core.errors import TooLarge
-from accord.core.ids import TaskId
-from accord.core.task import NEVER, Task, blobs
-from accord.core.view import Index, index_of
+from accord.core.lifecycle.status import Index, index_of
+from accord.core.model.errors import TooLarge
+from accord.core.model.ids import TaskId
+from accord.core.model.serialization import Reader, carry, encode, shape_of
+from accord.core.model.task import NEVER, Task, blobs
 from accord.ports.store import Notice
+from accord.stores.common import notices_of
 from accord.stores.mongodb.commits import CommitEntry, Commits
 from accord.stores.mongodb.database import WHOLE, Database, Document, Taken, insert, write
-from accord.stores.shared import notices_of
 
 T = TypeVar("T")
 

@@ -5,13 +5,13 @@ from __future__ import annotations
 import sqlite3
 from collections.abc import Mapping, Sequence
 
-from accord.core.documents import Reader, encode
-from accord.core.executor import Credit, Executor
-from accord.core.ids import ExecutorName, TokenId
-from accord.core.reliability import Reliability
-from accord.core.user import Token, User
+from accord.core.model.ids import ExecutorName, TokenId
+from accord.core.model.serialization import Reader, encode
+from accord.core.model.user import Token, User
+from accord.core.scheduling.executor import Credit, Executor
+from accord.core.scheduling.reputation import Reliability
 from accord.ports.store import KeptValue
-from accord.stores.shared import (
+from accord.stores.common import (
     LAST,
     ExecutorReader,
     credit_entries,

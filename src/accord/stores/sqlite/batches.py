@@ -8,11 +8,11 @@ from collections.abc import Iterator, Sequence
 
 import msgspec
 
-from accord.core.batch import Batch, BatchQuery, Counters, batch_blobs, marks_of
-from accord.core.documents import Reader, encode
-from accord.core.ids import BatchId, TaskId
-from accord.core.view import Status
-from accord.stores.shared import CounterChanges
+from accord.core.lifecycle.batch import Batch, BatchQuery, Counters, batch_blobs, marks_of
+from accord.core.lifecycle.status import Status
+from accord.core.model.ids import BatchId, TaskId
+from accord.core.model.serialization import Reader, encode
+from accord.stores.common import CounterChanges
 
 _read_counters = Reader(Counters)
 _read_batch = Reader(Batch)

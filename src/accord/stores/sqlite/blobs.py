@@ -16,10 +16,10 @@ from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from accord.core import ids
-from accord.core.errors import NotFound, Unavailable
-from accord.core.ids import Digest, UserName
-from accord.core.user import LEAST_FILE
+from accord.core.model import ids
+from accord.core.model.errors import NotFound, Unavailable
+from accord.core.model.ids import Digest, UserName
+from accord.core.model.user import LEAST_FILE
 from accord.ports.blobs import RENEWED, Blobs
 from accord.ports.clock import Clock
 

@@ -19,7 +19,7 @@ from importlib.resources.abc import Traversable
 from pathlib import Path
 from typing import Any
 
-from accord.core.errors import AccordError, Corrupt, Unavailable
+from accord.core.model.errors import AccordError, Corrupt, Unavailable
 from accord.ports.clock import Clock
 
 BUSY = 10.0

@@ -10,11 +10,11 @@ from collections.abc import Sequence
 
 import msgspec
 
-from accord.core.documents import Reader, encode
-from accord.core.ids import TaskId
-from accord.core.replica import Phase
+from accord.core.model.ids import TaskId
+from accord.core.model.replica import Phase
+from accord.core.model.serialization import Reader, encode
 from accord.ports.store import Chunk, Running
-from accord.stores.shared import PLAIN, Dropped
+from accord.stores.common import PLAIN, Dropped
 from accord.stores.sqlite.database import Readers
 from accord.stores.sqlite.writer import WritingConnection
 

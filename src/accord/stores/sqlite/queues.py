@@ -16,7 +16,7 @@ from contextlib import ExitStack, closing
 
 import msgspec
 
-from accord.core.ids import TaskId
+from accord.core.model.ids import TaskId
 from accord.ports.clock import Clock
 from accord.stores.sqlite.database import Readers
 from accord.stores.sqlite.writer import WritingConnection

@@ -10,7 +10,7 @@ import threading
 from collections.abc import Sequence
 from pathlib import Path
 
-from accord.core.errors import Corrupt, Unavailable
+from accord.core.model.errors import Corrupt, Unavailable
 from accord.ports.registry import Member, Registry
 from accord.stores.sqlite.blobs import write_durably
 

@@ -10,11 +10,11 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from accord.core.documents import Reader, encode
-from accord.core.ids import BatchId, TaskId
-from accord.core.task import NEVER, Task, blobs
-from accord.core.view import Index, index_of
-from accord.stores.shared import CounterChanges
+from accord.core.lifecycle.status import Index, index_of
+from accord.core.model.ids import BatchId, TaskId
+from accord.core.model.serialization import Reader, encode
+from accord.core.model.task import NEVER, Task, blobs
+from accord.stores.common import CounterChanges
 from accord.stores.sqlite.batches import write
 from accord.stores.sqlite.queues import listed
 

@@ -13,16 +13,16 @@ from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import ExitStack
 from pathlib import Path
 
-from accord.core.batch import Batch, BatchQuery, Counters
-from accord.core.documents import Reader, encode
-from accord.core.ids import BatchId, Digest, ExecutorName, ProblemName, TaskId, UserName
-from accord.core.problem import Attempt, ScoresQuery
-from accord.core.task import Task
-from accord.core.user import Space
-from accord.core.view import Group, Page, Query, Status
+from accord.apps.problems.model import Attempt, ScoresQuery
+from accord.core.lifecycle.batch import Batch, BatchQuery, Counters
+from accord.core.lifecycle.status import Group, Page, Query, Status
+from accord.core.model.ids import BatchId, Digest, ExecutorName, ProblemName, TaskId, UserName
+from accord.core.model.serialization import Reader, encode
+from accord.core.model.task import Task
+from accord.core.model.user import Space
 from accord.ports.clock import Clock
 from accord.ports.store import Feed, KeptValue, Notice, Record, RecordKind, Store
-from accord.stores.shared import (
+from accord.stores.common import (
     CAPACITY,
     Feeds,
     Shown,
@@ -33,7 +33,8 @@ from accord.stores.shared import (
     notices_of,
     shown_of,
 )
-from accord.stores.sqlite import accounts, batches, listing, queues, rows
+from accord.stores.sqlite import accounts, batches, queues, rows
+from accord.stores.sqlite import search as listing
 from accord.stores.sqlite.accounts import SqliteAccounts
 from accord.stores.sqlite.blobs import sync_directory
 from accord.stores.sqlite.database import (

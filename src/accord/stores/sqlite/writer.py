@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Generic, TypeVar
 
 from accord import logs
-from accord.core.errors import Unavailable
+from accord.core.model.errors import Unavailable
 from accord.stores.sqlite.database import Ballast, translate
 
 A = TypeVar("A")

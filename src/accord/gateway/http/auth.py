@@ -1,0 +1,599 @@
+"""Every request passes here: it finds its caller, may be refused, and is logged and counted.
+
+A request carries a token, or the cookie of the sign-in page. Browsers send this cookie from pages of other
+ports too, so it changes something only together with a header that names a page of ours. Without tokens
+whoever reaches the port is the administrator. Then the Host must be a loopback name (DNS rebinding), and
+Sec-Fetch-Site, Origin and Referer must not be foreign (cross-site requests).
+"""
+
+from __future__ import annotations
+
+import functools
+import os
+import re
+import threading
+from collections import Counter, defaultdict
+from collections.abc import Callable, Mapping
+from concurrent.futures import Future
+from contextlib import ExitStack, nullcontext, suppress
+from pathlib import Path
+from typing import Generic, NamedTuple, TypeVar
+from urllib.parse import urlsplit
+
+import msgspec
+from flask import Flask, Request, Response, current_app, g, has_request_context, request
+from prometheus_client import CollectorRegistry, Histogram, disable_created_metrics, values
+from prometheus_client import Counter as Count
+from prometheus_client.multiprocess import MultiProcessCollector
+from prometheus_client.registry import Collector
+from werkzeug.exceptions import TooManyRequests
+
+from accord import logs
+from accord.apps.problems.course_model import shares
+from accord.config import GatewaySettings, Settings, is_loopback
+from accord.core.grading.redaction import disclosed
+from accord.core.lifecycle.batch import Batch, BatchView
+from accord.core.lifecycle.explain import unplaced
+from accord.core.model.errors import AccordError, Forbidden, NotFound, Unauthenticated, Unavailable
+from accord.core.model.ids import ProblemName, UserName
+from accord.core.model.task import Task, is_secret
+from accord.core.model.user import LOCAL_USER, Role, Token, hash_of
+from accord.core.scheduling.activity import Backlog
+from accord.gateway.http.overview import Glance
+from accord.gateway.http.parsing import check_length, check_query, is_large, unwrapped
+from accord.gateway.http.restricted_view import plain
+from accord.gateway.http.slow_clients import GREET
+from accord.metrics import catalog as metrics
+from accord.ports.clock import Clock, Ids
+from accord.ports.judicator import Judicator, TaskView
+
+View = TypeVar("View", TaskView, BatchView)
+T = TypeVar("T")
+WARNING = "Accord-Warning"
+"""The header that warns who submits and has nearly no room left."""
+COOKIE = "accord_token"
+FILES = "PROMETHEUS_MULTIPROC_DIR"
+"""Names the folder in which the processes of uWSGI count for each other."""
+_COUNTS = 1 << 20
+"""Bytes of a file there: enough for all routes."""
+_SAFE = frozenset({"GET", "HEAD", "OPTIONS"})
+_FOR_ALL = frozenset({None, "web.signed_in", "web.sign_out"})
+"""The endpoints that people without a role may use to change something; None: there is nothing."""
+_ORIGINS = ("HTTP_ORIGIN", "HTTP_REFERER")
+"""The headers by which browsers name the page that a request comes from."""
+_CACHED = 2.0
+"""Seconds for which a token's state is cached: a revoked token works no longer than this."""
+_CACHE_SIZE = 1024
+_LARGE = 4
+"""Large documents of one user that are in memory at once; the others wait unread."""
+_SHARE = 5
+"""One user holds at most one of so many places."""
+_RETRY_AFTER = 2
+"""Seconds after which a place may be free again."""
+_POLICY = (
+    "default-src 'none'; script-src 'self'; style-src 'self'{style}; img-src 'self' data:; "
+    "font-src 'self'; connect-src 'self'; form-action 'self'; base-uri 'none'; "
+    "frame-ancestors 'none'"
+)
+_METHODS = frozenset({"GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS"})
+_SENT = (
+    "Authorization, Content-Type, Idempotency-Key, Last-Event-ID, Range, "
+    "X-Auth-Token, MCP-Protocol-Version, Mcp-Method, Mcp-Name"
+)
+_READ = "Location, Retry-After, Content-Range, Accord-Warning, X-Accord-Task, X-Accord-Status"
+"""Headers that pages of other sites may send, and read."""
+_log = logs.get("access")
+
+# -- the gateway that answers ---------------------------------------------------------------
+
+
+class Services(msgspec.Struct, frozen=True, kw_only=True):
+    """Everything that the gateway's views use. ``make_app`` hands it over once."""
+
+    judicator: Judicator
+    settings: Settings
+    clock: Clock
+    ids: Ids
+    token_of: Callable[[str], Token | None]
+    """The live token with that SHA-256; a judicator's answer, perhaps two seconds old."""
+    warning_of: Callable[[str], str]
+    """The warning for a user who has nearly no room left (``core.user``); else an empty text."""
+    hold: Callable[[UserName], ExitStack]
+    """Takes a place for a request that is held open. Raises TooManyRequests."""
+    glance: Callable[[str], Glance]
+    """Returns the whole at a moment, perhaps a second old. The name is empty."""
+    backlog: Callable[[str], Backlog]
+    """Returns what waits and why, perhaps a second old. The name is empty."""
+    large: Mapping[UserName, threading.Semaphore]
+    """For each user the turns of their large documents."""
+
+
+def gateway() -> Services:
+    """Return the services of the application that handles the current request. Teachers and the people of a
+    course get a judicator that says nothing of the machines.
+    """
+    notes = vars(unwrapped(g))
+    known: Services = notes.get("services") or notes.setdefault("services", _services_seen())
+    return known
+
+
+def _services_seen() -> Services:
+    services: Services = unwrapped(current_app).extensions["accord"]
+    if not needs_tokens(services.settings.gateway) or not has_request_context():
+        return services
+    try:
+        token = _token(services)
+    except AccordError:  # whoever needs to know who calls asks again, and tells of it
+        return services
+    if token is None or token.sees_machines:
+        return services
+    return msgspec.structs.replace(services, judicator=plain(services.judicator))
+
+
+# -- who calls ------------------------------------------------------------------------------
+
+
+class Caller(msgspec.Struct, frozen=True, kw_only=True):
+    """The user or program that makes a request."""
+
+    user: UserName
+    role: Role
+    sees_machines: bool = True
+    """False for teachers and the people of a course."""
+
+    @property
+    def admin(self) -> bool:
+        """True where everything may be seen and done."""
+        return self.role is Role.ADMIN
+
+    def need(self, role: Role) -> None:
+        """Raise Forbidden unless the role includes ``role``."""
+        if not self.role.may(role):
+            raise Forbidden(
+                f"This needs the role {role}, but your token has the role {self.role}. Ask an "
+                "administrator for another token."
+            )
+
+    def need_machines(self) -> None:
+        """Raise Forbidden unless the caller may know of the machines that run the programs."""
+        self.need(Role.READER)
+        if not self.sees_machines:
+            raise Forbidden("This is for administrators only.")
+
+    def check_owner(self, thing: Task | Batch) -> None:
+        """Raise NotFound for somebody else's thing: nobody learns whether it exists. What is submitted to a
+        problem is also for its teachers.
+        """
+        if self.admin or thing.user == self.user:
+            return
+        if not isinstance(thing, Task) or not self._judges(thing):
+            raise NotFound
+
+    def _judges(self, task: Task) -> bool:
+        tests = task.spec.tests
+        return tests is not None and self.teaches(ProblemName(tests.problem), tests.owner)
+
+    def teaches(self, problem: ProblemName, owner: str) -> bool:
+        """Return whether the caller sees all that is submitted to a problem: they made it, or teach a course
+        that has it together with who made it.
+        """
+        if self.admin or (problem and owner == self.user):
+            return True
+        if not problem or not self.role.may(Role.TEACHER):
+            return False
+        courses = gateway().judicator.courses(self.user).items
+        return shares(courses, self.user, problem, UserName(owner))
+
+    def check_attempt(self, problem: str | None, verb: str) -> None:
+        """Raise Forbidden where the caller would get another attempt at a problem by doing that."""
+        with suppress(NotFound):  # it was deleted
+            version = gateway().judicator.problem(problem, 0, "") if problem else None
+            if version and version.attempts and not self.teaches(version.name, version.owner):
+                raise Forbidden(
+                    f"This counts as an attempt at the problem {problem}, so only its teachers can {verb} it."
+                )
+
+    def shown(self, view: TaskView) -> TaskView:
+        """Return a task as the caller may see it."""
+        if not is_secret(view.task) or self._judges(view.task):
+            return view
+        return msgspec.structs.replace(view, task=unplaced(disclosed(view.task)))
+
+
+def caller() -> Caller:
+    notes = vars(unwrapped(g))
+    found: Caller | None = notes.get("caller")
+    if found is None:
+        services = gateway()
+        many = needs_tokens(services.settings.gateway)
+        found = notes["caller"] = _caller(services) if many else _LOCAL
+        if greet := unwrapped(request).environ.get(GREET):
+            greet(found.user if many else "")
+    return found
+
+
+_LOCAL = Caller(user=LOCAL_USER, role=Role.ADMIN)
+
+
+def _caller(services: Services) -> Caller:
+    token = _token(services)
+    if token is None:
+        raise Unauthenticated
+    return Caller(user=token.user, role=token.allows, sees_machines=token.sees_machines)
+
+
+def _token(services: Services) -> Token | None:
+    secret = _secret()
+    return services.token_of(hash_of(secret)) if secret else None
+
+
+def _secret() -> str | None:
+    return _bearer(request) or request.cookies.get(COOKIE) or _of_other_clients(request)
+
+
+def _of_other_clients(request: Request) -> str | None:
+    """Return the token as clients of other services send it: as the password in an address, alone in the
+    header Authorization, or in X-Auth-Token.
+    """
+    given = request.authorization
+    if given is not None and given.type == "basic":
+        return given.password or given.username
+    alone = request.headers.get("Authorization", "")
+    return request.headers.get("X-Auth-Token") or (alone if alone and " " not in alone else None)
+
+
+def _bearer(request: Request) -> str | None:
+    scheme, _, value = request.headers.get("Authorization", "").partition(" ")
+    return value.strip() if scheme.lower() == "bearer" and value.strip() else None
+
+
+def recheck() -> Callable[[], None]:
+    """Return a function by which a stream finds out that the token expired. It raises Unauthenticated."""
+    services, secret = gateway(), _secret()
+    if not needs_tokens(services.settings.gateway) or not secret:
+        return lambda: None
+    hash_ = hash_of(secret)
+
+    def check() -> None:
+        if services.token_of(hash_) is None:
+            raise Unauthenticated
+
+    return check
+
+
+def needs_tokens(settings: GatewaySettings) -> bool:
+    """Return whether requests must carry a token."""
+    return settings.tokens or not is_loopback(settings.host)
+
+
+class Cache(Generic[T]):
+    """Asks a judicator about each name at most once in so many seconds, also where many requests come."""
+
+    def __init__(self, ask: Callable[[str], T], clock: Clock, seconds: float) -> None:
+        self._ask = ask
+        self._clock = clock
+        self._seconds = seconds
+        self._lock = threading.Lock()
+        self._known: dict[str, tuple[float, Future[T]]] = {}
+
+    def __call__(self, name: str) -> T:
+        """Return the answer about that name. Raises what asking raises."""
+        now = self._clock.monotonic()
+        with self._lock:
+            if is_first := name not in self._known or now - self._known[name][0] > self._seconds:
+                if len(self._known) >= _CACHE_SIZE:
+                    self._known.clear()
+                self._known[name] = (now, Future())
+            answer = self._known[name][1]
+        if is_first:
+            self._answer(name, answer)
+        return answer.result()
+
+    def _answer(self, name: str, answer: Future[T]) -> None:
+        try:
+            answer.set_result(self._ask(name))
+        except BaseException as error:  # also the end of a request that was cut off: others wait
+            cut_off = Unavailable("The judicator did not answer. Try again.")
+            answer.set_exception(error if isinstance(error, Exception) else cut_off)
+            with self._lock:
+                self._known.pop(name, None)
+            raise
+
+
+class TokenCache:
+    """Asks a judicator about tokens, about each at most every two seconds."""
+
+    def __init__(self, ask: Callable[[str], Token | None], clock: Clock) -> None:
+        self._clock = clock
+        self._known = Cache(ask, clock, _CACHED)
+
+    def __call__(self, hash_: str) -> Token | None:
+        token = self._known(hash_)
+        return token if token and token.alive(self._clock.now()) else None
+
+
+def seen(ask: Callable[[float], View], wait: float) -> View:
+    """Return the caller's own task or batch, at its end or after ``wait`` seconds. Raises NotFound."""
+    who = caller()
+    with gateway().hold(who.user) if wait else nullcontext():
+        if who.admin:
+            return ask(wait)
+        try:
+            view = ask(0.0)
+        except NotFound as error:
+            raise NotFound from error
+        who.check_owner(view.task if isinstance(view, TaskView) else view.batch)
+        view = ask(wait) if wait and not view.status.done else view
+        return who.shown(view) if isinstance(view, TaskView) else view
+
+
+# -- every request --------------------------------------------------------------------------
+
+
+def install(app: Flask) -> None:
+    """Have every request of this application pass here."""
+    app.before_request(_admit)
+    app.after_request(_finish)
+    app.teardown_request(next_large)
+
+
+def _admit() -> None:
+    asked, services = unwrapped(request), gateway()
+    unwrapped(g).started = services.clock.monotonic()
+    _check_site(asked, services.settings.gateway)
+    check_length(asked)
+    check_query(asked)
+    if asked.method not in _SAFE and asked.endpoint not in _FOR_ALL:
+        caller().need(Role.SUBMITTER)  # before anything reads the body
+        if is_large(asked):
+            take_turn()
+
+
+def _finish(response: Response) -> Response:
+    asked, services, notes = unwrapped(request), gateway(), vars(unwrapped(g))
+    user = notes["caller"].user if "caller" in notes else None
+    status = response.status_code
+    # whoever has submitted something is told before there is no room for more
+    if status == 201 and user and (warning := services.warning_of(user)):
+        response.headers[WARNING] = warning
+    _share(asked, response, services.settings.gateway)
+    _secure(asked, response)
+    seconds = services.clock.monotonic() - notes["started"]
+    _write(asked, status, user, seconds)
+    if "metrics" in unwrapped(current_app).blueprints:
+        _count(asked, status, seconds)
+    return response
+
+
+def take_turn() -> None:
+    """Wait until the request may have something large in memory, if it has nothing yet."""
+    if "large" not in g:
+        large = gateway().large[caller().user]
+        large.acquire()
+        g.large = large
+
+
+def next_large(error: BaseException | None = None) -> None:  # noqa: ARG001  # the signature is Flask's
+    """Let the user's next large document in; requests that go on to wait call it sooner."""
+    if large := unwrapped(g).pop("large", None):
+        large.release()
+
+
+def _secure(request: Request, response: Response) -> None:
+    # Swagger's page styles its elements inline; it shows nothing that a user has written.
+    style = " 'unsafe-inline'" if request.blueprint == "swagger" else ""
+    own = {name.lower() for name, _ in response.headers}
+    if "content-security-policy" not in own:
+        response.headers.add("Content-Security-Policy", _POLICY.format(style=style))
+    if "cache-control" not in own and not (request.endpoint or "").endswith("static"):
+        response.headers.add("Cache-Control", "no-store")
+
+
+# -- requests of other websites -------------------------------------------------------------
+
+
+def _share(request: Request, response: Response, settings: GatewaySettings) -> None:
+    """Let pages of the sites that the administrator named read the answer (CORS). They must send a token:
+    browsers keep back the cookie.
+    """
+    origin = request.environ.get("HTTP_ORIGIN")
+    if origin in settings.origins:
+        response.headers["Access-Control-Allow-Origin"] = str(origin)
+        response.headers["Access-Control-Allow-Methods"] = ", ".join(sorted(_METHODS))
+        response.headers["Access-Control-Allow-Headers"] = _SENT
+        response.headers["Access-Control-Expose-Headers"] = _READ
+        response.headers["Access-Control-Max-Age"] = "600"
+        response.headers["Vary"] = "Origin"
+
+
+def _check_site(request: Request, settings: GatewaySettings) -> None:
+    if not needs_tokens(settings):
+        _check_host(request, settings.port)
+        _check_same_origin(request)
+    elif signed_in() and request.method in _SAFE:
+        _check_same_origin(request, "HTTP_ORIGIN")  # a link on another page may lead here
+    elif signed_in():
+        _check_same_origin(request)
+        _check_says_origin(request)
+    elif _bearer(request) is None and request.method not in _SAFE:
+        _check_same_origin(request)
+
+
+def signed_in() -> bool:
+    """Return whether the current request has no other token than the cookie of the sign-in page."""
+    tokens = needs_tokens(gateway().settings.gateway)
+    return tokens and _bearer(request) is None and COOKIE in request.cookies
+
+
+def _check_host(request: Request, port: int) -> None:
+    if _local_port(request.environ.get("HTTP_HOST", "")) != port:
+        raise Forbidden(
+            f"Without tokens this gateway answers only as localhost:{port} or 127.0.0.1:{port}. "
+            "Use that address, or turn tokens on (gateway.tokens)."
+        )
+
+
+@functools.lru_cache(maxsize=16)
+def _local_port(host: str) -> int | None:
+    """Return the port of a header Host that names this machine, else None."""
+    try:
+        parts = urlsplit(f"//{host}")
+        return parts.port or 80 if is_loopback(parts.hostname or "") else None
+    except ValueError:  # an unclosed bracket, or a port that is no number
+        return None
+
+
+def _check_same_origin(request: Request, *headers: str) -> None:
+    """Refuse what a page of another site sends. ``headers`` are the ones that count; all if none is given."""
+    said = request.environ.get
+    foreign = said("HTTP_SEC_FETCH_SITE", "none") not in {"same-origin", "none"}
+    for name in headers or _ORIGINS:
+        page = said(name)
+        foreign = foreign or (page is not None and _host_of(page) != said("HTTP_HOST"))
+    if foreign:
+        raise Forbidden(
+            "This request comes from another website, so it is not allowed. "
+            "Open the page itself, or call the API with a token."
+        )
+
+
+def _host_of(page: str) -> str:
+    """Return the host of an address, with its port.
+
+    >>> _host_of("http://lab:7000/tasks?text=a"), _host_of("null")
+    ('lab:7000', '')
+    """
+    return re.split("[/?#]", page.partition("://")[2], maxsplit=1)[0]
+
+
+def _check_says_origin(request: Request) -> None:
+    if request.headers.get("Sec-Fetch-Site") != "same-origin" and not any(
+        name in request.environ for name in _ORIGINS
+    ):
+        raise Forbidden(
+            "With a cookie, a request must say from which page it comes, as browsers do. Use the "
+            "website, or send the token as 'Authorization: Bearer TOKEN'."
+        )
+
+
+# -- requests that are held open ------------------------------------------------------------
+
+
+def turns() -> Mapping[UserName, threading.Semaphore]:
+    """Return ``Services.large``."""
+    return defaultdict(lambda: threading.Semaphore(_LARGE))
+
+
+def holder(settings: GatewaySettings) -> Callable[[UserName], ExitStack]:
+    """Return ``Services.hold``. Without tokens there is one user alone, who may hold all requests."""
+    if needs_tokens(settings):
+        return ConcurrencyLimit(settings.concurrency).take
+    return lambda _: ExitStack()
+
+
+class ConcurrencyLimit:
+    """Limits how many requests one user holds open: waits, streams, and runs that are waited for.
+
+    Without it one user could take all requests that a process handles, and nobody else would be answered.
+
+    Args:
+        all_: requests that the process handles at once.
+    """
+
+    def __init__(self, all_: int) -> None:
+        self._most = max(1, all_ // _SHARE)
+        self._lock = threading.Lock()
+        self._taken: Counter[UserName] = Counter()
+
+    def take(self, user: UserName) -> ExitStack:
+        """Take a place, which is free again once what this returns is closed. Raises TooManyRequests."""
+        with self._lock:
+            if self._taken[user] >= self._most:
+                raise TooManyRequests(
+                    f"{self._most} of your requests are already waiting. Wait for fewer tasks at "
+                    "the same time, or use a batch.",
+                    retry_after=_RETRY_AFTER,
+                )
+            self._taken[user] += 1
+        place = ExitStack()
+        place.callback(self._leave, user)
+        return place
+
+    def _leave(self, user: UserName) -> None:
+        with self._lock:
+            self._taken[user] -= 1
+            if not self._taken[user]:
+                del self._taken[user]
+
+
+# -- the access log -------------------------------------------------------------------------
+# A line holds the route's pattern and ids. It never holds the query, the body or a path that matched no
+# route: these may contain a user's program.
+
+
+def _write(request: Request, status: int, user: str | None, seconds: float) -> None:
+    rule = request.url_rule
+    _log.info(
+        "A request was answered",
+        extra={
+            "action": "request",
+            "method": request.method,
+            "route": rule.rule if rule else None,
+            "task": (request.view_args or {}).get("task_id") if status < 400 else None,
+            "user": user,
+            "status": status,
+            "ms": round(seconds * 1000, 1),
+        },
+    )
+
+
+# -- counters -------------------------------------------------------------------------------
+
+
+class Answered(NamedTuple):
+    """The counters of requests."""
+
+    requests: Count
+    seconds: Histogram
+    all: Collector
+    """As all processes have counted it."""
+
+
+@functools.cache
+def answered() -> Answered:
+    """Return the counters of this process, however many applications it has."""
+    disable_created_metrics()  # type: ignore[no-untyped-call]  # theirs
+    in_files = bool(os.environ.get(FILES)) and _make_files(Path(os.environ[FILES]))
+    if not in_files:
+        values.ValueClass = values.MutexValue
+    registry = CollectorRegistry()
+    requested, time = metrics.HTTP_REQUESTS, metrics.HTTP_SECONDS
+    requests = Count(requested.name, requested.help, requested.labels, registry=registry)
+    seconds = Histogram(time.name, time.help, time.labels, registry=registry, buckets=time.bounds)
+    shared = MultiProcessCollector(None) if in_files else registry  # type: ignore[no-untyped-call]  # theirs
+    return Answered(requests, seconds, shared)
+
+
+def _make_files(folder: Path) -> bool:
+    """Make the files in which this process counts, and return whether there was room for them.
+
+    The library would map files with holes. On a full disk, the kernel kills whoever writes into a hole.
+    """
+    for kind in ("counter", "histogram"):
+        path = folder / f"{kind}_{os.getpid()}.db"
+        new = path.with_suffix(".new")
+        try:
+            new.write_bytes(bytes(_COUNTS))
+            new.replace(path)
+        except OSError:
+            new.unlink(missing_ok=True)
+            return False
+    return True
+
+
+def _count(request: Request, status: int, seconds: float) -> None:
+    counters = answered()
+    method = request.method if request.method in _METHODS else metrics.OTHER
+    counters.requests.labels(method, str(status)).inc()
+    if request.url_rule is not None and not request.args.get("wait"):
+        counters.seconds.labels(request.url_rule.rule).observe(seconds)
