@@ -19,20 +19,15 @@ from accord.client import Client
 from accord.clock import SystemClock
 from accord.config import SandboxSettings
 from accord.core.lifecycle.admission import check_task
-from accord.core.lifecycle.state_machine import (
-    Assimilated,
-    Claimed,
-    Event,
-    Reported,
-    decide,
-    submitted,
-)
+from accord.core.lifecycle.events import Assimilated, Claimed, Event, Reported
+from accord.core.lifecycle.state_machine import decide, submitted
 from accord.core.lifecycle.status import index_of
 from accord.core.model.ids import ExecutorName, RegistrationId, TaskId, ulid
 from accord.core.model.limits import CAPS, Limits
 from accord.core.model.policy import Policy
-from accord.core.model.replica import Result, StepResult, Verdict
-from accord.core.model.task import NewTask, Spec, Step
+from accord.core.model.result import Result, StepResult, Verdict
+from accord.core.model.spec import Spec, Step
+from accord.core.model.task import NewTask
 from accord.core.model.user import LOCAL_USER
 from accord.executor.toolchains import environment
 from accord.ports.sandbox import Command

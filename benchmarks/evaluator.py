@@ -31,7 +31,8 @@ from accord.clock import SystemClock, SystemIds
 from accord.core.model.ids import TaskId, UserName
 from accord.core.model.limits import MIB
 from accord.core.model.policy import Policy
-from accord.core.model.task import Requires, Task
+from accord.core.model.spec import Requires
+from accord.core.model.task import Task
 from accord.core.scheduling.executor import Executor
 from accord.core.scheduling.matching import Queue, room_of
 from accord.judicator.scheduler.evaluator import Evaluator

@@ -22,7 +22,8 @@ from accord.clock import SystemClock, SystemIds
 from accord.config import ExecutorSettings, Settings
 from accord.core.model.ids import UserName
 from accord.core.model.limits import Limits
-from accord.core.model.task import NewTask, Spec, Step
+from accord.core.model.spec import Spec, Step
+from accord.core.model.task import NewTask
 from accord.core.scheduling.executor import Pace
 from accord.executor.service import ExecutorService
 from accord.judicator.service import JudicatorService

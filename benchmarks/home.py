@@ -18,7 +18,7 @@ import httpx
 from playwright.sync_api import Page, sync_playwright
 
 from accord.client import Client
-from accord.core.model.replica import Result, StepResult, Verdict
+from accord.core.model.result import Result, StepResult, Verdict
 from benchmarks.simulated import Served, Simulated, platform
 
 SLOTS = 200

@@ -27,11 +27,14 @@ from rich.console import Console
 from rich.table import Table
 
 from accord.core.lifecycle import state_machine as lifecycle
+from accord.core.lifecycle.events import Claimed, Event, Reported, Tick
 from accord.core.model.ids import ExecutorName, RegistrationId, TaskId, UserName
 from accord.core.model.limits import EXECUTE_DEFAULTS
 from accord.core.model.policy import Policy
-from accord.core.model.replica import ReplicaState, Result, StepResult, Verdict, content
-from accord.core.model.task import NewTask, Redundancy, Spec, Step, Task, quorum_of
+from accord.core.model.replica import ReplicaState
+from accord.core.model.result import Result, StepResult, Verdict, content
+from accord.core.model.spec import Redundancy, Spec, Step
+from accord.core.model.task import NewTask, Task, quorum_of
 from accord.core.scheduling import reputation as reliability
 from accord.core.scheduling.matching import occupied
 from accord.core.scheduling.reputation import AuditPolicy, Kind, Lesson, Reliability, TrustPolicy
@@ -389,7 +392,7 @@ class Simulation:
         number = self.submitted if job.audit is not None else job.question
         return self.half[number >= self.tasks // 2]
 
-    def change(self, job: Job, event: lifecycle.Event) -> bool:
+    def change(self, job: Job, event: Event) -> bool:
         """One event, by the core; then what follows from it."""
         before = job.task
         decision = lifecycle.decide(before, event, self.now, self.policy)
@@ -424,7 +427,7 @@ class Simulation:
             self.offer(job.task.id, replica.number)
 
     def tick(self, job: Job) -> None:
-        self.change(job, lifecycle.Tick())
+        self.change(job, Tick())
 
     # executors
 
@@ -452,7 +455,7 @@ class Simulation:
         """S1-S4: claimed, and the quorum called for where its executor may not stand alone."""
         job, worker = self.jobs[id_], self.workers[name]
         quorum = self.quorum(job, name)
-        claimed = lifecycle.Claimed(
+        claimed = Claimed(
             number=number,
             executor=name,
             registration=SESSION,
@@ -513,7 +516,7 @@ class Simulation:
         end = Result(
             verdict=Verdict.OK, execute=StepResult(exit_code=0, stdout=content(answer.encode()))
         )
-        event = lifecycle.Reported(number=number, executor=name, registration=SESSION, end=end)
+        event = Reported(number=number, executor=name, registration=SESSION, end=end)
         self.change(job, event)
         if job.audit is not None:
             self.answered(job.audit, name, answer)

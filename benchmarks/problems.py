@@ -23,9 +23,10 @@ from accord.client import Client
 from accord.config import Settings
 from accord.core.grading.case_pack import TestGroup, TestSet, described, packed
 from accord.core.model.ids import ProblemName, UserName
-from accord.core.model.replica import Content, content
+from accord.core.model.result import Content, content
 from accord.core.model.serialization import encode
-from accord.core.model.task import Case, Task
+from accord.core.model.spec import Case
+from accord.core.model.task import Task
 from accord.ports.blobs import Blobs
 from accord.ports.store import Store
 from accord.stores.factory import opened

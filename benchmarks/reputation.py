@@ -17,9 +17,10 @@ from tests.support.judicator_parts import a_new
 from tests.support.memory.store import MemoryStore
 from tests.support.samples import executor
 
-from accord.core.lifecycle.state_machine import Claimed, Event, Reported, decide, submitted
+from accord.core.lifecycle.events import Claimed, Event, Reported
+from accord.core.lifecycle.state_machine import decide, submitted
 from accord.core.model.policy import Policy
-from accord.core.model.replica import Result, StepResult, Verdict
+from accord.core.model.result import Result, StepResult, Verdict
 from accord.core.model.task import Task
 from accord.core.scheduling.executor import Executor
 from accord.core.scheduling.reputation import TrustPolicy, granted

@@ -141,7 +141,7 @@ class Simulated:
 
     def __init__(self, judicator: str, name: str, vacant: int) -> None:
         from accord.core.model.ids import ExecutorName, RegistrationId
-        from accord.core.model.replica import Result, StepResult, Verdict, content
+        from accord.core.model.result import Result, StepResult, Verdict, content
         from accord.core.scheduling.executor import ExecutorInfo, Isolation
         from accord.rpc.client import RemoteJudicator
 

@@ -25,7 +25,7 @@ from accord.core.model.errors import Invalid
 from accord.core.model.languages import PRESETS
 from accord.core.model.limits import CAPS, Limits
 from accord.core.model.policy import Policy
-from accord.core.model.task import ISOLATION_LEVELS
+from accord.core.model.spec import ISOLATION_LEVELS
 from accord.core.scheduling.executor import FASTEST, base_of
 from accord.core.scheduling.reputation import MOST_ASKED, AuditPolicy, TrustPolicy
 from accord.ports.sandbox import Mount

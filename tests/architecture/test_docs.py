@@ -10,8 +10,9 @@ import pytest
 import typer
 
 from accord.core.lifecycle.status import OPEN, Reason, Status
-from accord.core.model.replica import ErrorClass, Outcome, ReplicaState, Verdict
-from accord.core.model.task import ISOLATION_LEVELS
+from accord.core.model.replica import Outcome, ReplicaState
+from accord.core.model.result import ErrorClass, Verdict
+from accord.core.model.spec import ISOLATION_LEVELS
 from accord.entrypoints.cli import app
 
 ROOT = Path(__file__).parents[2]

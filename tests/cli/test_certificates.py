@@ -16,8 +16,8 @@ from accord.cli import errors as failure
 from accord.core.lifecycle.certificate import canonical, fingerprint, statement_of, to_pem, written
 from accord.core.lifecycle.validator import validate
 from accord.core.model.policy import Policy
-from accord.core.model.replica import Verdict, content
-from accord.core.model.task import NumbersComparator
+from accord.core.model.result import Verdict, content
+from accord.core.model.spec import NumbersComparator
 from accord.entrypoints import cli as app
 from accord.judicator.signing import StoreSigner
 from tests.support.builders import NOW, a_result, a_task, a_task_of, over

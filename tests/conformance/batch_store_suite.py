@@ -17,8 +17,10 @@ from accord.core.lifecycle.batch import BUCKET, Batch, BatchQuery, BatchSource, 
 from accord.core.lifecycle.status import TOTAL_CEILING, Page, Query, Status
 from accord.core.model.ids import BatchId, Digest, ExecutorName, UserName, member, place
 from accord.core.model.parameters import Rows, Values
-from accord.core.model.replica import Content, Phase, Replica, Result, StepResult, Verdict
-from accord.core.model.task import ErrorMask, NewTask, Spec, Task
+from accord.core.model.replica import Phase, Replica
+from accord.core.model.result import Content, Result, StepResult, Verdict
+from accord.core.model.spec import Spec
+from accord.core.model.task import ErrorMask, NewTask, Task
 from accord.ports.store import Notice, Running, Store
 from tests.support.clock import FakeClock
 from tests.support.samples import START, batch, batch_id, ended, running, succeeded, task, task_id

@@ -15,8 +15,8 @@ from accord.core.lifecycle.status import Query, Status
 from accord.core.model.errors import AlreadyDone, Invalid, KeyReused, NotDone, NotFound
 from accord.core.model.ids import BatchId, UserName, place
 from accord.core.model.parameters import Range, Rows, Values
-from accord.core.model.replica import Result, StepResult, Verdict, content
-from accord.core.model.task import Assimilation, Redundancy, Spec
+from accord.core.model.result import Result, StepResult, Verdict, content
+from accord.core.model.spec import Assimilation, Redundancy, Spec
 from accord.ports.judicator import Judicator
 from accord.ports.reports import Assignment
 from tests.support.clock import FakeClock

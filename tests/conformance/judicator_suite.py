@@ -51,17 +51,17 @@ from accord.core.model.ids import (
     UserName,
 )
 from accord.core.model.limits import EXECUTE_DEFAULTS, MIB, Limits
-from accord.core.model.replica import (
+from accord.core.model.replica import Phase
+from accord.core.model.result import (
     Content,
     ErrorClass,
     Failure,
-    Phase,
     Result,
     StepResult,
     Verdict,
     content,
 )
-from accord.core.model.task import (
+from accord.core.model.spec import (
     Case,
     Comparator,
     CsvForm,
@@ -71,7 +71,6 @@ from accord.core.model.task import (
     JsonForm,
     LinesAnswer,
     LinesComparator,
-    NewTask,
     NumbersComparator,
     ProgramAnswer,
     ProgramComparator,
@@ -84,6 +83,7 @@ from accord.core.model.task import (
     Tests,
     TokensComparator,
 )
+from accord.core.model.task import NewTask
 from accord.core.model.user import Role, Token, User, hash_of
 from accord.core.scheduling.activity import Ended
 from accord.core.scheduling.executor import MOST_AHEAD, Credit, ExecutorState, Isolation

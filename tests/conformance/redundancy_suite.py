@@ -14,18 +14,9 @@ import pytest
 from accord.core.lifecycle.status import Reason, Status, reason_of
 from accord.core.model.comparison import BUILT_IN
 from accord.core.model.limits import EXECUTE_DEFAULTS
-from accord.core.model.replica import (
-    ErrorClass,
-    Failure,
-    JudgingState,
-    Outcome,
-    ReplicaState,
-    Result,
-    Validity,
-    Verdict,
-    content,
-)
-from accord.core.model.task import (
+from accord.core.model.replica import JudgingState, Outcome, ReplicaState, Validity
+from accord.core.model.result import ErrorClass, Failure, Result, Verdict, content
+from accord.core.model.spec import (
     JsonComparator,
     LinesComparator,
     NumbersComparator,
@@ -33,8 +24,8 @@ from accord.core.model.task import (
     Redundancy,
     Source,
     Step,
-    Task,
 )
+from accord.core.model.task import Task
 from accord.ports.judicator import Judicator
 from accord.ports.reports import Assignment
 from tests.support.clock import FakeClock

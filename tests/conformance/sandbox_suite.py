@@ -21,7 +21,7 @@ import msgspec
 from accord.clock import SystemClock
 from accord.core.model.errors import AccordError, Invalid, SandboxError
 from accord.core.model.limits import MIB, Limits
-from accord.core.model.replica import Raised
+from accord.core.model.result import Raised
 from accord.core.scheduling.executor import Isolation
 from accord.ports.sandbox import Box, Command, Kept, Mount, Ran, Sandbox
 from tests.support.archives import Unseekable, entry, hostile_archives, zipped

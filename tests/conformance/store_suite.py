@@ -27,19 +27,11 @@ from accord.core.model.ids import (
     UserName,
 )
 from accord.core.model.limits import EXECUTE_DEFAULTS
-from accord.core.model.replica import (
-    Content,
-    Outcome,
-    Phase,
-    Replica,
-    ReplicaState,
-    Result,
-    Stage,
-    StepResult,
-    Verdict,
-)
+from accord.core.model.replica import Outcome, Phase, Replica, ReplicaState, Stage
+from accord.core.model.result import Content, Result, StepResult, Verdict
 from accord.core.model.serialization import encode
-from accord.core.model.task import Dependency, End, ErrorMask, Spec, Step, Task, Tests
+from accord.core.model.spec import Dependency, Spec, Step, Tests
+from accord.core.model.task import End, ErrorMask, Task
 from accord.core.model.user import Role, Token, User
 from accord.core.scheduling.executor import Credit, Executor, ExecutorState
 from accord.core.scheduling.reputation import Average, Reliability

@@ -17,8 +17,9 @@ from accord.config import LanguageSettings, SandboxSettings
 from accord.core.lifecycle.status import Status, status_of
 from accord.core.model.languages import PRESETS
 from accord.core.model.limits import Limits
-from accord.core.model.replica import Result, Verdict, content
-from accord.core.model.task import Case, ProgramAnswer, Requires, Secret, Source, Spec, Task
+from accord.core.model.result import Result, Verdict, content
+from accord.core.model.spec import Case, ProgramAnswer, Requires, Secret, Source, Spec
+from accord.core.model.task import Task
 from accord.sandbox.linux import LinuxSandbox
 from tests.support.archives import zipped
 from tests.support.builders import a_compile_step, a_spec, a_step, fill

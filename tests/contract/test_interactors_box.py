@@ -9,11 +9,12 @@ import pytest
 
 from accord.clock import SystemClock
 from accord.config import SandboxSettings
-from accord.core.grading.checks import score_of
+from accord.core.grading.cases import score_of
 from accord.core.lifecycle.status import Status, reason_of, status_of
 from accord.core.model.limits import Limits
-from accord.core.model.replica import Result, content
-from accord.core.model.task import Case, Interactor, LinesAnswer, ProgramAnswer, Spec, Task
+from accord.core.model.result import Result, content
+from accord.core.model.spec import Case, Interactor, LinesAnswer, ProgramAnswer, Spec
+from accord.core.model.task import Task
 from accord.sandbox.linux import LinuxSandbox
 from tests.support.builders import a_spec, a_step
 from tests.support.virtual_platform import Platform

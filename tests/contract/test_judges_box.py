@@ -11,22 +11,22 @@ import pytest
 from accord.clock import SystemClock
 from accord.config import SandboxSettings
 from accord.core.grading import checks as checking
-from accord.core.grading.checks import score_of
+from accord.core.grading.cases import score_of
 from accord.core.lifecycle.status import Status, reason_of, status_of
 from accord.core.model.languages import PRESETS
 from accord.core.model.limits import Limits
-from accord.core.model.replica import Content, Finding, Result, content
-from accord.core.model.task import (
+from accord.core.model.result import Content, Finding, Result, content
+from accord.core.model.spec import (
     Case,
     Form,
     LinesAnswer,
     ProgramAnswer,
     Source,
     Spec,
-    Task,
     TokensAnswer,
     type_of,
 )
+from accord.core.model.task import Task
 from accord.sandbox.linux import LinuxSandbox
 from tests.support.builders import a_compile_step, a_spec, a_step
 from tests.support.virtual_platform import Platform

@@ -17,7 +17,8 @@ from accord.clock import SystemClock
 from accord.core.lifecycle.status import Query, Status, index_of
 from accord.core.model.errors import Corrupt, TooLarge, Unavailable
 from accord.core.model.ids import Digest, ExecutorName, RegistrationId, TaskId, UserName, member
-from accord.core.model.replica import Content, Phase, Replica
+from accord.core.model.replica import Phase, Replica
+from accord.core.model.result import Content
 from accord.core.model.serialization import encode
 from accord.core.scheduling.executor import Credit
 from accord.ports.store import Chunk, Feed, Notice, Running

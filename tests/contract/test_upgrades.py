@@ -12,9 +12,11 @@ import msgspec
 import pytest
 import thriftpy2
 
-from accord.core.model.replica import Replica, Result, StepResult
+from accord.core.model.replica import Replica
+from accord.core.model.result import Result, StepResult
 from accord.core.model.serialization import Reader
-from accord.core.model.task import Assimilation, Redundancy, Requires, Spec, Task
+from accord.core.model.spec import Assimilation, Redundancy, Requires, Spec
+from accord.core.model.task import Task
 from accord.rpc.codec import WIRE
 from tests.contract.former import DOCUMENTS, IDL, STORED, examples, schemas
 

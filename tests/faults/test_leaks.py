@@ -17,7 +17,7 @@ import pytest
 from accord.core.lifecycle.status import Status
 from accord.core.model.ids import TaskId, UserName
 from accord.core.model.limits import MIB, Limits
-from accord.core.model.replica import content
+from accord.core.model.result import content
 from accord.core.model.task import NewTask
 from tests.faults.lone_executor import PATIENCE, LoneExecutor
 from tests.rpc.served import serving

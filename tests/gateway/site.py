@@ -20,7 +20,8 @@ from accord.apps.problems.course_model import CourseChange
 from accord.clock import SystemClock, SystemIds
 from accord.config import GatewaySettings, SandboxSettings, Settings
 from accord.core.model.ids import ExecutorName, RegistrationId, TaskId, TokenId, UserName
-from accord.core.model.replica import Failure, Phase, Result
+from accord.core.model.replica import Phase
+from accord.core.model.result import Failure, Result
 from accord.core.model.user import Role, Token
 from accord.core.scheduling.executor import ExecutorInfo, Isolation
 from accord.gateway.app import make_app

@@ -11,7 +11,7 @@ import pytest
 from accord.core.lifecycle.batch import BUCKET, Batch, BatchSource, BatchStatus, BatchView, Counters
 from accord.core.lifecycle.status import Status
 from accord.core.model.ids import BatchId
-from accord.core.model.replica import Content, Verdict, content
+from accord.core.model.result import Content, Verdict, content
 from accord.core.model.user import LOCAL_USER, Role
 from accord.gateway.api.responses import batch_out
 from accord.gateway.web.widgets.progress_bar import WIDTH, segments, throughput

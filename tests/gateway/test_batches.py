@@ -23,7 +23,7 @@ from accord.core.lifecycle.batch import (
 )
 from accord.core.lifecycle.status import Status
 from accord.core.model.ids import BatchId, UserName
-from accord.core.model.replica import StepResult, Verdict
+from accord.core.model.result import StepResult, Verdict
 from accord.core.model.task import INLINE_STREAM
 from accord.core.model.user import LOCAL_USER, Role
 from accord.gateway.api.batches import news_of

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from accord.core.model.replica import Content, Result, StepResult, Verdict
+from accord.core.model.result import Content, Result, StepResult, Verdict
 from accord.core.model.user import Role
 from tests.gateway.site import Site, a_site
 

@@ -11,8 +11,10 @@ from accord.core.lifecycle.certificate import check, from_pem
 from accord.core.lifecycle.validator import validate
 from accord.core.model.ids import ExecutorName, UserName
 from accord.core.model.policy import Policy
-from accord.core.model.replica import Judgement, Judging, JudgingState, Verdict
-from accord.core.model.task import ErrorMask, NumbersComparator, Task
+from accord.core.model.replica import Judgement, Judging, JudgingState
+from accord.core.model.result import Verdict
+from accord.core.model.spec import NumbersComparator
+from accord.core.model.task import ErrorMask, Task
 from accord.core.model.user import Role
 from accord.judicator.signing import verify
 from tests.gateway.site import Site

@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
-from accord.core.grading.checks import file_of_cases, without_most
-from accord.core.model.replica import CaseResult, Content, Finding, Verdict, content
-from accord.core.model.task import (
+from accord.core.grading.cases import file_of_cases, without_most
+from accord.core.model.result import CaseResult, Content, Finding, Verdict, content
+from accord.core.model.spec import (
     CsvForm,
     JsonForm,
     LinesAnswer,

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from accord.core.model.replica import Verdict
+from accord.core.model.result import Verdict
 from accord.core.model.user import Role
 from tests.gateway.site import Site
 from tests.gateway.test_access import MACHINES, PAGE

@@ -9,7 +9,7 @@ import pytest
 from accord.apps.problems import course_handler as courses
 from accord.apps.problems.course_model import table_of
 from accord.core.model.errors import Invalid
-from accord.core.model.replica import Verdict
+from accord.core.model.result import Verdict
 from accord.core.model.user import Role
 from tests.gateway.site import Site
 from tests.gateway.test_problems import SUM, judge, put, submit

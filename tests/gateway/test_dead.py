@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from accord.core.model.replica import ErrorClass, Raised, StepResult, Verdict
+from accord.core.model.result import ErrorClass, Raised, StepResult, Verdict
 from accord.core.model.user import Role
 from accord.gateway.api import dead_letters as dead
 from tests.gateway.site import Site

@@ -14,7 +14,7 @@ from werkzeug.test import TestResponse
 
 from accord.clock import SystemClock, SystemIds
 from accord.core.model.errors import Corrupt
-from accord.core.model.replica import ErrorClass
+from accord.core.model.result import ErrorClass
 from accord.core.model.user import Role
 from accord.gateway.app import PortRouter
 from accord.gateway.debug import make_debug_app, note

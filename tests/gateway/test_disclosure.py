@@ -18,7 +18,7 @@ import pytest
 
 from accord.apps.problems.model import Version
 from accord.core.model.ids import Digest
-from accord.core.model.replica import (
+from accord.core.model.result import (
     CaseResult,
     Content,
     ErrorClass,

@@ -13,7 +13,7 @@ import pytest
 from accord.apps.compat import common as doors
 from accord.apps.compat import mcp, sandboxfusion
 from accord.config import DOORS
-from accord.core.model.replica import ErrorClass, Failure, Verdict
+from accord.core.model.result import ErrorClass, Failure, Verdict
 from accord.core.model.user import Role
 from accord.ports.reports import Assignment
 from tests.gateway.site import Site, a_site

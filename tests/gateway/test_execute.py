@@ -13,7 +13,7 @@ import pytest
 from werkzeug.test import TestResponse
 
 from accord.core.model.errors import Unavailable
-from accord.core.model.replica import Finding, Result, StepResult, Verdict, content
+from accord.core.model.result import Finding, Result, StepResult, Verdict, content
 from accord.ports.reports import Assignment
 from tests.gateway.site import BASE, Site
 from tests.support.builders import a_result, a_step_result

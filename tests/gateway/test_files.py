@@ -8,7 +8,7 @@ import zipfile
 
 import pytest
 
-from accord.core.model.replica import Content, StepResult, content
+from accord.core.model.result import Content, StepResult, content
 from tests.gateway.site import Site
 from tests.support.builders import a_result
 

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 import pytest
 
 from accord.apps.autoscale.planner import Pool
-from accord.core.model.replica import ErrorClass, Failure, content
+from accord.core.model.result import ErrorClass, Failure, content
 from accord.core.model.user import Role
 from tests.gateway.site import Site, a_site
 from tests.support.builders import a_result

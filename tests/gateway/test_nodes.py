@@ -22,7 +22,7 @@ from accord.apps.autoscale.planner import Pools
 from accord.core.model.errors import Corrupt, Unavailable
 from accord.core.model.ids import ExecutorName, RegistrationId
 from accord.core.model.languages import PRESETS
-from accord.core.model.replica import ErrorClass, Failure, Result, StepResult, Verdict
+from accord.core.model.result import ErrorClass, Failure, Result, StepResult, Verdict
 from accord.core.model.user import LOCAL_USER, User
 from accord.core.scheduling.activity import Activity
 from accord.core.scheduling.executor import Credit, Executor, ExecutorInfo, Isolation

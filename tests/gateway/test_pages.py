@@ -11,8 +11,8 @@ from typing import Any
 import msgspec
 import pytest
 
-from accord.core.model.replica import CaseResult, Verdict, content
-from accord.core.model.task import NumbersComparator
+from accord.core.model.result import CaseResult, Verdict, content
+from accord.core.model.spec import NumbersComparator
 from accord.core.model.user import Role, hash_of
 from accord.core.scheduling.activity import Activity, Ended, Run, RunSum
 from accord.gateway.web.pages import task_list

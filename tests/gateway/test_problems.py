@@ -11,9 +11,9 @@ import pytest
 
 from accord.apps.problems.model import ProblemQuery
 from accord.clock import SystemClock
-from accord.core.grading.checks import result_of_cases
+from accord.core.grading.cases import result_of_cases
 from accord.core.model.ids import UserName
-from accord.core.model.replica import EMPTY, CaseResult, ErrorClass, Failure, StepResult, Verdict
+from accord.core.model.result import EMPTY, CaseResult, ErrorClass, Failure, StepResult, Verdict
 from accord.core.model.user import Role
 from accord.gateway.http.parsing import LINES
 from accord.judicator.daemons.purge import SweepBlobs

@@ -13,7 +13,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from accord.core.model.task import FilesComparator, ProgramComparator, Redundancy
+from accord.core.model.spec import FilesComparator, ProgramComparator, Redundancy
 from tests.gateway.site import Executor, Site
 from tests.gateway.test_archives import a_zip
 from tests.support.builders import a_result, a_step_result

@@ -11,7 +11,7 @@ import pytest
 
 from accord.cli.errors import CliError
 from accord.cli.options import secrets
-from accord.core.model.task import Secret, Step
+from accord.core.model.spec import Secret, Step
 from accord.core.model.user import Role
 from tests.gateway.site import Site, a_site
 from tests.support.builders import a_result

@@ -11,7 +11,8 @@ from typing import Any
 
 import pytest
 
-from accord.core.model.replica import Phase, StepResult, Verdict, content
+from accord.core.model.replica import Phase
+from accord.core.model.result import StepResult, Verdict, content
 from accord.core.model.task import INLINE_STREAM
 from accord.core.model.user import Role
 from tests.gateway.site import Site

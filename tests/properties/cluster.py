@@ -14,25 +14,39 @@ from typing import Any, TypeGuard
 import msgspec
 
 from accord.core.lifecycle import state_machine as lifecycle
-from accord.core.lifecycle.state_machine import Event
+from accord.core.lifecycle.events import (
+    Assimilated,
+    CancelRequested,
+    Claimed,
+    Event,
+    HandedBack,
+    Judged,
+    JudgingClaimed,
+    JudgingReturned,
+    Killed,
+    Lost,
+    Reported,
+    Tick,
+    Unsendable,
+)
 from accord.core.lifecycle.status import Status, status_of
 from accord.core.lifecycle.transitioner import check_invariants
 from accord.core.model.comparison import ready
 from accord.core.model.ids import ExecutorName, RegistrationId, TaskId
 from accord.core.model.policy import Policy
 from accord.core.model.replica import (
-    ErrorClass,
     Judgement,
     Judging,
     JudgingState,
     Outcome,
     Replica,
     ReplicaState,
-    Result,
     Stage,
     Validity,
 )
-from accord.core.model.task import NEVER, ErrorMask, Spec, Task, quorum_of
+from accord.core.model.result import ErrorClass, Result
+from accord.core.model.spec import Spec
+from accord.core.model.task import NEVER, ErrorMask, Task, quorum_of
 from accord.core.scheduling.matching import occupied
 from tests.properties.oracle import missed, naive_status
 from tests.support.builders import NOW, a_failure, a_new_task, a_result, a_task_id
@@ -51,8 +65,8 @@ class Run:
     started: bool = False
 
 
-End = lifecycle.Reported | lifecycle.Killed | lifecycle.HandedBack
-JudgingEnd = lifecycle.Judged | lifecycle.JudgingReturned
+End = Reported | Killed | HandedBack
+JudgingEnd = Judged | JudgingReturned
 OSES = ("Linux", "Linux", "Windows")
 
 
@@ -116,11 +130,11 @@ class Cluster:
         return id_
 
     def decide(self, id_: TaskId, event: Event) -> Decision:
-        if isinstance(event, lifecycle.Lost):
+        if isinstance(event, Lost):
             held = self.store[id_].replicas
             self._lost |= {(id_, r.number) for r in held if r.executor == event.executor}
-        if isinstance(event, lifecycle.CancelRequested):
-            event = lifecycle.CancelRequested(
+        if isinstance(event, CancelRequested):
+            event = CancelRequested(
                 alive=frozenset((host.name, host.registration) for host in self.hosts)
             )
         return decide(self.store[id_], event, self.now, self.policy)
@@ -151,7 +165,7 @@ class Cluster:
     def step(self, id_: TaskId, event: Event, fault: str = "") -> bool:
         """Decide and write. True where the caller may be told that it is stored or refused."""
         decision = self.decide(id_, event)
-        if not decision.refused and not isinstance(event, lifecycle.Claimed):
+        if not decision.refused and not isinstance(event, Claimed):
             self._look_again(decision.task)
         return self.write(decision, fault)
 
@@ -214,8 +228,8 @@ class Cluster:
         if not decision.refused and self.write(decision, fault) and arrives:
             host.runs[(id_, number)] = Run(host.registration)
 
-    def claimed(self, host: Host, number: int) -> lifecycle.Claimed:
-        return lifecycle.Claimed(
+    def claimed(self, host: Host, number: int) -> Claimed:
+        return Claimed(
             number=number,
             executor=host.name,
             registration=host.registration,
@@ -226,7 +240,7 @@ class Cluster:
     def claim_judging(
         self, host: Host, id_: TaskId, fault: str = "", *, arrives: bool = True
     ) -> None:
-        event = lifecycle.JudgingClaimed(executor=host.name, registration=host.registration)
+        event = JudgingClaimed(executor=host.name, registration=host.registration)
         decision = self.decide(id_, event)
         run = decision.task.judging
         if not decision.refused and self.write(decision, fault) and arrives and run:
@@ -241,12 +255,12 @@ class Cluster:
             "registration": registration,
         }
         if how == "hand back":
-            host.spool.append(Message(id_, lifecycle.JudgingReturned(**who)))
+            host.spool.append(Message(id_, JudgingReturned(**who)))
         elif how == "answer":
             end = _judgement(self.store[id_])
-            host.spool.append(Message(id_, lifecycle.Judged(**who, end=end)))
+            host.spool.append(Message(id_, Judged(**who, end=end)))
         else:
-            host.spool.append(Message(id_, lifecycle.Judged(**who, end=a_failure())))
+            host.spool.append(Message(id_, Judged(**who, end=a_failure())))
 
     def _kill_judging(self, host: Host, id_: TaskId) -> None:
         if id_ in host.judgings:
@@ -260,12 +274,12 @@ class Cluster:
         run = host.runs.pop(key)
         run.started = run.started or how == "result"
         how = "internal_fail" if how == "hand back" and run.started else how
-        who = lifecycle.HandedBack(number=key[1], executor=host.name, registration=run.registration)
+        who = HandedBack(number=key[1], executor=host.name, registration=run.registration)
         host.spool.append(Message(key[0], self.ended(who, how, stdout, started=run.started)))
 
     def ended(
         self, of: End, how: str, stdout: bytes, *, started: bool = False
-    ) -> lifecycle.Reported | lifecycle.HandedBack:
+    ) -> Reported | HandedBack:
         """Another end of the replica that ``of`` speaks of."""
         who: dict[str, Any] = {
             "number": of.number,
@@ -273,15 +287,15 @@ class Cluster:
             "registration": of.registration,
         }
         if how == "hand back":
-            return lifecycle.HandedBack(**who)
+            return HandedBack(**who)
         if how == "result":
-            return lifecycle.Reported(**who, end=a_result(stdout))
-        return lifecycle.Reported(**who, end=a_failure(ErrorClass(how), started=started))
+            return Reported(**who, end=a_result(stdout))
+        return Reported(**who, end=a_failure(ErrorClass(how), started=started))
 
     def _kill(self, host: Host, key: Key) -> None:
         run = host.runs.pop(key, None)
         if run is not None:
-            event = lifecycle.Killed(
+            event = Killed(
                 number=key[1],
                 executor=host.name,
                 registration=run.registration,
@@ -318,7 +332,7 @@ class Cluster:
         if not _is_out(run, host) or host.spooled_judging(task.id) or task.id in host.judgings:
             return
         if run.registration != host.registration:
-            lost = lifecycle.Lost(
+            lost = Lost(
                 executor=host.name,
                 registration=run.registration,
                 numbers=(),
@@ -334,7 +348,7 @@ class Cluster:
         if host.spooled(key) or (key in host.runs and self._wanted(host, key)):
             return
         if replica.registration != host.registration:
-            lost = lifecycle.Lost(
+            lost = Lost(
                 executor=host.name,
                 registration=replica.registration,
                 numbers=(replica.number,),
@@ -370,19 +384,19 @@ class Cluster:
         """Its lease is over, whether it is gone or only cut off."""
         for id_ in list(self.store):
             if _held(self.store[id_], host):
-                self.step(id_, lifecycle.Lost(executor=host.name), fault)
+                self.step(id_, Lost(executor=host.name), fault)
 
     # -- the leader's duties -------------------------------------------------------------
 
     def sweep(self) -> None:
         for id_ in list(self.store):
             if self.store[id_].transition_time <= self.now:
-                self.step(id_, lifecycle.Tick())
+                self.step(id_, Tick())
 
     def assimilate(self) -> None:
         for id_ in list(self.store):
             if self.store[id_].assimilate_state is Stage.READY:
-                self.step(id_, lifecycle.Assimilated())
+                self.step(id_, Assimilated())
 
     # -- the end of all trouble ----------------------------------------------------------
 
@@ -415,10 +429,10 @@ class Cluster:
                 self.deliver(host, message)
         self.assimilate()
         for id_ in [t.id for t in self.store.values() if ready(t.judging, self.now)]:
-            self.step(id_, lifecycle.Unsendable(judging=True))  # refused where it is too early
+            self.step(id_, Unsendable(judging=True))  # refused where it is too early
         for id_ in {id_ for _, id_ in self.claimable()}:
             if all(occupied(self.store[id_], host.name) for host in self.hosts):
-                self.step(id_, lifecycle.Unsendable())
+                self.step(id_, Unsendable())
         times = [t.transition_time for t in self.store.values() if t.transition_time < NEVER]
         self.now = max(self.now + 1.0, min(times, default=0.0))
 
@@ -449,7 +463,7 @@ class Cluster:
 
         But for T9 where several replicas are wanted: the last that there was room for may run.
         """
-        again = lifecycle.decide(task, lifecycle.Tick(), self.now, self.policy).task
+        again = lifecycle.decide(task, Tick(), self.now, self.policy).task
         no_room = again.error_mask & ErrorMask.TOO_MANY_REPLICAS and task.target_replicas > 1
         assert again is task or no_room, "something was left undone"
 

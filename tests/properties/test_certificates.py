@@ -20,8 +20,9 @@ from accord.core.lifecycle.certificate import (
 )
 from accord.core.lifecycle.validator import validate
 from accord.core.model.policy import Policy
-from accord.core.model.replica import content
-from accord.core.model.task import NumbersComparator, Task
+from accord.core.model.result import content
+from accord.core.model.spec import NumbersComparator
+from accord.core.model.task import Task
 from accord.judicator.signing import StoreSigner, verify
 from tests.support.builders import NOW, a_result, a_task_id, a_task_of, over
 from tests.support.clock import FakeClock

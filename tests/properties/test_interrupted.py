@@ -11,11 +11,11 @@ from typing import Any
 
 import pytest
 
-from accord.core.lifecycle.state_machine import CancelRequested
+from accord.core.lifecycle.events import CancelRequested
 from accord.core.lifecycle.status import Status, status_of
 from accord.core.model.ids import TaskId
 from accord.core.model.replica import Stage
-from accord.core.model.task import ProgramComparator, Spec
+from accord.core.model.spec import ProgramComparator, Spec
 from tests.properties.cluster import AFTER, BEFORE, Cluster, Host
 from tests.support.builders import a_spec, a_step
 

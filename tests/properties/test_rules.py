@@ -15,19 +15,20 @@ from hypothesis import strategies as st
 
 from accord.core.lifecycle import transitioner as transition
 from accord.core.lifecycle import validator as validation
-from accord.core.lifecycle.state_machine import Tick, decide
+from accord.core.lifecycle.events import Tick
+from accord.core.lifecycle.state_machine import decide
 from accord.core.lifecycle.transitioner import check_invariants
 from accord.core.lifecycle.validator import Readability
 from accord.core.model.policy import Policy
-from accord.core.model.replica import ErrorClass, Replica, Stage
-from accord.core.model.task import (
-    NEVER,
+from accord.core.model.replica import Replica, Stage
+from accord.core.model.result import ErrorClass
+from accord.core.model.spec import (
     FilesComparator,
     JsonComparator,
     NumbersComparator,
     ProgramComparator,
-    Task,
 )
+from accord.core.model.task import NEVER, Task
 from tests.properties import rules
 from tests.support.builders import CODES, NOW, a_coded_replica, a_step, a_task_of, spelled_all
 

@@ -15,7 +15,8 @@ from accord.core.lifecycle.batch import BatchQuery
 from accord.core.lifecycle.status import Query, Status, index_of
 from accord.core.model.ids import Digest, RegistrationId, member
 from accord.core.model.parameters import Rows
-from accord.core.model.replica import Content, Phase, Replica, Result, Stage, StepResult, Verdict
+from accord.core.model.replica import Phase, Replica, Stage
+from accord.core.model.result import Content, Result, StepResult, Verdict
 from accord.core.model.task import NEVER, Task
 from accord.core.scheduling.executor import ExecutorState
 from accord.ports.store import Chunk, Running

@@ -10,11 +10,10 @@ from collections import Counter
 from collections.abc import Mapping, Sequence
 from typing import Any, TypeVar
 
-from accord.core.lifecycle import state_machine as lifecycle
-from accord.core.lifecycle.state_machine import Event
+from accord.core.lifecycle.events import CancelRequested, Event, Lost, Tick, Unsendable
 from accord.core.lifecycle.status import reason_of, status_of
 from accord.core.model.ids import ExecutorName, TaskId
-from accord.core.model.task import LinesComparator, ProgramComparator, Spec
+from accord.core.model.spec import LinesComparator, ProgramComparator, Spec
 from tests.properties.cluster import AFTER, BEFORE, Cluster, End
 from tests.support.builders import a_spec, a_step
 from tests.support.effects import Decision
@@ -100,10 +99,10 @@ def spec_of(quorum: int, **policy: Any) -> Spec:
 
 
 SLOW: dict[str, Event] = {
-    "tick": lifecycle.Tick(),
-    "message": lifecycle.Tick(),
-    "cancel": lifecycle.CancelRequested(),
-    "lost": lifecycle.Lost(executor=ExecutorName("e0")),
+    "tick": Tick(),
+    "message": Tick(),
+    "cancel": CancelRequested(),
+    "lost": Lost(executor=ExecutorName("e0")),
 }
 
 
@@ -162,7 +161,7 @@ class Trouble:
 
     def nobody_can_judge(self, which: int) -> None:
         _, task = pick(self.cluster.judgeable(), which)
-        self.cluster.step(task, lifecycle.Unsendable(judging=True))
+        self.cluster.step(task, Unsendable(judging=True))
 
     def duties(self) -> None:
         self.cluster.sweep()
@@ -174,7 +173,7 @@ class Trouble:
             self.cluster.sweep()
 
     def cancel(self, which: int, fault: str) -> None:
-        self.cluster.step(pick(self.cluster.open(), which), lifecycle.CancelRequested(), fault)
+        self.cluster.step(pick(self.cluster.open(), which), CancelRequested(), fault)
 
     # -- what goes wrong -------------------------------------------------------------------
 
@@ -206,7 +205,7 @@ class Trouble:
 
     def nobody_can_take_it(self, which: int) -> None:
         if which == 0:  # as seldom
-            self.cluster.step(pick(self.cluster.claimable(), 0)[1], lifecycle.Unsendable())
+            self.cluster.step(pick(self.cluster.claimable(), 0)[1], Unsendable())
 
     def a_slow_judicator_decides(self, which: int, what: str) -> None:
         """Its write comes later, or never."""

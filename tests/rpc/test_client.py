@@ -18,7 +18,7 @@ from accord.clock import SystemClock
 from accord.core.lifecycle.batch import BatchQuery, BatchSource, NewBatch
 from accord.core.model.errors import NotFound, NotYet, TooLarge, Unavailable
 from accord.core.model.ids import Digest, RegistrationId, TaskId, UserName
-from accord.core.model.replica import Result, Verdict, content
+from accord.core.model.result import Result, Verdict, content
 from accord.ports.reports import Finished, Held, Orders, Report
 from accord.rpc.binary import EXCEPTION, ThriftReader
 from accord.rpc.client import RemoteJudicator

@@ -31,18 +31,18 @@ from accord.core.model.errors import AccordError, Corrupt, Invalid, NotFound, To
 from accord.core.model.ids import BatchId, ExecutorName, RegistrationId, TaskId, UserName
 from accord.core.model.limits import EXECUTE_DEFAULTS
 from accord.core.model.parameters import Values
-from accord.core.model.replica import (
+from accord.core.model.replica import Outcome, Phase
+from accord.core.model.result import (
     Content,
     ErrorClass,
     Failure,
-    Outcome,
-    Phase,
     Result,
     StepResult,
     Verdict,
     content,
 )
-from accord.core.model.task import NewTask, Spec, Step
+from accord.core.model.spec import Spec, Step
+from accord.core.model.task import NewTask
 from accord.core.model.user import Role, Token
 from accord.core.scheduling.executor import Executor, ExecutorInfo, ExecutorState, Isolation
 from accord.ports.judicator import Figures, Judicator, News, Pong, Results, Server, TaskView

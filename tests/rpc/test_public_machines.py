@@ -12,8 +12,9 @@ from accord.clock import SystemClock
 from accord.core.lifecycle.status import Query, Status
 from accord.core.model.errors import AccordError, Forbidden, Invalid
 from accord.core.model.ids import Digest, ExecutorName, UserName
-from accord.core.model.replica import Content, StepResult, content
-from accord.core.model.task import Redundancy, Secret, Source, Task, Tests
+from accord.core.model.result import Content, StepResult, content
+from accord.core.model.spec import Redundancy, Secret, Source, Tests
+from accord.core.model.task import Task
 from accord.core.model.user import Space
 from accord.judicator.authorization import Permissions
 from accord.judicator.state import executor_sessions as connections

@@ -13,8 +13,9 @@ from accord.core.cluster.node_identity import Peer
 from accord.core.lifecycle.status import Query
 from accord.core.model.errors import Forbidden, Unavailable
 from accord.core.model.ids import TaskId
-from accord.core.model.replica import Content, Phase, content
-from accord.core.model.task import Source
+from accord.core.model.replica import Phase
+from accord.core.model.result import Content, content
+from accord.core.model.spec import Source
 from accord.judicator.authorization import Permissions
 from accord.judicator.service import JudicatorService
 from accord.judicator.signing import StoreSigner

@@ -18,17 +18,9 @@ from accord.core.lifecycle.status import reason_of
 from accord.core.model.errors import AccordError
 from accord.core.model.ids import RegistrationId, TaskId
 from accord.core.model.limits import EXECUTE_DEFAULTS
-from accord.core.model.replica import (
-    ErrorClass,
-    Failure,
-    Phase,
-    Result,
-    Stage,
-    StepResult,
-    Verdict,
-    content,
-)
-from accord.core.model.task import (
+from accord.core.model.replica import Phase, Stage
+from accord.core.model.result import ErrorClass, Failure, Result, StepResult, Verdict, content
+from accord.core.model.spec import (
     Comparator,
     LinesComparator,
     NumbersComparator,

@@ -17,20 +17,18 @@ import msgspec
 from accord.core.model.ids import ExecutorName, RegistrationId, TaskId, UserName
 from accord.core.model.languages import preset
 from accord.core.model.limits import COMPILE_DEFAULTS, EXECUTE_DEFAULTS, MIB
-from accord.core.model.replica import (
+from accord.core.model.replica import Outcome, Replica, ReplicaState, Validity
+from accord.core.model.result import (
     Content,
     ErrorClass,
     Failure,
-    Outcome,
-    Replica,
-    ReplicaState,
     Result,
     StepResult,
-    Validity,
     Verdict,
     content,
 )
-from accord.core.model.task import NEVER, NewTask, Redundancy, Source, Spec, Step, Task
+from accord.core.model.spec import Redundancy, Source, Spec, Step
+from accord.core.model.task import NEVER, NewTask, Task
 from accord.core.scheduling.executor import Executor, ExecutorInfo, Isolation
 
 NOW = 1_700_000_000.0

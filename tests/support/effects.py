@@ -8,14 +8,8 @@ from __future__ import annotations
 import msgspec
 
 from accord.core.lifecycle import state_machine as lifecycle
-from accord.core.lifecycle.state_machine import (
-    Event,
-    Judged,
-    JudgingReturned,
-    Lost,
-    _concerns,
-    _concerns_judging,
-)
+from accord.core.lifecycle.events import Event, Judged, JudgingReturned, Lost
+from accord.core.lifecycle.state_machine import _concerns, _concerns_judging
 from accord.core.model.ids import ExecutorName, RegistrationId, TaskId
 from accord.core.model.policy import Policy
 from accord.core.model.replica import Judging, JudgingState, Outcome, Replica, ReplicaState

@@ -9,8 +9,9 @@ from typing import Any, Generic, TypeVar
 from accord.core.model.errors import AccordError
 from accord.core.model.ids import ExecutorName, RegistrationId, TaskId, UserName
 from accord.core.model.limits import EXECUTE_DEFAULTS, MIB
-from accord.core.model.replica import Failure, Result, StepResult, Verdict, content
-from accord.core.model.task import NewTask, Spec, Step, Task
+from accord.core.model.result import Failure, Result, StepResult, Verdict, content
+from accord.core.model.spec import Spec, Step
+from accord.core.model.task import NewTask, Task
 from accord.core.scheduling.executor import ExecutorInfo, Isolation
 from accord.ports.judicator import Judicator
 from accord.ports.reports import Assignment, Finished, Held, Orders, Report

@@ -7,16 +7,10 @@ from typing import Any
 from accord.core.lifecycle.batch import Batch, BatchSource
 from accord.core.model.ids import BatchId, ExecutorName, RegistrationId, TaskId, UserName, member
 from accord.core.model.limits import EXECUTE_DEFAULTS
-from accord.core.model.replica import (
-    ErrorClass,
-    Outcome,
-    Replica,
-    ReplicaState,
-    Result,
-    StepResult,
-    Verdict,
-)
-from accord.core.model.task import NEVER, ErrorMask, Spec, Step, Task
+from accord.core.model.replica import Outcome, Replica, ReplicaState
+from accord.core.model.result import ErrorClass, Result, StepResult, Verdict
+from accord.core.model.spec import Spec, Step
+from accord.core.model.task import NEVER, ErrorMask, Task
 from accord.core.scheduling.executor import Executor, ExecutorInfo, Isolation
 
 START = 1_700_000_000.0

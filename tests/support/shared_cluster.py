@@ -15,7 +15,8 @@ import msgspec
 
 from accord.core.model.ids import ExecutorName, TaskId, UserName
 from accord.core.model.policy import Policy
-from accord.core.model.task import Requires, Task
+from accord.core.model.spec import Requires
+from accord.core.model.task import Task
 from accord.core.scheduling.executor import Executor
 from accord.core.scheduling.matching import Room, Turn, room_of
 from accord.judicator.scheduler.evaluator import Evaluator, Waiting

@@ -17,7 +17,7 @@ from accord.checker.formats import FORMS
 from accord.checker.main import judged
 from accord.core.grading import compare as texts
 from accord.core.grading.diff import ANSWERS, difference
-from accord.core.model.task import Answer, Form, type_of
+from accord.core.model.spec import Answer, Form, type_of
 
 
 def test_what_may_be_asked_for_is_what_the_judge_knows():

@@ -25,7 +25,7 @@ from accord.client.problems.kattis import judge_in
 from accord.config import field_docs
 from accord.core.model.limits import Limits
 from accord.core.model.serialization import bounds_of
-from accord.core.model.task import Answer, Comparator, Redundancy, Spec, Step, plain_types
+from accord.core.model.spec import Answer, Comparator, Redundancy, Spec, Step, plain_types
 
 _SIZES = {"": 1, "K": 1 << 10, "M": 1 << 20, "G": 1 << 30}
 _TIMES = {"ms": 0.001, "s": 1.0, "": 1.0, "m": 60.0, "h": 3600.0, "d": 86400.0}

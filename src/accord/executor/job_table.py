@@ -13,7 +13,8 @@ from collections.abc import Callable, Iterable, Sequence
 
 from accord.core.grading.case_pack import Pack
 from accord.core.model.ids import RegistrationId, TaskId
-from accord.core.model.replica import Phase, Result
+from accord.core.model.replica import Phase
+from accord.core.model.result import Result
 from accord.core.scheduling.executor import Pace
 from accord.core.scheduling.matching import ExecutorResources, Room
 from accord.executor.spool import Capture, Key, Spooled

@@ -15,12 +15,13 @@ from pathlib import Path
 from accord import logs
 from accord.config import Settings
 from accord.core.grading import checks as checking
+from accord.core.grading.cases import number_of_cases
 from accord.core.model.errors import AccordError, Corrupt, SandboxError
 from accord.core.model.failures import Backoff
 from accord.core.model.ids import Digest, RegistrationId
 from accord.core.model.languages import PRESETS, Preset
-from accord.core.model.replica import ErrorClass, Failure, Result
-from accord.core.model.task import Spec
+from accord.core.model.result import ErrorClass, Failure, Result
+from accord.core.model.spec import Spec
 from accord.core.scheduling.executor import Isolation
 from accord.core.scheduling.matching import ExecutorResources
 from accord.executor import host_info as machine
@@ -48,7 +49,7 @@ PIECE = 1 << 20
 
 def run_of(spec: Spec) -> type[ReplicaRun]:
     """Return the kind of run that a task needs."""
-    if checking.number_of_cases(spec):
+    if number_of_cases(spec):
         return CasesRun
     return CheckedRun if spec.interactor or checking.asked_of(spec) else ReplicaRun
 

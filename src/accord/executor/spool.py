@@ -23,7 +23,7 @@ from accord import logs
 from accord.core.model import serialization as documents
 from accord.core.model.errors import Corrupt, Invalid
 from accord.core.model.ids import Digest, TaskId, task_id
-from accord.core.model.replica import EMPTY, Content
+from accord.core.model.result import EMPTY, Content
 from accord.core.model.task import INLINE_STREAM
 from accord.ports.reports import Finished
 from accord.sandbox.guest.unzip import write_all

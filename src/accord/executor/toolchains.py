@@ -17,7 +17,7 @@ from accord.config import LanguageSettings
 from accord.core.model.errors import SandboxError
 from accord.core.model.languages import PRESETS, QUICK_JAVA, Preset
 from accord.core.model.limits import MIB, Limits
-from accord.core.model.task import Spec
+from accord.core.model.spec import Spec
 from accord.core.scheduling.executor import base_of, toolchain_for
 from accord.ports.sandbox import Box, Command, Mount, Ran, Sandbox
 

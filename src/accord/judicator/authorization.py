@@ -17,7 +17,7 @@ import msgspec
 from accord.core.cluster.node_identity import EXECUTOR, GATEWAY, JUDICATOR, PUBLIC, Peer, shut_out
 from accord.core.model.errors import Forbidden
 from accord.core.model.ids import Digest, ExecutorName, TaskId
-from accord.core.model.replica import ErrorClass, Failure, Result
+from accord.core.model.result import ErrorClass, Failure, Result
 from accord.core.model.task import Task
 from accord.core.model.user import LEAST_FILE, SHARE
 from accord.core.scheduling.matching import remote

@@ -10,15 +10,8 @@ from bisect import bisect_right
 from collections.abc import Callable, Collection, Iterable
 from typing import Any, TypeVar, cast
 
-from accord.core.model.replica import (
-    ErrorClass,
-    Failure,
-    Outcome,
-    Replica,
-    ReplicaState,
-    Result,
-    Verdict,
-)
+from accord.core.model.replica import Outcome, Replica, ReplicaState
+from accord.core.model.result import ErrorClass, Failure, Result, Verdict
 from accord.core.model.task import Task
 from accord.metrics import catalog as metrics
 from accord.metrics.catalog import Metric, Sample

@@ -11,7 +11,7 @@ from typing import Any, Protocol
 
 import msgspec
 
-from accord.core.model.replica import Content
+from accord.core.model.result import Content
 from accord.core.model.task import Task
 
 KEEP = "keep"

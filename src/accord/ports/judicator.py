@@ -32,7 +32,8 @@ from accord.core.lifecycle.batch import Batch, BatchPage, BatchQuery, BatchView,
 from accord.core.lifecycle.status import Groups, Page, Query, Status
 from accord.core.model.ids import BatchId, Digest, ExecutorName, TaskId, TokenId, UserName
 from accord.core.model.replica import Phase
-from accord.core.model.task import Environment, Environments, NewTask, Task
+from accord.core.model.spec import Environment, Environments
+from accord.core.model.task import NewTask, Task
 from accord.core.model.user import Accounts, Storage, Token, User
 from accord.core.scheduling.activity import Activity, Backlog
 from accord.core.scheduling.executor import Credit, Executor

@@ -8,7 +8,8 @@ from typing import Protocol
 import msgspec
 
 from accord.core.model.ids import Digest, ExecutorName, RegistrationId, TaskId
-from accord.core.model.replica import Failure, Phase, Result
+from accord.core.model.replica import Phase
+from accord.core.model.result import Failure, Result
 from accord.core.model.task import Task
 from accord.core.scheduling.executor import ExecutorInfo
 from accord.ports.store import Chunk

@@ -38,8 +38,9 @@ from accord.core.model import ids
 from accord.core.model import serialization as documents
 from accord.core.model.errors import AccordError, Corrupt, Invalid, TooLarge, all_errors
 from accord.core.model.ids import BatchId, Digest, ExecutorName, TaskId, TokenId, UserName
-from accord.core.model.replica import CaseResult, Failure, ManyCases, Raised, Result
-from accord.core.model.task import Environment, Environments, NewTask, Task
+from accord.core.model.result import CaseResult, Failure, ManyCases, Raised, Result
+from accord.core.model.spec import Environment, Environments
+from accord.core.model.task import NewTask, Task
 from accord.core.model.user import Accounts, Storage, Token, User
 from accord.core.scheduling.activity import Activity, Backlog
 from accord.ports.reports import Finished

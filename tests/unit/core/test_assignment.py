@@ -10,7 +10,7 @@ import pytest
 from accord.core.model.ids import ExecutorName
 from accord.core.model.limits import MIB, Limits
 from accord.core.model.replica import Judging, Outcome, Replica
-from accord.core.model.task import Requires
+from accord.core.model.spec import Requires
 from accord.core.scheduling.executor import ExecutorState, Isolation
 from accord.core.scheduling.matching import (
     PATIENCE,

@@ -41,8 +41,8 @@ from accord.core.model.parameters import (
     filler,
     grid_size,
 )
-from accord.core.model.replica import content
-from accord.core.model.task import Source
+from accord.core.model.result import content
+from accord.core.model.spec import Source
 from tests.support.judicator_parts import a_new, a_step
 
 BATCH = BatchId("01ARZ3NDEKTSV4RRFFQ69G5FAV")

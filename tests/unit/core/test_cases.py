@@ -7,15 +7,15 @@ from typing import Any
 import msgspec
 import pytest
 
-from accord.core.grading.checks import points_of, result_of_cases, score_of
+from accord.core.grading.cases import points_of, result_of_cases, score_of
 from accord.core.lifecycle.certificate import result_digest
 from accord.core.lifecycle.transitioner import delay_bound
 from accord.core.lifecycle.validator import agree
 from accord.core.model.limits import Limits
 from accord.core.model.parameters import fill
 from accord.core.model.policy import Policy
-from accord.core.model.replica import EMPTY, CaseResult, Result, Verdict, content
-from accord.core.model.task import (
+from accord.core.model.result import EMPTY, CaseResult, Result, Verdict, content
+from accord.core.model.spec import (
     Case,
     CsvForm,
     DefaultComparator,

@@ -26,25 +26,15 @@ from accord.core.lifecycle.certificate import (
     to_pem,
     written,
 )
-from accord.core.lifecycle.state_machine import Judged, JudgingClaimed, Reported, Tick
+from accord.core.lifecycle.events import Judged, JudgingClaimed, Reported, Tick
 from accord.core.lifecycle.validator import validate
 from accord.core.model.errors import Invalid, NoResult, NotDone
 from accord.core.model.ids import ExecutorName, RegistrationId, TaskId
 from accord.core.model.limits import Limits
 from accord.core.model.policy import Policy
-from accord.core.model.replica import (
-    Content,
-    Judgement,
-    Judging,
-    JudgingState,
-    Outcome,
-    Stage,
-    Validity,
-    Verdict,
-    content,
-)
-from accord.core.model.task import (
-    ErrorMask,
+from accord.core.model.replica import Judgement, Judging, JudgingState, Outcome, Stage, Validity
+from accord.core.model.result import Content, Verdict, content
+from accord.core.model.spec import (
     ExactComparator,
     FilesComparator,
     NumbersComparator,
@@ -53,8 +43,8 @@ from accord.core.model.task import (
     Source,
     Spec,
     Step,
-    Task,
 )
+from accord.core.model.task import ErrorMask, Task
 from tests.support.builders import (
     NOW,
     a_compile_step,

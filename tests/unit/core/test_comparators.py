@@ -8,8 +8,8 @@ import msgspec
 import pytest
 
 from accord.core.lifecycle.validator import PARSE_MOST, agree, unreadable
-from accord.core.model.replica import Result, Verdict, content
-from accord.core.model.task import (
+from accord.core.model.result import Result, Verdict, content
+from accord.core.model.spec import (
     Comparator,
     DefaultComparator,
     ExactComparator,

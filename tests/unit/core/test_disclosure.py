@@ -7,10 +7,10 @@ from typing import Any
 import msgspec
 import pytest
 
-from accord.core.grading.checks import result_of_cases, without_most
+from accord.core.grading.cases import result_of_cases, without_most
 from accord.core.grading.redaction import DIFFERENCES, SCORE, TESTS, disclosed
-from accord.core.model.replica import EMPTY, CaseResult, Finding, Result, Verdict, content
-from accord.core.model.task import Tests
+from accord.core.model.result import EMPTY, CaseResult, Finding, Result, Verdict, content
+from accord.core.model.spec import Tests
 from tests.support.builders import a_replica, a_spec, a_step_result, a_task
 
 FINDING = Finding(check="lines", message="Line 1 differs: expected 42, got 1.")

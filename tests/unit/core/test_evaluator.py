@@ -10,8 +10,8 @@ import pytest
 from accord.core.lifecycle.status import index_of
 from accord.core.model.ids import TaskId, UserName
 from accord.core.model.limits import COMPILE_DEFAULTS, MIB, Limits
-from accord.core.model.replica import Content, content
-from accord.core.model.task import Case, Requires, Source
+from accord.core.model.result import Content, content
+from accord.core.model.spec import Case, Requires, Source
 from accord.core.scheduling.matching import (
     Claimant,
     ExecutorResources,

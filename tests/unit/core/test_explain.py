@@ -13,18 +13,10 @@ from accord.core.lifecycle.explain import Surroundings, explain
 from accord.core.lifecycle.status import Status, status_of
 from accord.core.model.ids import ExecutorName
 from accord.core.model.limits import Limits
-from accord.core.model.replica import (
-    Finding,
-    Judging,
-    JudgingState,
-    Outcome,
-    Phase,
-    Raised,
-    Stage,
-    Validity,
-    Verdict,
-)
-from accord.core.model.task import ErrorMask, Requires, Task
+from accord.core.model.replica import Judging, JudgingState, Outcome, Phase, Stage, Validity
+from accord.core.model.result import Finding, Raised, Verdict
+from accord.core.model.spec import Requires
+from accord.core.model.task import ErrorMask, Task
 from accord.core.scheduling.executor import ExecutorState, Isolation, Standing
 from tests.support.builders import (
     NOW,

@@ -8,7 +8,8 @@ import pytest
 
 from accord.core.model import failures
 from accord.core.model.failures import cause_of, failure_of, read_record
-from accord.core.model.replica import ErrorClass, Finding, Raised, Replica, StepResult, Verdict
+from accord.core.model.replica import Replica
+from accord.core.model.result import ErrorClass, Finding, Raised, StepResult, Verdict
 from tests.support.builders import a_result, a_spec
 
 OSERROR = ("OSError", "Exception", "BaseException", "object")

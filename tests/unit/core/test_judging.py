@@ -7,8 +7,9 @@ from typing import Any
 import pytest
 
 from accord.core.lifecycle import state_machine as lifecycle
-from accord.core.lifecycle.state_machine import (
+from accord.core.lifecycle.events import (
     CancelRequested,
+    Event,
     Judged,
     JudgingClaimed,
     JudgingReturned,
@@ -22,7 +23,8 @@ from accord.core.model.comparison import answered as judging_answered
 from accord.core.model.ids import ExecutorName, RegistrationId
 from accord.core.model.policy import Policy
 from accord.core.model.replica import Judgement, Judging, JudgingState
-from accord.core.model.task import NEVER, ProgramComparator, Task
+from accord.core.model.spec import ProgramComparator
+from accord.core.model.task import NEVER, Task
 from accord.core.scheduling.matching import avoids_judging
 from tests.support.builders import NOW, a_failure, a_result, a_step, a_task_of, spelled_all
 from tests.support.effects import Decision, JudgingReady, StopRun, decide
@@ -42,7 +44,7 @@ def waiting(codes: str = "S=a S=b", **changes: Any) -> Task:
     return after(task, Tick())
 
 
-def after(task: Task, *events: lifecycle.Event, now: float = NOW) -> Task:
+def after(task: Task, *events: Event, now: float = NOW) -> Task:
     for event in events:
         decision = decide(task, event, now, POLICY)
         assert not decision.refused, decision.refused
@@ -60,7 +62,7 @@ def run_of(task: Task) -> Judging:
     return task.judging
 
 
-def refusal(task: Task, event: lifecycle.Event, now: float = NOW) -> str:
+def refusal(task: Task, event: Event, now: float = NOW) -> str:
     decision = decide(task, event, now, POLICY)
     assert decision.task is task
     return decision.refused
@@ -131,7 +133,7 @@ def test_its_answer_is_taken_once_and_decides() -> None:
         JudgingReturned(number=2, **WHO),
     ],
 )
-def test_nobody_else_may_answer(event: lifecycle.Event) -> None:
+def test_nobody_else_may_answer(event: Event) -> None:
     assert refusal(out(), event)
 
 
@@ -146,7 +148,7 @@ def test_an_answer_that_they_differ_makes_another_replica() -> None:
     [failed(), Lost(executor=E9), Lost(executor=E9, registration=S1, numbers=(), judging=True)],
     ids=["failed", "lost", "detached"],
 )
-def test_one_that_comes_to_nothing_is_sent_again_after_a_back_off(event: lifecycle.Event) -> None:
+def test_one_that_comes_to_nothing_is_sent_again_after_a_back_off(event: Event) -> None:
     task = after(out(), event)
     run = run_of(task)
     assert (run.state, run.attempts, run.executor) == (JudgingState.UNSENT, 1, None)

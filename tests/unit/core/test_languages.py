@@ -6,7 +6,7 @@ import pytest
 
 from accord.core.model.errors import Invalid
 from accord.core.model.languages import PRESETS, preset
-from accord.core.model.replica import content
+from accord.core.model.result import content
 from tests.support.builders import fill
 
 HELLO = content(b"hello")

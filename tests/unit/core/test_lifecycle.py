@@ -8,7 +8,7 @@ import msgspec
 import pytest
 
 from accord.core.lifecycle import transitioner as transition
-from accord.core.lifecycle.state_machine import (
+from accord.core.lifecycle.events import (
     CancelRequested,
     Claimed,
     Event,
@@ -18,25 +18,17 @@ from accord.core.lifecycle.state_machine import (
     Reported,
     Tick,
     Unsendable,
-    submitted,
 )
+from accord.core.lifecycle.state_machine import submitted
 from accord.core.lifecycle.status import Reason, Status, reason_of, status_of
 from accord.core.lifecycle.transitioner import check_invariants
 from accord.core.model.errors import Invalid, InvalidTransition
 from accord.core.model.ids import ExecutorName, RegistrationId
 from accord.core.model.policy import Policy
-from accord.core.model.replica import (
-    ErrorClass,
-    Judging,
-    Outcome,
-    Replica,
-    ReplicaState,
-    Stage,
-    Validity,
-    Verdict,
-    content,
-)
-from accord.core.model.task import NEVER, ErrorMask, Task, Tests
+from accord.core.model.replica import Judging, Outcome, Replica, ReplicaState, Stage, Validity
+from accord.core.model.result import ErrorClass, Verdict, content
+from accord.core.model.spec import Tests
+from accord.core.model.task import NEVER, ErrorMask, Task
 from tests.support.builders import (
     NOW,
     a_compile_step,

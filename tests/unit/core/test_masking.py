@@ -5,7 +5,7 @@ from hypothesis import given
 from hypothesis import strategies as some
 
 from accord.core.model.masking import Masker, masked
-from accord.core.model.task import Secret, secrets_of
+from accord.core.model.spec import Secret, secrets_of
 from tests.support.builders import a_step
 
 LONG = "".join(chr(ord("a") + n * n % 26) + str(n) for n in range(300))

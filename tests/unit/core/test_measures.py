@@ -6,9 +6,9 @@ import math
 
 import pytest
 
-from accord.core.grading.checks import bounded_result
-from accord.core.model.replica import CaseResult, Finding, Result, Verdict
-from accord.core.model.task import Case
+from accord.core.grading.sanitize import bounded_result
+from accord.core.model.result import CaseResult, Finding, Result, Verdict
+from accord.core.model.spec import Case
 from tests.support.builders import a_compile_step, a_result, a_spec, a_step_result
 
 SPEC = a_spec(compile=a_compile_step())  # 60 s of wall and CPU to compile; 60 s and 30 s to execute

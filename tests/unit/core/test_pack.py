@@ -9,11 +9,11 @@ import pytest
 
 from accord.core.grading import case_pack as pack
 from accord.core.grading.case_pack import Pack
-from accord.core.grading.checks import spec_for
+from accord.core.grading.cases import spec_for
 from accord.core.model.errors import Corrupt
 from accord.core.model.limits import Limits
-from accord.core.model.replica import CaseResult, Content, Verdict, content
-from accord.core.model.task import (
+from accord.core.model.result import CaseResult, Content, Verdict, content
+from accord.core.model.spec import (
     Case,
     Interactor,
     LinesAnswer,

@@ -7,8 +7,8 @@ import pytest
 from accord.core.grading.checker_protocols import FEEDBACK, MESSAGE, JudgeAnswer, call_of, ruling_of
 from accord.core.grading.checks import Asked, Ruling
 from accord.core.model.errors import Invalid
-from accord.core.model.replica import StepResult, Verdict
-from accord.core.model.task import ProgramAnswer
+from accord.core.model.result import StepResult, Verdict
+from accord.core.model.spec import ProgramAnswer
 from tests.support.builders import a_step
 
 

@@ -7,22 +7,16 @@ from typing import Any
 import pytest
 
 from accord.core.lifecycle import transitioner as transition
-from accord.core.lifecycle.state_machine import (
-    Claimed,
-    Disputed,
-    Event,
-    Killed,
-    Lost,
-    Reported,
-    Tick,
-    submitted,
-)
+from accord.core.lifecycle.events import Claimed, Disputed, Event, Killed, Lost, Reported, Tick
+from accord.core.lifecycle.state_machine import submitted
 from accord.core.lifecycle.status import Status, status_of
 from accord.core.model.errors import Invalid
 from accord.core.model.ids import ExecutorName, RegistrationId, TaskId
 from accord.core.model.policy import Policy
-from accord.core.model.replica import ErrorClass, Stage
-from accord.core.model.task import NEVER, ErrorMask, NumbersComparator, Task, quorum_of
+from accord.core.model.replica import Stage
+from accord.core.model.result import ErrorClass
+from accord.core.model.spec import NumbersComparator
+from accord.core.model.task import NEVER, ErrorMask, Task, quorum_of
 from tests.support.builders import (
     NOW,
     a_coded_replica,

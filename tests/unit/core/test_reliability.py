@@ -7,9 +7,11 @@ from typing import Any
 import pytest
 
 from accord.core.lifecycle import state_machine as lifecycle
+from accord.core.lifecycle.events import Claimed, Reported
 from accord.core.model.ids import ExecutorName, RegistrationId
 from accord.core.model.policy import Policy
-from accord.core.model.replica import ErrorClass, Outcome, Replica, Validity
+from accord.core.model.replica import Outcome, Replica, Validity
+from accord.core.model.result import ErrorClass
 from accord.core.model.serialization import Reader, encode
 from accord.core.scheduling import reputation as reliability
 from accord.core.scheduling.reputation import Average, Kind, Reliability, TrustPolicy
@@ -439,14 +441,11 @@ def learnt_in_a_life(ends, **policy):
     learnt: list[Any] = []
     names = [ExecutorName(name) for name in ends]
     events: list[Any] = [
-        lifecycle.Claimed(number=n, executor=name, registration=registration)
-        for n, name in enumerate(names)
+        Claimed(number=n, executor=name, registration=registration) for n, name in enumerate(names)
     ]
     for number, (name, out) in enumerate(zip(names, ends.values(), strict=True)):
         events.append(
-            lifecycle.Reported(
-                number=number, executor=name, registration=registration, end=a_result(out)
-            )
+            Reported(number=number, executor=name, registration=registration, end=a_result(out))
         )
     for at, event in enumerate(events):
         after = lifecycle.decide(task, event, NOW + at, Policy()).task
@@ -502,8 +501,8 @@ def test_a_failure_that_was_reported_is_learnt_as_an_error():
         "executor": ExecutorName("e1"),
         "registration": RegistrationId("s1"),
     }
-    task = lifecycle.decide(task, lifecycle.Claimed(**who), NOW, Policy()).task
-    event = lifecycle.Reported(**who, end=a_failure())
+    task = lifecycle.decide(task, Claimed(**who), NOW, Policy()).task
+    event = Reported(**who, end=a_failure())
     after = lifecycle.decide(task, event, NOW + 5, Policy()).task
     (lesson,) = reliability.lessons(task, after)
     record = reliability.learnt(a_record(), lesson, POLICY, NOW + 5)

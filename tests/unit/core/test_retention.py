@@ -7,10 +7,13 @@ from typing import Any
 import pytest
 
 from accord.core.lifecycle import transitioner as transition
-from accord.core.lifecycle.state_machine import Assimilated, CancelRequested, Tick, decide, replace
+from accord.core.lifecycle.events import Assimilated, CancelRequested, Tick
+from accord.core.lifecycle.state_machine import decide, replace
 from accord.core.model.policy import Policy
-from accord.core.model.replica import Content, Stage
-from accord.core.model.task import Source, Task, blobs
+from accord.core.model.replica import Stage
+from accord.core.model.result import Content
+from accord.core.model.spec import Source
+from accord.core.model.task import Task, blobs
 from tests.support.builders import (
     NOW,
     a_result,

@@ -6,15 +6,18 @@ from typing import Any
 
 import pytest
 
+from accord.core.lifecycle.events import Claimed, Lost, Reported, Tick
 from accord.core.lifecycle.explain import Surroundings, explain
-from accord.core.lifecycle.state_machine import Claimed, Lost, Reported, Tick, decide, submitted
+from accord.core.lifecycle.state_machine import decide, submitted
 from accord.core.lifecycle.status import Reason, Status, letter_of, reason_of, result_of, status_of
 from accord.core.model import failures
 from accord.core.model.ids import ExecutorName, RegistrationId
 from accord.core.model.limits import MIB
 from accord.core.model.policy import Policy
-from accord.core.model.replica import ErrorClass, Outcome, Raised, StepResult, Verdict
-from accord.core.model.task import RetryRule, Task
+from accord.core.model.replica import Outcome
+from accord.core.model.result import ErrorClass, Raised, StepResult, Verdict
+from accord.core.model.spec import RetryRule
+from accord.core.model.task import Task
 from accord.core.scheduling.matching import avoids, requirement_class
 from tests.support.builders import NOW, a_failure, a_new_task, a_result, a_spec, a_task_id
 

@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 from accord.core.grading import compare as texts
 from accord.core.lifecycle.validator import agree
 from accord.core.model.comparison import program_of
-from accord.core.model.task import (
+from accord.core.model.spec import (
     Comparator,
     JsonComparator,
     LinesComparator,

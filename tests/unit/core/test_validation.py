@@ -12,24 +12,15 @@ from accord.core.lifecycle.validator import Readability
 from accord.core.model import comparison as judging
 from accord.core.model.ids import ExecutorName, RegistrationId
 from accord.core.model.policy import Policy
-from accord.core.model.replica import (
-    Judgement,
-    Judging,
-    JudgingState,
-    Replica,
-    Stage,
-    Verdict,
-    content,
-)
-from accord.core.model.task import (
-    NEVER,
-    ErrorMask,
+from accord.core.model.replica import Judgement, Judging, JudgingState, Replica, Stage
+from accord.core.model.result import Verdict, content
+from accord.core.model.spec import (
     FilesComparator,
     JsonComparator,
     NumbersComparator,
     ProgramComparator,
-    Task,
 )
+from accord.core.model.task import NEVER, ErrorMask, Task
 from tests.support.builders import (
     NOW,
     a_coded_replica,

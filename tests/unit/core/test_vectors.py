@@ -18,17 +18,12 @@ import pytest
 
 from accord.core.lifecycle import transitioner as transition
 from accord.core.lifecycle import validator as validation
-from accord.core.lifecycle.state_machine import (
-    Assimilated,
-    Claimed,
-    Decision,
-    Reported,
-    Tick,
-    decide,
-)
+from accord.core.lifecycle.events import Assimilated, Claimed, Reported, Tick
+from accord.core.lifecycle.state_machine import Decision, decide
 from accord.core.model.ids import ExecutorName, RegistrationId
 from accord.core.model.policy import Policy
-from accord.core.model.replica import Outcome, ReplicaState, Result, Stage, Validity
+from accord.core.model.replica import Outcome, ReplicaState, Stage, Validity
+from accord.core.model.result import Result
 from accord.core.model.task import NEVER, ErrorMask, Task
 from accord.core.scheduling import reputation as reliability
 from accord.core.scheduling.reputation import Reliability, TrustPolicy

@@ -14,7 +14,8 @@ from accord.core.lifecycle.status import (
     status_of,
     summary_of,
 )
-from accord.core.model.replica import Outcome, Phase, Stage, Validity, Verdict
+from accord.core.model.replica import Outcome, Phase, Stage, Validity
+from accord.core.model.result import Verdict
 from accord.core.model.task import ErrorMask, Task
 from tests.support.builders import NOW, a_replica, a_result, a_step_result, a_task, over, sent
 

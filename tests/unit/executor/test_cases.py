@@ -13,8 +13,8 @@ import pytest
 
 from accord.core.model.errors import SandboxError
 from accord.core.model.ids import RegistrationId
-from accord.core.model.replica import Failure, Result, Verdict, content
-from accord.core.model.task import Case, LinesAnswer, Source
+from accord.core.model.result import Failure, Result, Verdict, content
+from accord.core.model.spec import Case, LinesAnswer, Source
 from accord.executor.job_table import NEXT_TASK, Job, JobTable
 from accord.executor.run.cases import preloads_of
 from accord.executor.service import Slot

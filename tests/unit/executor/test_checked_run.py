@@ -11,23 +11,15 @@ import pytest
 
 from accord.core.grading import case_pack as pack
 from accord.core.grading import checks as checking
-from accord.core.grading.checks import with_few_findings
+from accord.core.grading.cases import with_few_findings
 from accord.core.grading.redaction import disclosed
 from accord.core.lifecycle.status import Status, status_of
 from accord.core.model.errors import SandboxError
 from accord.core.model.policy import Policy
-from accord.core.model.replica import (
-    CaseResult,
-    Content,
-    ErrorClass,
-    Finding,
-    Phase,
-    Verdict,
-    content,
-)
-from accord.core.model.task import (
+from accord.core.model.replica import Phase
+from accord.core.model.result import CaseResult, Content, ErrorClass, Finding, Verdict, content
+from accord.core.model.spec import (
     CASES_INLINE,
-    INLINE_STREAM,
     Case,
     JsonForm,
     LinesAnswer,
@@ -35,6 +27,7 @@ from accord.core.model.task import (
     RegexForm,
     Source,
 )
+from accord.core.model.task import INLINE_STREAM
 from accord.executor.run import cases as runs_of_cases
 from accord.executor.run import checked as checked_run
 from accord.executor.run.checked import CheckedRun

@@ -14,8 +14,8 @@ from accord.core.lifecycle.status import Status, status_of
 from accord.core.model.errors import SandboxError
 from accord.core.model.ids import RegistrationId, UserName
 from accord.core.model.limits import Limits
-from accord.core.model.replica import Content, ErrorClass, Verdict, content
-from accord.core.model.task import Source, Spec
+from accord.core.model.result import Content, ErrorClass, Verdict, content
+from accord.core.model.spec import Source, Spec
 from accord.executor.cache.compiled import NOT_COMPILED, CompileCache
 from accord.executor.cache.disk import DiskCache, Stopped
 from accord.executor.job_table import Job

@@ -15,8 +15,9 @@ import pytest
 from accord.core.lifecycle.status import Status, status_of
 from accord.core.model.errors import NameTaken, SandboxError
 from accord.core.model.ids import TaskId
-from accord.core.model.replica import ErrorClass, Outcome, Phase, ReplicaState, Verdict, content
-from accord.core.model.task import Source
+from accord.core.model.replica import Outcome, Phase, ReplicaState
+from accord.core.model.result import ErrorClass, Verdict, content
+from accord.core.model.spec import Source
 from accord.core.scheduling.executor import MOST_AHEAD, ExecutorState, Isolation
 from accord.ports.reports import Orders, Report
 from accord.ports.sandbox import Command

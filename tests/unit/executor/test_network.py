@@ -13,7 +13,7 @@ from accord.config import SandboxSettings
 from accord.core.lifecycle.status import Status, status_of
 from accord.core.model.errors import Invalid, SandboxError
 from accord.core.model.policy import Policy
-from accord.core.model.replica import ErrorClass
+from accord.core.model.result import ErrorClass
 from accord.executor.network_guard import check_guarded
 from accord.ports.sandbox import Command
 from tests.support.builders import a_spec

@@ -17,8 +17,9 @@ from accord.config import SandboxSettings
 from accord.core.model.errors import Invalid, NotFound, SandboxError, Unavailable
 from accord.core.model.ids import Digest, RegistrationId, UserName
 from accord.core.model.limits import Limits
-from accord.core.model.replica import Content, ErrorClass, Failure, Phase, Result, Verdict, content
-from accord.core.model.task import Secret, Source
+from accord.core.model.replica import Phase
+from accord.core.model.result import Content, ErrorClass, Failure, Result, Verdict, content
+from accord.core.model.spec import Secret, Source
 from accord.core.model.user import AUDITOR
 from accord.executor.cache.compiled import CompileCache
 from accord.executor.cache.disk import DiskCache

@@ -9,7 +9,7 @@ import pytest
 
 from accord.core.model.errors import Corrupt, Invalid
 from accord.core.model.ids import Digest, RegistrationId, TaskId
-from accord.core.model.replica import Content
+from accord.core.model.result import Content
 from accord.executor.spool import Spool, decode_entry
 from accord.ports.reports import Finished
 from tests.support.builders import a_result, a_step_result, a_task_id

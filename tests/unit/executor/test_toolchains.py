@@ -10,7 +10,7 @@ from accord.config import LanguageSettings
 from accord.core.model.errors import SandboxError
 from accord.core.model.languages import Preset
 from accord.core.model.limits import MIB, Limits
-from accord.core.model.task import Requires
+from accord.core.model.spec import Requires
 from accord.executor.toolchains import PATH, Toolchains, environment, fitted, presets_with
 from accord.ports.sandbox import Command, Mount
 from tests.support.builders import a_spec

@@ -5,7 +5,8 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from accord.core.model.replica import Outcome, ReplicaState, Verdict
+from accord.core.model.replica import Outcome, ReplicaState
+from accord.core.model.result import Verdict
 from accord.core.scheduling.activity import WINDOW, Ended
 from accord.judicator.state.recent_runs import RecentRuns
 from tests.support.builders import (

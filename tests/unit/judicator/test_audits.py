@@ -11,15 +11,15 @@ import pytest
 from accord.core.lifecycle.status import Query, Status
 from accord.core.model.errors import Invalid
 from accord.core.model.replica import Stage
-from accord.core.model.task import (
+from accord.core.model.spec import (
     Assimilation,
     Comparator,
     DefaultComparator,
     NumbersComparator,
     ProgramComparator,
     Redundancy,
-    Task,
 )
+from accord.core.model.task import Task
 from accord.core.model.user import AUDITOR
 from accord.core.scheduling.executor import Executor
 from accord.core.scheduling.reputation import AuditPolicy, TrustPolicy

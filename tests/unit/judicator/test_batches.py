@@ -17,8 +17,10 @@ from accord.core.lifecycle.status import Query, Status
 from accord.core.model.errors import AlreadyDone, Invalid, NotDone, NotFound, Unavailable
 from accord.core.model.ids import MOST_ATTEMPTS, UserName, member, place
 from accord.core.model.parameters import Range, Rows, Values
-from accord.core.model.replica import Stage, Verdict, content
-from accord.core.model.task import Assimilation, Redundancy, Task
+from accord.core.model.replica import Stage
+from accord.core.model.result import Verdict, content
+from accord.core.model.spec import Assimilation, Redundancy
+from accord.core.model.task import Task
 from accord.judicator.daemons import purge as upkeep
 from accord.judicator.daemons.assimilator import Append
 from accord.judicator.handlers.result_export import Archive

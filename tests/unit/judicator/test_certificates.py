@@ -11,8 +11,10 @@ from accord.core.lifecycle.certificate import check
 from accord.core.lifecycle.validator import validate
 from accord.core.model.errors import TooLarge
 from accord.core.model.policy import Policy
-from accord.core.model.replica import Stage, content
-from accord.core.model.task import FilesComparator, Task
+from accord.core.model.replica import Stage
+from accord.core.model.result import content
+from accord.core.model.spec import FilesComparator
+from accord.core.model.task import Task
 from accord.judicator.signing import verify
 from tests.support.builders import NOW, a_result, a_task_of, over
 from tests.support.judicator_world import World

@@ -11,8 +11,9 @@ from accord.core.lifecycle.batch import BatchSource
 from accord.core.lifecycle.status import Reason, Status, reason_of
 from accord.core.model.errors import Invalid, NotFound
 from accord.core.model.ids import UserName
-from accord.core.model.replica import Verdict, content
-from accord.core.model.task import Dependency, Source, Task
+from accord.core.model.result import Verdict, content
+from accord.core.model.spec import Dependency, Source
+from accord.core.model.task import Task
 from accord.judicator.state import dependencies
 from accord.judicator.state.task_updater import task_bytes
 from accord.rpc.frames import FRAME

@@ -8,12 +8,12 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from accord.core.grading.checks import score_of
+from accord.core.grading.cases import score_of
 from accord.core.lifecycle.status import Status, result_of
 from accord.core.model.errors import Invalid
 from accord.core.model.ids import Digest
 from accord.core.model.limits import CAPS
-from accord.core.model.replica import (
+from accord.core.model.result import (
     CaseResult,
     Content,
     ErrorClass,
@@ -24,7 +24,7 @@ from accord.core.model.replica import (
     content,
 )
 from accord.core.model.serialization import encode
-from accord.core.model.task import Case, Redundancy
+from accord.core.model.spec import Case, Redundancy
 from accord.judicator.state.task_updater import HEAVIEST, RESULT
 from accord.ports.store import Chunk
 from accord.stores.mongodb.tasks import HEAVIEST as LIMIT

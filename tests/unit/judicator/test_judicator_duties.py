@@ -17,8 +17,9 @@ from accord.core.model.errors import NameTaken, NotFound, NotRegistered, Unavail
 from accord.core.model.ids import ExecutorName, TaskId, UserName
 from accord.core.model.limits import Limits
 from accord.core.model.policy import Policy
-from accord.core.model.replica import ErrorClass, Failure, Outcome, ReplicaState, Stage
-from accord.core.model.task import NumbersComparator, Redundancy, Requires
+from accord.core.model.replica import Outcome, ReplicaState, Stage
+from accord.core.model.result import ErrorClass, Failure
+from accord.core.model.spec import NumbersComparator, Redundancy, Requires
 from accord.core.scheduling.executor import Executor, ExecutorState, Isolation
 from accord.core.scheduling.reputation import DAY
 from accord.ports.store import Chunk

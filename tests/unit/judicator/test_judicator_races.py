@@ -15,7 +15,7 @@ import pytest
 from accord.core.lifecycle.status import Status
 from accord.core.model.errors import AlreadyDone, NotRegistered, Superseded, Unavailable
 from accord.core.model.ids import TaskId
-from accord.core.model.replica import ErrorClass, Failure
+from accord.core.model.result import ErrorClass, Failure
 from accord.core.model.task import INLINE_DOCUMENT, INLINE_STREAM, Task
 from accord.core.scheduling.executor import ExecutorState
 from accord.judicator.state.task_updater import ATTEMPTS

@@ -10,8 +10,8 @@ import pytest
 
 from accord.core.model.ids import UserName
 from accord.core.model.limits import MIB
-from accord.core.model.replica import Content, content
-from accord.core.model.task import Requires
+from accord.core.model.result import Content, content
+from accord.core.model.spec import Requires
 from accord.core.model.user import User
 from tests.support.judicator_parts import LONG, Call, Machine, a_new, names
 from tests.support.judicator_world import World

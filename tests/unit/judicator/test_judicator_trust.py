@@ -12,8 +12,10 @@ import pytest
 from accord.core.lifecycle.state_machine import submitted
 from accord.core.lifecycle.status import Status
 from accord.core.model.errors import Invalid
-from accord.core.model.replica import ErrorClass, Failure, Outcome, Validity, content
-from accord.core.model.task import JsonComparator, Redundancy, Task
+from accord.core.model.replica import Outcome, Validity
+from accord.core.model.result import ErrorClass, Failure, content
+from accord.core.model.spec import JsonComparator, Redundancy
+from accord.core.model.task import Task
 from accord.core.scheduling.executor import Credit
 from accord.core.scheduling.reputation import AuditPolicy, Reliability, TrustPolicy
 from accord.ports.reports import Assignment

@@ -14,23 +14,10 @@ import pytest
 
 from accord.core.lifecycle.status import Status, status_of
 from accord.core.model.errors import AccordError, Unavailable
-from accord.core.model.replica import (
-    ErrorClass,
-    Failure,
-    Outcome,
-    Result,
-    StepResult,
-    Verdict,
-    content,
-)
-from accord.core.model.task import (
-    Comparator,
-    DefaultComparator,
-    NumbersComparator,
-    Redundancy,
-    Task,
-    quorum_of,
-)
+from accord.core.model.replica import Outcome
+from accord.core.model.result import ErrorClass, Failure, Result, StepResult, Verdict, content
+from accord.core.model.spec import Comparator, DefaultComparator, NumbersComparator, Redundancy
+from accord.core.model.task import Task, quorum_of
 from accord.ports.reports import Assignment
 from tests.support.judicator_parts import Machine, a_new
 from tests.support.judicator_world import World

@@ -8,10 +8,11 @@ from typing import Any
 import pytest
 
 from accord.core.lifecycle import state_machine as lifecycle
+from accord.core.lifecycle.events import Claimed, Reported
 from accord.core.model.errors import Unavailable
 from accord.core.model.ids import ExecutorName, RegistrationId
 from accord.core.model.policy import Policy
-from accord.core.model.replica import ErrorClass, Failure
+from accord.core.model.result import ErrorClass, Failure
 from accord.core.model.task import Task
 from accord.core.scheduling.executor import Credit, Executor
 from accord.core.scheduling.reputation import ANY, CLASSES, Reliability, TrustPolicy
@@ -80,7 +81,7 @@ class Bench:
         """A task that was sent to that executor."""
         now = self.store.now()
         task = lifecycle.submitted(a_new(**changes), self.ids.task(now), now, Policy())
-        event = lifecycle.Claimed(
+        event = Claimed(
             number=0, executor=ExecutorName(name), registration=RegistrationId("s1"), owner="lab"
         )
         return lifecycle.decide(task, event, now, Policy()).task
@@ -91,7 +92,7 @@ class Bench:
         assert replica.executor
         assert replica.registration
         end = Failure(error_class=ErrorClass.INTERNAL_FAIL, message="no") if fails else a_result()
-        event = lifecycle.Reported(
+        event = Reported(
             number=0, executor=replica.executor, registration=replica.registration, end=end
         )
         return lifecycle.decide(task, event, self.store.now(), Policy()).task

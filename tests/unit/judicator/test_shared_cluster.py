@@ -8,7 +8,7 @@ import pytest
 
 from accord.core.model.limits import MIB
 from accord.core.model.policy import Policy
-from accord.core.model.task import Requires
+from accord.core.model.spec import Requires
 from tests.support.builders import an_executor
 from tests.support.shared_cluster import Cluster, Run
 

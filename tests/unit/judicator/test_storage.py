@@ -12,8 +12,8 @@ from accord.core.lifecycle.status import Query, Status
 from accord.core.model.errors import Invalid, StorageFull
 from accord.core.model.ids import ProblemName, UserName
 from accord.core.model.parameters import Range
-from accord.core.model.replica import content
-from accord.core.model.task import Assimilation, Environment, Tests
+from accord.core.model.result import content
+from accord.core.model.spec import Assimilation, Environment, Tests
 from accord.core.model.user import Space, User
 from accord.judicator.daemons.assimilator import Append
 from accord.judicator.handlers import environments

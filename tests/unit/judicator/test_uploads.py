@@ -9,7 +9,7 @@ import pytest
 
 from accord.config import JudicatorSettings
 from accord.core.model.errors import Invalid, NotFound, StorageFull, TooLarge, Unavailable
-from accord.core.model.replica import content
+from accord.core.model.result import content
 from accord.core.model.user import LEAST_FILE
 from accord.judicator.state import storage_quota as incoming
 from accord.judicator.state.storage_quota import FORGOTTEN_AFTER, StorageLimits, UploadSpool

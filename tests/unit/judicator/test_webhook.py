@@ -15,7 +15,7 @@ import pytest
 from accord.core.lifecycle.status import Status
 from accord.core.model.errors import Invalid
 from accord.core.model.replica import Stage
-from accord.core.model.task import Assimilation
+from accord.core.model.spec import Assimilation
 from accord.judicator.daemons.webhook import NAME, Webhook
 from accord.judicator.signing import StoreSigner, verify
 from tests.conformance.batch_suite import a_sweep

@@ -9,16 +9,8 @@ import msgspec
 import pytest
 
 from accord.core.model.policy import Policy
-from accord.core.model.replica import (
-    ErrorClass,
-    Failure,
-    Outcome,
-    Raised,
-    ReplicaState,
-    Result,
-    StepResult,
-    Verdict,
-)
+from accord.core.model.replica import Outcome, ReplicaState
+from accord.core.model.result import ErrorClass, Failure, Raised, Result, StepResult, Verdict
 from accord.judicator.handlers import cluster as figures
 from accord.metrics.catalog import Sample
 from accord.metrics.counters import SlotMetrics

@@ -11,7 +11,7 @@ from werkzeug.exceptions import GatewayTimeout
 from accord.core.lifecycle.status import Reason, Status, reason_of, result_of, status_of
 from accord.core.model.errors import TooLarge
 from accord.core.model.limits import Limits
-from accord.core.model.replica import Content, StepResult
+from accord.core.model.result import Content, StepResult
 from accord.core.model.task import Task
 from accord.core.model.user import Role
 from accord.gateway.api.files import pieces

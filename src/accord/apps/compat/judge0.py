@@ -22,7 +22,7 @@ from accord.core.lifecycle.status import Status, result_of, status_of
 from accord.core.model.errors import Invalid
 from accord.core.model.languages import PRESETS
 from accord.core.model.limits import EXECUTE_DEFAULTS
-from accord.core.model.replica import Verdict
+from accord.core.model.result import Verdict
 from accord.core.model.task import Task
 from accord.core.model.user import Role
 from accord.gateway.api.responses import iso

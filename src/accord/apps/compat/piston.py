@@ -13,7 +13,7 @@ from accord.apps.compat.common import check_caller, ended, limits_of, submitted,
 from accord.core.lifecycle.status import result_of
 from accord.core.model.errors import Invalid
 from accord.core.model.languages import PRESETS, preset
-from accord.core.model.replica import StepResult, Verdict
+from accord.core.model.result import StepResult, Verdict
 from accord.gateway.api.tasks import json_answer
 from accord.gateway.http.auth import gateway
 

@@ -25,12 +25,13 @@ from accord.apps.compat.common import (
     whole,
     why_no_result,
 )
-from accord.core.grading.checks import place_of
+from accord.core.grading.cases import place_of
 from accord.core.lifecycle.status import result_of
 from accord.core.model.errors import Invalid
 from accord.core.model.languages import preset
-from accord.core.model.replica import CaseResult, Result, StepResult, Verdict
-from accord.core.model.task import MOST_CASES, Task
+from accord.core.model.result import CaseResult, Result, StepResult, Verdict
+from accord.core.model.spec import MOST_CASES
+from accord.core.model.task import Task
 from accord.gateway.api.cases import case_results
 from accord.gateway.api.tasks import json_answer
 from accord.gateway.proxy import patience

@@ -28,7 +28,7 @@ from accord.core.lifecycle.status import Query
 from accord.core.model.errors import AlreadyDone, Forbidden, Invalid, NotFound
 from accord.core.model.ids import ProblemName, UserName
 from accord.core.model.ids import name as checked_name
-from accord.core.model.replica import Content
+from accord.core.model.result import Content
 from accord.core.model.task import NewTask, Task
 from accord.core.model.user import Role
 from accord.gateway.api.batches import create_for, created_batch

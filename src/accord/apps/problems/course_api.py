@@ -18,7 +18,7 @@ from accord.apps.problems.scoreboard import Standing, Verdicts, as_csv, standing
 from accord.config import is_loopback, network_url
 from accord.core.model.errors import Forbidden, Invalid, NotFound
 from accord.core.model.ids import ProblemName, TaskId, UserName
-from accord.core.model.replica import Verdict
+from accord.core.model.result import Verdict
 from accord.core.model.user import Role
 from accord.gateway.api.responses import API, ApiDocument, OptionalTime, Time
 from accord.gateway.api.tasks import answer

@@ -10,7 +10,7 @@ from accord.apps.problems import course_api as api
 from accord.apps.problems.course_api import PersonOut
 from accord.apps.problems.course_model import CourseChange, table_of, users_in
 from accord.apps.problems.scoreboard import Standing, Verdicts
-from accord.core.grading.checks import points_text
+from accord.core.grading.cases import points_text
 from accord.core.model.errors import AccordError, NotFound
 from accord.core.model.ids import ProblemName, UserName
 from accord.core.model.ids import name as checked_name

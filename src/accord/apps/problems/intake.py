@@ -17,19 +17,18 @@ from accord.core.lifecycle.admission import check_caps, check_paths, check_task
 from accord.core.model.errors import Invalid
 from accord.core.model.ids import ProblemName, UserName
 from accord.core.model.limits import EXECUTE_DEFAULTS
-from accord.core.model.replica import Content, content
+from accord.core.model.result import Content, content
 from accord.core.model.serialization import check_bounds
-from accord.core.model.task import (
+from accord.core.model.spec import (
     CASES_INLINE,
-    INLINE_STREAM,
     MOST_CASES,
     Case,
-    NewTask,
     ProgramAnswer,
     Spec,
     Step,
     Submission,
 )
+from accord.core.model.task import INLINE_STREAM, NewTask
 from accord.gateway.api.intake.task import (
     case_with_limits,
     converted,

@@ -22,9 +22,9 @@ from accord.apps.problems.course_model import Course, shares
 from accord.core.model.ids import BatchId, Digest, ProblemName, TaskId, UserName
 from accord.core.model.languages import PRESETS
 from accord.core.model.limits import Limits
-from accord.core.model.replica import Content
+from accord.core.model.result import Content
 from accord.core.model.serialization import bound
-from accord.core.model.task import (
+from accord.core.model.spec import (
     Answer,
     Case,
     Form,

@@ -17,7 +17,7 @@ from accord.apps.problems.statement import statement
 from accord.core.lifecycle.status import Query, Summary
 from accord.core.model.errors import AccordError
 from accord.core.model.ids import ProblemName, TaskId, UserName
-from accord.core.model.replica import Verdict
+from accord.core.model.result import Verdict
 from accord.core.model.user import Role
 from accord.gateway.api.cluster import languages_of
 from accord.gateway.http.auth import caller, gateway

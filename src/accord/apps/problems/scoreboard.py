@@ -10,9 +10,9 @@ from collections.abc import Iterable, Mapping, Sequence
 import msgspec
 
 from accord.apps.problems.model import ProblemEntry, Score
-from accord.core.grading.checks import points_text
+from accord.core.grading.cases import points_text
 from accord.core.model.ids import ProblemName, TaskId, UserName
-from accord.core.model.replica import Verdict
+from accord.core.model.result import Verdict
 
 
 class Standing(msgspec.Struct, frozen=True, kw_only=True):

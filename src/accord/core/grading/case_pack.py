@@ -16,12 +16,13 @@ from typing import Any
 
 import msgspec
 
-from accord.core.grading.checks import judging_time, largest
+from accord.core.grading.cases import largest
+from accord.core.grading.checks import judging_time
 from accord.core.model import serialization as documents
 from accord.core.model.errors import Corrupt
 from accord.core.model.ids import Digest
-from accord.core.model.replica import CaseResult, Content, Verdict
-from accord.core.model.task import (
+from accord.core.model.result import CaseResult, Content, Verdict
+from accord.core.model.spec import (
     Answer,
     Case,
     Form,

@@ -32,8 +32,8 @@ from accord.core.grading.checks import (
 )
 from accord.core.model.errors import Invalid
 from accord.core.model.limits import MIB
-from accord.core.model.replica import Finding, StepResult, Verdict
-from accord.core.model.task import Interactor, ProgramAnswer, ProgramForm, Requires, Source, Spec
+from accord.core.model.result import Finding, StepResult, Verdict
+from accord.core.model.spec import Interactor, ProgramAnswer, ProgramForm, Requires, Source, Spec
 
 replace = msgspec.structs.replace
 

@@ -11,12 +11,14 @@ from __future__ import annotations
 
 import msgspec
 
+from accord.core.grading.cases import decisive, place_of
 from accord.core.grading.checker_protocols import BROKE
-from accord.core.grading.checks import decisive, place_of
 from accord.core.model.ids import UserName
 from accord.core.model.limits import MIB
-from accord.core.model.replica import EMPTY, CaseResult, Finding, Replica, Result, StepResult
-from accord.core.model.task import NewTask, Task, Tests
+from accord.core.model.replica import Replica
+from accord.core.model.result import EMPTY, CaseResult, Finding, Result, StepResult
+from accord.core.model.spec import Tests
+from accord.core.model.task import NewTask, Task
 
 DIFFERENCES, TESTS, SCORE = "differences", "tests", "score"
 """What submitters see (``Rules.show``), from most to least."""

@@ -10,7 +10,7 @@ import functools
 import re
 from collections.abc import Iterable, Mapping, Sequence
 
-from accord.core.grading.checks import limits_of, passes_of
+from accord.core.grading.cases import limits_of, passes_of
 from accord.core.lifecycle.batch import NewBatch
 from accord.core.model import ids
 from accord.core.model.comparison import RESULTS
@@ -20,14 +20,12 @@ from accord.core.model.globs import matcher
 from accord.core.model.languages import PRESETS, Preset, preset
 from accord.core.model.limits import FLOORS, Limits
 from accord.core.model.parameters import Values, spelled
-from accord.core.model.replica import Content, content
+from accord.core.model.result import Content, content
 from accord.core.model.serialization import check_bounds, encode
-from accord.core.model.task import (
+from accord.core.model.spec import (
     CASES_INLINE,
-    INLINE_DOCUMENT,
     Case,
     FilesComparator,
-    NewTask,
     ProgramAnswer,
     Redundancy,
     RetryRule,
@@ -40,6 +38,7 @@ from accord.core.model.task import (
     programs_of,
     secrets_of,
 )
+from accord.core.model.task import INLINE_DOCUMENT, NewTask
 from accord.core.scheduling.executor import WISH
 
 MOST_CUSHION = 100_000

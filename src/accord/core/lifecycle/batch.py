@@ -16,7 +16,8 @@ import msgspec
 from accord.core.lifecycle.status import OPEN, Status, end_of
 from accord.core.model.ids import BatchId, Digest, TaskId, UserName
 from accord.core.model.parameters import Axis, Rows
-from accord.core.model.task import Assimilation, End, Labels, Name, NewTask, Spec, Task
+from accord.core.model.spec import Assimilation, Labels, Name, Spec
+from accord.core.model.task import End, NewTask, Task
 
 CUSHION = 1000
 """Unsent tasks of a template that are kept in the store by default."""

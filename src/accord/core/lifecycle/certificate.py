@@ -24,17 +24,11 @@ from accord.core.lifecycle.status import status_of
 from accord.core.model.dependencies import whole_spec
 from accord.core.model.errors import Corrupt, Invalid, NoResult, NotDone
 from accord.core.model.ids import Digest, ExecutorName, TaskId, UserName
-from accord.core.model.replica import Content, Outcome, Replica, Result, Validity, Verdict
+from accord.core.model.replica import Outcome, Replica, Validity
+from accord.core.model.result import Content, Result, Verdict
 from accord.core.model.serialization import plain
-from accord.core.model.task import (
-    MASK,
-    Comparator,
-    ProgramComparator,
-    Secret,
-    Spec,
-    Task,
-    quorum_of,
-)
+from accord.core.model.spec import MASK, Comparator, ProgramComparator, Secret, Spec
+from accord.core.model.task import Task, quorum_of
 
 SIZE = 32
 """Bytes of a raw public key, and of the seed behind it."""

@@ -8,7 +8,15 @@ from collections.abc import Callable, Mapping, Sequence
 import msgspec
 
 from accord.apps.autoscale.planner import PoolRecord, promise
-from accord.core.grading import checks as checking
+from accord.core.grading.cases import (
+    counted,
+    decisive,
+    name_of,
+    number_of_cases,
+    place_of,
+    points_text,
+    score_of,
+)
 from accord.core.grading.diff import shown
 from accord.core.grading.redaction import disclosed
 from accord.core.lifecycle.status import Reason, Status, reason_of, shown_replica, status_of
@@ -23,12 +31,10 @@ from accord.core.model.replica import (
     Phase,
     Replica,
     ReplicaState,
-    Result,
     Stage,
-    StepResult,
     Validity,
-    Verdict,
 )
+from accord.core.model.result import Result, StepResult, Verdict
 from accord.core.model.task import Task, is_secret, quorum_of
 from accord.core.scheduling.executor import Executor, base_of, versions_of
 from accord.core.scheduling.matching import (
@@ -433,29 +439,29 @@ def _ran(task: Task, result: Result, where: str) -> str:
 
 def _ran_tests(task: Task, result: Result) -> str:
     """Of a submission to a problem: its points, and the first test that went wrong where that may be seen."""
-    made, most = checking.score_of(task.spec, result) or (0.0, 0.0)
-    told = f"It got {checking.points_text(made)} of {checking.points_text(most)} points."
+    made, most = score_of(task.spec, result) or (0.0, 0.0)
+    told = f"It got {points_text(made)} of {points_text(most)} points."
     wrong = [n for n, case in enumerate(result.cases) if case.verdict is not Verdict.OK]
     if not wrong:
         return told
     why = f" {result.finding.message.rstrip('.')}." if result.finding else ""
-    first = checking.place_of(result.cases, wrong[0]) + 1
+    first = place_of(result.cases, wrong[0]) + 1
     return f"{told} The first test that went wrong is {first} ({_word(result.verdict)}).{why}"
 
 
 def _ran_cases(task: Task, result: Result, where: str) -> str:
     """Of several runs: how many were right, the points, and the first that was not."""
-    ran, good = checking.counted(result)
-    of = checking.number_of_cases(task.spec) or ran
-    made, most = checking.score_of(task.spec, result) or (0.0, 0.0)
-    points = f"{checking.points_text(made)} of {checking.points_text(most)} points"
+    ran, good = counted(result)
+    of = number_of_cases(task.spec) or ran
+    made, most = score_of(task.spec, result) or (0.0, 0.0)
+    points = f"{points_text(made)} of {points_text(most)} points"
     told = f"The program was right in {good} of {_count(of, 'case')}{where}: {points}."
     if result.verdict is Verdict.OK:
         return told
-    first = checking.decisive(result.cases)
+    first = decisive(result.cases)
     why = f" {result.finding.message.rstrip('.')}." if result.finding else ""
     left = " The cases after it were not run." if ran < of else ""
-    name = checking.name_of(task.spec, checking.place_of(result.cases, first))
+    name = name_of(task.spec, place_of(result.cases, first))
     return f"{told} The first wrong case is {name} ({_word(result.verdict)}).{why}{left}"
 
 

@@ -9,7 +9,8 @@ import msgspec
 from accord.core.lifecycle.explain import span
 from accord.core.lifecycle.status import result_of, shown_replica, shown_step
 from accord.core.model.ids import ExecutorName
-from accord.core.model.replica import Outcome, Replica, ReplicaState, Result, Validity
+from accord.core.model.replica import Outcome, Replica, ReplicaState, Validity
+from accord.core.model.result import Result
 from accord.core.model.task import Task
 
 

@@ -14,23 +14,14 @@ from collections.abc import Mapping
 
 import msgspec
 
-from accord.core.grading.checks import points_of
+from accord.core.grading.cases import points_of
 from accord.core.grading.redaction import disclosed
 from accord.core.model.dependencies import holders
 from accord.core.model.errors import InvalidTransition
 from accord.core.model.failures import FAULTS, FailureKind, cause_text, failure_of
 from accord.core.model.ids import BatchId, ExecutorName, ProblemName, TaskId, UserName
-from accord.core.model.replica import (
-    JudgingState,
-    Outcome,
-    Phase,
-    Replica,
-    ReplicaState,
-    Result,
-    Stage,
-    StepResult,
-    Verdict,
-)
+from accord.core.model.replica import JudgingState, Outcome, Phase, Replica, ReplicaState, Stage
+from accord.core.model.result import Result, StepResult, Verdict
 from accord.core.model.task import End, ErrorMask, Scalar, Task, is_secret
 from accord.core.model.user import AUDITOR
 from accord.core.scheduling.matching import next_class, queue_key

@@ -12,21 +12,15 @@ from collections.abc import Callable, Iterable, Sequence
 
 import msgspec
 
-from accord.core.grading.checks import limits_of, time_for
+from accord.core.grading.cases import limits_of
+from accord.core.grading.checks import time_for
 from accord.core.lifecycle.status import done
 from accord.core.model import failures
 from accord.core.model.dependencies import FIRST_LOOK, NEXT_LOOK, broken, waits
 from accord.core.model.errors import InvalidTransition
 from accord.core.model.policy import Policy
-from accord.core.model.replica import (
-    ErrorClass,
-    JudgingState,
-    Outcome,
-    Replica,
-    ReplicaState,
-    Stage,
-    Validity,
-)
+from accord.core.model.replica import JudgingState, Outcome, Replica, ReplicaState, Stage, Validity
+from accord.core.model.result import ErrorClass
 from accord.core.model.task import NEVER, ErrorMask, Task, quorum_of
 from accord.core.scheduling.matching import repeats
 

@@ -19,31 +19,20 @@ from accord.core.lifecycle import transitioner as transition
 from accord.core.lifecycle.transitioner import drop_unsent, replace_replicas
 from accord.core.model import comparison as judging
 from accord.core.model.policy import Policy
-from accord.core.model.replica import (
-    Outcome,
-    Replica,
-    ReplicaState,
-    Result,
-    Stage,
-    Validity,
-    Verdict,
-)
-from accord.core.model.task import (
-    INLINE_STREAM,
-    NEVER,
+from accord.core.model.replica import Outcome, Replica, ReplicaState, Stage, Validity
+from accord.core.model.result import Result, Verdict
+from accord.core.model.spec import (
     Comparator,
     DefaultComparator,
-    ErrorMask,
     ExactComparator,
     FilesComparator,
     JsonComparator,
     LinesComparator,
     NumbersComparator,
     ProgramComparator,
-    Task,
     TokensComparator,
-    quorum_of,
 )
+from accord.core.model.task import INLINE_STREAM, NEVER, ErrorMask, Task, quorum_of
 
 _UNCHECKED = (Validity.INIT, Validity.INCONCLUSIVE)
 

@@ -33,17 +33,9 @@ from accord.core.model import failures
 from accord.core.model.ids import ExecutorName, RegistrationId
 from accord.core.model.limits import MIB, Limits
 from accord.core.model.policy import Policy
-from accord.core.model.replica import (
-    Content,
-    ErrorClass,
-    Failure,
-    Judgement,
-    Judging,
-    JudgingState,
-    Result,
-    Verdict,
-)
-from accord.core.model.task import (
+from accord.core.model.replica import Judgement, Judging, JudgingState
+from accord.core.model.result import Content, ErrorClass, Failure, Result, Verdict
+from accord.core.model.spec import (
     Comparator,
     ProgramComparator,
     Redundancy,
@@ -51,8 +43,8 @@ from accord.core.model.task import (
     Source,
     Spec,
     Step,
-    Task,
 )
+from accord.core.model.task import Task
 
 BUILT_IN = "judge.py"
 """The file name of the built-in program, which is ``texts`` as it stands."""

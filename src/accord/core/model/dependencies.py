@@ -12,8 +12,9 @@ from collections.abc import Iterable
 import msgspec
 
 from accord.core.model.ids import ExecutorName
-from accord.core.model.replica import Content
-from accord.core.model.task import Dependency, End, Source, Spec, Task
+from accord.core.model.result import Content
+from accord.core.model.spec import Dependency, Source, Spec
+from accord.core.model.task import End, Task
 
 FIRST_LOOK = 2.0
 """Seconds after which a new task looks at its dependencies: one may have ended while it was being stored."""

@@ -16,18 +16,10 @@ import msgspec
 
 from accord.core.model.masking import masked
 from accord.core.model.policy import Policy
-from accord.core.model.replica import (
-    ErrorClass,
-    Outcome,
-    Raised,
-    Replica,
-    ReplicaState,
-    Result,
-    StackFrame,
-    StepResult,
-    Verdict,
-)
-from accord.core.model.task import MASK, NEVER, ErrorMask, RetryRule, Spec, Task
+from accord.core.model.replica import Outcome, Replica, ReplicaState
+from accord.core.model.result import ErrorClass, Raised, Result, StackFrame, StepResult, Verdict
+from accord.core.model.spec import MASK, RetryRule, Spec
+from accord.core.model.task import NEVER, ErrorMask, Task
 
 FailureClass = ErrorClass | Verdict
 

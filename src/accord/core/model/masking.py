@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable, Iterator
 from functools import cached_property, reduce
 from operator import getitem
 
-from accord.core.model.task import MASK
+from accord.core.model.spec import MASK
 
 SHORTEST = 4
 """Bytes: what is shorter hides nothing, and would be found everywhere."""

@@ -15,19 +15,9 @@ from decimal import Decimal
 import msgspec
 
 from accord.core.model.errors import Invalid
-from accord.core.model.replica import Content, content
-from accord.core.model.task import (
-    INLINE_DOCUMENT,
-    Answer,
-    Case,
-    FilesComparator,
-    NewTask,
-    Redundancy,
-    Scalar,
-    Source,
-    Spec,
-    Step,
-)
+from accord.core.model.result import Content, content
+from accord.core.model.spec import Answer, Case, FilesComparator, Redundancy, Source, Spec, Step
+from accord.core.model.task import INLINE_DOCUMENT, NewTask, Scalar
 
 replace = msgspec.structs.replace
 

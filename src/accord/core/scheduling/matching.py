@@ -20,8 +20,10 @@ from accord.core.model.comparison import bare_spec
 from accord.core.model.failures import FAULTS, RETURNS
 from accord.core.model.ids import Digest, ExecutorName, TaskId, UserName
 from accord.core.model.limits import COMPILE_DEFAULTS, MIB
-from accord.core.model.replica import Content, Outcome, Replica, ReplicaState
-from accord.core.model.task import ISOLATION_LEVELS, Spec, Task
+from accord.core.model.replica import Outcome, Replica, ReplicaState
+from accord.core.model.result import Content
+from accord.core.model.spec import ISOLATION_LEVELS, Spec
+from accord.core.model.task import Task
 from accord.core.scheduling.executor import Executor, ExecutorInfo, ExecutorState, toolchain_for
 
 PATIENCE = 60.0

@@ -18,7 +18,8 @@ import msgspec
 
 from accord.core.model.ids import ExecutorName
 from accord.core.model.languages import PRESETS
-from accord.core.model.replica import ErrorClass, Outcome, Replica, ReplicaState, Validity
+from accord.core.model.replica import Outcome, Replica, ReplicaState, Validity
+from accord.core.model.result import ErrorClass
 from accord.core.model.task import Task, quorum_of
 
 DAY = 86400.0

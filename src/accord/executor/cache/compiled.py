@@ -19,7 +19,7 @@ import msgspec
 from accord import __version__
 from accord.core.model import serialization as documents
 from accord.core.model.errors import Corrupt, Invalid
-from accord.core.model.replica import EMPTY, StepResult, Verdict
+from accord.core.model.result import EMPTY, StepResult, Verdict
 from accord.core.model.task import Task
 from accord.executor.cache.disk import DiskCache, SharedCall, SingleFlight, pieces
 from accord.executor.spool import Capture

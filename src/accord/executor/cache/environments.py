@@ -17,7 +17,7 @@ from accord import logs
 from accord.core.model.errors import Invalid, SandboxError
 from accord.core.model.ids import Digest
 from accord.core.model.limits import MIB, Limits
-from accord.core.model.task import Environment
+from accord.core.model.spec import Environment
 from accord.executor.cache.disk import SingleFlight
 from accord.executor.cache.inputs import Inputs
 from accord.executor.cache.precompiled import mount_of, save_files

@@ -14,7 +14,7 @@ from accord.core.grading.case_pack import Pack
 from accord.core.model.errors import AccordError, Corrupt, Unavailable
 from accord.core.model.failures import Backoff
 from accord.core.model.ids import Digest, TaskId
-from accord.core.model.replica import Content
+from accord.core.model.result import Content
 from accord.executor.cache.disk import DiskCache, SingleFlight, Stopped, pieces
 from accord.executor.job_table import Job
 from accord.ports.clock import Clock, Ids

@@ -15,22 +15,30 @@ from typing import NamedTuple
 
 import msgspec
 
-from accord.core.grading import checks as checking
 from accord.core.grading.case_pack import TestSet, expanded, points_made, samples_of
+from accord.core.grading.cases import (
+    file_of_cases,
+    limits_of,
+    passes_of,
+    result_of_case,
+    result_of_cases,
+    spec_for,
+    without_most,
+)
 from accord.core.grading.checker_protocols import is_at_fault, ruling_on_breaking
 from accord.core.grading.checks import Asked, Ruling
 from accord.core.model.errors import Invalid, JudgeBroke, SandboxError
-from accord.core.model.replica import (
+from accord.core.model.replica import Phase
+from accord.core.model.result import (
     EMPTY,
     CaseResult,
     Content,
     ErrorClass,
-    Phase,
     Result,
     StepResult,
     Verdict,
 )
-from accord.core.model.task import CASES_INLINE, Spec, Step, Tests
+from accord.core.model.spec import CASES_INLINE, Spec, Step, Tests
 from accord.executor.job_table import Job, Part
 from accord.executor.run.checked import JUDGES, CheckedRun, save_directory, unnoticed
 from accord.executor.run.replica import NAMES, ReplicaRun, Tools, save
@@ -86,7 +94,7 @@ class CaseRun(CheckedRun):
     def __init__(self, whole: CasesRun, part: Part, slot: int) -> None:
         task = whole.assignment.task
         case = task.spec.cases[part.place]
-        task = replace(task, spec=checking.spec_for(task.spec, case))
+        task = replace(task, spec=spec_for(task.spec, case))
         super().__init__(whole.tools, slot, part, replace(whole.assignment, task=task))
         self._disk = whole.disk
         self._points = case.points
@@ -238,7 +246,7 @@ class CasesRun(ReplicaRun):
     def _open(self) -> Box:
         if self._spec.tests is not None:
             self._expand(self._spec.tests)
-        self._disk = max(self._disk, *(limits.disk for limits in checking.limits_of(self._spec)))
+        self._disk = max(self._disk, *(limits.disk for limits in limits_of(self._spec)))
         self.preloads = preloads_of(self._spec, self._chunks)
         return super()._open()
 
@@ -258,7 +266,7 @@ class CasesRun(ReplicaRun):
         if verdict is not Verdict.OK:
             return Result(verdict=verdict, compile=compiled, points=0.0 if self._tests else None)
         number = len(self._spec.cases)
-        if number * checking.passes_of(self._spec) > 1 and not _is_small(self._spec):
+        if number * passes_of(self._spec) > 1 and not _is_small(self._spec):
             self.prepared = self._folder / "prepared"
             save_directory(box, self.prepared, self._disk)
         streams = [self._capture(name) for name in _STREAMS]
@@ -275,16 +283,16 @@ class CasesRun(ReplicaRun):
             raise self._error
         self._check_stop()
         printed = map(self._stored, streams)
-        whole = checking.result_of_cases(compiled, self._results, self._runs, *printed)
+        whole = result_of_cases(compiled, self._results, self._runs, *printed)
         if len(self._results) > CASES_INLINE:
-            whole = checking.without_most(whole, self._results, self._file_of_cases())
+            whole = without_most(whole, self._results, self._file_of_cases())
         points = points_made(self._tests, self._results) if self._tests else None
         return replace(whole, kept=self._kept, kept_dropped=tuple(self._dropped), points=points)
 
     def _file_of_cases(self) -> Content:
         """Return the file with all results."""
         path = self._folder / "cases"
-        found = save([checking.file_of_cases(self._results)], path)
+        found = save([file_of_cases(self._results)], path)
         self._files[found.digest] = path
         return found
 
@@ -343,7 +351,7 @@ class CasesRun(ReplicaRun):
                 places[name] = begin, whole.size
             if not hidden:
                 self._take(run, result)
-            self._results.append(checking.result_of_case(result, run.share, **places))
+            self._results.append(result_of_case(result, run.share, **places))
             self._runs.append(step)
             run.forget(frozenset(self._files.values()))
 

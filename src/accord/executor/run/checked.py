@@ -19,8 +19,9 @@ from accord.core.grading import checks as checking
 from accord.core.grading.checker_protocols import FEEDBACK, MOST_FEEDBACK, NEXT, JudgeAnswer
 from accord.core.grading.checks import Asked, Ruling
 from accord.core.model.errors import Invalid
-from accord.core.model.replica import Content, Phase, Result, StepResult, Verdict, is_judging
-from accord.core.model.task import Step
+from accord.core.model.replica import Phase, is_judging
+from accord.core.model.result import Content, Result, StepResult, Verdict
+from accord.core.model.spec import Step
 from accord.executor.cache.disk import pieces
 from accord.executor.job_table import Job
 from accord.executor.run.checker_runner import FIRST_SLOT, JudgeRequest, OutputJudge, RunOutput

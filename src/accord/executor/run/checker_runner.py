@@ -21,8 +21,9 @@ from accord.core.grading.checker_protocols import JudgeAnswer
 from accord.core.grading.checks import Asked, Ruling
 from accord.core.grading.diff import ANSWERS, difference
 from accord.core.model.errors import Invalid
-from accord.core.model.replica import Content, Finding, StepResult, Verdict, content
-from accord.core.model.task import INLINE_STREAM, Interactor, ProgramForm, Spec
+from accord.core.model.result import Content, Finding, StepResult, Verdict, content
+from accord.core.model.spec import Interactor, ProgramForm, Spec
+from accord.core.model.task import INLINE_STREAM
 from accord.core.scheduling.executor import MOST_SLOTS
 from accord.executor.run.interactor import Pipes, talked
 from accord.ports.sandbox import Mount

@@ -16,7 +16,7 @@ from threading import Event
 from types import TracebackType
 
 from accord.core.grading.checker_protocols import JudgeAnswer, Talk
-from accord.core.model.replica import StepResult, Verdict
+from accord.core.model.result import StepResult, Verdict
 
 _GRACE = 0.2
 """Seconds for an interactor to end by itself after a program that failed: what it said may be the reason."""

@@ -28,18 +28,18 @@ from accord.core.model.failures import VERDICTS, read_record
 from accord.core.model.ids import Digest
 from accord.core.model.languages import AIDS, PRESETS
 from accord.core.model.masking import Masker
-from accord.core.model.replica import (
+from accord.core.model.replica import Phase, is_judging
+from accord.core.model.result import (
     EMPTY,
     Content,
     ErrorClass,
     Failure,
-    Phase,
     Result,
     StepResult,
     Verdict,
-    is_judging,
 )
-from accord.core.model.task import INLINE_STREAM, Step, env_of, quorum_of, secrets_of
+from accord.core.model.spec import Step, env_of, secrets_of
+from accord.core.model.task import INLINE_STREAM, quorum_of
 from accord.core.model.user import AUDITOR
 from accord.core.scheduling.executor import base_of
 from accord.executor.cache.compiled import CompileCache

@@ -7,9 +7,9 @@ from flask_openapi3.blueprint import APIBlueprint
 from flask_openapi3.models.tag import Tag
 from pydantic import BaseModel, Field
 
-from accord.core.grading.checks import place_of
+from accord.core.grading.cases import place_of
 from accord.core.lifecycle.status import result_of
-from accord.core.model.replica import EMPTY, CaseResult, Result, Verdict
+from accord.core.model.result import EMPTY, CaseResult, Result, Verdict
 from accord.core.model.serialization import Reader
 from accord.gateway.api.responses import API, CaseOut, cases_out, read_content
 from accord.gateway.api.tasks import TaskPath, answer, read

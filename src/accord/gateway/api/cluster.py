@@ -13,7 +13,7 @@ from accord import __version__
 from accord.core.model.errors import Unauthenticated
 from accord.core.model.ids import ExecutorName
 from accord.core.model.languages import PRESETS
-from accord.core.model.task import ISOLATION_LEVELS
+from accord.core.model.spec import ISOLATION_LEVELS
 from accord.core.model.user import Role
 from accord.core.scheduling.executor import Credit, Executor, ExecutorState, base_of
 from accord.core.scheduling.matching import platform_of

@@ -7,7 +7,7 @@ from flask_openapi3.blueprint import APIBlueprint
 from flask_openapi3.models.tag import Tag
 from pydantic import BaseModel, Field
 
-from accord.core.model.task import Environment
+from accord.core.model.spec import Environment
 from accord.core.model.user import Role
 from accord.gateway.api.intake.uploads import pending_blobs
 from accord.gateway.api.responses import API

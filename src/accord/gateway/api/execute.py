@@ -16,8 +16,8 @@ from werkzeug.exceptions import BadRequest, MethodNotAllowed
 
 from accord.core.lifecycle.status import result_of, status_of
 from accord.core.model.errors import Forbidden, Invalid, TooLarge
-from accord.core.model.replica import Content, Result, Verdict, content
-from accord.core.model.task import Comparator, plain_types
+from accord.core.model.result import Content, Result, Verdict, content
+from accord.core.model.spec import Comparator, plain_types
 from accord.core.model.user import Role
 from accord.gateway.api.files import pieces
 from accord.gateway.api.intake.uploads import idempotency_key

@@ -18,7 +18,8 @@ from werkzeug.exceptions import RequestedRangeNotSatisfiable
 
 from accord.core.lifecycle.status import done
 from accord.core.model.errors import NotDone, NotFound, TooLarge
-from accord.core.model.replica import Content, Replica, StepResult
+from accord.core.model.replica import Replica
+from accord.core.model.result import Content, StepResult
 from accord.core.model.task import Task
 from accord.gateway.api.responses import API, FileOut, file_out, pack_of, read_content
 from accord.gateway.api.tasks import TaskPath, answer, read

@@ -15,17 +15,19 @@ from urllib.parse import quote
 
 from pydantic import BaseModel, BeforeValidator, ConfigDict, Field
 
-from accord.core.grading import checks as checking
 from accord.core.grading.case_pack import Pack
+from accord.core.grading.cases import number_of_cases, place_of, points_for, score_of
 from accord.core.lifecycle.batch import BatchPage, BatchSource, BatchStatus, BatchView
 from accord.core.lifecycle.status import reason_of, result_of, shown_replica
 from accord.core.model.errors import NotFound
 from accord.core.model.failures import failure_of
 from accord.core.model.ids import place
 from accord.core.model.parameters import Axis, Range, Rows
-from accord.core.model.replica import CaseResult, Content, Replica, Result, StepResult, Validity
+from accord.core.model.replica import Replica, Validity
+from accord.core.model.result import CaseResult, Content, Result, StepResult
 from accord.core.model.serialization import plain
-from accord.core.model.task import MASK, Case, NewTask, Scalar, Secret, Spec, Task, Tests, quorum_of
+from accord.core.model.spec import MASK, Case, Secret, Spec, Tests
+from accord.core.model.task import NewTask, Scalar, Task, quorum_of
 from accord.core.scheduling.executor import Executor
 from accord.gateway.http.fairness import let_others
 from accord.metrics.catalog import is_low
@@ -514,7 +516,7 @@ def task_out(view: TaskView, judicator: Judicator) -> TaskOut:
     step = _last_step(result)
     replica = shown_replica(task)
     known = failure_of(task.spec, replica) if replica else None
-    score = checking.score_of(task.spec, result)
+    score = score_of(task.spec, result)
     return TaskOut.of(
         task,
         step,
@@ -532,7 +534,7 @@ def task_out(view: TaskView, judicator: Judicator) -> TaskOut:
         problem_version=tests and (tests.version or None),
         unstable=any(r.validity in _DIFFERENT for r in task.replicas),
         cases=cases_out(task.spec, result, judicator, _shown_cases(task.spec, result)),
-        all_cases=checking.number_of_cases(task.spec),
+        all_cases=number_of_cases(task.spec),
         quorum=quorum_of(task),
         replicas=[_replica_out(r, view) for r in task.replicas],
         outputs=_outputs(task, result),
@@ -570,7 +572,7 @@ def _case_out(place: int, case: Case | None, ran: CaseResult | None, printed: by
         ran,
         number=place + 1,
         name=case.name if case else "",
-        points=(checking.points_for(case, ran) if ran else 0.0) if case else None,
+        points=(points_for(case, ran) if ran else 0.0) if case else None,
         most_points=case.points if case else None,
         stdout=_whole(shown).decode("utf-8", "replace"),
         stdout_range=(begin, end),
@@ -585,7 +587,7 @@ def _shown_cases(spec: Spec, result: Result | None) -> dict[int, CaseResult | No
     if result is None:
         return {}
     cases = result.cases
-    ran = {checking.place_of(cases, n): case for n, case in enumerate(cases)}
+    ran = {place_of(cases, n): case for n, case in enumerate(cases)}
     rest = range(len(ran), len(spec.cases))
     return {**ran, **dict.fromkeys(rest)}
 

@@ -20,7 +20,8 @@ from accord.core.lifecycle.status import Query, Status, status_of
 from accord.core.model.errors import Forbidden, Invalid, NotFound, Unavailable
 from accord.core.model.ids import BatchId, TaskId, UserName, task_id
 from accord.core.model.serialization import encode
-from accord.core.model.task import NewTask, Task, is_secret, secrets_of
+from accord.core.model.spec import secrets_of
+from accord.core.model.task import NewTask, Task, is_secret
 from accord.core.model.user import Role
 from accord.gateway.api.intake.task import HARMLESS, Intake
 from accord.gateway.api.intake.uploads import (

@@ -10,7 +10,7 @@ from typing import Any
 
 from markupsafe import Markup
 
-from accord.core.grading.checks import points_text as points
+from accord.core.grading.cases import points_text as points
 from accord.core.model.parameters import spelled
 
 _COLOURS = {

@@ -31,7 +31,7 @@ from accord.core.lifecycle.status import Query
 from accord.core.model.errors import AccordError, AlreadyDone, Invalid, Unauthenticated
 from accord.core.model.ids import ExecutorName
 from accord.core.model.limits import EXECUTE_DEFAULTS
-from accord.core.model.task import Answer, Comparator, plain_types
+from accord.core.model.spec import Answer, Comparator, plain_types
 from accord.core.model.user import Role, hash_of
 from accord.core.scheduling.executor import Executor, ExecutorState
 from accord.core.scheduling.matching import takes_work

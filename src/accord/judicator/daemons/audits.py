@@ -14,13 +14,16 @@ import msgspec
 
 from accord import logs
 from accord.core.lifecycle import validator as validation
-from accord.core.lifecycle.state_machine import Disputed, submitted
+from accord.core.lifecycle.events import Disputed
+from accord.core.lifecycle.state_machine import submitted
 from accord.core.lifecycle.transitioner import delay_bound
 from accord.core.model.dependencies import whole_spec
 from accord.core.model.errors import Invalid
 from accord.core.model.ids import ExecutorName, TaskId
-from accord.core.model.replica import Result, Stage, Validity
-from accord.core.model.task import Assimilation, Comparator, NewTask, Redundancy, Task
+from accord.core.model.replica import Stage, Validity
+from accord.core.model.result import Result
+from accord.core.model.spec import Assimilation, Comparator, Redundancy
+from accord.core.model.task import NewTask, Task
 from accord.core.model.user import AUDITOR
 from accord.core.scheduling import reputation as reliability
 from accord.core.scheduling.executor import Executor

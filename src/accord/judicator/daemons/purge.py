@@ -11,7 +11,7 @@ from accord import logs
 from accord.apps.problems.handler import problem_blobs
 from accord.core.grading.redaction import disclosed
 from accord.core.lifecycle.batch import BatchQuery
-from accord.core.lifecycle.state_machine import Assimilated, Tick
+from accord.core.lifecycle.events import Assimilated, Tick
 from accord.core.lifecycle.status import Query
 from accord.core.lifecycle.transitioner import purgeable
 from accord.core.model.errors import Invalid

@@ -8,7 +8,7 @@ import msgspec
 
 from accord import logs
 from accord.apps.autoscale.planner import promise
-from accord.core.lifecycle.state_machine import Event, Lost, Tick, Unsendable
+from accord.core.lifecycle.events import Event, Lost, Tick, Unsendable
 from accord.core.lifecycle.transitioner import leaves_at
 from accord.core.model.errors import AccordError, NotRegistered
 from accord.core.model.ids import ExecutorName, TaskId

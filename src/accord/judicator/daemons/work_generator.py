@@ -22,13 +22,15 @@ from accord.core.lifecycle.batch import (
     next_step,
     status_of_batch,
 )
-from accord.core.lifecycle.state_machine import CancelRequested, Origin, Replaced
+from accord.core.lifecycle.events import CancelRequested, Replaced
+from accord.core.lifecycle.state_machine import Origin
 from accord.core.lifecycle.status import OPEN, Query, Status, done
 from accord.core.model.errors import Corrupt
 from accord.core.model.ids import BatchId, TaskId, finisher, may_follow, member, successor
 from accord.core.model.parameters import Rows, at, inner_size
-from accord.core.model.replica import Content
-from accord.core.model.task import Assimilation, NewTask, Scalar, Task
+from accord.core.model.result import Content
+from accord.core.model.spec import Assimilation
+from accord.core.model.task import NewTask, Scalar, Task
 from accord.judicator.context import Shared
 from accord.judicator.daemons.periodic import Patience
 from accord.judicator.daemons.webhook import Webhook

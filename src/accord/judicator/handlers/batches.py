@@ -24,7 +24,8 @@ from accord.core.lifecycle.batch import (
     explain_batch,
     status_of_batch,
 )
-from accord.core.lifecycle.state_machine import Origin, Replaced
+from accord.core.lifecycle.events import Replaced
+from accord.core.lifecycle.state_machine import Origin
 from accord.core.lifecycle.status import Status, done, status_of
 from accord.core.model.dependencies import holder
 from accord.core.model.errors import AlreadyDone, Invalid, KeyReused, NotDone, NotFound, Unavailable

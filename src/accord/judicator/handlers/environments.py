@@ -12,7 +12,7 @@ from accord.core.model import ids
 from accord.core.model.errors import Invalid, NotFound, Unavailable
 from accord.core.model.ids import Digest, UserName
 from accord.core.model.serialization import Reader, encode
-from accord.core.model.task import Environment, Environments
+from accord.core.model.spec import Environment, Environments
 from accord.judicator.context import Shared
 from accord.ports.store import Store
 

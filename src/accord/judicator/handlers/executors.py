@@ -8,7 +8,7 @@ import msgspec
 
 from accord import logs
 from accord.apps.autoscale.planner import PoolRecord, Pools
-from accord.core.lifecycle.state_machine import Lost
+from accord.core.lifecycle.events import Lost
 from accord.core.model.errors import Invalid, NotFound, Unavailable
 from accord.core.model.ids import ExecutorName
 from accord.core.model.serialization import Reader, encode

@@ -11,7 +11,7 @@ from typing import IO, Any
 
 import msgspec
 
-from accord.core.grading.checks import score_of
+from accord.core.grading.cases import score_of
 from accord.core.grading.redaction import disclosed
 from accord.core.lifecycle.batch import Batch
 from accord.core.lifecycle.status import (
@@ -26,7 +26,7 @@ from accord.core.lifecycle.status import (
 from accord.core.model.errors import NotFound
 from accord.core.model.failures import failure_of
 from accord.core.model.ids import TaskId, place
-from accord.core.model.replica import Content, Result
+from accord.core.model.result import Content, Result
 from accord.core.model.task import Task
 from accord.ports.blobs import Blobs
 from accord.ports.store import Store

@@ -12,7 +12,8 @@ from accord.core.lifecycle.certificate import MOST, canonical, statement_of, wri
 from accord.core.lifecycle.status import shown_replica, status_of
 from accord.core.model.errors import Invalid, NotFound, TooLarge
 from accord.core.model.ids import TaskId
-from accord.core.model.replica import Content, Phase, Replica, ReplicaState
+from accord.core.model.replica import Phase, Replica, ReplicaState
+from accord.core.model.result import Content
 from accord.core.model.serialization import finite
 from accord.core.model.task import Task, is_secret
 from accord.judicator.context import Shared

@@ -7,8 +7,9 @@ from collections.abc import Callable, Mapping, Sequence
 import msgspec
 
 from accord.core.lifecycle.admission import check_task
+from accord.core.lifecycle.events import CancelRequested, Replayed
 from accord.core.lifecycle.explain import Surroundings, explain, is_stuck, why_stuck
-from accord.core.lifecycle.state_machine import CancelRequested, Origin, Replayed, submitted, unfit
+from accord.core.lifecycle.state_machine import Origin, submitted, unfit
 from accord.core.lifecycle.status import (
     TOTAL_CEILING,
     Groups,
@@ -24,8 +25,9 @@ from accord.core.model.ids import BatchId, TaskId, UserName
 from accord.core.model.limits import Limits
 from accord.core.model.parameters import Axis, Rows, fill
 from accord.core.model.policy import Policy
-from accord.core.model.replica import Content
-from accord.core.model.task import Assimilation, NewTask, Scalar, Task, contents_in
+from accord.core.model.result import Content
+from accord.core.model.spec import Assimilation, contents_in
+from accord.core.model.task import NewTask, Scalar, Task
 from accord.core.scheduling.activity import Backlog, Waiting
 from accord.core.scheduling.matching import Queue
 from accord.judicator.context import Shared

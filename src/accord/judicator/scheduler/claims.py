@@ -17,20 +17,13 @@ from importlib import resources
 import msgspec
 
 from accord.core.grading import compare as texts
-from accord.core.lifecycle.state_machine import Claimed, JudgingClaimed
+from accord.core.lifecycle.events import Claimed, JudgingClaimed
 from accord.core.model import failures
 from accord.core.model.comparison import spec_of
 from accord.core.model.dependencies import whole_spec
 from accord.core.model.ids import Digest, ExecutorName, RegistrationId, TaskId
-from accord.core.model.replica import (
-    Content,
-    ErrorClass,
-    Replica,
-    ReplicaState,
-    content,
-    is_judging,
-    run_number,
-)
+from accord.core.model.replica import Replica, ReplicaState, is_judging, run_number
+from accord.core.model.result import Content, ErrorClass, content
 from accord.core.model.task import Task
 from accord.core.scheduling import reputation as reliability
 from accord.core.scheduling.executor import MOST_AHEAD, Executor

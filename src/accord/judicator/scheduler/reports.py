@@ -16,7 +16,7 @@ from typing import NamedTuple, TypeVar
 import msgspec
 
 from accord import logs
-from accord.core.lifecycle.state_machine import (
+from accord.core.lifecycle.events import (
     Event,
     HandedBack,
     Judged,
@@ -29,19 +29,14 @@ from accord.core.model.comparison import answer_of
 from accord.core.model.errors import NotRegistered, Superseded, Unavailable
 from accord.core.model.ids import ExecutorName, RegistrationId, TaskId
 from accord.core.model.replica import (
-    EMPTY,
-    ErrorClass,
-    Failure,
     Judging,
     JudgingState,
     Outcome,
     ReplicaState,
-    Result,
-    Verdict,
-    content,
     is_judging,
     run_number,
 )
+from accord.core.model.result import EMPTY, ErrorClass, Failure, Result, Verdict, content
 from accord.core.model.serialization import finite
 from accord.core.model.task import Task
 from accord.core.scheduling.executor import Executor

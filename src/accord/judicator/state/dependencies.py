@@ -12,12 +12,13 @@ import msgspec
 
 from accord.core.lifecycle.admission import check_path
 from accord.core.lifecycle.batch import Batch, Counters, end_of_batch, status_of_batch
-from accord.core.lifecycle.state_machine import Awaited, DependencyEnded, EndTold
+from accord.core.lifecycle.events import Awaited, DependencyEnded, EndTold
 from accord.core.lifecycle.status import done, end_of, status_of
 from accord.core.model.dependencies import TELLS, holder, missing, waits
 from accord.core.model.errors import Invalid, NotFound, Unavailable
 from accord.core.model.ids import MOST_ATTEMPTS, BatchId, TaskId, UserName
-from accord.core.model.task import INLINE_STREAM, Dependency, End, NewTask, Task
+from accord.core.model.spec import Dependency
+from accord.core.model.task import INLINE_STREAM, End, NewTask, Task
 from accord.judicator.state.task_updater import Changes, inline_bytes, moved
 from accord.ports.blobs import Blobs
 from accord.ports.store import Store

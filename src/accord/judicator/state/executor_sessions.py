@@ -24,7 +24,7 @@ from accord.core.model.errors import (
 )
 from accord.core.model.ids import ExecutorName, RegistrationId, TaskId, name
 from accord.core.model.serialization import encode
-from accord.core.model.task import ISOLATION_LEVELS
+from accord.core.model.spec import ISOLATION_LEVELS
 from accord.core.scheduling.executor import (
     FASTEST,
     MOST_SLOTS,

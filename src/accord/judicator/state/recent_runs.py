@@ -12,7 +12,8 @@ from operator import attrgetter
 import msgspec
 
 from accord.core.model.ids import ExecutorName
-from accord.core.model.replica import Outcome, Replica, ReplicaState, Verdict
+from accord.core.model.replica import Outcome, Replica, ReplicaState
+from accord.core.model.result import Verdict
 from accord.core.model.task import Task
 from accord.core.scheduling.activity import WINDOW, Activity, Ended, Run, summed
 from accord.core.scheduling.executor import Executor

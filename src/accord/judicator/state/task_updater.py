@@ -12,20 +12,13 @@ import msgspec
 
 from accord import logs
 from accord.core.grading.redaction import disclosed
-from accord.core.lifecycle.state_machine import Assimilated, Event, Reported, decide
+from accord.core.lifecycle.events import Assimilated, Event, Reported
+from accord.core.lifecycle.state_machine import decide
 from accord.core.model.errors import InvalidTransition, NotFound, Unavailable
 from accord.core.model.ids import Digest, ExecutorName, TaskId
 from accord.core.model.policy import Policy
-from accord.core.model.replica import (
-    Content,
-    ErrorClass,
-    Failure,
-    Replica,
-    ReplicaState,
-    Result,
-    Stage,
-    StepResult,
-)
+from accord.core.model.replica import Replica, ReplicaState, Stage
+from accord.core.model.result import Content, ErrorClass, Failure, Result, StepResult
 from accord.core.model.serialization import encode
 from accord.core.model.task import INLINE_DOCUMENT, INLINE_STREAM, Task, inputs, is_secret
 from accord.core.scheduling.reputation import granted

@@ -37,19 +37,10 @@ from accord.core.model.parameters import (
     names_in,
     spelled,
 )
-from accord.core.model.replica import EMPTY, Content
+from accord.core.model.result import EMPTY, Content
 from accord.core.model.serialization import bound, check_bounds
-from accord.core.model.task import (
-    CASES_INLINE,
-    INLINE_STREAM,
-    Assimilation,
-    Labels,
-    Name,
-    NewTask,
-    Scalar,
-    Spec,
-    contents_in,
-)
+from accord.core.model.spec import CASES_INLINE, Assimilation, Labels, Name, Spec, contents_in
+from accord.core.model.task import INLINE_STREAM, NewTask, Scalar
 from accord.gateway.api.intake.task import Intake, converted, no_contents, webhook
 from accord.gateway.api.intake.uploads import PendingBlobs, SubmissionContents
 from accord.gateway.http.errors import placed, within

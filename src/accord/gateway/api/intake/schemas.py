@@ -10,7 +10,7 @@ import msgspec
 from accord.apps.problems.model import Problem, ProblemSubmission
 from accord.config import field_docs
 from accord.core.model.serialization import bounds_of
-from accord.core.model.task import (
+from accord.core.model.spec import (
     Comparator,
     Environment,
     Runnable,

@@ -26,21 +26,20 @@ from accord.core.model.errors import Invalid, NotFound
 from accord.core.model.ids import UserName
 from accord.core.model.languages import Preset, Words, below_top, preset
 from accord.core.model.limits import COMPILE_DEFAULTS, EXECUTE_DEFAULTS, Limits
-from accord.core.model.replica import Content
+from accord.core.model.result import Content
 from accord.core.model.serialization import bounds_of
-from accord.core.model.task import (
+from accord.core.model.spec import (
     CASES_INLINE,
     Answer,
     Assimilation,
     LinesAnswer,
-    NewTask,
     Redundancy,
     Source,
     Spec,
     Step,
     Submission,
-    Task,
 )
+from accord.core.model.task import NewTask, Task
 from accord.gateway.api.intake.uploads import FilePart, PendingBlobs, SubmissionContents, is_content
 from accord.gateway.http.fairness import apart, let_others
 

@@ -23,8 +23,9 @@ from accord.core.lifecycle.admission import check_path, check_paths, tidy_path
 from accord.core.model import ids
 from accord.core.model.errors import Invalid, NotFound, TooLarge, Unavailable
 from accord.core.model.ids import Digest, UserName
-from accord.core.model.replica import Content, content
-from accord.core.model.task import INLINE_DOCUMENT, INLINE_STREAM, Environment, NewTask
+from accord.core.model.result import Content, content
+from accord.core.model.spec import Environment
+from accord.core.model.task import INLINE_DOCUMENT, INLINE_STREAM, NewTask
 from accord.gateway.http.auth import caller, gateway
 from accord.gateway.http.fairness import apart, let_others
 from accord.gateway.http.parsing import LARGEST_DOCUMENT, parse_json

@@ -14,8 +14,9 @@ from werkzeug.wrappers import Response
 from accord.core.model.errors import AccordError, Invalid
 from accord.core.model.languages import by_files, by_suffix
 from accord.core.model.limits import MIB
-from accord.core.model.replica import Content
-from accord.core.model.task import Task, type_of
+from accord.core.model.result import Content
+from accord.core.model.spec import type_of
+from accord.core.model.task import Task
 from accord.gateway.api.intake.uploads import FilePart, part_of
 from accord.gateway.api.responses import read_content
 from accord.gateway.api.tasks import read_to_change, retried

@@ -14,16 +14,10 @@ from accord.core.grading.checks import Asked
 from accord.core.lifecycle import certificate
 from accord.core.lifecycle.status import Reason, reason_of, result_of, shown_replica, shown_step
 from accord.core.model.errors import NotFound
-from accord.core.model.replica import (
-    CaseResult,
-    Content,
-    Replica,
-    Result,
-    StepResult,
-    Validity,
-    Verdict,
-)
-from accord.core.model.task import Case, Task, quorum_of, type_of
+from accord.core.model.replica import Replica, Validity
+from accord.core.model.result import CaseResult, Content, Result, StepResult, Verdict
+from accord.core.model.spec import Case, type_of
+from accord.core.model.task import Task, quorum_of
 from accord.gateway.api.responses import API, cases_of, read_content, task_out, text_of
 from accord.gateway.api.tasks import explained
 from accord.gateway.http.auth import gateway

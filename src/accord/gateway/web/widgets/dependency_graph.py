@@ -11,7 +11,7 @@ from flask import url_for
 from accord.core.lifecycle.batch import BatchView
 from accord.core.model.errors import NotFound
 from accord.core.model.ids import TaskId, member
-from accord.core.model.task import Dependency
+from accord.core.model.spec import Dependency
 from accord.gateway.api import batches, tasks
 from accord.gateway.http.auth import gateway
 

@@ -14,7 +14,7 @@ from flask import Blueprint, Response
 
 from accord.core.lifecycle.status import result_of
 from accord.core.model.errors import NotFound
-from accord.core.model.replica import Content
+from accord.core.model.result import Content
 from accord.core.model.task import Task
 from accord.gateway.api.files import Download, send
 from accord.gateway.api.responses import beginning_of, read_content

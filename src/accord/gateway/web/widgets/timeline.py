@@ -9,7 +9,8 @@ from collections.abc import Iterator, Mapping, Sequence
 
 import msgspec
 
-from accord.core.model.replica import Outcome, Phase, Replica, ReplicaState, Result
+from accord.core.model.replica import Outcome, Phase, Replica, ReplicaState
+from accord.core.model.result import Result
 from accord.core.model.task import Task
 
 _NARROWEST = 0.6
