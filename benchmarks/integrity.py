@@ -1,9 +1,10 @@
 """How many wrong results are accepted, and what it costs: ``python -m benchmarks.integrity``.
 
-A hundred thousand tasks over a thousand simulated executors, some of which err, lie together or
-vanish, under several policies of redundancy. Every task lives by ``accord.core.lifecycle.state_machine``, trust
-by ``accord.core.scheduling.reputation`` and ``accord.core.scheduling.reputation``; simulated are only the executors, the
-choice among those that are idle, and time. The docs (explanation/trust.md) say what is assumed.
+A hundred thousand tasks over a thousand simulated executors, some of which err, lie together or vanish,
+under several policies of redundancy. Every task lives by ``accord.core.lifecycle.state_machine``, trust by
+``accord.core.scheduling.reputation`` and ``accord.core.scheduling.reputation``; simulated are only the
+executors, the choice among those that are idle, and time. The docs (explanation/trust.md) say what is
+assumed.
 
 Figures are of the tasks of the last half, and over all seeds; the whole run stands beside them.
 """

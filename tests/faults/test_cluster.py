@@ -1,7 +1,7 @@
 """Whatever one machine of a cluster suffers, nothing is lost, and work goes on.
 
-``accord.apps.chaos`` brings the harm, waits until new work is done again, heals what it did, and has the whole
-history judged. The time until work flowed again is printed.
+``accord.apps.chaos`` brings the harm, waits until new work is done again, heals what it did, and has the
+whole history judged. The time until work flowed again is printed.
 """
 
 from __future__ import annotations

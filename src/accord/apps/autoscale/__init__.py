@@ -1,0 +1,1 @@
+"""Autoscaling: pools of executors that grow and shrink with the queue."""

@@ -1,0 +1,1 @@
+"""Problems and courses: stored test cases, submissions to them, and scores."""

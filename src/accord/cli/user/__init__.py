@@ -1,0 +1,1 @@
+"""Commands that submit work and read results, over the HTTP API."""

@@ -1,0 +1,1 @@
+"""The SDK's side of problems and courses, including the package formats."""

@@ -1,0 +1,1 @@
+"""Decisions about cluster membership: etcd, the replica set, node identity and join tokens."""

@@ -1,0 +1,1 @@
+"""Test cases, output comparison, checkers and scores."""

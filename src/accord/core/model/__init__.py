@@ -1,0 +1,1 @@
+"""The values that all other packages share: specs, tasks, replicas, results and errors."""

@@ -1,0 +1,1 @@
+"""Which executor gets which replica: matching, fair shares and reputation."""

@@ -1,0 +1,1 @@
+"""What an executor keeps between tasks: inputs, environments and compiled programs."""

@@ -1,0 +1,1 @@
+"""Runs one replica: compile, run the test cases, check the output."""

@@ -1,0 +1,1 @@
+"""What every request passes through: authentication, CSRF checks, parsing, fairness and errors."""

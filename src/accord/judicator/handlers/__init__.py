@@ -1,0 +1,1 @@
+"""Implements the remote calls of gateways and administrators, one handler per subject."""

@@ -1,0 +1,1 @@
+"""BOINC's scheduler: takes the results that executors report and assigns them replicas."""

@@ -1,0 +1,1 @@
+"""State that handlers and daemons share. All of it can be rebuilt from the store."""

@@ -1,0 +1,1 @@
+"""Measures and limits the CPU time, memory and disk space of a sandbox."""

@@ -1,0 +1,1 @@
+"""Everything that runs inside a sandbox. It imports nothing from the host side."""

@@ -1,0 +1,1 @@
+"""Creates sandboxes: bubblewrap or Landlock, mounts and the seccomp filter."""

@@ -1,0 +1,1 @@
+"""Parses and validates submitted tasks, batches and uploads."""

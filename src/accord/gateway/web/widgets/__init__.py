@@ -1,0 +1,1 @@
+"""Charts, diffs and other parts that pages are built from."""
