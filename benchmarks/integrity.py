@@ -27,7 +27,7 @@ import msgspec
 from rich.console import Console
 from rich.table import Table
 
-from accord.core.lifecycle import state_machine as lifecycle
+from accord.core.lifecycle import state_machine
 from accord.core.lifecycle.events import Claimed, Event, Reported, Tick
 from accord.core.model.ids import ExecutorName, RegistrationId, TaskId, UserName
 from accord.core.model.limits import EXECUTE_DEFAULTS
@@ -36,7 +36,7 @@ from accord.core.model.replica import ReplicaState
 from accord.core.model.result import Result, StepResult, Verdict, content
 from accord.core.model.spec import Redundancy, Spec, Step
 from accord.core.model.task import NewTask, Task, quorum_of
-from accord.core.scheduling import reputation as reliability
+from accord.core.scheduling import reputation
 from accord.core.scheduling.matching import occupied
 from accord.core.scheduling.reputation import AuditPolicy, Kind, Lesson, Reliability, TrustPolicy
 
@@ -258,7 +258,7 @@ class Audited(Scheme):
     adaptive = True
 
     def needed(self, record: Reliability, draw: float) -> int:
-        return 1 if reliability.spared(record, self.trust, draw) else 2
+        return 1 if reputation.spared(record, self.trust, draw) else 2
 
 
 # -- audits, asked of many at a time ------------------------------------------------------
@@ -269,7 +269,7 @@ class Audit(msgspec.Struct, frozen=True, kw_only=True):
 
     task: TaskId
     """The task that is asked again."""
-    answers: reliability.Answers = {}
+    answers: reputation.Answers = {}
     """Those of its first replicas, then those of the ones who were asked."""
     waiting: frozenset[ExecutorName] = frozenset()
     """Who was asked and has neither answered nor been lost."""
@@ -299,7 +299,7 @@ def answered(one: Audit, executor: ExecutorName, answer: str | None) -> Audit:
 
 def to_spread(one: Audit, policy: AuditPolicy) -> bool:
     """Whether the first round is in, and calls for asking all."""
-    return not one.waiting and not one.spread and reliability.erred_together(one.answers, policy)
+    return not one.waiting and not one.spread and reputation.erred_together(one.answers, policy)
 
 
 # -- one run ------------------------------------------------------------------------------
@@ -381,7 +381,7 @@ class Simulation:
     def add(self, question: int, asked_for: TaskId | None = None) -> Job:
         id_ = TaskId(f"t{question}" if asked_for is None else f"a{self.count}-{len(self.jobs)}")
         new = self.new if asked_for is None else self.question
-        task = lifecycle.submitted(new, id_, self.now, self.policy)
+        task = state_machine.submitted(new, id_, self.now, self.policy)
         job = self.jobs[id_] = Job(task, question, self.now, asked_for)
         if asked_for is None:
             self.portion(job).tasks += 1
@@ -396,12 +396,12 @@ class Simulation:
     def change(self, job: Job, event: Event) -> bool:
         """One event, by the core; then what follows from it."""
         before = job.task
-        decision = lifecycle.decide(before, event, self.now, self.policy)
+        decision = state_machine.decide(before, event, self.now, self.policy)
         if decision.refused:
             return False
         job.task = decision.task
         if job.audit is None:
-            for lesson in reliability.lessons(before, job.task):
+            for lesson in reputation.lessons(before, job.task):
                 self.learn(job, lesson)
             self.offer_all(job)
             if job.task.done_time is not None and before.done_time is None:
@@ -449,7 +449,7 @@ class Simulation:
         record, task = self.records[name], self.jobs[id_].task
         if self.scheme.bars(record) or occupied(task, name, self.workers[name].owner):
             return False
-        room = reliability.room(record, self.scheme.trust, self.now, slots=1, running=0)
+        room = reputation.room(record, self.scheme.trust, self.now, slots=1, running=0)
         return room > 0
 
     def send(self, name: ExecutorName, id_: TaskId, number: int) -> None:
@@ -467,7 +467,7 @@ class Simulation:
             return
         self.portion(job).replicas += 1
         self.take_idle(name)
-        self.records[name] = reliability.after_sent(self.records[name], self.now)
+        self.records[name] = reputation.after_sent(self.records[name], self.now)
         if 1 < quorum < self.scheme.quorum:
             target = max(quorum, job.task.target_replicas)  # disagreement may have raised it
             job.task = alter(job.task, quorum=quorum, target_replicas=target)
@@ -533,8 +533,8 @@ class Simulation:
 
     def learn(self, job: Job, lesson: Lesson) -> None:
         record, trust = self.records[lesson.executor], self.scheme.trust
-        self.records[lesson.executor] = reliability.learnt(record, lesson, trust, self.now)
-        if lesson.kind is Kind.INVALID and reliability.proven(record, trust):
+        self.records[lesson.executor] = reputation.learnt(record, lesson, trust, self.now)
+        if lesson.kind is Kind.INVALID and reputation.proven(record, trust):
             self.open_audit(job, lesson.executor, record.checked)
 
     # audits
@@ -585,24 +585,22 @@ class Simulation:
     def judge(self, id_: TaskId, names: Iterable[ExecutorName]) -> None:
         """Those who were asked pass a check, or are caught."""
         assert self.scheme.audits is not None
-        found = reliability.findings(self.audits[id_].answers, self.scheme.audits)
+        found = reputation.findings(self.audits[id_].answers, self.scheme.audits)
         trust = self.scheme.trust
         for name in sorted(names):
             record = self.records[name]
             if name in found.right:
-                self.records[name] = reliability.after_valid(
-                    record, turnaround=RUN, replicated=True
-                )
+                self.records[name] = reputation.after_valid(record, turnaround=RUN, replicated=True)
             elif name in found.wrong:
-                self.records[name] = reliability.after_invalid(record, trust, self.now)
+                self.records[name] = reputation.after_invalid(record, trust, self.now)
 
     def acquit(self, id_: TaskId) -> None:
         """Whoever was outvoted at first, but is right by the audit, is trusted as before."""
         assert self.scheme.audits is not None
         name, checked = self.original[id_]
-        found = reliability.findings(self.audits[id_].answers, self.scheme.audits)
+        found = reputation.findings(self.audits[id_].answers, self.scheme.audits)
         if name in found.right or found.truth is None:
-            self.records[name] = reliability.acquitted(self.records[name], checked)
+            self.records[name] = reputation.acquitted(self.records[name], checked)
 
 
 def new_task(redundancy: Redundancy) -> NewTask:

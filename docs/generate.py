@@ -21,7 +21,7 @@ from accord.cli import settings
 from accord.core.model import errors, failures, languages, limits
 from accord.entrypoints.cli import app
 from accord.gateway.api.intake.schemas import schemas
-from accord.metrics import catalog as metrics
+from accord.metrics import catalog
 
 DOCS = Path(__file__).parent
 SAMPLE = DOCS / "reference" / "accord.toml"
@@ -121,7 +121,7 @@ def presets() -> str:
 def metric_names() -> str:
     """Every metric, by who offers it."""
     parts = []
-    for source, found in itertools.groupby(metrics.METRICS, lambda one: one.source):
+    for source, found in itertools.groupby(catalog.METRICS, lambda one: one.source):
         rows = [
             [f"`{m.name}`", m.kind.value, " ".join(f"`{label}`" for label in m.labels), m.help]
             for m in found

@@ -14,7 +14,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from accord.boot import pidfile as pids
+from accord.boot import pidfile
 from accord.boot.data_dir import Layout
 from accord.boot.pidfile import identify
 from accord.boot.process import RotatingLog
@@ -51,7 +51,7 @@ def boot(layout, tmp_path, said):
 
 
 def gone(number: int) -> bool:
-    return pids.identify(number) is None
+    return pidfile.identify(number) is None
 
 
 def test_services_start_in_the_order_of_their_needs_and_stop_in_reverse(boot, tmp_path):
@@ -282,19 +282,19 @@ def test_a_log_does_not_grow_without_end(tmp_path):
 
 
 def test_a_pid_that_came_back_is_not_taken_for_the_service():
-    mine = pids.identify(os.getpid())
+    mine = pidfile.identify(os.getpid())
     assert mine is not None
-    assert pids.alive(mine)
-    assert not pids.alive(msgspec.structs.replace(mine, start=mine.start - 1))
-    assert not pids.send(msgspec.structs.replace(mine, boot="another"), signal.SIGKILL)
+    assert pidfile.alive(mine)
+    assert not pidfile.alive(msgspec.structs.replace(mine, start=mine.start - 1))
+    assert not pidfile.send(msgspec.structs.replace(mine, boot="another"), signal.SIGKILL)
 
 
 @pytest.mark.parametrize("text", [b"", b"12", b"{}", b'{"pid": "x"}', b"\xff"])
 def test_an_unreadable_pid_file_names_nobody(tmp_path, text):
     path = tmp_path / "x.pid"
     path.write_bytes(text)
-    assert pids.PidFile(path).read() is None
-    assert pids.PidFile(path).running() is None
+    assert pidfile.PidFile(path).read() is None
+    assert pidfile.PidFile(path).running() is None
 
 
 SLEEPER = """

@@ -19,7 +19,7 @@ from accord.apps.chaos.network import Network, missing, run
 from accord.cli.admin.launcher import free_ports
 from accord.cli.connection import answers
 from accord.client import Client, spec
-from accord.core.cluster import join_token as joining
+from accord.core.cluster import join_token
 from tests.support.platforms import RunningPlatform, clean_env
 from tests.support.waiting import until
 
@@ -105,7 +105,7 @@ def laptop(
 
 def address_in(token: str) -> tuple[str, str]:
     """Return the host and the port to which a join token leads."""
-    host, _, port = joining.read(token).judicators[0].rpartition(":")
+    host, _, port = join_token.read(token).judicators[0].rpartition(":")
     return host, port
 
 

@@ -22,9 +22,8 @@ import pytest
 from accord.cli import progress
 from accord.cli.errors import CliError
 from accord.cli.progress import PlainLines, ProgressState
-from accord.cli.user import map as mapping
 from accord.cli.user.batch_params import check_used, finishing, parameters, template
-from accord.cli.user.map import Arguments, Flight, MapJob, filled, job_task, maker, tagged
+from accord.cli.user.map import Arguments, Flight, MapJob, filled, guarded, job_task, maker, tagged
 from accord.client import AccordClientError, Batch, Client, Unreachable, spec
 from accord.core.model.parameters import Range
 from tests.support.clock import FakeClock
@@ -580,7 +579,7 @@ def test_the_exit_code_of_map_is_bounded_as_in_parallel():
             return self.failed
 
     for failed, code in [(0, 0), (3, 3), (100, 100), (101, 101), (5000, 101)]:
-        found = mapping.guarded(Ran(failed), None, Arguments([]), progress.Display())  # type: ignore[arg-type]
+        found = guarded(Ran(failed), None, Arguments([]), progress.Display())  # type: ignore[arg-type]
         assert found == code
 
 

@@ -12,13 +12,13 @@ import sys
 import msgspec
 import pytest
 
-from accord.cli import errors as failure
+from accord.cli import errors
 from accord.core.lifecycle.certificate import canonical, fingerprint, statement_of, to_pem, written
 from accord.core.lifecycle.validator import validate
 from accord.core.model.policy import Policy
 from accord.core.model.result import Verdict, content
 from accord.core.model.spec import NumbersComparator
-from accord.entrypoints import cli as app
+from accord.entrypoints import cli
 from accord.judicator.signing import StoreSigner
 from tests.support.builders import NOW, a_result, a_task, a_task_of, over
 from tests.support.clock import FakeClock
@@ -69,7 +69,7 @@ def verify(folder, monkeypatch, capsys):
 
     def call(*argv):
         monkeypatch.setattr(sys, "argv", ["accord", "verify", *argv])
-        code = failure.guarded(app.run)
+        code = errors.guarded(cli.run)
         return code, *capsys.readouterr()
 
     return call

@@ -17,8 +17,7 @@ from examples.run import ClientExample, ExpectLines, load_examples, of_client
 
 from accord import __version__
 from accord.apps.problems.course_handler import CourseBook
-from accord.cli import connection as target
-from accord.cli import errors as failure
+from accord.cli import connection, errors
 from accord.cli.admin.launcher import free_ports
 from accord.cli.admin.users import new_token
 from accord.cli.errors import CliError
@@ -28,7 +27,7 @@ from accord.cli.user.tasks import agreement, await_, replica_row
 from accord.client import Client, Executor, Task, Unauthenticated
 from accord.core.model.ids import UserName
 from accord.core.model.user import Role
-from accord.entrypoints import cli as app
+from accord.entrypoints import cli
 from tests.support.clock import FakeClock, FakeIds
 from tests.support.memory import MemoryStore
 
@@ -44,7 +43,7 @@ def accord(monkeypatch, capsys, tmp_path):
 
     def call(*argv):
         monkeypatch.setattr(sys, "argv", ["accord", *argv])
-        code = failure.guarded(app.run)
+        code = errors.guarded(cli.run)
         return code, *capsys.readouterr()
 
     return call
@@ -102,7 +101,7 @@ def test_an_unexpected_error_is_one_line_that_says_where_the_details_are(
     def broken():
         raise ZeroDivisionError("by zero")
 
-    monkeypatch.setattr(app, "with_only", lambda _: lambda **_: broken())
+    monkeypatch.setattr(cli, "with_only", lambda _: lambda **_: broken())
     code, out, err = accord("list")
     assert (code, out, err.count("\n")) == (1, "", 1)
     log = tmp_path / "state" / "accord" / "cli.log"
@@ -114,7 +113,7 @@ def test_another_users_data_directory_is_refused_with_what_to_do(monkeypatch, ac
     def others(**_):
         raise PermissionError(13, "Permission denied", "/data/run")
 
-    monkeypatch.setattr(app, "with_only", lambda _: others)
+    monkeypatch.setattr(cli, "with_only", lambda _: others)
     code, out, err = accord("list")
     assert (code, out) == (1, "")
     assert err.startswith("accord: /data/run: Permission denied. Run this as the user who owns it")
@@ -124,7 +123,7 @@ def test_ctrl_c_is_no_error_message(monkeypatch, accord):
     def interrupted(**_):
         raise KeyboardInterrupt
 
-    monkeypatch.setattr(app, "with_only", lambda _: interrupted)
+    monkeypatch.setattr(cli, "with_only", lambda _: interrupted)
     assert accord("list") == (130, "", "")
 
 
@@ -323,7 +322,7 @@ def test_an_example_that_is_a_client_prints_what_it_must_or_says_why_it_cannot(
 def test_a_container_that_cannot_keep_a_token_prints_none(
     accord, monkeypatch, variable, code, told
 ):
-    monkeypatch.setattr(target, "STARTING", 0.0)
+    monkeypatch.setattr(connection, "STARTING", 0.0)
     monkeypatch.setenv(f"ACCORD_{variable}", "/srv/given")
     ended, out, err = accord("token", "create", "--user", "ada")
     assert (ended, out) == (code, "")
@@ -429,7 +428,7 @@ def test_an_executor_is_steered_in_one_way(accord):
 
 
 def test_where_a_token_is_wanted_its_two_ways_are_told(capsys):
-    assert failure.report(Unauthenticated("A valid token is needed.")) == 1
+    assert errors.report(Unauthenticated("A valid token is needed.")) == 1
     err = capsys.readouterr().err
     assert "ACCORD_TOKEN" in err
     assert "--token" in err

@@ -8,10 +8,10 @@ from itertools import count
 
 import pytest
 
-from accord.cli.admin import local_cluster as local
+from accord.cli.admin import local_cluster
 from accord.cli.admin.join_tokens import write_tokens
 from accord.cli.admin.local_cluster import Cluster
-from accord.core.cluster import join_token as joining
+from accord.core.cluster import join_token
 from accord.core.model.errors import Invalid
 from accord.tls.authority import make_authority
 
@@ -23,7 +23,7 @@ def test_no_two_nodes_are_given_one_port_though_none_runs(tmp_path, monkeypatch)
         first = 19000 + next(calls) // 3  # what nobody listens on yet is offered again
         return [first + n for n in range(number)]
 
-    monkeypatch.setattr(local, "free_ports", free_ports)
+    monkeypatch.setattr(local_cluster, "free_ports", free_ports)
     cluster = Cluster(tmp_path / "cluster")
     cluster.found({"judicator": 1, "executor": 2, "gateway": 2}, 19003, None)
     cluster.add("judicator", 0, None)
@@ -69,4 +69,4 @@ def test_a_token_s_file_that_could_not_be_written_is_written_the_next_time(tmp_p
     make_authority(tmp_path / "node", 0.0)
     write_tokens(tmp_path / "node", tmp_path / "tokens")
     for role in ("executor", "gateway"):
-        assert joining.read((tmp_path / "tokens" / role).read_text()).role == role
+        assert join_token.read((tmp_path / "tokens" / role).read_text()).role == role

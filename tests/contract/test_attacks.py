@@ -25,8 +25,7 @@ from accord.core.model.limits import MIB
 from accord.ports.sandbox import Command
 from accord.sandbox import selftest
 from accord.sandbox.guest.attacks import ATTACKS, ROOTS
-from accord.sandbox.launch import code_bundle, seccomp
-from accord.sandbox.launch import mounts as layout
+from accord.sandbox.launch import code_bundle, mounts, seccomp
 from accord.sandbox.linux import LinuxSandbox
 from tests.conformance.sandbox_suite import (
     LIMITS,
@@ -129,17 +128,17 @@ def shared_memory_of_the_host(disk):
     return [*layout_scratch(disk), "--ro-bind", "/dev/shm", "/dev/shm"]
 
 
-layout_isolation, layout_scratch = layout.isolation, layout.scratch
+layout_isolation, layout_scratch = mounts.isolation, mounts.scratch
 shipping_source = code_bundle._source
 
 
 @pytest.mark.parametrize(
     ("module", "name", "broken", "found"),
     [
-        (layout, "isolation", with_network, ["connect to a port", "an abstract local socket"]),
+        (mounts, "isolation", with_network, ["connect to a port", "an abstract local socket"]),
         (seccomp, "program", nothing_filtered, ["by netlink", "change the limits"]),
         (code_bundle, "_source", not_hidden, ["read the environment"]),
-        (layout, "scratch", shared_memory_of_the_host, ["read a file of the machine"]),
+        (mounts, "scratch", shared_memory_of_the_host, ["read a file of the machine"]),
         (
             selftest,
             "_LIMITS",

@@ -20,8 +20,7 @@ from accord.sandbox.accounting import cgroup
 from accord.sandbox.accounting.procfs import descendants, niceness
 from accord.sandbox.diagnose import HostFacts, better_accounting, better_boxes, diagnose, look
 from accord.sandbox.guest import attacks
-from accord.sandbox.launch import backends as box_kinds
-from accord.sandbox.launch import landlock as landlock_launch
+from accord.sandbox.launch import backends, landlock
 from accord.sandbox.launch.bwrap import BwrapLauncher
 from accord.sandbox.linux import LinuxSandbox
 from accord.sandbox.pool import gone
@@ -32,10 +31,10 @@ pytestmark = [pytest.mark.box, pytest.mark.timeout(300)]
 
 FIRST_UID = 250_000
 needs_landlock = pytest.mark.skipif(
-    landlock_launch.landlock_version() < landlock_launch.OLDEST_LANDLOCK,
+    landlock.landlock_version() < landlock.OLDEST_LANDLOCK,
     reason="this kernel has no such Landlock",
 )
-needs_root = pytest.mark.skipif(not box_kinds.may_mount(), reason="it takes root that may mount")
+needs_root = pytest.mark.skipif(not backends.may_mount(), reason="it takes root that may mount")
 
 
 def make(**settings):
@@ -84,15 +83,15 @@ def test_root_needs_no_user_namespaces(no_user_namespaces):
 
 @needs_landlock
 def test_without_any_namespace_it_is_landlock(no_user_namespaces, monkeypatch):
-    monkeypatch.setattr(box_kinds, "may_mount", lambda: False)
+    monkeypatch.setattr(backends, "may_mount", lambda: False)
     isolation, kind, missed = reached()
     assert (kind, isolation.level) == ("landlock", "landlock")
     assert "SYS_ADMIN" in missed["bwrap-root"]
 
 
 def test_nothing_is_run_where_no_kind_can_be_had(no_user_namespaces, monkeypatch):
-    monkeypatch.setattr(box_kinds, "may_mount", lambda: False)
-    monkeypatch.setattr(landlock_launch, "landlock_version", lambda: 3)
+    monkeypatch.setattr(backends, "may_mount", lambda: False)
+    monkeypatch.setattr(landlock, "landlock_version", lambda: 3)
     made = make()
     try:
         with pytest.raises(
@@ -256,10 +255,8 @@ def test_a_killed_executor_takes_its_boxes_along(scratch):
 
 @needs_landlock
 def test_a_hole_in_the_rules_is_found(monkeypatch):
-    rules = landlock_launch._rules
-    monkeypatch.setattr(
-        landlock_launch, "_rules", lambda *a, **more: [*rules(*a, **more), "write:/"]
-    )
+    rules = landlock._rules
+    monkeypatch.setattr(landlock, "_rules", lambda *a, **more: [*rules(*a, **more), "write:/"])
     made = make(kind="landlock")
     try:
         with pytest.raises(SandboxError, match=r"not safe.*read a file of the machine"):
@@ -559,7 +556,7 @@ def test_how_to_have_memory_counted_is_told(machine, command):
 
 @needs_landlock
 def test_the_doctor_tells_of_a_machine_like_ubuntu(no_user_namespaces, monkeypatch):
-    monkeypatch.setattr(box_kinds, "may_mount", lambda: False)
+    monkeypatch.setattr(backends, "may_mount", lambda: False)
     monkeypatch.setattr("accord.sandbox.diagnose.look", lambda: UBUNTU)
     found = diagnose(SandboxSettings(), SystemClock(), FIRST_UID)
     text = "\n".join(f"{finding.what} {finding.detail} {finding.remedy}" for finding in found)
@@ -569,8 +566,8 @@ def test_the_doctor_tells_of_a_machine_like_ubuntu(no_user_namespaces, monkeypat
 
 
 def test_the_doctor_tells_what_to_do_where_there_is_no_box(no_user_namespaces, monkeypatch):
-    monkeypatch.setattr(box_kinds, "may_mount", lambda: False)
-    monkeypatch.setattr(landlock_launch, "landlock_version", lambda: 0)
+    monkeypatch.setattr(backends, "may_mount", lambda: False)
+    monkeypatch.setattr(landlock, "landlock_version", lambda: 0)
     monkeypatch.setattr("accord.sandbox.diagnose.look", lambda: HostFacts(container="Docker"))
     found = diagnose(SandboxSettings(), SystemClock(), FIRST_UID)
     assert [finding.what for finding in found if not finding.ok] == ["box"]
@@ -582,7 +579,7 @@ def test_the_doctor_tells_what_to_do_where_there_is_no_box(no_user_namespaces, m
 def test_this_machine_is_looked_at():
     found = look()
     assert found.root == (os.geteuid() == 0)
-    assert found.landlock == landlock_launch.landlock_version()
+    assert found.landlock == landlock.landlock_version()
 
 
 _NEIGHBOUR = """

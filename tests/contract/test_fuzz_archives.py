@@ -18,7 +18,7 @@ from pathlib import Path
 
 import pytest
 
-from accord.sandbox.guest import unzip as archive
+from accord.sandbox.guest import unzip
 from accord.sandbox.guest.safe_paths import Folder
 from accord.sandbox.guest.unzip import BadArchive, Caps
 from tests.contract.wild_archives import wild_archive
@@ -51,7 +51,7 @@ class Place:
         folder = os.open(self.into, os.O_RDONLY)
         try:
             os.write(fd, raw)
-            archive.unpack(fd, Folder(folder), caps)
+            unzip.unpack(fd, Folder(folder), caps)
         except BadArchive as error:
             return str(error)
         finally:

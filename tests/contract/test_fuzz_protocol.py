@@ -22,12 +22,11 @@ from accord.clock import SystemClock
 from accord.core.model.errors import Invalid, SandboxError
 from accord.core.model.limits import Limits
 from accord.ports.sandbox import Box, Command, Kept
-from accord.sandbox import command as command_run
-from accord.sandbox import linux as boxes
+from accord.sandbox import command, linux
 from accord.sandbox.guest import frames
 from accord.sandbox.guest.frames import ConnectionBroken
 from accord.sandbox.guest.safe_paths import LISTED
-from accord.sandbox.launch import bwrap as launch
+from accord.sandbox.launch import bwrap
 from accord.sandbox.launch.backends import USER_NAMESPACE
 from accord.sandbox.linux import LinuxBox, LinuxSandbox
 from tests.conformance.sandbox_suite import DISK, PATH, bash, execute, opened, python
@@ -77,9 +76,9 @@ def said(chance: Random, end: frames.FrameSocket, *usual: bytes, fds: tuple[int,
 @pytest.fixture
 def hurried(monkeypatch: pytest.MonkeyPatch) -> None:
     """An executor that does not wait for long."""
-    monkeypatch.setattr(boxes, "_ANSWER_TIMEOUT", 0.1)
-    monkeypatch.setattr(command_run, "_START_TIMEOUT", 0.1)
-    monkeypatch.setattr(command_run, "_DEATH_TIMEOUT", 0.1)
+    monkeypatch.setattr(linux, "_ANSWER_TIMEOUT", 0.1)
+    monkeypatch.setattr(command, "_START_TIMEOUT", 0.1)
+    monkeypatch.setattr(command, "_DEATH_TIMEOUT", 0.1)
 
 
 class Descriptors:
@@ -207,7 +206,7 @@ def test_a_list_without_an_end_fills_no_memory():
 
 
 def test_an_answer_that_dribbles_holds_up_nobody(monkeypatch):
-    monkeypatch.setattr(boxes, "_ANSWER_TIMEOUT", 0.3)
+    monkeypatch.setattr(linux, "_ANSWER_TIMEOUT", 0.3)
     liar, stop = Liar(), threading.Event()
 
     def lie() -> None:
@@ -363,7 +362,7 @@ def test_a_program_may_do_what_it_likes_with_its_own(what, sandbox):
 @pytest.fixture(scope="module")
 def by_fork() -> Iterator[LinuxSandbox]:
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(launch, "native_library", lambda: None)
+        patch.setattr(bwrap, "native_library", lambda: None)
         made = LinuxSandbox(SETTINGS, SystemClock(), FIRST_UID + 10)
     yield made
     made.close()
@@ -417,7 +416,7 @@ PRETENDERS = {
 @pytest.mark.box
 @pytest.mark.parametrize("what", PRETENDERS)
 def test_a_program_that_is_no_bubblewrap_is_an_error(what, tmp_path, monkeypatch):
-    monkeypatch.setattr(launch, "_HELLO_TIMEOUT", 1.0)
+    monkeypatch.setattr(bwrap, "_HELLO_TIMEOUT", 1.0)
     program = tmp_path / "bwrap"
     program.write_text(
         f"#!/bin/bash\n{PRETENDERS[what]} 2>/dev/null\n".replace(">&2 2>/dev/null", ">&2")

@@ -10,7 +10,7 @@ import pytest
 
 from accord.clock import SystemClock
 from accord.config import SandboxSettings
-from accord.core.grading import checks as checking
+from accord.core.grading import checks
 from accord.core.grading.cases import score_of
 from accord.core.lifecycle.status import Status, reason_of, status_of
 from accord.core.model.languages import PRESETS
@@ -112,7 +112,7 @@ def test_an_output_of_another_form_is_a_format_error_that_says_where(
 
 
 def test_a_pattern_that_never_ends_is_stopped_and_is_its_authors_fault(platform, monkeypatch):
-    monkeypatch.setattr(checking, "SECONDS", 0.5)
+    monkeypatch.setattr(checks, "SECONDS", 0.5)
     check = a_check("regex", pattern="(a|a)*b")
     task = platform.done(platform.add(spec=prints("a" * 60, check)))
     assert status_of(task) is Status.FAILED

@@ -16,7 +16,7 @@ import pytest
 from accord.boot.enrollment import NodeCertificate
 from accord.clock import SystemIds
 from accord.config import NodeSettings, Settings
-from accord.core.cluster import join_token as joining
+from accord.core.cluster import join_token
 from accord.core.cluster.join_token import JoinToken
 from accord.core.cluster.node_identity import Peer
 from accord.core.model.errors import (
@@ -244,7 +244,7 @@ def test_a_token_that_does_not_fit_is_refused(
 
 def test_a_token_that_was_revoked_lets_nobody_in(cluster: Running) -> None:
     token = cluster.token(reusable=True)
-    cluster.roll.end(joining.read(token))
+    cluster.roll.end(join_token.read(token))
     with pytest.raises(Forbidden, match="was revoked"):
         cluster.start("too-late", token)
 
@@ -430,7 +430,7 @@ def test_what_was_used_or_revoked_is_known_for_longer_than_clocks_differ(
         return lease
 
     monkeypatch.setattr(cluster.etcd, "grant", noted)
-    token = joining.read(cluster.token(lasting=60.0))
+    token = join_token.read(cluster.token(lasting=60.0))
     cluster.roll.redeem(token, "k")
     cluster.roll.end(token)
     assert min(leases.values()) > DAY

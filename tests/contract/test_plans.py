@@ -13,10 +13,9 @@ from accord.core.lifecycle.batch import BatchQuery
 from accord.core.lifecycle.status import Page, Query, Status, index_of
 from accord.core.model.ids import UserName, member
 from accord.stores.common import CounterChanges, next_version
-from accord.stores.sqlite import accounts, batches, output, queues, rows
-from accord.stores.sqlite import queues as classes
-from accord.stores.sqlite import search as listing
+from accord.stores.sqlite import accounts, batches, output, queues, rows, search
 from accord.stores.sqlite.database import connect, migrate, migrations
+from accord.stores.sqlite.queues import CLEAR, queue_number
 from tests.support.clock import FakeClock
 from tests.support.samples import START, batch, batch_id, running, succeeded, task, task_id
 
@@ -33,7 +32,7 @@ def db(tmp_path_factory):
     numbers: dict[str, int] = {}
 
     def class_of(key):
-        return numbers.setdefault(key, classes.queue_number(db, key))
+        return numbers.setdefault(key, queue_number(db, key))
 
     tasks = [task(n, priority=n % 7, labels={"app": str(n % 3)}) for n in range(2000)]
     tasks += [task(n, replicas=(running(f"e{n % 50}"),)) for n in range(2000, 2200)]
@@ -70,7 +69,7 @@ QUEUES: dict[str, tuple[str, list[object]]] = {
     "get": (queues.GET, [json.dumps([task_id(1)])]),
     "class": (queues.CLASS, ["x"]),
     "key": (queues.KEY, [1]),
-    "clear classes": (classes.CLEAR, ["[1]"]),
+    "clear classes": (CLEAR, ["[1]"]),
     "head": (queues.HEAD, [1]),
     "queued": (queues.QUEUED, ["x", queues.LAST, 5]),
     "ready": (queues.READY, ["x", "[]", 5]),
@@ -92,7 +91,7 @@ QUEUES: dict[str, tuple[str, list[object]]] = {
     "token by id": (accounts.TOKEN_BY_ID, ["x"]),
     "output pieces": (output.PIECES, ["t", 0, "stdout", "t", 0, "stdout", 5, 9]),
     "output sizes": (output.SIZES, ["t", 0]),
-    "counts of a user": (listing.COUNTS_OF_USER, ["alice"]),
+    "counts of a user": (search.COUNTS_OF_USER, ["alice"]),
     "batches": (batches.GET, [json.dumps([ONE, batch_id(2)])]),
     "due batches": (batches.DUE, ["", 5]),
     "stale batches": (batches.STALE, [START + 9, 5]),
@@ -189,16 +188,16 @@ def test_every_list_walks_an_index_in_its_order(db, compiling):
     for filters in itertools.product([False, True], repeat=len(FILTERS)):
         chosen = {name: FILTERS[name] for name in itertools.compress(FILTERS, filters)}
         query = msgspec.convert(chosen, Query)
-        for walk in listing.walks_of(query, shown):
+        for walk in search.walks_of(query, shown):
             by_ids = "tasks_id" in walk.rows and "labels" not in walk.rows
-            assert_indexed(db, *listing.page_of(walk, query), may_sort=by_ids)
-            assert_indexed(db, *listing.total_of(walk), may_sort=by_ids)
+            assert_indexed(db, *search.page_of(walk, query), may_sort=by_ids)
+            assert_indexed(db, *search.total_of(walk), may_sort=by_ids)
 
 
 @pytest.mark.parametrize("filters", [{}, {"status": (Status.SUCCESS,)}, {"text": "x"}])
 def test_the_slowest_of_a_batch_come_from_an_index_in_its_order(db, filters):
     query = Query(batch=ONE, slowest_first=True, **filters)
-    page = listing.page_of(listing.slowest(query), query)
+    page = search.page_of(search.slowest(query), query)
     assert_indexed(db, *page)
     assert any("tasks_slow (batch=?" in step for step in plan(db, *page))
 
@@ -207,8 +206,8 @@ def test_a_page_of_a_batch_walks_the_batch(db):
     for status in [(), (Status.PENDING,)]:
         for cursor in [None, member(ONE, 500)]:
             query = Query(batch=ONE, status=status, cursor=cursor, limit=5)
-            (walk,) = listing.walks_of(query, {})
-            page = listing.page_of(walk, query)
+            (walk,) = search.walks_of(query, {})
+            page = search.page_of(walk, query)
             assert steps(db, lambda page=page: db.execute(*page).fetchall()) < FEW
 
 
@@ -216,7 +215,7 @@ def test_a_page_of_a_batch_walks_the_batch(db):
 def test_the_total_of_a_batch_comes_from_its_counters(db, status):
     query = Query(batch=ONE, status=status, limit=5)
     pages: list[Page] = []
-    assert steps(db, lambda: pages.append(listing.page(db, query, {}))) < FEW
+    assert steps(db, lambda: pages.append(search.page(db, query, {}))) < FEW
     assert (pages[0].total, len(pages[0].items)) == (2000, 5)
 
 
@@ -247,7 +246,7 @@ def test_an_update_finds_its_rows_by_id(db):
 
 @pytest.mark.parametrize("whose", [None, UserName("alice")])
 def test_scores_are_read_from_their_index_alone(db, whose):
-    query = listing.attempts_of(ScoresQuery(problems=(), user=whose))
+    query = search.attempts_of(ScoresQuery(problems=(), user=whose))
     values = ["[]"] if whose is None else ["[]", whose]
     assert_indexed(db, query, values)
     assert any("COVERING INDEX tasks_problem" in step for step in plan(db, query, values))
@@ -276,5 +275,5 @@ def test_a_list_reads_no_page_of_a_document(db):
 
 @pytest.mark.parametrize("user", [None, UserName("alice")])
 def test_dead_letters_are_grouped_by_their_index_alone(db, user):
-    steps = plan(db, *listing.groups_of(user, 10))
+    steps = plan(db, *search.groups_of(user, 10))
     assert any("USING COVERING INDEX tasks_dead" in step for step in steps), steps

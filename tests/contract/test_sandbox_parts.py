@@ -29,9 +29,7 @@ from accord.ports.sandbox import Command
 from accord.sandbox.accounting import cgroup
 from accord.sandbox.accounting import disk as disk_usage
 from accord.sandbox.accounting.procfs import ProcAccounting, Processors
-from accord.sandbox.guest import frames
-from accord.sandbox.guest import safe_paths as paths
-from accord.sandbox.guest import unzip as archive
+from accord.sandbox.guest import frames, safe_paths, unzip
 from accord.sandbox.guest.frames import ConnectionBroken, FrameSocket
 from accord.sandbox.guest.seccomp_supervisor import SUPERVISED_CALLS
 from accord.sandbox.launch import seccomp
@@ -233,13 +231,13 @@ def test_only_regular_files_are_opened_and_never_through_a_link(tmp_path):
     (tmp_path / "round").symlink_to(tmp_path / "folder")
     (tmp_path / "folder" / "inner").write_bytes(b"x")
     os.mkfifo(tmp_path / "pipe")
-    folder = paths.Folder(os.open(tmp_path, os.O_RDONLY))
+    folder = safe_paths.Folder(os.open(tmp_path, os.O_RDONLY))
     try:
         fd, size = folder.open([b"good"])
         os.close(fd)
         assert size == 2
         for name in (b"link", b"folder", b"pipe", b"missing", b"round/inner"):
-            with pytest.raises(paths.BadPath):
+            with pytest.raises(safe_paths.BadPath):
                 folder.open(name.split(b"/"))
     finally:
         os.close(folder.fd)
@@ -258,9 +256,9 @@ def test_what_zipfile_writes_is_read(tmp_path):
         made.mkdir("empty")
     out = tmp_path / "out"
     out.mkdir()
-    folder = paths.Folder(os.open(out, os.O_RDONLY))
+    folder = safe_paths.Folder(os.open(out, os.O_RDONLY))
     with target.open("rb") as file:
-        archive.unpack(file.fileno(), folder, archive.Caps(MIB, 10, 8))
+        unzip.unpack(file.fileno(), folder, unzip.Caps(MIB, 10, 8))
     os.close(folder.fd)
     assert (out / "a" / "b").read_bytes() == b"1" * 1000
     assert (out / "empty").is_dir()
@@ -274,11 +272,11 @@ def unpacked(tmp_path):
         packed = tmp_path / "x.zip"
         packed.write_bytes(zipped(files))
         out = Path(tempfile.mkdtemp(dir=tmp_path))
-        folder = paths.Folder(os.open(out, os.O_RDONLY))
-        program = archive.Program(file, suffixes)
+        folder = safe_paths.Folder(os.open(out, os.O_RDONLY))
+        program = unzip.Program(file, suffixes)
         try:
             with packed.open("rb") as opened:
-                archive.unpack(opened.fileno(), folder, archive.Caps(MIB, 100, 8), program)
+                unzip.unpack(opened.fileno(), folder, unzip.Caps(MIB, 100, 8), program)
         finally:
             os.close(folder.fd)
         return {str(p.relative_to(out)): p for p in out.rglob("*") if p.is_file()}
@@ -309,7 +307,7 @@ def test_the_one_folder_that_has_a_whole_program_is_left_out(unpacked, files, ex
 
 
 def test_a_program_without_its_file_is_refused_with_what_is_there(unpacked):
-    with pytest.raises(archive.Lacks, match=r"^app/other\.py, b\.txt$"):
+    with pytest.raises(unzip.Lacks, match=r"^app/other\.py, b\.txt$"):
         unpacked({"app/other.py": b"", "b.txt": b""}, b"main.py", (b".py",))
 
 

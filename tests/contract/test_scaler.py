@@ -20,7 +20,7 @@ from accord.apps.autoscale.scalers import kubernetes, swarm
 from accord.apps.autoscale.scalers.kubernetes import CHEAP, COST, KubernetesScaler
 from accord.apps.autoscale.scalers.local import LocalScaler
 from accord.apps.autoscale.scalers.swarm import SwarmScaler
-from accord.boot import pidfile as pids
+from accord.boot import pidfile
 from accord.clock import SystemClock, SystemIds
 from accord.config import Settings
 from accord.core.model.errors import Invalid, Unavailable
@@ -60,7 +60,7 @@ class TestLocalScaler(ScalerSuite):
             raise KeyboardInterrupt
 
         with monkeypatch.context() as patched:
-            patched.setattr(pids, "send", cut_off)
+            patched.setattr(pidfile, "send", cut_off)
             with pytest.raises(KeyboardInterrupt):
                 self.scaler.remove([name])
         assert self.scaler.machines() == [name]

@@ -17,7 +17,7 @@ from accord.clock import SystemClock
 from accord.core.model.errors import SandboxError
 from accord.core.model.limits import MIB
 from accord.ports.sandbox import Command, Mount
-from accord.sandbox.accounting import procfs as proc_accounting
+from accord.sandbox.accounting import procfs
 from accord.sandbox.accounting.base import UsageTotal
 from accord.sandbox.launch import code_bundle
 from accord.sandbox.launch.backends import may_mount
@@ -629,8 +629,8 @@ def test_a_program_waits_where_it_must_first_be_attached(own, monkeypatch):
         attached.append(f"PPid:\t{meter._init}\n" in status)
 
     made = make("poll")
-    monkeypatch.setattr(proc_accounting._TreeAccount, "attaches", True)
-    monkeypatch.setattr(proc_accounting._TreeMeter, "attach", attach)
+    monkeypatch.setattr(procfs._TreeAccount, "attaches", True)
+    monkeypatch.setattr(procfs._TreeMeter, "attach", attach)
     try:
         for _ in range(2):
             with opened(Reused(made)) as box:

@@ -15,8 +15,7 @@ from functools import partial
 
 import pytest
 
-from accord.apps.chaos import network
-from accord.apps.chaos import nodes as machines
+from accord.apps.chaos import network, nodes
 from accord.apps.chaos.campaign import Campaign
 from accord.apps.chaos.cli import running
 from accord.apps.chaos.faults import FAULTS
@@ -29,7 +28,7 @@ say = partial(print, end="")
 @pytest.fixture(scope="module")
 def campaign(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Campaign]:
     """Three judicators, two executors and a gateway, each on a network of its own."""
-    why = network.missing() or machines.no_disks()
+    why = network.missing() or nodes.no_disks()
     if why:
         absent(why)
     folder = tmp_path_factory.mktemp("machines")

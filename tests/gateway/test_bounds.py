@@ -18,13 +18,13 @@ from werkzeug.test import EnvironBuilder
 
 from accord.apps.problems.statement import formula, statement
 from accord.config import SandboxSettings
-from accord.core.grading import diff as answers
+from accord.core.grading import diff
 from accord.core.model.errors import Invalid
 from accord.core.model.user import Role
 from accord.gateway.api.intake.batch import read_table
 from accord.gateway.api.intake.uploads import check_zip
 from accord.gateway.http.parsing import LARGEST_DOCUMENT, Request, is_large, parse_json
-from accord.gateway.web.widgets import highlight as colours
+from accord.gateway.web.widgets import highlight
 from accord.gateway.web.widgets.diff import compare
 from tests.gateway.site import BASE, Site, a_site
 from tests.support.builders import a_result
@@ -299,9 +299,9 @@ def test_no_statement_takes_long_or_becomes_much_longer() -> None:
 
 
 def test_no_page_waits_for_the_colours_of_another() -> None:
-    with colours._turn:  # a text that was made to take long
-        assert colours.coloured("a.py", "if 1 < 2: pass") == ["if 1 &lt; 2: pass"]
-    assert "<span" in colours.coloured("a.py", "if 1 < 2: pass")[0]
+    with highlight._turn:  # a text that was made to take long
+        assert highlight.coloured("a.py", "if 1 < 2: pass") == ["if 1 &lt; 2: pass"]
+    assert "<span" in highlight.coloured("a.py", "if 1 < 2: pass")[0]
 
 
 def test_lines_that_are_not_shown_are_not_compared(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -311,7 +311,7 @@ def test_lines_that_are_not_shown_are_not_compared(monkeypatch: pytest.MonkeyPat
         asked.append(one)
         return "it differs"
 
-    monkeypatch.setattr(answers, "difference", differ)
+    monkeypatch.setattr(diff, "difference", differ)
     found = compare("1\n" * 5000, "2\n" * 5000, "numbers")
     assert found is not None
     assert (len(found.rows), found.more) == (25, True)

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from accord.apps.problems import course_handler as courses
+from accord.apps.problems import course_handler
 from accord.apps.problems.course_model import table_of
 from accord.core.model.errors import Invalid
 from accord.core.model.result import Verdict
@@ -163,7 +163,7 @@ def test_the_name_of_a_deleted_course_brings_neither_its_tokens_nor_its_problems
 def test_one_teacher_leaves_room_for_the_courses_of_others(
     guarded: Site, teachers: dict[str, str], monkeypatch: pytest.MonkeyPatch, bound: str, most: int
 ) -> None:
-    monkeypatch.setattr(courses, bound, most)
+    monkeypatch.setattr(course_handler, bound, most)
     people = [f"{number:060}" for number in range(10)]
     change(guarded, teachers["tom"], people=people)
     for name, status in (("tom", 422), ("tina", 200)):

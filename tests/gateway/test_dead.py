@@ -8,7 +8,7 @@ import pytest
 
 from accord.core.model.result import ErrorClass, Raised, StepResult, Verdict
 from accord.core.model.user import Role
-from accord.gateway.api import dead_letters as dead
+from accord.gateway.api import dead_letters
 from tests.gateway.site import Site
 from tests.support.builders import a_failure, a_result
 
@@ -59,7 +59,7 @@ def test_what_is_out_of_attempts_is_grouped_and_replayed(site: Site) -> None:
 def test_of_a_large_group_no_replay_takes_what_an_earlier_one_made(
     site: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(dead, "PORTION", 1)
+    monkeypatch.setattr(dead_letters, "PORTION", 1)
     first, second = fails(site), fails(site)
     (group,) = (site.get(DEAD).json or {})["items"]
     where = f"{DEAD}/{group['name']}/replay"

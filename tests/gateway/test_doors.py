@@ -10,8 +10,7 @@ from typing import Any
 
 import pytest
 
-from accord.apps.compat import common as doors
-from accord.apps.compat import mcp, sandboxfusion
+from accord.apps.compat import common, mcp, sandboxfusion
 from accord.config import DOORS
 from accord.core.model.result import ErrorClass, Failure, Verdict
 from accord.core.model.user import Role
@@ -91,7 +90,7 @@ def test_clients_may_send_the_token_in_their_own_way(opened: Site, headers: dict
 def test_a_request_gets_no_more_than_fits_into_memory(
     opened: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(doors, "_LARGEST", 9)
+    monkeypatch.setattr(common, "_LARGEST", 9)
     token = opened.token("ann", Role.SUBMITTER)
     response, _ = running(
         opened, lambda: opened.post("/run_code", json=CODE, token=token), a_result(b"0123456789")

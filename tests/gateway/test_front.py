@@ -12,7 +12,7 @@ import pytest
 from gevent.event import Event
 
 from accord.config import GatewaySettings, Settings
-from accord.gateway import proxy as front
+from accord.gateway import proxy
 from accord.tls.credentials import SOCKET
 
 REQUEST = b"POST /run_code HTTP/1.1\r\nContent-Length: 2\r\n\r\n{}"
@@ -58,11 +58,11 @@ def gateway(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Gateway
 
 
 @pytest.fixture
-def there() -> front.Front:
-    return front.Front(Settings(gateway=GatewaySettings(doors=("sandboxfusion",))))
+def there() -> proxy.Front:
+    return proxy.Front(Settings(gateway=GatewaySettings(doors=("sandboxfusion",))))
 
 
-def test_it_asks_again_until_there_is_a_whole_result(gateway: Gateway, there: front.Front) -> None:
+def test_it_asks_again_until_there_is_a_whole_result(gateway: Gateway, there: proxy.Front) -> None:
     result = an_answer(200, b'{"status": "Success"}')
     gateway.answer(b"", an_answer(503), an_answer(429), result[:-5], result)
     assert there.result(REQUEST, 60.0, print) == result
@@ -70,16 +70,16 @@ def test_it_asks_again_until_there_is_a_whole_result(gateway: Gateway, there: fr
 
 
 def test_what_is_wrong_with_the_request_is_told_at_once(
-    gateway: Gateway, there: front.Front
+    gateway: Gateway, there: proxy.Front
 ) -> None:
     gateway.answer(an_answer(422))
     assert there.result(REQUEST, 60.0, print) == an_answer(422)
 
 
 def test_the_last_attempt_of_a_client_is_kept_for_as_long_as_it_takes(
-    gateway: Gateway, there: front.Front, monkeypatch: pytest.MonkeyPatch
+    gateway: Gateway, there: proxy.Front, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(front, "_BEAT", 0.01)
+    monkeypatch.setattr(proxy, "_BEAT", 0.01)
     for _ in range(2):
         assert there.result(REQUEST, 0.01, print).startswith(b"HTTP/1.1 504 ")
     signs: list[bytes] = []
@@ -94,16 +94,16 @@ def test_the_last_attempt_of_a_client_is_kept_for_as_long_as_it_takes(
 
 
 def test_what_strangers_send_takes_a_bounded_part_of_its_memory(
-    there: front.Front, monkeypatch: pytest.MonkeyPatch
+    there: proxy.Front, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(front, "_ROOM", 1)
+    monkeypatch.setattr(proxy, "_ROOM", 1)
     with socket.socket() as client:
         # goes on to the gateway, which wants a token
         assert there._kept(client, "stranger", REQUEST) == REQUEST
 
 
 def test_who_reads_no_answers_loses_the_oldest_and_others_lose_nothing() -> None:
-    slow = front.SlowClients(35 << 20)
+    slow = proxy.SlowClients(35 << 20)
 
     def wait(host: str) -> None:
         with slow.waiting(host, None, 10 << 20):

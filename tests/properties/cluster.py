@@ -13,7 +13,7 @@ from typing import Any, TypeGuard
 
 import msgspec
 
-from accord.core.lifecycle import state_machine as lifecycle
+from accord.core.lifecycle import state_machine
 from accord.core.lifecycle.events import (
     Assimilated,
     CancelRequested,
@@ -124,7 +124,7 @@ class Cluster:
 
     def submit(self, spec: Spec) -> TaskId:
         id_ = a_task_id(len(self.store) + 1)
-        task = lifecycle.submitted(a_new_task(spec=spec), id_, self.now, self.policy)
+        task = state_machine.submitted(a_new_task(spec=spec), id_, self.now, self.policy)
         self.store[id_] = task
         self._look(None, task)
         return id_
@@ -463,7 +463,7 @@ class Cluster:
 
         But for T9 where several replicas are wanted: the last that there was room for may run.
         """
-        again = lifecycle.decide(task, Tick(), self.now, self.policy).task
+        again = state_machine.decide(task, Tick(), self.now, self.policy).task
         no_room = again.error_mask & ErrorMask.TOO_MANY_REPLICAS and task.target_replicas > 1
         assert again is task or no_room, "something was left undone"
 

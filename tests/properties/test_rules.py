@@ -13,8 +13,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from accord.core.lifecycle import transitioner as transition
-from accord.core.lifecycle import validator as validation
+from accord.core.lifecycle import transitioner, validator
 from accord.core.lifecycle.events import Tick
 from accord.core.lifecycle.state_machine import decide
 from accord.core.lifecycle.transitioner import check_invariants
@@ -129,11 +128,11 @@ def compare(task: Task, cluster: Policy) -> None:
     """Both passes, of both tellings."""
     expected = rules.plain(task)
     rules.transition(expected, NOW, cluster)
-    after = transition.transition(task, NOW, cluster)
+    after = transitioner.transition(task, NOW, cluster)
     assert rules.plain(after) == expected, spelled_all(task)
     expected = rules.plain(task)
     rules.validate(expected, NOW)
-    after = validation.validate(task, NOW, cluster, ByDigits())
+    after = validator.validate(task, NOW, cluster, ByDigits())
     assert rules.plain(after) == expected, spelled_all(task)
 
 
@@ -162,11 +161,11 @@ def test_no_state_of_a_task_is_refused(data: Any) -> None:
     comparator = chance.of(
         (NumbersComparator(abs=1.0), JsonComparator(), FilesComparator(paths=("a",)), A_PROGRAM)
     )
-    policy = transition.replace(task.spec.redundancy, comparator=comparator)
-    task = transition.replace(task, spec=transition.replace(task.spec, redundancy=policy))
-    for one_pass in (validation.validate, transition.transition):
+    policy = transitioner.replace(task.spec.redundancy, comparator=comparator)
+    task = transitioner.replace(task, spec=transitioner.replace(task.spec, redundancy=policy))
+    for one_pass in (validator.validate, transitioner.transition):
         task = one_pass(task, NOW, Policy())
-    assert validation.validate(task, NOW, Policy()).id == task.id
+    assert validator.validate(task, NOW, Policy()).id == task.id
 
 
 SETTLED = 4

@@ -26,7 +26,7 @@ from accord.core.lifecycle.batch import (
     NewBatch,
 )
 from accord.core.lifecycle.status import Page, Query, Status, Summary
-from accord.core.model import serialization as documents
+from accord.core.model import serialization
 from accord.core.model.errors import AccordError, Corrupt, Invalid, NotFound, TooLarge, all_errors
 from accord.core.model.ids import BatchId, ExecutorName, RegistrationId, TaskId, UserName
 from accord.core.model.limits import EXECUTE_DEFAULTS
@@ -353,7 +353,7 @@ def test_a_deep_document_is_refused():
     assert outcome(WIRE.Judicator.add_args(tasks=[deep]), "add") is not None
     deep = b"\x81\xa1z" + b"\x91" * 1000 + b"\xc0"
     with pytest.raises(Corrupt):
-        documents.Reader(NewTask)(deep[:3] + b"\x91" * 5000 + b"\xc0")
+        serialization.Reader(NewTask)(deep[:3] + b"\x91" * 5000 + b"\xc0")
 
 
 def test_a_document_of_many_small_values_is_refused():
@@ -368,7 +368,7 @@ def test_many_tasks_are_refused_on_both_sides(name, about):
         METHODS[name].request(1, arguments)
     assert raised.value.fields["most"] == 100
     made = getattr(WIRE.Judicator, f"{name}_args")(**about)
-    made.tasks = [documents.encode(a_new_task())] * 101
+    made.tasks = [serialization.encode(a_new_task())] * 101
     made.close = True
     error = outcome(made, name)
     assert isinstance(error, Invalid)
@@ -484,7 +484,7 @@ def test_a_line_of_results_may_be_long():
 def test_as_many_small_values_as_a_batch_may_list_are_taken_and_no_more():
     most = a_sweep_of(*(n % 10 for n in range(codec.VALUES)))
     assert sent("create_batch", most) == [most]
-    flood = WIRE.Judicator.create_batch_args(batch=documents.encode(a_sweep_of(*[1] * 500_000)))
+    flood = WIRE.Judicator.create_batch_args(batch=serialization.encode(a_sweep_of(*[1] * 500_000)))
     assert isinstance(outcome(flood, "create_batch"), TooLarge)
 
 

@@ -15,7 +15,7 @@ from msgspec.structs import asdict
 from accord.clock import SystemClock
 from accord.core.model.errors import Forbidden, Superseded
 from accord.core.model.ids import ExecutorName
-from accord.judicator.state import long_poll as polls
+from accord.judicator.state import long_poll
 from accord.ports.reports import Orders, Parking, ServedPoll
 from accord.rpc.methods import METHODS, Declared
 from accord.rpc.pool import secured
@@ -46,7 +46,7 @@ class Lot:
         self._parked: set[int] = set()
         self._left: list[str] = []
         held = self.service.shared.polls
-        monkeypatch.setattr(polls, "FEW", 0)
+        monkeypatch.setattr(long_poll, "FEW", 0)
         monkeypatch.setattr(held, "wait", self._noting(held.wait, self._waited))
         monkeypatch.setattr(held, "leave", self._noting(held.leave, self._has_left))
         self.service.start()
@@ -55,7 +55,7 @@ class Lot:
         stack.callback(self.service.stop)
 
     def _noting(self, call: Callable[..., Any], note: Callable[..., None]) -> Callable[..., Any]:
-        def noted(poll: polls.Poll, *more: Any) -> Any:
+        def noted(poll: long_poll.Poll, *more: Any) -> Any:
             found = call(poll, *more)
             with self._changed:
                 note(poll, found)
@@ -64,11 +64,11 @@ class Lot:
 
         return noted
 
-    def _waited(self, poll: polls.Poll, found: bool | None) -> None:
+    def _waited(self, poll: long_poll.Poll, found: bool | None) -> None:
         if found is None:
             self._parked.add(poll.reporter.sequences["poll"])
 
-    def _has_left(self, poll: polls.Poll, _: None) -> None:
+    def _has_left(self, poll: long_poll.Poll, _: None) -> None:
         self._left.append(poll.executor)
 
     def wait_until_left(self, name: str) -> None:

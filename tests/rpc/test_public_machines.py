@@ -17,8 +17,7 @@ from accord.core.model.spec import Redundancy, Secret, Source, Tests
 from accord.core.model.task import Task
 from accord.core.model.user import Space
 from accord.judicator.authorization import Permissions
-from accord.judicator.state import executor_sessions as connections
-from accord.judicator.state import storage_quota as storage
+from accord.judicator.state import executor_sessions, storage_quota
 from accord.ports.reports import Finished, Held, Report
 from accord.ports.store import Chunk
 from accord.rpc.client import RemoteJudicator
@@ -228,7 +227,7 @@ def test_the_machines_of_a_stranger_fit_into_the_list_of_all(
     """Where they do not, no page with executors can be shown to anybody."""
     with pytest.raises(Invalid, match="at most 32 KiB"):
         lab.remote("ada-1", "ada", languages={str(n): "x" * 60_000 for n in range(9)})
-    monkeypatch.setattr(connections, "MOST_MACHINES", 1)
+    monkeypatch.setattr(executor_sessions, "MOST_MACHINES", 1)
     lab.remote("ada-1", "ada")
     lab.remote("ada-1", "ada")
     with pytest.raises(Forbidden, match="ada has 1 machines"):
@@ -252,8 +251,8 @@ def test_its_results_name_only_files_that_it_has_uploaded(lab: Lab) -> None:
 def test_the_uploads_of_a_stranger_leave_room_whatever_they_are_called(
     lab: Lab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(storage, "MOST_UPLOADS", 2)
-    monkeypatch.setattr(storage, "MOST_OWN", 1)
+    monkeypatch.setattr(storage_quota, "MOST_UPLOADS", 2)
+    monkeypatch.setattr(storage_quota, "MOST_OWN", 1)
     for name in ("ada-1", "ada-2"):
         lab.client(name, "ada").write_blob(f"{name}/1", 0, b"x")
     lab.client("lab-1").write_blob("1", 0, b"x")

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import msgspec
 
-from accord.core.lifecycle import state_machine as lifecycle
+from accord.core.lifecycle import state_machine
 from accord.core.lifecycle.events import Event, Judged, JudgingReturned, Lost
 from accord.core.lifecycle.state_machine import _concerns, _concerns_judging
 from accord.core.model.ids import ExecutorName, RegistrationId, TaskId
@@ -48,7 +48,7 @@ class TaskEnded(msgspec.Struct, frozen=True, kw_only=True, tag=True):
 Effect = WorkReady | JudgingReady | StopRun | TaskEnded
 
 
-class Decision(lifecycle.Decision, frozen=True, kw_only=True):
+class Decision(state_machine.Decision, frozen=True, kw_only=True):
     """The outcome of an event, with its effects."""
 
     effects: tuple[Effect, ...]
@@ -56,7 +56,7 @@ class Decision(lifecycle.Decision, frozen=True, kw_only=True):
 
 def decide(task: Task, event: Event, now: float, policy: Policy) -> Decision:
     """Return what ``lifecycle.decide`` does, and its effects."""
-    found = lifecycle.decide(task, event, now, policy)
+    found = state_machine.decide(task, event, now, policy)
     effects = () if found.task is task else _effects(task, found.task, event)
     return Decision(task=found.task, refused=found.refused, effects=effects)
 

@@ -6,8 +6,17 @@ from cryptography.x509.oid import ExtendedKeyUsageOID as Use
 
 from accord.core.cluster.node_identity import ROLES, Peer
 from accord.core.model.errors import Invalid
-from accord.tls import authority as making
-from accord.tls.authority import LENIENCE, Authority, new_key, request_for
+from accord.tls.authority import (
+    LENIENCE,
+    Authority,
+    authority_in,
+    listed_in,
+    make_authority,
+    new_key,
+    request_for,
+    serial_of,
+    validity,
+)
 
 NOW, DAY = 1_800_000_000.0, 86400.0
 
@@ -50,7 +59,7 @@ def test_executors_have_another_issuer_which_the_stores_do_not_know(authority):
 
 
 def test_it_is_valid_from_before_it_was_made_as_other_clocks_may_be_late(authority):
-    since, until = making.validity(issued(authority)[0])
+    since, until = validity(issued(authority)[0])
     assert (since, until) == (NOW - LENIENCE, NOW + DAY)
 
 
@@ -65,19 +74,19 @@ def test_it_vouches_for_what_it_would_make_again_alone(authority):
 
 
 def test_the_list_of_revoked_ones_reads_back(authority):
-    serials = {making.serial_of(issued(authority)[0]): NOW for _ in range(3)}
-    assert making.listed_in(authority.revocation_list(serials, NOW)) == set(serials)
-    assert making.listed_in(authority.revocation_list({}, NOW)) == set()
+    serials = {serial_of(issued(authority)[0]): NOW for _ in range(3)}
+    assert listed_in(authority.revocation_list(serials, NOW)) == set(serials)
+    assert listed_in(authority.revocation_list({}, NOW)) == set()
 
 
 def test_it_reads_back_from_its_files_and_is_made_once(authority, tmp_path):
-    made = making.make_authority(tmp_path, NOW)
-    assert making.authority_in(tmp_path).secret == made.secret != authority.secret
+    made = make_authority(tmp_path, NOW)
+    assert authority_in(tmp_path).secret == made.secret != authority.secret
     assert (tmp_path / "ca.key").stat().st_mode & 0o077 == 0
     with pytest.raises(Invalid, match="already"):
-        making.make_authority(tmp_path, NOW)
+        make_authority(tmp_path, NOW)
     with pytest.raises(Invalid, match="accord cluster init"):
-        making.authority_in(tmp_path / "elsewhere")
+        authority_in(tmp_path / "elsewhere")
 
 
 @pytest.mark.parametrize("request_", [b"", b"-----BEGIN CERTIFICATE REQUEST-----", new_key()])

@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 import accord
 from accord.checker.formats import FORMS
 from accord.checker.main import judged
-from accord.core.grading import compare as texts
+from accord.core.grading import compare
 from accord.core.grading.diff import ANSWERS, difference
 from accord.core.model.spec import Answer, Form, type_of
 
@@ -165,7 +165,7 @@ TEXTS = st.lists(
 
 @given(type_=st.sampled_from(["lines", "tokens", "numbers"]), one=TEXTS, other=TEXTS)
 def test_a_difference_is_found_exactly_where_texts_do_not_agree(type_, one, other):
-    same = texts.same_by(type_, {})(one, other)
+    same = compare.same_by(type_, {})(one, other)
     assert (difference(type_, {}, one, other) is None) is same
 
 

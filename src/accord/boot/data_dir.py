@@ -11,7 +11,7 @@ from pathlib import Path
 import msgspec
 import psutil
 
-from accord.boot import pidfile as pids
+from accord.boot import pidfile
 from accord.boot.pidfile import PidFile
 from accord.config import Settings
 
@@ -160,7 +160,7 @@ class LocalNode(msgspec.Struct, frozen=True):
         return Layout(self.folder)
 
     @property
-    def boot(self) -> pids.Identity | None:
+    def boot(self) -> pidfile.Identity | None:
         """Its Boot, where that runs."""
         return self.layout.pid_file("boot").running()
 

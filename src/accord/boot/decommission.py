@@ -10,7 +10,7 @@ import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 
-from accord.boot import pidfile as pids
+from accord.boot import pidfile
 from accord.boot.data_dir import Layout
 from accord.config import Settings
 from accord.core.model.errors import Invalid, NotFound, Unavailable
@@ -64,8 +64,8 @@ def stop_service(layout: Layout, service: str) -> None:
     """Stop a service whose lock is held. Raises Unavailable where it does not end."""
     running = layout.pid_file(service).running()
     if running:
-        pids.send(running, signal.SIGTERM)
-        if not pids.wait_gone(running, STOP):
+        pidfile.send(running, signal.SIGTERM)
+        if not pidfile.wait_gone(running, STOP):
             raise Unavailable(f"{service} (pid {running.pid}) does not stop. See its log.")
 
 

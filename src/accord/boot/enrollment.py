@@ -13,8 +13,7 @@ import psutil
 
 from accord import logs
 from accord.config import Settings, is_loopback, misconfigured
-from accord.core.cluster import join_token as joining
-from accord.core.cluster import node_identity as identity
+from accord.core.cluster import join_token, node_identity
 from accord.core.cluster.node_identity import EXECUTOR, JUDICATOR, Peer
 from accord.core.model.errors import AccordError, Forbidden, Invalid, NameTaken, Unavailable
 from accord.ports.clock import Clock
@@ -23,8 +22,17 @@ from accord.ports.registry import Member
 from accord.rpc.client import RemoteJudicator
 from accord.rpc.discovery import KnownNodes
 from accord.rpc.pool import secured
-from accord.tls import authority as making
-from accord.tls.authority import LENIENCE, Authority, authority_in
+from accord.tls.authority import (
+    LENIENCE,
+    Authority,
+    authority_in,
+    fingerprint,
+    holder_of,
+    make_authority,
+    new_key,
+    request_for,
+    validity,
+)
 from accord.tls.credentials import Credentials, credentials_of, folder_of, trusting, unknown
 
 _DAY = 86400.0
@@ -43,7 +51,7 @@ def certificate_of_machine(settings: Settings, clock: Clock) -> NodeCertificate:
     """Return the certificate by which other machines know ``accord up``, with an authority of its own."""
     folder = folder_of(settings)
     if not Credentials(folder).authority_key.exists():
-        making.make_authority(folder, clock.now())
+        make_authority(folder, clock.now())
     host = settings.node.host or "localhost"
     node = replace(settings.node, role=JUDICATOR, name=settings.judicator.name, host=host)
     return NodeCertificate(replace(settings, node=node), clock, lambda: ())
@@ -52,7 +60,9 @@ def certificate_of_machine(settings: Settings, clock: Clock) -> NodeCertificate:
 def node_of(settings: Settings) -> Peer:
     """Return the role and name by which the others know a node. Raises Invalid."""
     node = settings.node
-    return identity.peer(node.role, settings.executor.name if node.role == EXECUTOR else node.name)
+    return node_identity.peer(
+        node.role, settings.executor.name if node.role == EXECUTOR else node.name
+    )
 
 
 class NodeCertificate:
@@ -112,9 +122,9 @@ class NodeCertificate:
             there = credentials.node.read_bytes()
             if authority.vouches(peer, hosts, there) and now < _renewal(there):
                 return
-        key = making.new_key()
+        key = new_key()
         lifetime = self._settings.node.certificate_days * _DAY
-        request = making.request_for(key)
+        request = request_for(key)
         certificate = authority.issue(peer, request, hosts, now, lifetime)
         files = dict(credentials.trust(authority.certificates))
         if not credentials.revoked.exists():
@@ -131,15 +141,15 @@ class NodeCertificate:
         if not credentials.node.exists():
             return False
         there = credentials.node.read_bytes()
-        holder = making.holder_of(there)
+        holder = holder_of(there)
         ours = holder is not None and (holder.role, holder.name) == (peer.role, peer.name)
-        return ours and self._clock.now() < making.validity(there)[1]
+        return ours and self._clock.now() < validity(there)[1]
 
     def _join_again(self, peer: Peer, credentials: Credentials) -> None:
         """Join by a token that is new to this node: its certificate may have been revoked."""
         used = credentials.folder / _JOINED
         try:
-            name = joining.read(token_in(self._settings)).name
+            name = join_token.read(token_in(self._settings)).name
         except Invalid as error:  # the file may have been removed once it had served
             _go_on(error)
             return
@@ -156,7 +166,7 @@ class NodeCertificate:
         text = token_in(self._settings)
         if not text:
             raise Invalid(_no_token(self._settings, had_one=credentials.node.exists()))
-        token = joining.read(text)
+        token = join_token.read(text)
         addresses = self._settings.node.judicators or token.judicators
         if not addresses:
             raise Invalid(
@@ -200,7 +210,7 @@ class NodeCertificate:
                 Application(
                     role=peer.role,
                     name=peer.name,
-                    request=making.request_for(key),
+                    request=request_for(key),
                     hosts=tuple(_hosts(self._settings)) if peer.role == JUDICATOR else (),
                     token=token,
                 )
@@ -236,7 +246,7 @@ class NodeCertificate:
                 self._certify_myself(peer, credentials)
             else:
                 addresses = [member.address for member in self._judicators()]
-                self._ask(peer, credentials, making.new_key(), addresses)
+                self._ask(peer, credentials, new_key(), addresses)
         except (AccordError, OSError) as error:
             _log.warning(
                 "The certificate could not be renewed",
@@ -275,7 +285,7 @@ def _authority_at(addresses: Sequence[str], expected: bytes) -> bytes:
         found = judicators.authority()
     finally:
         judicators.close()
-    if making.fingerprint(found) != expected:
+    if fingerprint(found) != expected:
         raise Forbidden(
             f"The join token is for another cluster than the one at {', '.join(addresses)}. Check the "
             "addresses. If they are right, somebody may intercept the connection."
@@ -303,7 +313,7 @@ def _take_authority(settings: Settings, credentials: Credentials) -> None:
 def token_in(settings: Settings) -> str:
     """Return the join token that the settings have, or the file that they name. Raises Invalid."""
     given = settings.node.join
-    if not given or joining.is_join_token(given):
+    if not given or join_token.is_join_token(given):
         return given
     try:
         return Path(given).read_text(encoding="ascii").strip()
@@ -332,13 +342,13 @@ def _no_token(settings: Settings, *, had_one: bool) -> str:
 def _kept_key(credentials: Credentials) -> bytes:
     path = credentials.folder / _KEY
     if not path.exists():
-        credentials.install({path: making.new_key()})
+        credentials.install({path: new_key()})
     return path.read_bytes()
 
 
 def _renewal(certificate: bytes) -> float:
     """Return the time at which a certificate is to be renewed: after two thirds of its life."""
-    since, until = making.validity(certificate)
+    since, until = validity(certificate)
     since += LENIENCE
     return since + (until - since) * 2 / 3
 

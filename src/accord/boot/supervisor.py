@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path
 
 from accord import logs
-from accord.boot import pidfile as pids
+from accord.boot import pidfile
 from accord.boot.data_dir import Layout
 from accord.boot.pidfile import Identity, identify
 from accord.boot.process import Service
@@ -32,11 +32,11 @@ def stop_leftovers(layout: Layout, services: Iterable[str]) -> dict[str, int]:
     found: dict[str, Identity] = {}
     written = {name: layout.pid_file(name).read() for name in services}
     for name, identity in written.items():
-        if identity and pids.alive(identity):
+        if identity and pidfile.alive(identity):
             found[name] = identity
-            pids.send(identity, signal.SIGTERM)
+            pidfile.send(identity, signal.SIGTERM)
     for name, identity in found.items():
-        pids.wait_gone(identity, LEFTOVER_GRACE)
+        pidfile.wait_gone(identity, LEFTOVER_GRACE)
         _log.warning(
             "A service of an earlier start was stopped",
             extra={"action": "leftover", "kept": name, "pid": identity.pid},
@@ -45,21 +45,21 @@ def stop_leftovers(layout: Layout, services: Iterable[str]) -> dict[str, int]:
         for process in _left_of(former, layout) if former else ():
             with contextlib.suppress(ProcessLookupError):
                 os.kill(process.pid, signal.SIGKILL)
-            pids.wait_gone(process, LEFTOVER_GRACE)
+            pidfile.wait_gone(process, LEFTOVER_GRACE)
         layout.pid_file(name).clear()
     return {name: identity.pid for name, identity in found.items()}
 
 
 def _left_of(service: Identity, layout: Layout) -> Iterator[Identity]:
     """The processes of a service: each leads a session, and begins in the folder ``run``."""
-    leader = pids.identify(service.pid)
+    leader = pidfile.identify(service.pid)
     if leader not in (None, service):
         return  # the pid, and so the session, is somebody else's by now
     for entry in Path("/proc").glob("[0-9]*"):
         with contextlib.suppress(OSError):  # it has ended meanwhile
             ours = os.getsid(int(entry.name)) == service.pid
             if ours and (entry / "cwd").resolve() == layout.run.resolve():
-                process = pids.identify(int(entry.name))
+                process = pidfile.identify(int(entry.name))
                 if process:
                     yield process
 

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any
 from urllib.parse import urlsplit
 
 from accord.checker.schema import violation
-from accord.core.grading import compare as texts
+from accord.core.grading import compare
 from accord.core.grading.diff import finding, shown
 
 if TYPE_CHECKING:  # Python 3.8 cannot evaluate these
@@ -89,8 +89,8 @@ def _lines(text: str) -> Iterator[tuple[int, str]]:
 def _json(options: Mapping[str, Any], output: bytes) -> Difference | None:
     """One JSON value, and by its schema."""
     text = _text(output)
-    value = texts.parsed(output)
-    if value is texts.NOT_JSON:
+    value = compare.parsed(output)
+    if value is compare.NOT_JSON:
         raise _not_json(text)
     if "schema" not in options:
         return None

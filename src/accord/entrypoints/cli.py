@@ -10,17 +10,15 @@ from typing import Annotated
 import typer
 
 from accord import __version__, logs
-from accord.apps.chaos import cli as chaos
+from accord.apps.chaos import cli
 from accord.apps.compat import cli as mcp
 from accord.apps.problems import cli as problem
-from accord.apps.problems import course_cli as course
-from accord.cli.admin import backup, cluster, doctor, node, up, users
-from accord.cli.admin import executors as machines
+from accord.apps.problems import course_cli
+from accord.cli.admin import backup, cluster, doctor, executors, node, up, users
 from accord.cli.errors import USAGE, complain
-from accord.cli.user import batch, certificates, environments, tasks
-from accord.cli.user import download as kept
-from accord.cli.user import map as mapping
+from accord.cli.user import batch, certificates, download, environments, tasks
 from accord.cli.user import run as running
+from accord.cli.user.map import map_
 
 app = typer.Typer(
     name="accord",
@@ -54,30 +52,30 @@ def _show_version() -> None:
 _COMMANDS: Mapping[str, Mapping[str, typer.Typer | Callable[..., None]]] = {
     "Programs": {
         "run": running.run,
-        "map": mapping.map_,
+        "map": map_,
         "submit": tasks.submit,
         "list": tasks.list_,
         "show": tasks.show,
         "logs": tasks.logs,
-        "get": kept.get,
+        "get": download.get,
         "cancel": tasks.cancel,
         "retry": tasks.retry,
-        "purge": machines.purge,
-        "storage": machines.storage,
+        "purge": executors.purge,
+        "storage": executors.storage,
         "batch": batch.app,
         "dead": tasks.dead,
         "env": environments.app,
         "mcp": mcp.mcp,
         "problem": problem.app,
-        "course": course.app,
+        "course": course_cli.app,
     },
     "The platform": {
         "up": up.up,
         "join": node.join,
         "doctor": doctor.doctor,
         "health": up.health,
-        "executors": machines.executors,
-        "judicators": machines.judicators,
+        "executors": executors.executors,
+        "judicators": executors.judicators,
         "backup": backup.backup,
         "restore": backup.restore,
         "maintain": up.maintain,
@@ -88,10 +86,10 @@ _COMMANDS: Mapping[str, Mapping[str, typer.Typer | Callable[..., None]]] = {
     "Clusters": {
         "leave": node.leave,
         "recover": node.recover,
-        "chaos": chaos.chaos,
+        "chaos": cli.chaos,
         "cluster": cluster.app,
         "node": node.app,
-        "scaling": machines.pools,
+        "scaling": executors.pools,
     },
     "Certificates": {
         "certificate": certificates.certificate,

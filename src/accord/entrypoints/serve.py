@@ -48,9 +48,9 @@ def serve(argv: list[str]) -> int:
 
         return guarded(lambda: run_node(load(chosen.config, {}, {})))
     if chosen.service == "machine":
-        from accord.apps.autoscale.scalers import local as pool
+        from accord.apps.autoscale.scalers import local
 
-        return pool.run_machine(load(chosen.config, {}, {}))
+        return local.run_machine(load(chosen.config, {}, {}))
     end_with_parent()
     faulthandler.enable()  # Boot keeps what it writes, should a library written in C crash us
     try:

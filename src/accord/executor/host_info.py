@@ -17,7 +17,7 @@ import psutil
 
 from accord import __version__
 from accord.config import ExecutorSettings
-from accord.core.model import ids as names
+from accord.core.model import ids
 from accord.core.model.errors import Corrupt, Invalid, NameTaken
 from accord.core.model.ids import ExecutorName, RegistrationId
 from accord.core.scheduling.executor import ExecutorInfo, Isolation
@@ -79,9 +79,9 @@ def instance_key(folder: Path, ids: Ids) -> str:
 def executor_name(settings: ExecutorSettings) -> ExecutorName:
     """Return the configured name, else the host's. Raises Invalid for a name that is not allowed."""
     if settings.name:
-        return ExecutorName(names.name(settings.name, "executor.name"))
+        return ExecutorName(ids.name(settings.name, "executor.name"))
     try:
-        return ExecutorName(names.name(socket.gethostname()[:64]))
+        return ExecutorName(ids.name(socket.gethostname()[:64]))
     except Invalid:
         return ExecutorName("executor")
 

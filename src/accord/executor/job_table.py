@@ -18,7 +18,7 @@ from accord.core.model.result import Result
 from accord.core.scheduling.executor import Pace
 from accord.core.scheduling.matching import ExecutorResources, Room
 from accord.executor.spool import Capture, Key, Spooled
-from accord.metrics import catalog as metrics
+from accord.metrics import catalog
 from accord.metrics.catalog import Sample
 from accord.metrics.counters import SlotMetrics
 from accord.ports.clock import Clock
@@ -499,8 +499,8 @@ class JobTable:
             undelivered = sum(job.finished is not None for job in self._jobs.values())
         states = {"waiting": waiting, "running": running, "undelivered": undelivered}
         return [
-            Sample(metrics.EXECUTOR_SLOTS, self._slots),
-            *(Sample(metrics.HELD, number, (state,)) for state, number in states.items()),
+            Sample(catalog.EXECUTOR_SLOTS, self._slots),
+            *(Sample(catalog.HELD, number, (state,)) for state, number in states.items()),
             *self._runs.read(),
         ]
 

@@ -18,7 +18,7 @@ import msgspec
 
 from accord import logs
 from accord.config import ExecutorSettings
-from accord.core.model import serialization as documents
+from accord.core.model import serialization
 from accord.core.model.errors import AccordError, NameTaken, NotRegistered, Superseded, Unavailable
 from accord.core.model.failures import Backoff, doubled
 from accord.core.scheduling.executor import ExecutorInfo
@@ -440,7 +440,7 @@ def _chunks(job: Job) -> Iterator[Chunk]:
 def _within(ended: Iterator[Finished]) -> Iterator[Finished]:
     total = 0
     for finished in ended:
-        total += len(documents.encode(finished))
+        total += len(serialization.encode(finished))
         yield finished
         if total > MOST_RESULTS:
             return

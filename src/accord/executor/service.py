@@ -14,7 +14,7 @@ from pathlib import Path
 
 from accord import logs
 from accord.config import Settings
-from accord.core.grading import checks as checking
+from accord.core.grading import checks
 from accord.core.grading.cases import number_of_cases
 from accord.core.model.errors import AccordError, Corrupt, SandboxError
 from accord.core.model.failures import Backoff
@@ -24,7 +24,7 @@ from accord.core.model.result import ErrorClass, Failure, Result
 from accord.core.model.spec import Spec
 from accord.core.scheduling.executor import Isolation
 from accord.core.scheduling.matching import ExecutorResources
-from accord.executor import host_info as machine
+from accord.executor import host_info
 from accord.executor.cache.compiled import CompileCache
 from accord.executor.cache.disk import DiskCache
 from accord.executor.cache.environments import EnvironmentFolder
@@ -38,7 +38,7 @@ from accord.executor.run.checked import CheckedRun
 from accord.executor.run.replica import ReplicaRun, RunEnd, Tools, unforeseen
 from accord.executor.spool import Spool, Spooled, chunks_of
 from accord.executor.toolchains import Toolchains, presets_with
-from accord.metrics import catalog as metrics
+from accord.metrics import catalog
 from accord.metrics.catalog import Sample
 from accord.ports.clock import Clock, Ids
 from accord.ports.reports import ExecutorCalls, Finished
@@ -51,7 +51,7 @@ def run_of(spec: Spec) -> type[ReplicaRun]:
     """Return the kind of run that a task needs."""
     if number_of_cases(spec):
         return CasesRun
-    return CheckedRun if spec.interactor or checking.asked_of(spec) else ReplicaRun
+    return CheckedRun if spec.interactor or checks.asked_of(spec) else ReplicaRun
 
 
 class Uploader:
@@ -249,11 +249,11 @@ class ExecutorService:
         self._delivery = delivery
         self._rebuild = rebuild
         self._judicators = judicators
-        self._slots = machine.slots(settings.executor)
+        self._slots = host_info.slots(settings.executor)
         self._spool = Spool(data / "spool")
-        offered = ExecutorResources(self._slots, machine.cores(), machine.memory())
+        offered = ExecutorResources(self._slots, host_info.cores(), host_info.memory())
         self._jobs = JobTable(clock, self._slots, lambda: self._spool.full, offered)
-        self._lock = machine.DirectoryLock(data)
+        self._lock = host_info.DirectoryLock(data)
         self._calls = threading.Lock()
         self._threads: list[threading.Thread] = []
         self._link: LinkState | None = None
@@ -304,9 +304,9 @@ class ExecutorService:
         known = self._link is not None and self._link.introduced
         size, _, free = shutil.disk_usage(self._data)
         return [
-            Sample(metrics.CONNECTED, known),
-            Sample(metrics.EXECUTOR_DISK_FREE, free),
-            Sample(metrics.EXECUTOR_DISK_SIZE, size),
+            Sample(catalog.CONNECTED, known),
+            Sample(catalog.EXECUTOR_DISK_FREE, free),
+            Sample(catalog.EXECUTOR_DISK_SIZE, size),
             *self._jobs.samples(),
         ]
 
@@ -333,9 +333,9 @@ class ExecutorService:
         isolation = self._isolation()
         self._check_network()
         self._toolchains.probe(self._sandbox, self._slots)
-        info = machine.executor_info(
+        info = host_info.executor_info(
             self._settings.executor,
-            key=machine.instance_key(self._data, self._ids),
+            key=host_info.instance_key(self._data, self._ids),
             registration=RegistrationId(self._ids.random()),
             languages=self._toolchains.versions,
             isolation=isolation,

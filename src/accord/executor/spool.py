@@ -20,7 +20,7 @@ from pathlib import Path
 import msgspec
 
 from accord import logs
-from accord.core.model import serialization as documents
+from accord.core.model import serialization
 from accord.core.model.errors import Corrupt, Invalid
 from accord.core.model.ids import Digest, TaskId, task_id
 from accord.core.model.result import EMPTY, Content
@@ -83,7 +83,7 @@ class Spool:
         entry = Spooled(finished=finished, files=names, size=size)
         if names:
             _sync(self.folder(entry.key))
-        self._write(self._entry(entry.key), documents.encode(entry))
+        self._write(self._entry(entry.key), serialization.encode(entry))
         with self._lock:
             self._bytes += size - self._sizes.get(entry.key, 0)
             self._sizes[entry.key] = size
@@ -174,7 +174,7 @@ class Spool:
             )
 
 
-_read_entry = documents.Reader(Spooled)
+_read_entry = serialization.Reader(Spooled)
 
 
 def decode_entry(data: bytes) -> Spooled:

@@ -22,7 +22,7 @@ from accord.core.model.task import Task
 from accord.core.model.user import Role
 from accord.gateway.api.responses import iso
 from accord.gateway.app import GatewayApp, make_api
-from accord.gateway.http import auth as access
+from accord.gateway.http import auth
 from accord.gateway.http.auth import gateway
 from accord.ports.clock import Clock, Ids
 from accord.ports.judicator import Judicator, TaskView
@@ -62,13 +62,13 @@ def _calls() -> list[Call]:
 
 
 def _admit() -> None:
-    access.caller().need(Role.ADMIN)
+    auth.caller().need(Role.ADMIN)
 
 
 def _tell(response: Response) -> Response:
     """Add to an answer how it came about, where it is known that an administrator asks."""
     who = g.get("caller")
-    if not (isinstance(who, access.Caller) and who.admin):
+    if not (isinstance(who, auth.Caller) and who.admin):
         return response
     seconds = gateway().clock.monotonic() - g.started
     tasks = _tasks(_calls())

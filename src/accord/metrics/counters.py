@@ -13,7 +13,7 @@ from typing import Any, TypeVar, cast
 from accord.core.model.replica import Outcome, Replica, ReplicaState
 from accord.core.model.result import ErrorClass, Failure, Result, Verdict
 from accord.core.model.task import Task
-from accord.metrics import catalog as metrics
+from accord.metrics import catalog
 from accord.metrics.catalog import Metric, Sample
 from accord.ports import calls_of
 from accord.ports.clock import Clock
@@ -172,12 +172,12 @@ class ReplicaMetrics:
 
     def __init__(self, then: Callable[[Task, Task, float], None]) -> None:
         self._then = then
-        self._waits = Times(metrics.WAIT)
-        self._runs = Times(metrics.RUN)
+        self._waits = Times(catalog.WAIT)
+        self._runs = Times(catalog.RUN)
         self._waited = self._waits.of().add
         self._ran = self._runs.of().add
-        self._outcomes = Counts(metrics.REPLICAS, Outcome)
-        self._failures = Counts(metrics.FAILURES, ErrorClass)
+        self._outcomes = Counts(catalog.REPLICAS, Outcome)
+        self._failures = Counts(catalog.FAILURES, ErrorClass)
 
     def learn(self, before: Task, after: Task, now: float) -> None:
         if after.replicas is not before.replicas:
@@ -200,7 +200,7 @@ class ReplicaMetrics:
 
     def read(self) -> list[Sample]:
         waits = self._waits.read()
-        claims = Sample(metrics.CLAIMS, sum(waits[0].buckets))
+        claims = Sample(catalog.CLAIMS, sum(waits[0].buckets))
         return [
             claims,
             *waits,
@@ -221,10 +221,10 @@ class SlotMetrics:
     """Counts how runs end on the slots of an executor."""
 
     def __init__(self) -> None:
-        self._times = Times(metrics.BUSY)
+        self._times = Times(catalog.BUSY)
         self._busy = self._times.of()
-        self._verdicts = Counts(metrics.VERDICTS, Verdict)
-        self._failures = Counts(metrics.BOX_FAILURES, ErrorClass)
+        self._verdicts = Counts(catalog.VERDICTS, Verdict)
+        self._failures = Counts(catalog.BOX_FAILURES, ErrorClass)
 
     def add(self, end: Result | Failure | None, seconds: float) -> None:
         self._busy.add(seconds)
@@ -251,8 +251,8 @@ class Timing:
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
-        self._store = Times(metrics.STORE_SECONDS)
-        self._calls = Times(metrics.RPC_SECONDS)
+        self._store = Times(catalog.STORE_SECONDS)
+        self._calls = Times(catalog.RPC_SECONDS)
 
     def store(self, store: S) -> S:
         return timed(store, self._store, calls_of(Store) - _UNTIMED, self._clock.monotonic)

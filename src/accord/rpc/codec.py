@@ -34,8 +34,7 @@ from accord.apps.problems.model import (
 from accord.apps.problems.scoreboard import Verdicts
 from accord.core.lifecycle.batch import Batch, BatchPage, BatchQuery, BatchView, NewBatch
 from accord.core.lifecycle.status import Groups, Page, Query
-from accord.core.model import ids
-from accord.core.model import serialization as documents
+from accord.core.model import ids, serialization
 from accord.core.model.errors import AccordError, Corrupt, Invalid, TooLarge, all_errors
 from accord.core.model.ids import BatchId, Digest, ExecutorName, TaskId, TokenId, UserName
 from accord.core.model.result import CaseResult, Failure, ManyCases, Raised, Result
@@ -252,11 +251,11 @@ def _enum(type_: type[enum.Enum], kind: int) -> Shape:
 
 def _document(type_: Any, free: int = 0) -> Shape:
     """Return a document. It is bounded in bytes and values unless ``free`` is 0."""
-    read = documents.Reader(type_)
+    read = serialization.Reader(type_)
 
     def raw(value: Any) -> bytes:
         try:
-            data = documents.encode(value)
+            data = serialization.encode(value)
         except UnicodeEncodeError as error:
             raise Invalid(f"A text of the {type_.__name__} is not valid Unicode.") from error
         except OverflowError as error:

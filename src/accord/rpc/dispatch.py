@@ -12,8 +12,7 @@ from accord import logs
 from accord.core.model.errors import AccordError, Invalid
 from accord.ports.judicator import Judicator
 from accord.ports.reports import Parked, Report
-from accord.rpc import binary, methods
-from accord.rpc import tracing as observing
+from accord.rpc import binary, methods, tracing
 from accord.rpc.binary import Frame, Header, Malformed, ThriftReader
 from accord.rpc.methods import Method
 from accord.rpc.tracing import CallObserver
@@ -45,7 +44,7 @@ def parse(frame: Frame, *, observed: bool = False) -> RpcRequest:
     if header.kind != binary.CALL:
         raise Malformed(f"a message of kind {header.kind} instead of a call")
     method = methods.BY_WIRE.get(header.name)
-    if method is None and header.name == observing.NAME and not observed:
+    if method is None and header.name == tracing.NAME and not observed:
         return _parse_observed(header, reader)
     if method is None:
         return RpcRequest(header, None, [], methods.unknown(header))
@@ -57,9 +56,9 @@ def parse(frame: Frame, *, observed: bool = False) -> RpcRequest:
 
 def _parse_observed(header: Header, reader: ThriftReader) -> RpcRequest:
     try:
-        call = observing.call_within(reader)
+        call = tracing.call_within(reader)
     except AccordError as error:
-        return RpcRequest(header, None, [], observing.failure(header.sequence, error))
+        return RpcRequest(header, None, [], tracing.failure(header.sequence, error))
     return RpcRequest(header, None, [], observed=parse(call, observed=True))
 
 

@@ -10,8 +10,7 @@ from typing import Protocol
 
 import msgspec
 
-from accord.core.cluster import join_token as joining
-from accord.core.cluster import node_identity as identity
+from accord.core.cluster import join_token, node_identity
 from accord.core.cluster.join_token import JoinToken
 from accord.core.cluster.node_identity import EXECUTOR, JUDICATOR, PUBLIC, Peer, shut_out
 from accord.core.model.errors import Forbidden, NameTaken, NotFound
@@ -271,7 +270,7 @@ class ClusterNodes(Nodes):
 
     def certify(self, application: Application) -> Admission:
         now = self._clock.now()
-        peer = identity.peer(application.role, application.name)
+        peer = node_identity.peer(application.role, application.name)
         key = requested_print(application.request)
         renewal = application if isinstance(application, Renewal) else None
         former = renewal.serial if renewal else ""
@@ -290,7 +289,7 @@ class ClusterNodes(Nodes):
         )
 
     def _admit(self, peer: Peer, text: str, key: str, now: float) -> JoinToken:
-        token = joining.check(text, self._authority.secret, now)
+        token = join_token.check(text, self._authority.secret, now)
         if peer.role != (EXECUTOR if token.role == PUBLIC else token.role):
             raise Forbidden(
                 f"This join token is for a node of the role {token.role}, not {peer.role}."

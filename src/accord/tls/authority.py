@@ -19,7 +19,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from accord.core.cluster import join_token as joining
+from accord.core.cluster import join_token
 from accord.core.cluster.join_token import JoinToken
 from accord.core.cluster.node_identity import EXECUTOR, JUDICATOR, Peer, peer_of
 from accord.core.model.errors import Invalid
@@ -80,7 +80,7 @@ class Authority:
     def invite(self, token: JoinToken) -> str:
         """Return a join token as text, signed, and with the fingerprint of this authority."""
         known_by = fingerprint(self.certificates)
-        return joining.written(msgspec.structs.replace(token, authority=known_by), self.secret)
+        return join_token.written(msgspec.structs.replace(token, authority=known_by), self.secret)
 
     def issue(
         self, peer: Peer, request: bytes, hosts: Sequence[str], now: float, lifetime: float

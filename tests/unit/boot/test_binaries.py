@@ -8,7 +8,7 @@ import sys
 import msgspec
 import pytest
 
-from accord.boot import child_server as server
+from accord.boot import child_server
 from accord.boot.child_server import ETCD, MONGOD, KeptServer, find_program
 from accord.core.model.errors import Unavailable
 
@@ -59,15 +59,15 @@ def a_server(folder, version):
 
 def test_data_go_on_with_a_server_that_can_read_them(tmp_path, monkeypatch):
     # not run: a file that was just written may still be open in a child of another thread
-    monkeypatch.setattr(server, "_version", lambda path: path.read_text())
+    monkeypatch.setattr(child_server, "_version", lambda path: path.read_text())
     wheel = a_server(tmp_path / "wheel", "3.5.1")
-    monkeypatch.setattr(server, "_in_wheel", lambda _: wheel)
+    monkeypatch.setattr(child_server, "_in_wheel", lambda _: wheel)
     monkeypatch.setenv("PATH", str(tmp_path / "debian"))
     KeptServer(ETCD, "", tmp_path).note()
     older = a_server(tmp_path / "debian", "3.4.23")
     assert KeptServer(ETCD, "", tmp_path / "wheel").path == older, "no data, so PATH comes first"
     assert KeptServer(ETCD, "", tmp_path).path == wheel
-    monkeypatch.setattr(server, "_in_wheel", lambda _: None)
+    monkeypatch.setattr(child_server, "_in_wheel", lambda _: None)
     kept = KeptServer(ETCD, "", tmp_path)
     assert kept.path == older
     assert f"are of etcd 3.5.1, but {older} is 3.4.23. Install etcd 3.5.1" in kept.misfit
@@ -88,5 +88,5 @@ def test_what_is_found_here_runs(program):
         [find_program(program), "--version"], capture_output=True, text=True, check=True
     )
     assert program.name.removesuffix("od") in said.stdout.lower() or "db version" in said.stdout
-    assert server._version(find_program(program)) in said.stdout
-    assert server._version(find_program(program)).count(".") == 2
+    assert child_server._version(find_program(program)) in said.stdout
+    assert child_server._version(find_program(program)).count(".") == 2

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from accord.boot import decommission as leaving
-from accord.boot import etcd
+from accord.boot import decommission, etcd
 from accord.boot.data_dir import Layout
 from accord.boot.mongodb import decommission as mongodb
 from accord.config import NodeSettings, Settings
@@ -23,13 +22,13 @@ def test_mongodb_joins_again_where_etcd_cannot_leave(tmp_path, monkeypatch, work
         if not works:
             raise Unavailable
 
-    monkeypatch.setattr(leaving, "stop_service", lambda _, name: done.append(f"stop {name}"))
+    monkeypatch.setattr(decommission, "stop_service", lambda _, name: done.append(f"stop {name}"))
     monkeypatch.setattr(mongodb, "leave", lambda _: done.append("mongodb"))
     monkeypatch.setattr(etcd, "leave", leave_etcd)
     layout = Layout(tmp_path)
     layout.make()
     try:
-        with leaving.left(SETTINGS, layout):
+        with decommission.left(SETTINGS, layout):
             assert works
     except Unavailable:
         assert not works

@@ -7,7 +7,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from accord.core.lifecycle import state_machine as lifecycle
+from accord.core.lifecycle import state_machine
 from accord.core.lifecycle.certificate import (
     KIND,
     CertifiedPart,
@@ -138,14 +138,14 @@ def test_who_judged_is_stated_and_a_program_by_its_digest():
     end = Reported(
         number=1, executor=ExecutorName("e1"), registration=RegistrationId("s1"), end=a_result()
     )
-    task = lifecycle.decide(task, end, NOW, POLICY).task
-    task = lifecycle.decide(
+    task = state_machine.decide(task, end, NOW, POLICY).task
+    task = state_machine.decide(
         task, JudgingClaimed(executor=e9, registration=s9, owner="judge"), NOW, POLICY
     ).task
     with pytest.raises(NotDone, match="validating"):
         stated(task)
     answer = Judged(number=1, executor=e9, registration=s9, end=Judgement(groups=((0, 1),)))
-    statement = stated(lifecycle.decide(task, answer, NOW, POLICY).task)
+    statement = stated(state_machine.decide(task, answer, NOW, POLICY).task)
     assert (statement.agreed, statement.judged_by) == (2, "e9")
     assert set(statement.comparator) == {"type", "digest"}
     assert len(canonical(statement)) < 4096
@@ -201,8 +201,8 @@ def test_it_stays_the_same_when_files_are_deleted_by_their_age():
 
 
 def test_a_tick_after_the_deletion_delay_leaves_it_to_be_certified():
-    task = lifecycle.decide(judged("S=a S=a", assimilate_state=Stage.DONE), Tick(), NOW, POLICY)
-    later = lifecycle.decide(task.task, Tick(), NOW + 90 * 86400, POLICY).task
+    task = state_machine.decide(judged("S=a S=a", assimilate_state=Stage.DONE), Tick(), NOW, POLICY)
+    later = state_machine.decide(task.task, Tick(), NOW + 90 * 86400, POLICY).task
     assert statement_of(later, KEY, NOW).result == stated(task.task).result
 
 

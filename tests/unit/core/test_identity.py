@@ -2,8 +2,7 @@
 
 import pytest
 
-from accord.core.cluster import join_token as joining
-from accord.core.cluster import node_identity as identity
+from accord.core.cluster import join_token, node_identity
 from accord.core.cluster.join_token import JoinToken
 from accord.core.cluster.node_identity import Peer, peer_of
 from accord.core.model.errors import Forbidden, Invalid
@@ -13,7 +12,7 @@ SECRET = b"of the authority"
 
 @pytest.mark.parametrize("name", ["a", "lab 7", "a/b", "ü", "x" * 128])
 def test_a_certificate_names_its_node(name):
-    peer = identity.peer("executor", name)
+    peer = node_identity.peer("executor", name)
     told = {"serialNumber": "0A", "subjectAltName": (("DNS", "localhost"), ("URI", peer.uri))}
     assert peer_of(told) == Peer(role="executor", name=name, serial="0A")
 
@@ -26,7 +25,7 @@ def test_a_certificate_that_names_no_node_is_nobody_s(uri):
 @pytest.mark.parametrize(("role", "name"), [("root", "a"), ("executor", ""), ("gateway", "a\n")])
 def test_nobody_is_called_so(role, name):
     with pytest.raises(Invalid):
-        identity.peer(role, name)
+        node_identity.peer(role, name)
 
 
 # -- join tokens ---------------------------------------------------------------------------
@@ -38,27 +37,27 @@ def a_token(**changes) -> JoinToken:
 
 
 def test_a_token_says_what_it_was_made_for():
-    text = joining.written(a_token(), SECRET)
-    assert joining.is_join_token(text)
-    assert joining.read(text) == joining.check(f" {text}\n", SECRET, now=999.9) == a_token()
+    text = join_token.written(a_token(), SECRET)
+    assert join_token.is_join_token(text)
+    assert join_token.read(text) == join_token.check(f" {text}\n", SECRET, now=999.9) == a_token()
 
 
 def test_a_token_ends_with_its_time():
     with pytest.raises(Forbidden, match="expired"):
-        joining.check(joining.written(a_token(), SECRET), SECRET, now=1000.0)
+        join_token.check(join_token.written(a_token(), SECRET), SECRET, now=1000.0)
 
 
 def test_a_token_of_another_cluster_is_refused():
     with pytest.raises(Forbidden, match="belongs to another cluster"):
-        joining.check(joining.written(a_token(), b"another's"), SECRET, now=1.0)
+        join_token.check(join_token.written(a_token(), b"another's"), SECRET, now=1.0)
 
 
 def test_no_character_of_a_token_can_be_changed():
-    text = joining.written(a_token(), SECRET)
+    text = join_token.written(a_token(), SECRET)
     for at in range(len("accord-node-"), len(text) - 1):  # of the last, some bits mean nothing
         changed = text[:at] + ("A" if text[at] != "A" else "B") + text[at + 1 :]
         with pytest.raises((Forbidden, Invalid)):
-            joining.check(changed, SECRET, now=1.0)
+            join_token.check(changed, SECRET, now=1.0)
 
 
 @pytest.mark.parametrize(
@@ -66,4 +65,4 @@ def test_no_character_of_a_token_can_be_changed():
 )
 def test_what_is_no_token_is_told_from_one(text):
     with pytest.raises(Invalid, match="accord token create --node"):
-        joining.read(text)
+        join_token.read(text)

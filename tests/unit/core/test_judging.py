@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from accord.core.lifecycle import state_machine as lifecycle
+from accord.core.lifecycle import state_machine
 from accord.core.lifecycle.events import (
     CancelRequested,
     Event,
@@ -228,8 +228,8 @@ def test_a_judging_run_that_was_not_sent_does_not_delay_a_cancellation() -> None
 
 def test_the_tasks_own_deadline_ends_it_and_stops_its_judging_run() -> None:
     task = out()
-    spec = lifecycle.replace(task.spec, deadline=50.0)
-    task = lifecycle.replace(task, spec=spec, transition_time=NOW + 50)
+    spec = state_machine.replace(task.spec, deadline=50.0)
+    task = state_machine.replace(task, spec=spec, transition_time=NOW + 50)
     decision = decide(task, Tick(), NOW + 50, POLICY)
     assert reason_of(decision.task) is Reason.DEADLINE
     assert stops(decision) == [True]

@@ -7,7 +7,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from accord.core.lifecycle import transitioner as transition
+from accord.core.lifecycle import transitioner
 from accord.core.lifecycle.events import (
     CancelRequested,
     Claimed,
@@ -574,7 +574,7 @@ def test_a_kill_that_nobody_asked_for_is_one_more_attempt_and_no_error() -> None
     assert task.replicas[0].outcome is Outcome.ABORTED
     assert "executor was stopped" in task.replicas[0].message
     assert status_of(task) is Status.RETRYING
-    assert transition.tally(task.replicas).errors == 0
+    assert transitioner.tally(task.replicas).errors == 0
 
 
 # -- deadlines and what cannot be sent -----------------------------------------------------

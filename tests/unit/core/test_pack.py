@@ -7,7 +7,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from accord.core.grading import case_pack as pack
+from accord.core.grading import case_pack
 from accord.core.grading.case_pack import Pack
 from accord.core.grading.cases import spec_for
 from accord.core.model.errors import Corrupt
@@ -33,12 +33,12 @@ CASES = (
 )
 
 
-def a_set(**changes: Any) -> pack.TestSet:
-    return pack.TestSet(**{"cases": CASES, "salt": b"salt", **changes})
+def a_set(**changes: Any) -> case_pack.TestSet:
+    return case_pack.TestSet(**{"cases": CASES, "salt": b"salt", **changes})
 
 
-def written(tests: pack.TestSet) -> bytes:
-    return b"".join(pack.packed(tests, lambda _: ()))
+def written(tests: case_pack.TestSet) -> bytes:
+    return b"".join(case_pack.packed(tests, lambda _: ()))
 
 
 def opened(data: bytes, *, most: int = 1 << 30) -> Pack:
@@ -51,8 +51,8 @@ def read_all(data: bytes) -> None:
         b"".join(found.chunks(one))
 
 
-def given(tests: pack.TestSet, problem: str = "") -> Tests:
-    return pack.described(tests, content(written(tests)), problem)
+def given(tests: case_pack.TestSet, problem: str = "") -> Tests:
+    return case_pack.described(tests, content(written(tests)), problem)
 
 
 def test_each_content_is_read_by_itself():
@@ -73,10 +73,10 @@ def test_each_content_is_read_by_itself():
 def test_contents_that_are_blobs_are_read_for_the_pack():
     blob = msgspec.structs.replace(content(LARGE), inline=None)
     tests = a_set(cases=(Case(stdin=blob),))
-    data = b"".join(pack.packed(tests, lambda one: (LARGE,) if one == blob else ()))
+    data = b"".join(case_pack.packed(tests, lambda one: (LARGE,) if one == blob else ()))
     assert b"".join(opened(data).chunks(blob)) == LARGE
     with pytest.raises(Corrupt):
-        b"".join(pack.packed(tests, lambda _: (b"other bytes",)))
+        b"".join(case_pack.packed(tests, lambda _: (b"other bytes",)))
 
 
 def test_equal_tests_make_different_packs():
@@ -110,34 +110,34 @@ def test_a_task_says_what_its_tests_may_take():
 
 def test_a_group_counts_as_a_whole():
     groups = (
-        pack.TestGroup(name="samples", sample=True, number=1),
-        pack.TestGroup(name="all", points=10.0, number=2),
+        case_pack.TestGroup(name="samples", sample=True, number=1),
+        case_pack.TestGroup(name="all", points=10.0, number=2),
     )
     tests = a_set(groups=groups)
     ok, wrong = CaseResult(verdict=Verdict.OK), CaseResult(verdict=Verdict.WRONG_ANSWER)
-    assert pack.samples_of(tests) == {0}
-    assert pack.most_points(tests) == 11
-    assert pack.points_made(tests, [ok, ok, ok]) == 11
-    assert pack.points_made(tests, [ok, ok, wrong]) == 1
-    assert pack.points_made(tests, [wrong, ok]) == 0  # the third was not run
+    assert case_pack.samples_of(tests) == {0}
+    assert case_pack.most_points(tests) == 11
+    assert case_pack.points_made(tests, [ok, ok, ok]) == 11
+    assert case_pack.points_made(tests, [ok, ok, wrong]) == 1
+    assert case_pack.points_made(tests, [wrong, ok]) == 0  # the third was not run
 
 
 def test_the_checks_of_a_problem_are_its_own():
     own = a_spec(check=(RegexForm(pattern="a"),), tests=given(a_set()))
-    assert pack.expanded(own, a_set()).check == own.check
+    assert case_pack.expanded(own, a_set()).check == own.check
     submitted = a_spec(
         check=own.check,
         expected=ProgramAnswer(execute=a_step()),
         tests=given(a_set(), problem="sums"),
     )
-    found = pack.expanded(submitted, a_set())
+    found = case_pack.expanded(submitted, a_set())
     assert (found.check, found.expected, found.tests) == ((), LinesAnswer(), None)
 
 
 def test_files_of_a_problem_replace_those_of_the_submission():
     files: dict[str, Content] = {"main.py": content(b"1"), "test.py": content(b"cheat")}
     spec = a_spec(source=Source(files=files), tests=given(a_set()))
-    found = pack.expanded(spec, a_set(files={"test.py": content(b"assert")})).source
+    found = case_pack.expanded(spec, a_set(files={"test.py": content(b"assert")})).source
     assert found is not None
     assert found.files == {"main.py": content(b"1"), "test.py": content(b"assert")}
 

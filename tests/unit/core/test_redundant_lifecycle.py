@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from accord.core.lifecycle import transitioner as transition
+from accord.core.lifecycle import transitioner
 from accord.core.lifecycle.events import Claimed, Disputed, Event, Killed, Lost, Reported, Tick
 from accord.core.lifecycle.state_machine import submitted
 from accord.core.lifecycle.status import Status, status_of
@@ -116,8 +116,8 @@ def test_v1_whatever_comes_late_is_judged_though_invalid_results_leave_less_than
 def test_one_executor_confirms_nothing_of_its_own() -> None:
     """It was given up for lost, got the next replica, and then both its results arrive."""
     task = two("N P P", target_replicas=2)
-    again = transition.replace(task.replicas[1], executor=ExecutorName("e0"))
-    task = transition.replace_replicas(task, [again])
+    again = transitioner.replace(task.replicas[1], executor=ExecutorName("e0"))
+    task = transitioner.replace_replicas(task, [again])
     task = after(task, by(0, "e0"), by(1, "e0"))
     assert spelled_all(task) == "S H P"
     assert "has given a result" in task.replicas[1].message

@@ -6,14 +6,14 @@ from typing import Any
 
 import pytest
 
-from accord.core.lifecycle import state_machine as lifecycle
+from accord.core.lifecycle import state_machine
 from accord.core.lifecycle.events import Claimed, Reported
 from accord.core.model.ids import ExecutorName, RegistrationId
 from accord.core.model.policy import Policy
 from accord.core.model.replica import Outcome, Replica, Validity
 from accord.core.model.result import ErrorClass
 from accord.core.model.serialization import Reader, encode
-from accord.core.scheduling import reputation as reliability
+from accord.core.scheduling import reputation
 from accord.core.scheduling.reputation import Average, Kind, Reliability, TrustPolicy
 from tests.support.builders import (
     NOW,
@@ -37,7 +37,7 @@ def a_record(**changes):
 
 
 def valid(record, *, replicated=True, turnaround=10.0):
-    return reliability.after_valid(record, turnaround=turnaround, replicated=replicated)
+    return reputation.after_valid(record, turnaround=turnaround, replicated=replicated)
 
 
 # -- documents and classes
@@ -59,7 +59,7 @@ def test_a_record_is_a_document():
     ],
 )
 def test_the_class_is_the_app_else_the_language_else_any(labels, language, class_):
-    assert reliability.task_class(a_task(labels=labels, spec=a_spec(language=language))) == class_
+    assert reputation.task_class(a_task(labels=labels, spec=a_spec(language=language))) == class_
 
 
 # -- averages
@@ -68,20 +68,20 @@ def test_the_class_is_the_app_else_the_language_else_any(labels, language, class
 def test_few_samples_give_the_plain_mean():
     average = Average()
     for x in (1.0, 2.0, 3.0, 6.0):
-        average = reliability.averaged(average, x)
+        average = reputation.averaged(average, x)
     assert (average.count, average.mean) == (4, 3.0)
 
 
 def test_many_samples_are_followed_slowly():
     settled = Average(count=19, mean=10.0)
-    assert reliability.averaged(settled, 20.0).mean == pytest.approx(10.1)
+    assert reputation.averaged(settled, 20.0).mean == pytest.approx(10.1)
     early = Average(count=18, mean=10.0)
-    assert reliability.averaged(early, 29.0).mean == pytest.approx(11.0)
+    assert reputation.averaged(early, 29.0).mean == pytest.approx(11.0)
 
 
 def test_an_outlier_counts_as_ten_means_and_a_negative_sample_not_at_all():
-    assert reliability.averaged(Average(count=1, mean=1.0), 1e6).mean == 5.5
-    assert reliability.averaged(Average(count=1, mean=1.0), -1.0) == Average(count=1, mean=1.0)
+    assert reputation.averaged(Average(count=1, mean=1.0), 1e6).mean == 5.5
+    assert reputation.averaged(Average(count=1, mean=1.0), -1.0) == Average(count=1, mean=1.0)
 
 
 # -- quota
@@ -89,67 +89,67 @@ def test_an_outlier_counts_as_ten_means_and_a_negative_sample_not_at_all():
 
 def test_a_quota_of_one_is_one_in_all_and_more_count_by_slots():
     """Vector S12."""
-    assert reliability.limit(a_record(quota=1), 4, POLICY) == 1
-    assert reliability.limit(a_record(quota=2), 4, POLICY) == 8
-    assert reliability.limit(a_record(), 4, POLICY) == 2000
+    assert reputation.limit(a_record(quota=1), 4, POLICY) == 1
+    assert reputation.limit(a_record(quota=2), 4, POLICY) == 8
+    assert reputation.limit(a_record(), 4, POLICY) == 2000
 
 
 def test_errors_take_one_from_the_quota_and_a_success_doubles_it():
     record = a_record()
     for _ in range(3):
-        record = reliability.after_error(record, POLICY, NOW)
+        record = reputation.after_error(record, POLICY, NOW)
     assert record.quota == 497
-    assert reliability.after_success(a_record(quota=100), POLICY).quota == 200
-    assert reliability.after_success(a_record(quota=497), POLICY).quota == 500
+    assert reputation.after_success(a_record(quota=100), POLICY).quota == 200
+    assert reputation.after_success(a_record(quota=497), POLICY).quota == 500
 
 
 def test_errors_leave_a_quota_of_one():
-    assert reliability.after_error(a_record(quota=1), POLICY, NOW).quota == 1
+    assert reputation.after_error(a_record(quota=1), POLICY, NOW).quota == 1
 
 
 def test_a_grown_quota_falls_back_below_the_standard_with_an_error():
-    assert reliability.after_error(a_record(quota=900), POLICY, NOW).quota == 499
+    assert reputation.after_error(a_record(quota=900), POLICY, NOW).quota == 499
 
 
 def test_successes_raise_the_quota_without_bound_and_what_is_valid_does_not():
-    assert reliability.after_success(a_record(quota=500), POLICY).quota == 501
-    assert reliability.after_success(a_record(), POLICY).quota == 501
-    assert reliability.after_success(a_record(quota=800), POLICY).quota == 801
+    assert reputation.after_success(a_record(quota=500), POLICY).quota == 501
+    assert reputation.after_success(a_record(), POLICY).quota == 501
+    assert reputation.after_success(a_record(quota=800), POLICY).quota == 801
     assert valid(a_record(quota=800)).quota == 800
 
 
 def test_one_error_after_thousands_of_successes_does_not_end_the_day():
     record = a_record(
-        quota=90_000, sent_today=89_500, day=reliability.after_sent(a_record(), NOW).day
+        quota=90_000, sent_today=89_500, day=reputation.after_sent(a_record(), NOW).day
     )
-    after = reliability.after_error(record, POLICY, NOW)
-    assert reliability.room(after, POLICY, NOW, slots=4, running=0) == 4
-    again = reliability.after_error(reliability.after_sent(after, NOW), POLICY, NOW)
+    after = reputation.after_error(record, POLICY, NOW)
+    assert reputation.room(after, POLICY, NOW, slots=4, running=0) == 4
+    again = reputation.after_error(reputation.after_sent(after, NOW), POLICY, NOW)
     assert (again.quota, again.sent_today) == (498, 1)
 
 
 def test_an_invalid_result_lowers_only_a_quota_above_the_standard():
-    assert reliability.after_invalid(a_record(quota=501), POLICY, NOW).quota == 500
-    assert reliability.after_invalid(a_record(quota=500), POLICY, NOW).quota == 500
+    assert reputation.after_invalid(a_record(quota=501), POLICY, NOW).quota == 500
+    assert reputation.after_invalid(a_record(quota=500), POLICY, NOW).quota == 500
 
 
 def test_what_was_begun_is_counted_by_days():
-    record = reliability.after_sent(reliability.after_sent(a_record(), NOW), NOW)
-    assert reliability.begun_today(record, NOW) == 2
-    assert reliability.begun_today(record, NOW + reliability.DAY) == 0
-    assert reliability.after_sent(record, NOW + reliability.DAY).sent_today == 1
+    record = reputation.after_sent(reputation.after_sent(a_record(), NOW), NOW)
+    assert reputation.begun_today(record, NOW) == 2
+    assert reputation.begun_today(record, NOW + reputation.DAY) == 0
+    assert reputation.after_sent(record, NOW + reputation.DAY).sent_today == 1
 
 
 def test_days_begin_at_different_hours():
     names = [ExecutorName(f"e{n}") for n in range(50)]
     days = {
-        reliability.after_sent(a_record(executor=name), float(hour) * 3600).day
+        reputation.after_sent(a_record(executor=name), float(hour) * 3600).day
         for name in names
         for hour in (0, 23)
     }
     changed = [
-        reliability.after_sent(a_record(executor=name), 3600.0).day
-        != reliability.after_sent(a_record(executor=name), 13 * 3600.0).day
+        reputation.after_sent(a_record(executor=name), 3600.0).day
+        != reputation.after_sent(a_record(executor=name), 13 * 3600.0).day
         for name in names
     ]
     assert days == {0, 1}
@@ -157,10 +157,10 @@ def test_days_begin_at_different_hours():
 
 
 def test_no_room_when_the_days_quota_is_used_up():
-    record = reliability.after_sent(a_record(quota=1), NOW)
-    assert reliability.room(record, POLICY, NOW, slots=4, running=0) == 0
-    assert reliability.room(a_record(quota=1), POLICY, NOW, slots=4, running=0) == 1
-    assert reliability.room(a_record(), POLICY, NOW, slots=4, running=1) == 3
+    record = reputation.after_sent(a_record(quota=1), NOW)
+    assert reputation.room(record, POLICY, NOW, slots=4, running=0) == 0
+    assert reputation.room(a_record(quota=1), POLICY, NOW, slots=4, running=0) == 1
+    assert reputation.room(a_record(), POLICY, NOW, slots=4, running=1) == 3
 
 
 # -- consecutive valid
@@ -176,32 +176,30 @@ def test_consecutive_valid_counts_only_what_others_could_contradict():
 def test_any_fault_resets_the_run_of_valid_results(fault):
     record = a_record(consecutive_valid=50)
     after = {
-        "invalid": lambda: reliability.after_invalid(record, POLICY, NOW),
-        "error": lambda: reliability.after_error(record, POLICY, NOW),
-        "timeout": lambda: reliability.after_timeout(record, POLICY, NOW, delay_bound=9.0),
+        "invalid": lambda: reputation.after_invalid(record, POLICY, NOW),
+        "error": lambda: reputation.after_error(record, POLICY, NOW),
+        "timeout": lambda: reputation.after_timeout(record, POLICY, NOW, delay_bound=9.0),
     }[fault]()
     assert after.consecutive_valid == 0
     assert after.error_rate > record.error_rate
 
 
 def test_a_timeout_counts_as_a_turnaround_of_all_the_time_it_had():
-    after = reliability.after_timeout(a_record(), POLICY, NOW, delay_bound=600.0)
+    after = reputation.after_timeout(a_record(), POLICY, NOW, delay_bound=600.0)
     assert after.turnaround.mean == 600.0
 
 
 def test_silence_does_not_reset_what_was_checked_but_a_wrong_result_does():
     record = a_record(checked=50)
-    assert reliability.after_timeout(record, POLICY, NOW, delay_bound=1.0).checked == 50
-    caught = reliability.after_invalid(record, POLICY, NOW)
+    assert reputation.after_timeout(record, POLICY, NOW, delay_bound=1.0).checked == 50
+    caught = reputation.after_invalid(record, POLICY, NOW)
     assert (caught.checked, caught.caught) == (0, 1)
 
 
 def test_the_error_rate_comes_to_the_share_of_faults():
     record = a_record()
     for number in range(4000):
-        record = (
-            reliability.after_invalid(record, POLICY, NOW) if number % 4 == 0 else valid(record)
-        )
+        record = reputation.after_invalid(record, POLICY, NOW) if number % 4 == 0 else valid(record)
     assert record.error_rate == pytest.approx(0.25, abs=0.03)
 
 
@@ -211,27 +209,27 @@ def test_the_error_rate_comes_to_the_share_of_faults():
 def failed(times, record=None, now=NOW):
     record = record or a_record()
     for _ in range(times):
-        record = reliability.after_error(record, POLICY, now)
+        record = reputation.after_error(record, POLICY, now)
     return record
 
 
 def test_a_run_of_failures_quarantines_and_one_less_does_not():
-    assert not reliability.quarantined(failed(4), POLICY, NOW)
-    assert reliability.quarantined(failed(5), POLICY, NOW)
-    assert reliability.room(failed(5), POLICY, NOW, slots=4, running=0) == 0
+    assert not reputation.quarantined(failed(4), POLICY, NOW)
+    assert reputation.quarantined(failed(5), POLICY, NOW)
+    assert reputation.room(failed(5), POLICY, NOW, slots=4, running=0) == 0
 
 
 def test_after_the_pause_it_gets_one_probe():
     later = NOW + POLICY.quarantine_first
     record = failed(5)
-    assert not reliability.quarantined(record, POLICY, later)
-    assert reliability.room(record, POLICY, later, slots=4, running=0) == 1
-    assert reliability.room(record, POLICY, later, slots=4, running=1) == 0
+    assert not reputation.quarantined(record, POLICY, later)
+    assert reputation.room(record, POLICY, later, slots=4, running=0) == 1
+    assert reputation.room(record, POLICY, later, slots=4, running=1) == 0
 
 
 def test_a_probe_that_succeeds_lets_it_back():
-    back = reliability.after_success(failed(9), POLICY)
-    assert reliability.room(back, POLICY, NOW, slots=4, running=0) == 4
+    back = reputation.after_success(failed(9), POLICY)
+    assert reputation.room(back, POLICY, NOW, slots=4, running=0) == 4
 
 
 def test_probes_that_fail_double_the_pause_up_to_the_longest():
@@ -244,12 +242,12 @@ def test_probes_that_fail_double_the_pause_up_to_the_longest():
 
 
 def test_a_success_between_ends_the_run():
-    record = failed(4, reliability.after_success(failed(4), POLICY))
-    assert not reliability.probing(record, POLICY)
+    record = failed(4, reputation.after_success(failed(4), POLICY))
+    assert not reputation.probing(record, POLICY)
 
 
 def lost(record, at):
-    return reliability.after_timeout(record, POLICY, at, delay_bound=9.0)
+    return reputation.after_timeout(record, POLICY, at, delay_bound=9.0)
 
 
 def test_what_is_lost_at_once_is_one_failure():
@@ -258,48 +256,48 @@ def test_what_is_lost_at_once_is_one_failure():
         record = lost(record, NOW + slot)
     assert (record.failures, record.quota) == (1, 492)
     for time in range(1, 5):
-        record = lost(record, NOW + time * reliability.TOGETHER)
-    assert reliability.quarantined(record, POLICY, NOW + 4 * reliability.TOGETHER)
+        record = lost(record, NOW + time * reputation.TOGETHER)
+    assert reputation.quarantined(record, POLICY, NOW + 4 * reputation.TOGETHER)
 
 
 def test_a_person_ends_quarantine_and_rest():
-    record = reliability.released(reliability.after_invalid(failed(5), POLICY, NOW))
-    assert reliability.room(record, POLICY, NOW, slots=4, running=0) == 4
+    record = reputation.released(reputation.after_invalid(failed(5), POLICY, NOW))
+    assert reputation.room(record, POLICY, NOW, slots=4, running=0) == 4
 
 
 # -- trust
 
 
 def test_probation_doubles_each_time_one_is_caught():
-    lengths = [reliability.probation(a_record(caught=n), POLICY) for n in (0, 1, 2, 6, 7, 99)]
+    lengths = [reputation.probation(a_record(caught=n), POLICY) for n in (0, 1, 2, 6, 7, 99)]
     assert lengths == [50, 100, 200, 3200, 3200, 3200]
 
 
 def test_a_proven_executor_is_still_checked_at_the_floor():
     record = a_record(checked=10**6)
-    assert not reliability.spared(record, POLICY, POLICY.check_floor - 0.001)
-    assert reliability.spared(record, POLICY, POLICY.check_floor)
-    assert not reliability.spared(a_record(checked=49), POLICY, 0.999)
+    assert not reputation.spared(record, POLICY, POLICY.check_floor - 0.001)
+    assert reputation.spared(record, POLICY, POLICY.check_floor)
+    assert not reputation.spared(a_record(checked=49), POLICY, 0.999)
 
 
 def test_a_short_probation_is_checked_more_often_than_the_floor():
     policy = TrustPolicy(probation=2)
-    assert not reliability.spared(a_record(checked=2), policy, 0.4)
-    assert reliability.spared(a_record(checked=2), policy, 0.5)
+    assert not reputation.spared(a_record(checked=2), policy, 0.4)
+    assert reputation.spared(a_record(checked=2), policy, 0.5)
 
 
 def test_who_was_caught_rests_longer_each_time():
-    once = reliability.after_invalid(a_record(), POLICY, NOW)
-    twice = reliability.after_invalid(once, POLICY, NOW)
+    once = reputation.after_invalid(a_record(), POLICY, NOW)
+    twice = reputation.after_invalid(once, POLICY, NOW)
     assert (once.rests_until, twice.rests_until) == (NOW + 600, NOW + 1200)
-    assert reliability.room(once, POLICY, NOW + 599, slots=1, running=0) == 0
-    assert reliability.room(once, POLICY, NOW + 600, slots=1, running=0) == 1
+    assert reputation.room(once, POLICY, NOW + 599, slots=1, running=0) == 0
+    assert reputation.room(once, POLICY, NOW + 600, slots=1, running=0) == 1
 
 
 def test_who_is_acquitted_is_trusted_as_before():
     record = a_record(checked=80)
-    back = reliability.acquitted(reliability.after_invalid(record, POLICY, NOW), 80)
-    assert reliability.proven(back, POLICY)
+    back = reputation.acquitted(reputation.after_invalid(record, POLICY, NOW), 80)
+    assert reputation.proven(back, POLICY)
     assert (back.caught, back.rests_until) == (0, 0.0)
 
 
@@ -307,7 +305,7 @@ def test_who_is_acquitted_is_trusted_as_before():
 
 
 def kinds(before, after):
-    return [(lesson.number, lesson.kind) for lesson in reliability.lessons(before, after)]
+    return [(lesson.number, lesson.kind) for lesson in reputation.lessons(before, after)]
 
 
 def test_a_report_teaches_success_then_validity():
@@ -336,7 +334,7 @@ def test_a_report_teaches_success_then_validity():
     ],
 )
 def test_what_an_end_teaches(replica, learnt):
-    found = reliability.lessons(a_task(replicas=(sent(0),)), a_task(replicas=(replica,)))
+    found = reputation.lessons(a_task(replicas=(sent(0),)), a_task(replicas=(replica,)))
     assert [lesson.kind for lesson in found] == learnt
 
 
@@ -350,20 +348,20 @@ def test_what_an_end_teaches(replica, learnt):
     ids=["cancelled", "bad input", "handed back"],
 )
 def test_no_user_can_use_up_the_quota_of_an_executor(end):
-    found = reliability.lessons(a_task(replicas=(sent(0),)), a_task(replicas=(end,)))
+    found = reputation.lessons(a_task(replicas=(sent(0),)), a_task(replicas=(end,)))
     record = a_record()
     for _ in range(POLICY.daily_quota):
-        record = reliability.after_sent(record, NOW)
+        record = reputation.after_sent(record, NOW)
         for lesson in found:
-            record = reliability.learnt(record, lesson, POLICY, NOW)
-    assert reliability.room(record, POLICY, NOW, slots=1, running=0) == 1
+            record = reputation.learnt(record, lesson, POLICY, NOW)
+    assert reputation.room(record, POLICY, NOW, slots=1, running=0) == 1
 
 
 def test_dozens_that_fail_at_once_cost_only_the_first_pause():
     record = a_record()
     for _ in range(32):
-        record = reliability.after_error(record, POLICY, NOW)
-    assert reliability.room(record, POLICY, NOW + POLICY.quarantine_first, slots=2, running=0) == 1
+        record = reputation.after_error(record, POLICY, NOW)
+    assert reputation.room(record, POLICY, NOW + POLICY.quarantine_first, slots=2, running=0) == 1
 
 
 UNREADABLE = over(0, Outcome.VALIDATE_ERROR, validity=Validity.INVALID)
@@ -397,17 +395,17 @@ def test_where_an_executor_may_confirm_itself_validity_says_nothing_of_trust():
     assert [number for number, kind in kinds(before, wrong) if kind is Kind.INVALID] == []
     assert kinds(a_task(replicas=(over(0), RIGHT), canonical=1, **policy), unreadable) == []
     record = a_record()
-    for lesson in reliability.lessons(before, right):
-        record = reliability.learnt(record, lesson, POLICY, NOW)
+    for lesson in reputation.lessons(before, right):
+        record = reputation.learnt(record, lesson, POLICY, NOW)
     assert (record.consecutive_valid, record.checked, record.caught) == (0, 0, 0)
 
 
 @pytest.mark.parametrize(("checked", "rests"), [(49, False), (50, True)])
 def test_only_who_was_proven_rests(checked, rests):
-    lesson = reliability.Lesson(
+    lesson = reputation.Lesson(
         executor=ExecutorName("e1"), kind=Kind.INVALID, number=0, adaptive=True
     )
-    after = reliability.learnt(a_record(checked=checked), lesson, POLICY, NOW)
+    after = reputation.learnt(a_record(checked=checked), lesson, POLICY, NOW)
     assert (after.caught, after.rests_until > NOW) == (1, rests)
 
 
@@ -417,7 +415,7 @@ def test_a_late_result_of_a_lost_replica_teaches_its_success():
 
 
 def test_a_time_out_teaches_the_time_that_it_had():
-    (lesson,) = reliability.lessons(
+    (lesson,) = reputation.lessons(
         a_task(replicas=(sent(0),)), a_task(replicas=(over(0, Outcome.NO_REPLY),))
     )
     assert lesson.turnaround == 100.0
@@ -436,7 +434,7 @@ def test_an_unsent_replica_teaches_nothing():
 def learnt_in_a_life(ends, **policy):
     """Return the lessons of a task whose replicas all run at once, and report these outputs in turn."""
     new = a_new_task(spec=a_spec(target_replicas=len(ends), **policy))
-    task = lifecycle.submitted(new, a_task_id(), NOW, Policy())
+    task = state_machine.submitted(new, a_task_id(), NOW, Policy())
     registration = RegistrationId("s")
     learnt: list[Any] = []
     names = [ExecutorName(name) for name in ends]
@@ -448,8 +446,8 @@ def learnt_in_a_life(ends, **policy):
             Reported(number=number, executor=name, registration=registration, end=a_result(out))
         )
     for at, event in enumerate(events):
-        after = lifecycle.decide(task, event, NOW + at, Policy()).task
-        learnt += reliability.lessons(task, after)
+        after = state_machine.decide(task, event, NOW + at, Policy()).task
+        learnt += reputation.lessons(task, after)
         task = after
     return learnt
 
@@ -475,7 +473,7 @@ def records_after(tasks, ends):
     for _ in range(tasks):
         for lesson in learnt_in_a_life(ends, min_quorum=1):
             name = str(lesson.executor)
-            records[name] = reliability.learnt(records[name], lesson, POLICY, NOW)
+            records[name] = reputation.learnt(records[name], lesson, POLICY, NOW)
     return {name: (record.checked, record.caught) for name, record in records.items()}
 
 
@@ -495,17 +493,17 @@ def test_with_a_quorum_of_one_those_count_who_confirmed_each_other():
 
 def test_a_failure_that_was_reported_is_learnt_as_an_error():
     new = a_new_task()
-    task = lifecycle.submitted(new, a_task_id(), NOW, Policy())
+    task = state_machine.submitted(new, a_task_id(), NOW, Policy())
     who: dict[str, Any] = {
         "number": 0,
         "executor": ExecutorName("e1"),
         "registration": RegistrationId("s1"),
     }
-    task = lifecycle.decide(task, Claimed(**who), NOW, Policy()).task
+    task = state_machine.decide(task, Claimed(**who), NOW, Policy()).task
     event = Reported(**who, end=a_failure())
-    after = lifecycle.decide(task, event, NOW + 5, Policy()).task
-    (lesson,) = reliability.lessons(task, after)
-    record = reliability.learnt(a_record(), lesson, POLICY, NOW + 5)
+    after = state_machine.decide(task, event, NOW + 5, Policy()).task
+    (lesson,) = reputation.lessons(task, after)
+    record = reputation.learnt(a_record(), lesson, POLICY, NOW + 5)
     assert (lesson.kind, record.failures, record.quota) == (Kind.ERROR, 1, 499)
 
 
@@ -513,8 +511,8 @@ def test_a_single_result_is_valid_but_proves_nothing():
     before = a_task(replicas=(sent(0),))
     after = a_task(replicas=(over(0, validity=Validity.VALID, received_time=NOW + 7),))
     record = a_record()
-    for lesson in reliability.lessons(before, after):
-        record = reliability.learnt(record, lesson, POLICY, NOW)
+    for lesson in reputation.lessons(before, after):
+        record = reputation.learnt(record, lesson, POLICY, NOW)
     assert (record.consecutive_valid, record.checked, record.turnaround.mean) == (0, 0, 7.0)
 
 
@@ -529,40 +527,40 @@ def with_cpu(number, cpu, **changes):
 
 def test_the_valid_share_the_median_of_their_claims():
     task = a_task(replicas=(with_cpu(0, 1.0), with_cpu(1, 2.0), with_cpu(2, 900.0)))
-    paid = reliability.granted(task, {})
+    paid = reputation.granted(task, {})
     assert [r.credit for r in paid.replicas] == [2.0, 2.0, 2.0]
 
 
 def test_a_claim_is_cpu_seconds_times_the_benchmark():
     fast = {ExecutorName("e0"): 2.0, ExecutorName("e1"): 1.0}
-    paid = reliability.granted(a_task(replicas=(with_cpu(0, 5.0), with_cpu(1, 10.0))), fast)
+    paid = reputation.granted(a_task(replicas=(with_cpu(0, 5.0), with_cpu(1, 10.0))), fast)
     assert [r.credit for r in paid.replicas] == [10.0, 10.0]
 
 
 def test_compiling_counts():
     step = a_step_result(cpu_time=3.0)
     replica = over(0, validity=Validity.VALID, result=a_result(compile=step, execute=step))
-    assert reliability.claimed_credit(replica, 2.0) == 12.0
+    assert reputation.claimed_credit(replica, 2.0) == 12.0
     assert replica.result is not None
-    cached = reliability.replace(replica.result, compile=reliability.replace(step, cached=True))
-    spared = reliability.replace(replica, result=cached)
-    assert reliability.claimed_credit(spared, 2.0) == 6.0, "what was not run earns nothing"
+    cached = reputation.replace(replica.result, compile=reputation.replace(step, cached=True))
+    spared = reputation.replace(replica, result=cached)
+    assert reputation.claimed_credit(spared, 2.0) == 6.0, "what was not run earns nothing"
 
 
 def test_only_the_valid_are_paid_and_nothing_twice():
     wrong = over(1, validity=Validity.INVALID)
     task = a_task(replicas=(with_cpu(0, 4.0), wrong))
-    paid = reliability.granted(task, {})
+    paid = reputation.granted(task, {})
     assert [r.credit for r in paid.replicas] == [4.0, 0.0]
-    assert reliability.granted(paid, {ExecutorName("e0"): 99.0}) is paid
+    assert reputation.granted(paid, {ExecutorName("e0"): 99.0}) is paid
 
 
 def test_who_is_valid_later_gets_what_the_others_got():
     """V1."""
     task = a_task(replicas=(with_cpu(0, 4.0, credit=4.0), with_cpu(1, 50.0)))
-    assert [r.credit for r in reliability.granted(task, {}).replicas] == [4.0, 4.0]
+    assert [r.credit for r in reputation.granted(task, {}).replicas] == [4.0, 4.0]
 
 
 def test_nothing_valid_nothing_granted():
     task = a_task()
-    assert reliability.granted(task, {}) is task
+    assert reputation.granted(task, {}) is task

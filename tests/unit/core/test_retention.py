@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from accord.core.lifecycle import transitioner as transition
+from accord.core.lifecycle import transitioner
 from accord.core.lifecycle.events import Assimilated, CancelRequested, Tick
 from accord.core.lifecycle.state_machine import decide, replace
 from accord.core.model.policy import Policy
@@ -36,7 +36,7 @@ def states(task: Task) -> tuple[str, str]:
 
 
 def deleted(task: Task, policy: Policy = EAGER, now: float = NOW) -> tuple[str, str]:
-    return states(transition.delete(task, now, policy))
+    return states(transitioner.delete(task, now, policy))
 
 
 def finished(codes: str, **changes: Any) -> Task:
@@ -47,7 +47,7 @@ def finished(codes: str, **changes: Any) -> Task:
 @pytest.mark.parametrize("stage", [Stage.INIT, Stage.READY])
 def test_t14_nothing_goes_before_the_task_is_assimilated(stage: Stage) -> None:
     task = finished("SV SV", assimilate_state=stage)
-    assert transition.delete(task, NOW, EAGER) is task
+    assert transitioner.delete(task, NOW, EAGER) is task
 
 
 def test_t14_a_settled_task_keeps_nothing() -> None:
@@ -74,10 +74,10 @@ def test_t14_a_failed_task_has_no_canonical_outputs_to_keep() -> None:
 def test_t14_the_delay_counts_from_the_last_result() -> None:
     late = tuple(replace(r, received_time=NOW + 50 * r.number) for r in replicas("SV SV"))
     task = finished("", replicas=late)
-    assert transition.keep_until(task, POLICY) == NOW + 50 + MONTH
+    assert transitioner.keep_until(task, POLICY) == NOW + 50 + MONTH
     assert deleted(task, POLICY, NOW + 50 + MONTH - 1) == ("i", "ii")
     assert deleted(task, POLICY, NOW + 50 + MONTH) == ("r", "rr")
-    assert transition.waits_until(task, NOW, POLICY) == NOW + 50 + MONTH
+    assert transitioner.waits_until(task, NOW, POLICY) == NOW + 50 + MONTH
 
 
 def test_what_was_never_sent_keeps_its_inputs_for_as_long() -> None:
@@ -133,14 +133,14 @@ def stored(letter: str) -> Any:
 
 
 def test_d1_what_is_to_be_deleted_is() -> None:
-    task = transition.delete(finished("SV SV"), NOW, EAGER)
-    assert states(transition.deleted(task, NOW, EAGER)) == ("d", "dd")
+    task = transitioner.delete(finished("SV SV"), NOW, EAGER)
+    assert states(transitioner.deleted(task, NOW, EAGER)) == ("d", "dd")
 
 
 def test_d2_a_document_may_go_when_its_files_are_gone_and_it_is_old_enough() -> None:
     task = finished("SV SV", done_time=NOW)
-    assert not transition.purgeable(task, NOW + 1e9, 10.0)
+    assert not transitioner.purgeable(task, NOW + 1e9, 10.0)
     task = replace(task, file_delete_state=Stage.DONE)
-    assert not transition.purgeable(task, NOW + 9, 10.0)
-    assert transition.purgeable(task, NOW + 10, 10.0)
-    assert not transition.purgeable(replace(task, done_time=None), NOW + 10, 10.0)
+    assert not transitioner.purgeable(task, NOW + 9, 10.0)
+    assert transitioner.purgeable(task, NOW + 10, 10.0)
+    assert not transitioner.purgeable(replace(task, done_time=None), NOW + 10, 10.0)

@@ -11,7 +11,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from accord.core.grading import compare as texts
+from accord.core.grading import compare
 from accord.core.lifecycle.validator import agree
 from accord.core.model.comparison import program_of
 from accord.core.model.spec import (
@@ -40,7 +40,7 @@ def run_in(folder: Path, comparator: Comparator, outputs: dict[int, bytes]) -> d
     for number, output in outputs.items():
         (folder / "results" / str(number)).mkdir(parents=True)
         (folder / "results" / str(number) / "stdout").write_bytes(output)
-    (folder / "judge.py").write_bytes(Path(texts.__file__).read_bytes())
+    (folder / "judge.py").write_bytes(Path(compare.__file__).read_bytes())
     command = program_of(comparator).execute.command[1:]
     argv = [sys.executable, "-I", "-S", *command, *(str(n) for n in outputs)]
     said = subprocess.run(argv, cwd=folder, capture_output=True, check=True, text=True)
@@ -63,7 +63,7 @@ def test_the_program_names_what_it_cannot_read(tmp_path: Path) -> None:
 def test_it_says_what_core_says(comparator: Comparator, one: bytes, other: bytes) -> None:
     command = program_of(comparator).execute.command
     type_, options = command[2], command[3]
-    found = texts.judged(type_, json.loads(options), {0: one, 1: other})
+    found = compare.judged(type_, json.loads(options), {0: one, 1: other})
     both_readable = not found["unreadable"]
     expected = agree(comparator, a_result(one), a_result(other))
     if both_readable:
@@ -74,20 +74,20 @@ def test_it_says_what_core_says(comparator: Comparator, one: bytes, other: bytes
 
 def test_a_text_of_many_megabytes_is_compared_without_taking_it_apart() -> None:
     one = b"1.5 " * 500_000
-    assert texts.same_numbers(one, one + b"\n", 0.0, 0.0)
-    assert not texts.same_numbers(one, one + b"2", 0.0, 0.0)
+    assert compare.same_numbers(one, one + b"\n", 0.0, 0.0)
+    assert not compare.same_numbers(one, one + b"2", 0.0, 0.0)
 
 
 def test_nesting_without_end_is_not_json() -> None:
-    assert texts.parsed(b"[" * 100_000) is texts.NOT_JSON
-    assert texts.parsed(b'"\xff"') is texts.NOT_JSON
+    assert compare.parsed(b"[" * 100_000) is compare.NOT_JSON
+    assert compare.parsed(b'"\xff"') is compare.NOT_JSON
 
 
 def test_json_numbers_of_any_length_are_numbers(tmp_path: Path) -> None:
     one, other = b'{"n": -%s}' % (b"7" * 5000), b'{"n":-%s8}' % (b"7" * 4999)
-    assert texts.same_json(one, one + b"\n")
-    assert not texts.same_json(one, other)
-    assert not texts.same_json(one, b'{"n": "-%s"}' % (b"7" * 5000))
-    assert not texts.same_json(b"1" * 700, b"true")
+    assert compare.same_json(one, one + b"\n")
+    assert not compare.same_json(one, other)
+    assert not compare.same_json(one, b'{"n": "-%s"}' % (b"7" * 5000))
+    assert not compare.same_json(b"1" * 700, b"true")
     found = run_in(tmp_path, JsonComparator(), {0: one, 1: other, 2: one + b" "})
     assert found == {"groups": [[0, 2], [1]], "unreadable": []}

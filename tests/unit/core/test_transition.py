@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from accord.core.lifecycle import transitioner as transition
+from accord.core.lifecycle import transitioner
 from accord.core.model.policy import Policy
 from accord.core.model.replica import Outcome, Stage
 from accord.core.model.task import NEVER, ErrorMask, Task
@@ -18,14 +18,14 @@ DONE: dict[str, Any] = {"assimilate_state": Stage.DONE}
 
 
 def passed(task: Task, policy: Policy = POLICY) -> Task:
-    return transition.transition(task, NOW, policy)
+    return transitioner.transition(task, NOW, policy)
 
 
 def with_files(task: Task, number: int, state: Stage) -> Task:
     replica = task.replica(number)
     assert replica is not None
-    gone = transition.replace(replica, file_delete_state=state)
-    return transition.replace_replicas(task, [gone])
+    gone = transitioner.replace(replica, file_delete_state=state)
+    return transitioner.replace_replicas(task, [gone])
 
 
 @pytest.mark.parametrize("state", [Stage.READY, Stage.DONE])
@@ -72,7 +72,7 @@ def test_t2_silence_is_no_proof_while_a_users_cancellation_is_to_be_proved() -> 
 def test_t4_what_counts_as_what(
     codes: str, successes: int, errors: int, silent: int, total: int
 ) -> None:
-    counts = transition.tally(replicas(codes))
+    counts = transitioner.tally(replicas(codes))
     assert (counts.successes, counts.errors, counts.silent, counts.total) == (
         successes,
         errors,
@@ -94,9 +94,9 @@ def test_t7_as_many_errors_as_allowed_are_none_too_many() -> None:
 def test_t7_lost_replicas_count_by_executor_and_only_where_the_box_had_begun() -> None:
     few = {"max_lost_replicas": 1, "max_total_replicas": 9}
     assert passed(a_task_of("N N", **few)).error_mask == ErrorMask.TOO_MANY_LOST
-    same = tuple(transition.replace(r, executor="e0") for r in replicas("N N X"))
+    same = tuple(transitioner.replace(r, executor="e0") for r in replicas("N N X"))
     assert passed(a_task_of("", replicas=same, **few)).error_mask == 0
-    idle = tuple(transition.replace(r, started=False) for r in replicas("N N X"))
+    idle = tuple(transitioner.replace(r, started=False) for r in replicas("N N X"))
     assert passed(a_task_of("", replicas=idle, **few)).error_mask == 0
 
 
@@ -163,7 +163,7 @@ def test_q10_without_room_a_task_fails_only_when_what_is_there_cannot_agree(
 
 def test_t11_numbers_go_on_from_the_highest() -> None:
     codes = replicas("E SI")
-    later = tuple(transition.replace(r, number=r.number + 7) for r in codes)
+    later = tuple(transitioner.replace(r, number=r.number + 7) for r in codes)
     assert [r.number for r in passed(a_task_of("", replicas=later)).replicas] == [7, 8, 9, 10]
 
 
@@ -204,17 +204,17 @@ def test_a_reason_stays_what_it_was_once_the_end_is_told() -> None:
 )
 def test_t12_what_is_judged_and_what_is_settled(codes: str, judged: bool, settled: bool) -> None:
     task = a_task_of(codes)
-    assert transition.judged(task) is judged
-    assert transition.settled(task, NOW) is settled
+    assert transitioner.judged(task) is judged
+    assert transitioner.settled(task, NOW) is settled
 
 
 def test_t12_a_lost_replica_with_time_left_is_judged_and_not_settled() -> None:
     task = a_task_of("SV N")
-    early = transition.replace(task.replicas[1], report_deadline=NOW + 1)
-    task = transition.replace_replicas(task, [early])
-    assert transition.judged(task)
-    assert not transition.settled(task, NOW)
-    assert transition.settled(task, NOW + 1)
+    early = transitioner.replace(task.replicas[1], report_deadline=NOW + 1)
+    task = transitioner.replace_replicas(task, [early])
+    assert transitioner.judged(task)
+    assert not transitioner.settled(task, NOW)
+    assert transitioner.settled(task, NOW + 1)
 
 
 @pytest.mark.parametrize(("codes", "state"), [("SV SV", "ready"), ("SV SV P", "init")])

@@ -6,10 +6,10 @@ from typing import Any
 
 import pytest
 
-from accord.core.lifecycle import validator as validation
+from accord.core.lifecycle import validator
 from accord.core.lifecycle.transitioner import replace_replicas
 from accord.core.lifecycle.validator import Readability
-from accord.core.model import comparison as judging
+from accord.core.model import comparison
 from accord.core.model.ids import ExecutorName, RegistrationId
 from accord.core.model.policy import Policy
 from accord.core.model.replica import Judgement, Judging, JudgingState, Replica, Stage
@@ -40,13 +40,13 @@ def wanted(codes: str, **changes: Any) -> Task:
 
 
 def validated(task: Task, comparison: Any = None) -> Task:
-    return validation.validate(task, NOW, POLICY, comparison)
+    return validator.validate(task, NOW, POLICY, comparison)
 
 
 def change(task: Task, number: int, **changes: Any) -> Task:
     replica = task.replica(number)
     assert replica is not None
-    return replace_replicas(task, [validation.replace(replica, **changes)])
+    return replace_replicas(task, [validator.replace(replica, **changes)])
 
 
 class Table:
@@ -113,7 +113,7 @@ def test_v1_what_cannot_be_read_now_is_tried_again_and_those_before_it_are_judge
 
 def test_v1_where_nothing_is_late_nothing_but_the_wish_changes() -> None:
     task = wanted("SV=a SV=a", canonical=0, transition_time=NEVER)
-    assert validated(task) == validation.replace(task, need_validate=False)
+    assert validated(task) == validator.replace(task, need_validate=False)
 
 
 def test_v1_where_the_canonical_replica_is_missing_the_wish_stays() -> None:
@@ -133,7 +133,7 @@ def test_q7_a_straggler_is_not_to_blame_where_the_canonical_files_are_going(stat
 @pytest.mark.parametrize("codes", ["", "S", "S SI", "S VE", "S P U"])
 def test_v2_fewer_than_the_quorum_clear_the_wish(codes: str) -> None:
     task = wanted(codes)
-    assert validated(task) == validation.replace(task, need_validate=False)
+    assert validated(task) == validator.replace(task, need_validate=False)
 
 
 def test_v2_results_that_were_not_checked_or_inconclusive_count() -> None:
@@ -176,7 +176,7 @@ def test_v3_what_cannot_be_read_is_an_error_though_another_is_like_it() -> None:
 def test_v3_a_file_that_one_did_not_keep_is_a_validate_error() -> None:
     kept = over(1, executor="e1", result=a_result(kept={"out": content(b"1")}))
     task = wanted("S", comparator=FilesComparator(paths=("out",)))
-    task = validation.replace(task, replicas=(*task.replicas, kept))
+    task = validator.replace(task, replicas=(*task.replicas, kept))
     assert spelled_all(validated(task)) == "VE SC"
 
 
@@ -244,7 +244,7 @@ def numbered(count: int, size: int = 1, **changes: Any) -> Task:
     return replace_replicas(
         task,
         [
-            validation.replace(r, result=a_result(text))
+            validator.replace(r, result=a_result(text))
             for r, text in zip(task.replicas, texts, strict=True)
         ],
     )
@@ -300,12 +300,12 @@ def program(codes: str, **changes: Any) -> Task:
 def answered(task: Task, *groups: tuple[int, ...], unreadable: tuple[int, ...] = ()) -> Task:
     assert task.judging is not None
     answer = Judgement(groups=groups, unreadable=unreadable)
-    return validation.replace(task, judging=judging.answered(task.judging, answer))
+    return validator.replace(task, judging=comparison.answered(task.judging, answer))
 
 
 def exhausted(task: Task) -> Task:
-    run = judging.abandoned(task.judging or Judging(), "lost", POLICY)
-    return validation.replace(task, judging=run)
+    run = comparison.abandoned(task.judging or Judging(), "lost", POLICY)
+    return validator.replace(task, judging=run)
 
 
 def test_what_core_cannot_tell_is_asked_of_a_judging_run_and_nothing_changes_until_then() -> None:
@@ -321,8 +321,8 @@ def test_what_core_cannot_tell_is_asked_of_a_judging_run_and_nothing_changes_unt
 def test_q3_results_stay_init_while_a_judging_run_is_out() -> None:
     task = validated(program("S=a S=b"))
     assert task.judging is not None
-    out = judging.sent(task.judging, ExecutorName("e9"), RegistrationId("s1"), NOW, POLICY)
-    task = validation.replace(task, judging=out)
+    out = comparison.sent(task.judging, ExecutorName("e9"), RegistrationId("s1"), NOW, POLICY)
+    task = validator.replace(task, judging=out)
     assert validated(task) is task
 
 
@@ -361,9 +361,9 @@ def test_what_core_cannot_read_is_an_error_before_the_others_are_judged() -> Non
 def test_the_runs_of_a_task_are_bounded_whatever_was_answered_between() -> None:
     task = validated(program("S=a S=b"))
     assert task.judging is not None
-    once = judging.failed(task.judging, "lost", NOW, POLICY)
-    task = answered(validation.replace(task, judging=once), (0,), (1,))
-    late = validation.replace(task, replicas=(*task.replicas, a_coded_replica(2, "S=c")))
+    once = comparison.failed(task.judging, "lost", NOW, POLICY)
+    task = answered(validator.replace(task, judging=once), (0,), (1,))
+    late = validator.replace(task, replicas=(*task.replicas, a_coded_replica(2, "S=c")))
     after = validated(late)
     assert after.judging is not None
     assert (after.judging.attempts, after.judging.pending) == (1, True)
@@ -376,7 +376,7 @@ def test_what_a_judging_run_names_nowhere_is_alone() -> None:
 
 def test_a_result_that_came_after_the_answer_is_judged_by_another_run() -> None:
     task = answered(validated(program("S=a S=b")), (0,), (1,))
-    late = validation.replace(
+    late = validator.replace(
         task, replicas=(*task.replicas, a_coded_replica(2, "S=c")), target_replicas=3
     )
     after = validated(late)
@@ -387,7 +387,7 @@ def test_a_result_that_came_after_the_answer_is_judged_by_another_run() -> None:
 
 def test_a_run_that_was_not_sent_yet_takes_in_what_came_meanwhile() -> None:
     task = validated(program("S=a S=b"))
-    task = validation.replace(task, replicas=(*task.replicas, a_coded_replica(2, "S=c")))
+    task = validator.replace(task, replicas=(*task.replicas, a_coded_replica(2, "S=c")))
     after = validated(task)
     assert after.judging is not None
     assert after.judging.candidates == (0, 1, 2)
@@ -406,7 +406,7 @@ def test_where_no_more_runs_are_made_what_only_they_could_tell_differs() -> None
     assert spelled_all(after) == "SC SC"
     assert after.target_replicas == 3
     assert not after.need_validate
-    third = validation.replace(
+    third = validator.replace(
         after, replicas=(*after.replicas, a_coded_replica(2, "S=b")), need_validate=True
     )
     assert spelled_all(validated(third)) == "SN SV SV"  # equal bytes; nobody can tell of the other
@@ -430,5 +430,5 @@ def test_q9_a_straggler_is_not_to_blame_where_the_canonical_result_cannot_be_rea
 @pytest.mark.parametrize("state", list(JudgingState))
 def test_an_answer_is_not_taken_for_others_than_were_asked_about(state: JudgingState) -> None:
     run = Judging(candidates=(0, 1), state=state, answer=Judgement(groups=((0, 1, 2),)))
-    assert judging.same(run, 0, 1) is True
-    assert judging.same(run, 0, 2) is None
+    assert comparison.same(run, 0, 1) is True
+    assert comparison.same(run, 0, 2) is None

@@ -16,8 +16,7 @@ from typing import Any
 
 import pytest
 
-from accord.core.lifecycle import transitioner as transition
-from accord.core.lifecycle import validator as validation
+from accord.core.lifecycle import transitioner, validator
 from accord.core.lifecycle.events import Assimilated, Claimed, Reported, Tick
 from accord.core.lifecycle.state_machine import Decision, decide
 from accord.core.model.ids import ExecutorName, RegistrationId
@@ -25,7 +24,7 @@ from accord.core.model.policy import Policy
 from accord.core.model.replica import Outcome, ReplicaState, Stage, Validity
 from accord.core.model.result import Result
 from accord.core.model.task import NEVER, ErrorMask, Task
-from accord.core.scheduling import reputation as reliability
+from accord.core.scheduling import reputation
 from accord.core.scheduling.reputation import Reliability, TrustPolicy
 from tests.support.builders import (
     NOW,
@@ -45,11 +44,11 @@ DAYS = 86400.0
 
 
 def transitioned(task: Task, **policy: Any) -> Task:
-    return transition.transition(task, NOW, Policy(**{"delete_delay": 0.0, **policy}))
+    return transitioner.transition(task, NOW, Policy(**{"delete_delay": 0.0, **policy}))
 
 
 def validated(task: Task) -> Task:
-    return validation.validate(task, NOW, POLICY)
+    return validator.validate(task, NOW, POLICY)
 
 
 def wanted(codes: str, **changes: Any) -> Task:
@@ -174,7 +173,7 @@ def test_t25_a_straggler_of_a_finished_task_is_validated_before_the_canonical_fi
 
 def test_t30_nothing_is_deleted_before_the_delay_is_over() -> None:
     finished = replicas("SV SV")
-    received = tuple(transition.replace(r, received_time=NOW - 10) for r in finished)
+    received = tuple(transitioner.replace(r, received_time=NOW - 10) for r in finished)
     task = a_task_of("", replicas=received, canonical=1, assimilate_state=Stage.DONE)
     after = transitioned(task, delete_delay=100.0)
     assert file_states(after) == ["init", "init"]
@@ -234,7 +233,7 @@ def test_v2_two_that_disagree_are_inconclusive_and_a_third_is_wanted() -> None:
 
 def test_v7_too_few_successes_only_clear_the_wish() -> None:
     task = wanted("S")
-    assert validated(task) == transition.replace(task, need_validate=False)
+    assert validated(task) == transitioner.replace(task, need_validate=False)
 
 
 def test_v8_what_was_not_sent_is_not_needed_and_what_runs_is_left() -> None:
@@ -295,7 +294,7 @@ def test_s3_the_first_sending_commits_a_homogeneous_task_to_its_platform() -> No
 def wants_two() -> Task:
     """A task whose two of two are only called for where its executor is not trusted."""
     policy = {"min_quorum": 2, "target_replicas": 2, "adaptive": True}
-    return transition.replace(a_task_of("U", **policy), quorum=1, target_replicas=1)
+    return transitioner.replace(a_task_of("U", **policy), quorum=1, target_replicas=1)
 
 
 def known(valid: int) -> Reliability:
@@ -305,7 +304,7 @@ def known(valid: int) -> Reliability:
 
 
 def test_s4_an_executor_that_is_not_trusted_calls_for_the_whole_quorum() -> None:
-    trusted = reliability.spared(known(9), TrustPolicy(), 0.5)
+    trusted = reputation.spared(known(9), TrustPolicy(), 0.5)
     after = claim(wants_two(), trusted=trusted).task
     assert after.quorum is None
     assert after.target_replicas == 2
@@ -313,13 +312,13 @@ def test_s4_an_executor_that_is_not_trusted_calls_for_the_whole_quorum() -> None
 
 
 def test_s5_a_result_of_one_that_is_trusted_stands_alone() -> None:
-    trusted = reliability.spared(known(100), TrustPolicy(), 0.5)
+    trusted = reputation.spared(known(100), TrustPolicy(), 0.5)
     sent_once = claim(wants_two(), trusted=trusted).task
     assert spelled_all(sent_once) == "P"
     after = report(sent_once).task
     assert after.canonical == 0
-    lessons = reliability.lessons(sent_once, after)
-    learnt = [reliability.learnt(known(100), each, TrustPolicy(), NOW) for each in lessons]
+    lessons = reputation.lessons(sent_once, after)
+    learnt = [reputation.learnt(known(100), each, TrustPolicy(), NOW) for each in lessons]
     assert {record.consecutive_valid for record in learnt} == {100}
 
 
@@ -351,8 +350,8 @@ def test_s9_a_run_without_a_verdict_is_a_client_error_and_invalid() -> None:
 
 @pytest.mark.parametrize(("quota", "slots", "most"), [(1, 4, 1), (2, 4, 8)])
 def test_s12_a_quota_of_one_is_one_however_many_slots(quota: int, slots: int, most: int) -> None:
-    record = transition.replace(known(0), quota=quota)
-    assert reliability.limit(record, slots, TrustPolicy()) == most
+    record = transitioner.replace(known(0), quota=quota)
+    assert reputation.limit(record, slots, TrustPolicy()) == most
 
 
 def ready() -> Task:

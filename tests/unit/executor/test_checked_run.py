@@ -9,8 +9,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from accord.core.grading import case_pack as pack
-from accord.core.grading import checks as checking
+from accord.core.grading import case_pack, checks
 from accord.core.grading.cases import with_few_findings
 from accord.core.grading.redaction import disclosed
 from accord.core.lifecycle.status import Status, status_of
@@ -28,8 +27,7 @@ from accord.core.model.spec import (
     Source,
 )
 from accord.core.model.task import INLINE_STREAM
-from accord.executor.run import cases as runs_of_cases
-from accord.executor.run import checked as checked_run
+from accord.executor.run import cases, checked
 from accord.executor.run.checked import CheckedRun
 from accord.executor.run.checker_runner import FIRST_SLOT
 from accord.executor.run.replica import RunEnd
@@ -83,7 +81,7 @@ def test_what_interprets_a_pattern_runs_in_a_box_that_never_had_the_program(benc
     judge = bench.box
     assert judge.slot == FIRST_SLOT
     assert judge.files["results/stdout"] == b"hello\n"
-    asked = msgspec.json.decode(judge.files[checking.ASKED])
+    asked = msgspec.json.decode(judge.files[checks.ASKED])
     assert [one["type"] for one in asked] == ["regex", "lines"]
     assert judge.files[asked[1]["answer"]] == b"hello"
     assert all(box.closed for box in bench.sandbox.boxes)
@@ -190,7 +188,7 @@ def test_each_case_has_its_own_box_and_one_compile_step_serves_all(bench):
 
 def test_cases_never_share_a_box(bench, monkeypatch):
     bench.sandbox.acts["gcc"] = Act(files={"a": b"", "b": b""})
-    monkeypatch.setattr(checked_run, "_MOST_FILES", 1)
+    monkeypatch.setattr(checked, "_MOST_FILES", 1)
     found = failure(run(bench, cases=CASES, compile=a_compile_step()))
     assert found.error_class is ErrorClass.BAD_INPUT
     assert "cannot be copied" in found.message
@@ -243,14 +241,14 @@ def test_what_is_said_of_many_wrong_cases_fits_into_a_document():
 
 def apart(bench: Bench, problem: str = "", **changes: Any) -> dict[str, Any]:
     """A task whose cases lie in a pack."""
-    tests = pack.TestSet(**{"cases": CASES, "salt": b"salt", **changes})
-    blob = bench.blobs.put(b"".join(pack.packed(tests, lambda _: ())))
-    return {"execute": a_step(command=("cat",)), "tests": pack.described(tests, blob, problem)}
+    tests = case_pack.TestSet(**{"cases": CASES, "salt": b"salt", **changes})
+    blob = bench.blobs.put(b"".join(case_pack.packed(tests, lambda _: ())))
+    return {"execute": a_step(command=("cat",)), "tests": case_pack.described(tests, blob, problem)}
 
 
 SAMPLE_FIRST = (
-    pack.TestGroup(sample=True, number=1),
-    pack.TestGroup(number=2, points=10.0),
+    case_pack.TestGroup(sample=True, number=1),
+    case_pack.TestGroup(number=2, points=10.0),
 )
 
 
@@ -315,15 +313,15 @@ def test_what_a_judge_says_of_a_hidden_test_is_not_told(bench):
 def test_an_output_that_breaks_a_proved_judge_twice_is_wrong(tmp_path, executors):
     """Never a machine's fault, and not the submitter's input; the teacher is told."""
     judge = ProgramAnswer(execute=a_step(command=("./judge",)))
-    tests = pack.TestSet(cases=CASES, salt=b"salt", expected=judge)
+    tests = case_pack.TestSet(cases=CASES, salt=b"salt", expected=judge)
     acts = {"cat": Act(echo_stdin=True), "./judge": Act(exit_code=7, stderr=b"the answer is 2")}
     platform = Platform(tmp_path, Policy(retry_first=0.01))
     try:
         for number in range(executors):
             platform.executor(acts, data=f"e{number}", name=f"e{number}")
-        platform.judicator.write_blob("a/b", 0, b"".join(pack.packed(tests, lambda _: ())))
+        platform.judicator.write_blob("a/b", 0, b"".join(case_pack.packed(tests, lambda _: ())))
         digest, size = platform.judicator.commit_blob("a/b", "alice")
-        described = pack.described(tests, Content(digest=digest, size=size), "sums")
+        described = case_pack.described(tests, Content(digest=digest, size=size), "sums")
         described = msgspec.structs.replace(described, show="differences")
         spec = a_spec(execute=a_step(command=("cat",)), tests=described)
         task = platform.done(platform.add(spec=spec))
@@ -366,7 +364,7 @@ def test_results_of_many_cases_lie_in_a_file_and_the_failed_ones_are_at_hand(ben
 
 
 def test_what_many_cases_print_is_bounded(bench, monkeypatch):
-    monkeypatch.setattr(runs_of_cases, "_MOST_OUTPUT", 2)
+    monkeypatch.setattr(cases, "_MOST_OUTPUT", 2)
     found = result(run(bench, cases=CASES, execute=a_step(command=("cat",))))
     assert found.execute is not None
     assert (found.execute.stdout.inline, found.execute.stdout_truncated) == (b"12", True)

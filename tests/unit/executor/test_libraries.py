@@ -11,7 +11,7 @@ import msgspec
 import pytest
 
 from accord.core.model.languages import PRESETS, Library
-from accord.executor.cache import precompiled as module
+from accord.executor.cache import precompiled
 from accord.executor.cache.precompiled import Libraries, aid
 from accord.executor.toolchains import Toolchain
 from tests.support.clock import FakeClock
@@ -97,7 +97,7 @@ def test_nobody_waits_for_what_only_saves_time(tmp_path):
 
 
 def test_only_the_libraries_used_last_are_kept(tmp_path, monkeypatch):
-    monkeypatch.setattr(module, "_MOST_LIBRARIES", 2)
+    monkeypatch.setattr(precompiled, "_MOST_LIBRARIES", 2)
     sandbox = ScriptedSandbox({"make it": Act(files={"x": b"x"})})
     for number, version in enumerate(("1", "2", "1", "3")):
         made = asked(tmp_path, sandbox, version)
@@ -109,7 +109,7 @@ def test_only_the_libraries_used_last_are_kept(tmp_path, monkeypatch):
 
 
 def test_who_asks_for_one_after_the_other_does_not_keep_a_processor_busy(tmp_path, monkeypatch):
-    monkeypatch.setattr(module, "_MOST_LIBRARIES", 1)
+    monkeypatch.setattr(precompiled, "_MOST_LIBRARIES", 1)
     sandbox, clock = ScriptedSandbox({"make it": Act(files={"x": b"x"})}), FakeClock()
     library = msgspec.structs.replace(LIBRARY, waits=False)
     preset = msgspec.structs.replace(PRESETS["c"], library=library)

@@ -10,30 +10,30 @@ from accord.config import ExecutorSettings
 from accord.core.model.errors import Corrupt, Invalid, NameTaken
 from accord.core.model.ids import RegistrationId
 from accord.core.scheduling.executor import Isolation
-from accord.executor import host_info as machine
+from accord.executor import host_info
 from tests.support.clock import FakeIds
 
 
 def test_the_key_is_made_once_and_only_its_owner_reads_it(tmp_path):
     ids = FakeIds()
-    first = machine.instance_key(tmp_path, ids)
-    assert machine.instance_key(tmp_path, ids) == first
+    first = host_info.instance_key(tmp_path, ids)
+    assert host_info.instance_key(tmp_path, ids) == first
     assert stat.S_IMODE((tmp_path / "instance_key").stat().st_mode) == 0o600
 
 
 def test_a_crash_while_the_key_was_made_leaves_no_half_of_it(tmp_path):
     (tmp_path / "instance_key.new").write_text("ha")
-    assert machine.instance_key(tmp_path, FakeIds()) != "ha"
+    assert host_info.instance_key(tmp_path, FakeIds()) != "ha"
 
 
 def test_an_empty_key_is_told_with_what_to_do(tmp_path):
     (tmp_path / "instance_key").write_text("")
     with pytest.raises(Corrupt, match="Remove it"):
-        machine.instance_key(tmp_path, FakeIds())
+        host_info.instance_key(tmp_path, FakeIds())
 
 
 def test_a_directory_serves_one_process_at_a_time(tmp_path):
-    first, second = machine.DirectoryLock(tmp_path), machine.DirectoryLock(tmp_path)
+    first, second = host_info.DirectoryLock(tmp_path), host_info.DirectoryLock(tmp_path)
     first.acquire()
     with pytest.raises(NameTaken, match="Another executor runs on"):
         second.acquire()
@@ -44,18 +44,18 @@ def test_a_directory_serves_one_process_at_a_time(tmp_path):
 
 
 def test_the_name_is_the_configured_one_else_the_host_s(monkeypatch):
-    assert machine.executor_name(ExecutorSettings(name="one")) == "one"
+    assert host_info.executor_name(ExecutorSettings(name="one")) == "one"
     monkeypatch.setattr("socket.gethostname", lambda: "host-7")
-    assert machine.executor_name(ExecutorSettings()) == "host-7"
+    assert host_info.executor_name(ExecutorSettings()) == "host-7"
     monkeypatch.setattr("socket.gethostname", lambda: "_bad name_")
-    assert machine.executor_name(ExecutorSettings()) == "executor"
+    assert host_info.executor_name(ExecutorSettings()) == "executor"
     with pytest.raises(Invalid, match=r"executor\.name"):
-        machine.executor_name(ExecutorSettings(name="no good"))
+        host_info.executor_name(ExecutorSettings(name="no good"))
 
 
 def test_the_benchmark_is_the_configured_one_else_measured_once():
     def told(**settings):
-        return machine.executor_info(
+        return host_info.executor_info(
             ExecutorSettings(name="one", **settings),
             key="k",
             registration=RegistrationId("s"),
@@ -65,11 +65,11 @@ def test_the_benchmark_is_the_configured_one_else_measured_once():
 
     assert told(benchmark=3.5) == 3.5
     assert 0.01 < told() < 100
-    assert told() == told() == machine.measured()
+    assert told() == told() == host_info.measured()
 
 
 def test_what_it_says_of_itself_is_of_this_machine():
-    info = machine.executor_info(
+    info = host_info.executor_info(
         ExecutorSettings(name="one", slots=3, tags=("gpu",), owner="me"),
         key="k",
         registration=RegistrationId("s"),
@@ -82,4 +82,4 @@ def test_what_it_says_of_itself_is_of_this_machine():
     assert "Linux" in info.os
     assert info.cpu
     assert info.version
-    assert machine.slots(ExecutorSettings()) == machine.cores()
+    assert host_info.slots(ExecutorSettings()) == host_info.cores()

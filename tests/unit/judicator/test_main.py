@@ -8,7 +8,7 @@ import pytest
 
 from accord.config import NodeSettings, Settings
 from accord.core.model.errors import Unavailable
-from accord.entrypoints import judicator as main
+from accord.entrypoints import judicator
 from accord.stores.mongodb import blobs, store
 
 
@@ -40,12 +40,12 @@ def test_an_attempt_that_found_no_primary_leaves_nothing_open(monkeypatch, missi
 
         return attempt
 
-    monkeypatch.setattr(main, "mongo_client", Opened)
-    monkeypatch.setattr(main, "_PAUSE", 0.0)
+    monkeypatch.setattr(judicator, "mongo_client", Opened)
+    monkeypatch.setattr(judicator, "_PAUSE", 0.0)
     monkeypatch.setattr(store, "MongoStore", opening("store"))
     monkeypatch.setattr(blobs, "GridBlobs", opening("blobs"))
     settings = Settings(node=NodeSettings(role="judicator", name="a", host="127.0.0.1", tls=False))
-    base = main._cluster(settings, threading.Event())
+    base = judicator._cluster(settings, threading.Event())
     assert base
     needed: list[object] = [base.store, base.blobs]
     assert needed == everything[-2:]

@@ -1,12 +1,12 @@
 """Which calls of a judicator each node may make."""
 
-from accord.core.cluster import node_identity as identity
+from accord.core.cluster import node_identity
 from accord.core.cluster.node_identity import Peer
 from accord.core.model.errors import Forbidden
 from accord.judicator.authorization import check_call
 from accord.rpc.methods import METHODS
 
-NODES = {role: Peer(role=role, name="n1") for role in identity.ROLES}
+NODES = {role: Peer(role=role, name="n1") for role in node_identity.ROLES}
 
 
 def allowed(peer: Peer | None) -> set[str]:

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from accord.core.lifecycle import state_machine as lifecycle
+from accord.core.lifecycle import state_machine
 from accord.core.lifecycle.events import Claimed, Reported
 from accord.core.model.errors import Unavailable
 from accord.core.model.ids import ExecutorName, RegistrationId
@@ -80,11 +80,11 @@ class Bench:
     def claimed(self, name: str = "e1", **changes: Any) -> Task:
         """A task that was sent to that executor."""
         now = self.store.now()
-        task = lifecycle.submitted(a_new(**changes), self.ids.task(now), now, Policy())
+        task = state_machine.submitted(a_new(**changes), self.ids.task(now), now, Policy())
         event = Claimed(
             number=0, executor=ExecutorName(name), registration=RegistrationId("s1"), owner="lab"
         )
-        return lifecycle.decide(task, event, now, Policy()).task
+        return state_machine.decide(task, event, now, Policy()).task
 
     def reported(self, task: Task, *, fails: bool = False) -> Task:
         """The task after its report."""
@@ -95,7 +95,7 @@ class Bench:
         event = Reported(
             number=0, executor=replica.executor, registration=replica.registration, end=end
         )
-        return lifecycle.decide(task, event, self.store.now(), Policy()).task
+        return state_machine.decide(task, event, self.store.now(), Policy()).task
 
     def teach(self, reputation: Reputation, *, fails: bool = False, **changes: Any) -> None:
         """Let it learn of a report."""
@@ -116,8 +116,8 @@ def bench() -> Bench:
 
 def paid(task: Task, credit: float) -> Task:
     """The task with that credit for its replica."""
-    replica = lifecycle.replace(task.replicas[0], credit=credit)
-    return lifecycle.replace(task, replicas=(replica,))
+    replica = state_machine.replace(task.replicas[0], credit=credit)
+    return state_machine.replace(task, replicas=(replica,))
 
 
 def test_a_lesson_counts_at_once_and_is_written_with_the_next_flush(bench: Bench) -> None:
@@ -148,7 +148,7 @@ def test_what_changes_nothing_teaches_nothing(bench: Bench) -> None:
     reputation = bench.reputation()
     task = bench.reported(bench.claimed())
     reputation.learn(task, task, bench.store.now())
-    reputation.learn(task, lifecycle.replace(task, name="x"), bench.store.now())
+    reputation.learn(task, state_machine.replace(task, name="x"), bench.store.now())
     reputation.flush()
     assert bench.store.reliability() == []
     assert bench.store.puts == 0

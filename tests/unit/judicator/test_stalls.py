@@ -8,11 +8,11 @@ import msgspec
 import pytest
 
 from accord.core.model.limits import EXECUTE_DEFAULTS
-from accord.judicator.daemons import stall_alarm as stalls
+from accord.judicator.daemons import stall_alarm
 from tests.support.judicator_parts import Machine, a_step
 from tests.support.judicator_world import World
 
-SOON = 3 * stalls.PATIENCE
+SOON = 3 * stall_alarm.PATIENCE
 """Seconds by which an alarm that is due is raised, or over."""
 LONG = a_step(limits=msgspec.structs.replace(EXECUTE_DEFAULTS, wall=3600.0))
 
@@ -29,7 +29,7 @@ def test_who_gives_signs_of_life_and_asks_for_no_work_is_told_of_once_work_waits
     world.pass_time(SOON, machine)
     assert not world.executor().stalled_since  # it is idle, and nothing waits
     world.add()
-    world.pass_time(stalls.PATIENCE - 1, machine)
+    world.pass_time(stall_alarm.PATIENCE - 1, machine)
     assert not world.executor().stalled_since
     world.pass_time(SOON, machine)
     assert world.executor().stalled_since > 0
@@ -45,7 +45,7 @@ def test_the_alarm_is_over_once_it_works(world: World) -> None:
     world.pass_time(SOON, machine)
     assert world.executor().stalled_since > 0
     machine.take()
-    world.pass_time(stalls.Stalls.every + 1, machine)
+    world.pass_time(stall_alarm.Stalls.every + 1, machine)
     assert not world.executor().stalled_since
 
 
@@ -58,7 +58,7 @@ def test_another_leader_neither_forgets_the_alarm_nor_keeps_it_for_ever(world: W
     world.pass_time(SOON, heir)
     assert world.executor().stalled_since == since > 0
     heir.take()
-    world.pass_time(stalls.Stalls.every + 1, heir)
+    world.pass_time(stall_alarm.Stalls.every + 1, heir)
     assert not world.executor().stalled_since
 
 
@@ -90,7 +90,7 @@ def test_who_is_kept_from_the_work_is_not_stalled(world: World) -> None:
 def test_among_many_who_work_the_idle_one_is_found(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(stalls, "ASKED", 2)  # so many are looked at in one pass
+    monkeypatch.setattr(stall_alarm, "ASKED", 2)  # so many are looked at in one pass
     busy = [world.machine(f"b{n}") for n in range(4)]
     for machine in busy:
         world.add(execute=LONG)
@@ -104,7 +104,7 @@ def test_among_many_who_work_the_idle_one_is_found(
 def test_work_is_seen_behind_much_that_nobody_can_do(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(stalls, "CLASSES", 1)  # so many are looked at in one pass
+    monkeypatch.setattr(stall_alarm, "CLASSES", 1)  # so many are looked at in one pass
     machine = world.machine()
     for user in ("alice", "bob"):
         for language in ("rust", "go"):  # it has neither
@@ -121,7 +121,7 @@ def test_the_work_of_each_user_is_seen(world: World) -> None:
     for _ in range(8):  # what she waits for is never old
         former, newest = newest, world.add(user="alice")
         world.judicator.cancel(former.id)
-        world.pass_time(stalls.PATIENCE / 2, machine)
+        world.pass_time(stall_alarm.PATIENCE / 2, machine)
     assert world.executor().stalled_since > 0
 
 
@@ -136,15 +136,15 @@ def test_who_is_sent_no_work_is_not_stalled(world: World) -> None:
 def test_what_was_seen_before_another_led_does_not_count(world: World) -> None:
     machine = world.machine()
     world.add()
-    world.pass_time(1.9 * stalls.PATIENCE, machine)  # nearly an alarm
+    world.pass_time(1.9 * stall_alarm.PATIENCE, machine)  # nearly an alarm
     assert not world.executor().stalled_since
     for _ in range(100):  # others led
         world.clock.advance(5.0)
         machine.report(poll=False)
         world.judicator.housekeeping.step()
-    world.pass_time(stalls.PATIENCE / 2, machine)
+    world.pass_time(stall_alarm.PATIENCE / 2, machine)
     assert not world.executor().stalled_since
-    world.pass_time(stalls.PATIENCE, machine)
+    world.pass_time(stall_alarm.PATIENCE, machine)
     assert world.executor().stalled_since > 0
 
 
@@ -153,11 +153,11 @@ def test_who_works_now_and_then_is_not_stalled(world: World) -> None:
     for _ in range(3):
         world.add(execute=LONG)
     for _ in range(2):
-        world.pass_time(1.5 * stalls.PATIENCE, machine)
+        world.pass_time(1.5 * stall_alarm.PATIENCE, machine)
         taken = machine.take()
-        world.pass_time(stalls.Stalls.every + 1, machine)
+        world.pass_time(stall_alarm.Stalls.every + 1, machine)
         machine.finish(*taken)
-    world.pass_time(stalls.PATIENCE / 2, machine)
+    world.pass_time(stall_alarm.PATIENCE / 2, machine)
     assert not world.executor().stalled_since
 
 

@@ -11,7 +11,7 @@ from accord.config import JudicatorSettings
 from accord.core.model.errors import Invalid, NotFound, StorageFull, TooLarge, Unavailable
 from accord.core.model.result import content
 from accord.core.model.user import LEAST_FILE
-from accord.judicator.state import storage_quota as incoming
+from accord.judicator.state import storage_quota
 from accord.judicator.state.storage_quota import FORGOTTEN_AFTER, StorageLimits, UploadSpool
 from tests.support.clock import FakeClock
 from tests.support.memory import MemoryStore
@@ -139,7 +139,7 @@ def test_of_wrong_bytes_nothing_is_kept(uploads: UploadSpool, tmp_path: Path) ->
 def test_uploads_under_way_are_bounded_in_number(
     uploads: UploadSpool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(incoming, "MOST_UPLOADS", 1)
+    monkeypatch.setattr(storage_quota, "MOST_UPLOADS", 1)
     uploads.write_blob("a", 0, b"")
     with pytest.raises(Unavailable):
         uploads.write_blob("b", 0, b"")
@@ -150,13 +150,13 @@ def test_uploads_under_way_are_bounded_in_number(
 def test_an_executor_cannot_keep_others_from_uploading(
     uploads: UploadSpool, clock: FakeClock, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(incoming, "MOST_OWN", 5)
+    monkeypatch.setattr(storage_quota, "MOST_OWN", 5)
     uploads.write_blob("site", 0, b"abc")
     uploads.write_blob("e2/1", 0, b"abc")
-    for number in range(3 * incoming.MOST_OWN):
+    for number in range(3 * storage_quota.MOST_OWN):
         clock.advance(1)
         uploads.write_blob(f"e1/{number}", 0, b"x")
-    assert files(tmp_path) == 2 + incoming.MOST_OWN
+    assert files(tmp_path) == 2 + storage_quota.MOST_OWN
     assert uploads.commit_blob(f"e1/{number}")[1] == 1
     assert uploads.commit_blob("site")[1] == uploads.commit_blob("e2/1")[1] == 3
 
@@ -164,7 +164,7 @@ def test_an_executor_cannot_keep_others_from_uploading(
 def test_users_leave_room_for_results(
     uploads: UploadSpool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(incoming, "MOST_UPLOADS", 2)
+    monkeypatch.setattr(storage_quota, "MOST_UPLOADS", 2)
     for user in ("ann", "bob"):
         uploads.write_blob(f"user/{user}/1", 0, bytes(SPACE // 2))
     with pytest.raises(Unavailable):

@@ -150,12 +150,11 @@ def _plan(
     kinds: list[str], counts: dict[str, int], minutes: float, programs: int, seed: int | None
 ) -> _Plan:
     """Raises CliError where nothing of it can be played here."""
-    from accord.apps.chaos import network
-    from accord.apps.chaos import nodes as machines
+    from accord.apps.chaos import network, nodes
     from accord.apps.chaos.faults import FAULTS, KINDS, Means, left_out
     from accord.clock import SystemIds
 
-    tried = {"cut": network.missing, "disk": machines.no_disks}
+    tried = {"cut": network.missing, "disk": nodes.no_disks}
     missing = {kind: why for kind, look in tried.items() if kind in kinds and (why := look())}
     means = Means(judicators=counts["judicator"], executors=counts["executor"], missing=missing)
     absent = left_out(means, kinds)
@@ -254,17 +253,17 @@ def _play(plan: _Plan, where: Path, say: Callable[[str], object]) -> CampaignRep
 def _report(
     plan: _Plan, where: Path, campaign: Campaign, versions: Mapping[str, str], *, interrupted: bool
 ) -> CampaignReport:
-    from accord.apps.chaos import report as reports
+    from accord.apps.chaos import report
 
-    found = reports.summed(
-        reports.CampaignReport(
+    found = report.summed(
+        report.CampaignReport(
             seed=plan.seed,
             again=plan.again,
             began=campaign.began,
             lasted=round(campaign.lasted, 3),
             interrupted=interrupted,
-            machine=reports.this_machine(),
-            versions=reports.versions(versions),
+            machine=report.this_machine(),
+            versions=report.versions(versions),
             nodes=plan.counts,
             faults=campaign.played,
             left_out=plan.left_out,
@@ -274,8 +273,8 @@ def _report(
         )
     )
     (where / "history.json").write_bytes(msgspec.json.encode(campaign.history))
-    (where / "report.json").write_text(reports.as_json(found), encoding="utf-8")
-    (where / "report.html").write_text(reports.as_page(found), encoding="utf-8")
+    (where / "report.json").write_text(report.as_json(found), encoding="utf-8")
+    (where / "report.html").write_text(report.as_page(found), encoding="utf-8")
     return found
 
 

@@ -6,7 +6,7 @@ from flask import Blueprint, redirect, render_template, request, url_for
 from markupsafe import Markup
 from werkzeug.wrappers import Response
 
-from accord.apps.problems import course_api as api
+from accord.apps.problems import course_api
 from accord.apps.problems.course_api import PersonOut
 from accord.apps.problems.course_model import CourseChange, table_of, users_in
 from accord.apps.problems.scoreboard import Standing, Verdicts
@@ -26,7 +26,7 @@ blueprint = Blueprint("courses", __name__, url_prefix="/courses")
 def index() -> str:
     """Show the courses that the reader teaches, with a form for a new one."""
     caller().need(Role.TEACHER)
-    return render_template("courses.html", courses=api.courses(), error=None, name="")
+    return render_template("courses.html", courses=course_api.courses(), error=None, name="")
 
 
 @blueprint.post("")
@@ -34,12 +34,14 @@ def make() -> Response | tuple[str, int]:
     """Make a course, and show it."""
     name = request.form.get("name", "").strip()
     try:
-        if any(course.name == name for course in api.courses()):
+        if any(course.name == name for course in course_api.courses()):
             return redirect(url_for(".show", name=name), 303)
-        api.changed(checked_name(name), CourseChange(title=request.form.get("title") or None))
+        course_api.changed(
+            checked_name(name), CourseChange(title=request.form.get("title") or None)
+        )
     except AccordError as error:
         page = render_template(
-            "courses.html", courses=api.courses(), error=error.message, name=name
+            "courses.html", courses=course_api.courses(), error=error.message, name=name
         )
         return page, STATUS_BY_CODE.get(error.code, 500)
     return redirect(url_for(".show", name=name), 303)
@@ -62,7 +64,7 @@ def change(name: str) -> Response | tuple[str, int]:
         teachers=tuple(map(UserName, teachers)),
     )
     try:
-        api.changed(api.read_to_change(name).name, changes)
+        course_api.changed(course_api.read_to_change(name).name, changes)
     except AccordError as error:
         return _page(name, error=error), STATUS_BY_CODE.get(error.code, 500)
     return redirect(url_for(".show", name=name), 303)
@@ -71,11 +73,11 @@ def change(name: str) -> Response | tuple[str, int]:
 @blueprint.post("/<name>/people")
 def add_people(name: str) -> str | tuple[str, int]:
     """Add people, and show their tokens this one time."""
-    api.read_to_change(name)
+    course_api.read_to_change(name)
     table = request.form.get("people", "")
     try:
         users = apart(lambda: users_in(table_of(table)))
-        found = api.enrolled(name, list(users), again=bool(request.form.get("again")))
+        found = course_api.enrolled(name, list(users), again=bool(request.form.get("again")))
     except AccordError as error:
         return _page(name, error=error), STATUS_BY_CODE.get(error.code, 500)
     return _page(name, added=found.items)
@@ -84,16 +86,16 @@ def add_people(name: str) -> str | tuple[str, int]:
 @blueprint.post("/<name>/leave")
 def remove(name: str) -> Response:
     """Remove one of the people."""
-    course = api.read_to_change(name)
+    course = course_api.read_to_change(name)
     left = tuple(user for user in course.people if user != request.form.get("user"))
-    api.changed(name, CourseChange(people=left))
+    course_api.changed(name, CourseChange(people=left))
     return redirect(url_for(".show", name=name, _anchor="people"), 303)
 
 
 def _page(name: str, added: list[PersonOut] | None = None, error: AccordError | None = None) -> str:
     return render_template(
         "course.html",
-        course=api.read_to_change(name),
+        course=course_api.read_to_change(name),
         added=added,
         error=error and error.message,
         given=request.form,
@@ -106,7 +108,7 @@ def _page(name: str, added: list[PersonOut] | None = None, error: AccordError | 
 @blueprint.get("/scores")
 def all_scores() -> str | Response:
     """Show the scores of the reader's only course, else a list to choose from."""
-    found = api.courses()
+    found = course_api.courses()
     if len(found) == 1:
         return redirect(url_for(".scores", name=found[0].name), 302)
     return render_template("courses.html", courses=found, error=None, name="", scores=True)
@@ -116,13 +118,13 @@ def all_scores() -> str | Response:
 def scores(name: str) -> str | Response:
     """Show people by problems, or by the tests of one problem."""
     problem = request.args.get("problem", "")
-    course = api.read_to_change(name) if problem else api.read(name)
-    board = api.scoreboard(course, problem)
+    course = course_api.read_to_change(name) if problem else course_api.read(name)
+    board = course_api.scoreboard(course, problem)
     if problem and not board.problems:
         raise NotFound(f"There is no problem {problem[:100]}.")
-    tests = api.verdicts(board.rows) if problem else Verdicts()
+    tests = course_api.verdicts(board.rows) if problem else Verdicts()
     if request.args.get("format") == "csv":
-        return api.csv_of(name, board, tests, problem)
+        return course_api.csv_of(name, board, tests, problem)
     return render_template(
         "scores.html",
         course=course,
@@ -130,7 +132,7 @@ def scores(name: str) -> str | Response:
         cells=_cells,
         tests=tests.items,
         problem=board.problems[0] if problem else None,
-        teaches=api.teaches(course),
+        teaches=course_api.teaches(course),
     )
 
 

@@ -44,14 +44,14 @@ def backup(
 
       accord backup - | ssh safe 'cat > accord.tar.gz'
     """
-    from accord.stores import backup as service
+    from accord.stores.backup import write
     from accord.stores.factory import opened
 
     settings = platform_settings(config, data)
     with ExitStack() as stack:
         store, blobs = stack.enter_context(opened(settings))
         out = sys.stdout.buffer if file == "-" else stack.enter_context(_whole(Path(file)))
-        contents = service.write(store, blobs, out, __version__)
+        contents = write(store, blobs, out, __version__)
     if file == "-":
         return
     if json:

@@ -15,7 +15,7 @@ from accord.cli.errors import USAGE, CliError
 from accord.cli.output import print_found, print_json
 from accord.clock import SystemClock, SystemIds
 from accord.config import Settings, address, load, network_address
-from accord.core.cluster import join_token as joining
+from accord.core.cluster import join_token
 from accord.core.cluster.join_token import JoinToken
 from accord.core.cluster.node_identity import EXECUTOR, GATEWAY, PUBLIC, ROLES
 from accord.core.model import ids
@@ -151,7 +151,7 @@ def _of_machine(settings: Settings) -> tuple[str, ...]:
 
 def revoke_token(text: str, config: Path | None, data: Path | None) -> None:
     """Revoke a join token."""
-    token = joining.read(text)
+    token = join_token.read(text)
     if token.expires <= SystemClock().now():
         raise Invalid(f"The join token {token.name} has expired already.")
     with _roll(config, data) as roll:

@@ -15,8 +15,7 @@ from types import MappingProxyType
 from typing import TYPE_CHECKING, Any
 
 from accord import logs
-from accord.boot import decommission as leaving
-from accord.boot import services, uwsgi
+from accord.boot import decommission, services, uwsgi
 from accord.boot.data_dir import Layout
 from accord.boot.services import ROLES, embedded_services, node_services
 from accord.boot.signals import Signals
@@ -194,7 +193,7 @@ class Platform:
         with ExitStack() as stack:
             if self.settings.node.leave_on_stop and self.layout.address.exists():
                 try:
-                    stack.enter_context(leaving.left(self.settings, self.layout))
+                    stack.enter_context(decommission.left(self.settings, self.layout))
                 except AccordError as error:
                     self._notify(f"It stays in the cluster: {error.message.rstrip('.')}")
             yield

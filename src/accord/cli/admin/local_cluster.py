@@ -16,9 +16,7 @@ from typing import Any
 import msgspec
 import psutil
 
-from accord.boot import decommission as leaving
-from accord.boot import pidfile as pids
-from accord.boot import services
+from accord.boot import decommission, pidfile, services
 from accord.boot.data_dir import (
     HOST,
     FileLock,
@@ -285,9 +283,9 @@ class Cluster:
             running = [(node, node.boot) for node in group]
             for _, boot in running:
                 if boot:
-                    pids.send(boot, signal.SIGTERM)
+                    pidfile.send(boot, signal.SIGTERM)
             for node, boot in running:
-                if boot and not pids.wait_gone(boot, STOP):
+                if boot and not pidfile.wait_gone(boot, STOP):
                     raise CliError(
                         f"{node.name} (pid {boot.pid}) does not stop. See {_said(node)}."
                     )
@@ -313,7 +311,7 @@ class Cluster:
         are too few.
         """
         if node.boot is not None:
-            with leaving.left(node.settings, node.layout):
+            with decommission.left(node.settings, node.layout):
                 self.stop([node])
         elif node.role == "judicator":
             self._remove_dead(node)
@@ -324,7 +322,7 @@ class Cluster:
         if alive is None:
             raise CliError("No other judicator runs. Start the cluster first.")
         with contextlib.suppress(NotFound):  # it was taken out already
-            leaving.remove(alive.settings, node.name)
+            decommission.remove(alive.settings, node.name)
 
     def forget(self) -> None:
         """Remove what ``found`` has made."""

@@ -18,7 +18,7 @@ from accord.cli.options import Config, Data, Json
 from accord.cli.settings import parse
 from accord.clock import SystemClock, SystemIds
 from accord.config import Settings, load
-from accord.core.cluster import join_token as joining
+from accord.core.cluster import join_token
 from accord.core.cluster.node_identity import EXECUTOR
 
 app = Typer(no_args_is_help=True, help="Run a node of a cluster, or list the nodes.")
@@ -147,7 +147,7 @@ def _named(settings: Settings) -> Settings:
     from accord.tls.credentials import Credentials, folder_of
 
     known, text = Credentials(folder_of(settings)), token_in(settings)
-    token = joining.read(text) if text else None
+    token = join_token.read(text) if text else None
     holder = authority.holder_of(known.node.read_bytes()) if known.node.exists() else None
     if token and holder:
         same = authority.fingerprint(known.authority.read_bytes()) == token.authority
@@ -203,8 +203,7 @@ def leave(
     This is possible only if more than half of the other judicators work. To stop a node for a short
     time, send it SIGTERM instead. It then stays in the cluster.
     """
-    from accord.boot import decommission as leaving
-    from accord.boot import pidfile as pids
+    from accord.boot import decommission, pidfile
 
     layout = layout_of(data)
     boot = layout.pid_file("boot").running()
@@ -213,16 +212,16 @@ def leave(
     if settings is None or not settings.node.role:
         raise CliError(f"There is no node of a cluster in {layout.data}. Name one with --data.")
     if dead is not None:
-        leaving.remove(settings, dead)
+        decommission.remove(settings, dead)
         print(f"{dead} is removed from the cluster")
         return
     if boot is None:
         raise CliError(
             f"The node {settings.node.name} does not run. Start it, so that it can leave."
         )
-    with leaving.left(settings, layout):
-        pids.send(boot, signal.SIGTERM)
-        if not pids.wait_gone(boot, STOP):
+    with decommission.left(settings, layout):
+        pidfile.send(boot, signal.SIGTERM)
+        if not pidfile.wait_gone(boot, STOP):
             raise CliError(f"{settings.node.name} (pid {boot.pid}) has left, but does not stop.")
     print(f"{settings.node.name} has left the cluster")
 
@@ -245,7 +244,7 @@ def recover(
     Never start the other judicators with their old data again. They would form a second cluster.
     Without data, they can join as new nodes.
     """
-    from accord.boot import decommission as leaving
+    from accord.boot import decommission
 
     layout = layout_of(data)
     if layout.pid_file("boot").running() is None or not layout.config("etcd").exists():
@@ -258,5 +257,5 @@ def recover(
             f"{settings.node.name} would go on without the other judicators, and these could never come "
             "back with their data. If they are gone for good, say so with --yes."
         )
-    leaving.go_on_alone(settings, layout, SystemClock())
+    decommission.go_on_alone(settings, layout, SystemClock())
     print(f"{settings.node.name} continues alone. Add judicators, so that there are three again.")

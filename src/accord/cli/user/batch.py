@@ -51,7 +51,7 @@ from accord.cli.options import (
 )
 from accord.cli.output import print_facts, print_json, print_json_lines, print_status, print_table
 from accord.cli.progress import display, lasting, speed, state_of
-from accord.cli.user import batch_params as templates
+from accord.cli.user import batch_params
 from accord.cli.user.download import get_batch
 from accord.cli.user.run import changes
 from accord.client import AccordClientError, Batch, Client, Unreachable, fresh_key
@@ -161,22 +161,22 @@ def submit(
     head = given(
         name=name or None,
         labels=labels(label) or None,
-        finish=templates.keeping(templates.finishing(finish), finish_keep, "--finish-keep"),
+        finish=batch_params.keeping(batch_params.finishing(finish), finish_keep, "--finish-keep"),
         open=open_ or None,
         key=key or fresh_key(),
     )
-    parameters = templates.parameters(param or ()) or None
+    parameters = batch_params.parameters(param or ()) or None
     sweep = given(parameters=parameters, csv=_text(csv), cushion=cushion)
     if template is not None:
         head.setdefault("name", named(template))
-        filled = templates.template(
+        filled = batch_params.template(
             template, language, arg or (), stdin, asked.get("limits"), files
         )
-        kept = templates.keeping(filled, keep, "--keep")
-        shared = templates.with_secrets(kept, asked.get("env", {}))
-        filled = templates.redundant(template, shared, asked.get("redundancy")) or {}
+        kept = batch_params.keeping(filled, keep, "--keep")
+        shared = batch_params.with_secrets(kept, asked.get("env", {}))
+        filled = batch_params.redundant(template, shared, asked.get("redundancy")) or {}
         header = next(tables.reader([sweep.get("csv", "").partition("\n")[0]]), [])
-        templates.check_used(filled, [*(parameters or {}), *header])
+        batch_params.check_used(filled, [*(parameters or {}), *header])
         more = given(environment=asked.get("environment"), public=asked.get("public"))
         sweep["template"] = {**filled, **more}
     with connect(url, token) as client:
@@ -214,7 +214,7 @@ def _submit(
         return client.create_batch(**head, **sweep)
     default = {"name": named(file)}
     if not _is_stream(file):
-        found = templates.document(file)
+        found = batch_params.document(file)
         if "parameters" in sweep:
             both = {**found.get("parameters", {}), **sweep["parameters"]}
             sweep = {**sweep, "parameters": both}
@@ -466,7 +466,7 @@ def add(
     token: Token = None,
 ) -> None:
     """Add tasks to an open batch."""
-    tasks = _lines(file) if _is_stream(file) else templates.document(file).get("tasks")
+    tasks = _lines(file) if _is_stream(file) else batch_params.document(file).get("tasks")
     if not isinstance(tasks, Iterable):
         raise CliError(f'{file} must hold {{"tasks": [...]}}.')
     with connect(url, token) as client:

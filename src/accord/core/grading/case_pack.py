@@ -18,7 +18,7 @@ import msgspec
 
 from accord.core.grading.cases import largest
 from accord.core.grading.checks import judging_time
-from accord.core.model import serialization as documents
+from accord.core.model import serialization
 from accord.core.model.errors import Corrupt
 from accord.core.model.ids import Digest
 from accord.core.model.result import CaseResult, Content, Verdict
@@ -76,14 +76,14 @@ class TestSet(msgspec.Struct, frozen=True, kw_only=True):
     """Files that lie beside the submission, by relative path. They replace its own."""
 
 
-_read_tests = documents.Reader(TestSet)
+_read_tests = serialization.Reader(TestSet)
 
 
 def packed(tests: TestSet, read: Callable[[Content], Iterable[bytes]]) -> Iterator[bytes]:
     """Yield the bytes of a pack. ``read`` gives those of a content that is not inline. Raises Corrupt if they
     are not what its digest says.
     """
-    header = documents.encode(_without_bytes(tests))
+    header = serialization.encode(_without_bytes(tests))
     yield _MARK + hashlib.sha256(header).digest() + len(header).to_bytes(_LENGTH)
     yield header
     for content in _distinct(tests).values():

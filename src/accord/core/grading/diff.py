@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator, Mapping
 from itertools import zip_longest
 from typing import TYPE_CHECKING, Any
 
-from accord.core.grading import compare as texts
+from accord.core.grading import compare
 
 SHOWN = 100
 """Characters of an output that a difference shows."""
@@ -120,19 +120,19 @@ def _line_at(text: bytes, begin: int) -> bytes:
 
 
 def _lines(_options: Mapping[str, Any], expected: bytes, found: bytes) -> Difference | None:
-    pairs = zip_longest(texts.lines_of(expected), texts.lines_of(found))
+    pairs = zip_longest(compare.lines_of(expected), compare.lines_of(found))
     return _first(pairs, "line", lambda a, b: a == b)
 
 
 def _tokens(_options: Mapping[str, Any], expected: bytes, found: bytes) -> Difference | None:
-    pairs = zip_longest(texts.each_word(expected), texts.each_word(found))
+    pairs = zip_longest(compare.each_word(expected), compare.each_word(found))
     return _first(pairs, "word", lambda a, b: a == b)
 
 
 def _numbers(options: Mapping[str, Any], expected: bytes, found: bytes) -> Difference | None:
     abs_, rel = options.get("abs", 0.0), options.get("rel", 0.0)
-    pairs = zip_longest(texts.each_word(expected), texts.each_word(found))
-    return _first(pairs, "word", lambda a, b: texts.near(a, b, abs_, rel))
+    pairs = zip_longest(compare.each_word(expected), compare.each_word(found))
+    return _first(pairs, "word", lambda a, b: compare.near(a, b, abs_, rel))
 
 
 def _first(
@@ -153,15 +153,15 @@ def _first(
 
 
 def _json(_options: Mapping[str, Any], expected: bytes, found: bytes) -> Difference | None:
-    wanted, there = texts.parsed(expected), texts.parsed(found)
-    if wanted is texts.NOT_JSON:
+    wanted, there = compare.parsed(expected), compare.parsed(found)
+    if wanted is compare.NOT_JSON:
         raise ValueError("The expected output is not one JSON value.")
-    if there is texts.NOT_JSON:
+    if there is compare.NOT_JSON:
         return finding("The output is not one JSON value", found=shown(found))
     waiting = [("$", wanted, there)]
     while waiting:  # not by recursion: the texts are strangers'
         path, one, other = waiting.pop()
-        inner = texts.inner_pairs(one, other)
+        inner = compare.inner_pairs(one, other)
         if inner is None:
             at, both = place(path), {"expected": _spelled(one), "found": _spelled(other)}
             return finding(f"The value at {at} differs", at, quoted=False, **both)

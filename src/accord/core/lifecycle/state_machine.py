@@ -13,8 +13,7 @@ from typing import Any
 import msgspec
 
 from accord.core.grading.sanitize import bounded_result
-from accord.core.lifecycle import transitioner as transition
-from accord.core.lifecycle import validator as validation
+from accord.core.lifecycle import transitioner, validator
 from accord.core.lifecycle.admission import check_policy
 from accord.core.lifecycle.events import (
     Assimilated,
@@ -39,8 +38,7 @@ from accord.core.lifecycle.events import (
 )
 from accord.core.lifecycle.status import done
 from accord.core.lifecycle.transitioner import check_invariants, check_step, given_up
-from accord.core.model import comparison as judging
-from accord.core.model import failures
+from accord.core.model import comparison, failures
 from accord.core.model.dependencies import fitting, missing
 from accord.core.model.errors import InvalidTransition
 from accord.core.model.ids import BatchId, TaskId
@@ -154,7 +152,7 @@ def decide(task: Task, event: Event, now: float, policy: Policy) -> Decision:
         return Decision(task=task, refused=taken)
     if isinstance(event, Claimed) and taken.quorum == task.quorum:
         # a claim says nothing of what else the task needs (S1), unless it raised the quorum (S3)
-        after = transition.schedule(taken, now, policy)
+        after = transitioner.schedule(taken, now, policy)
     else:
         after = _settle(taken, now, policy)
     if after is task:
@@ -183,13 +181,13 @@ def _claimed(task: Task, event: Claimed, now: float, policy: Policy) -> Task | s
         owner=event.owner,
         registration=event.registration,
         sent_time=now,
-        report_deadline=now + transition.delay_bound(task, policy),
+        report_deadline=now + transitioner.delay_bound(task, policy),
     )
-    return transition.replace_replicas(_committed(task, event, now), [sent])
+    return transitioner.replace_replicas(_committed(task, event, now), [sent])
 
 
 def _may_not_run(task: Task, event: Claimed, now: float) -> str:
-    if now >= transition.own_deadline(task):
+    if now >= transitioner.own_deadline(task):
         return "past the task's deadline"
     if occupied(task, event.executor, event.owner):
         return "another replica of the task is on this executor"
@@ -244,7 +242,7 @@ def _reported(task: Task, event: Reported, now: float, policy: Policy) -> Task |
         if told is not None:
             facts = {"result": result, "started": True, "validity": Validity.NO_CHECK, **told}
             over = replace(over, outcome=Outcome.RETRIED, **facts)
-            return transition.replace_replicas(task, [over])
+            return transitioner.replace_replicas(task, [over])
     if isinstance(event.end, Result) and repeats(task, replica):
         message = f"{event.executor} has given a result of this task already."
         over = replace(over, outcome=Outcome.DIDNT_NEED, error_class=None, message=message)
@@ -259,7 +257,7 @@ def _reported(task: Task, event: Reported, now: float, policy: Policy) -> Task |
             message=event.end.message,
             started=event.end.started,
         )
-    return transition.replace_replicas(task, [over])
+    return transitioner.replace_replicas(task, [over])
 
 
 def _killed(task: Task, event: Killed, now: float, _policy: Policy) -> Task | str:
@@ -269,11 +267,11 @@ def _killed(task: Task, event: Killed, now: float, _policy: Policy) -> Task | st
         return replica
     facts = {"received_time": now, "killed_at": now, "started": event.started}
     if replica.state is ReplicaState.OVER:
-        return transition.replace_replicas(task, [replace(replica, **facts)])
+        return transitioner.replace_replicas(task, [replace(replica, **facts)])
     wanted = not task.error_mask and task.canonical is None
     message = "The executor was stopped while the task ran." if wanted else ""
     over = _over(replica, now, outcome=Outcome.ABORTED, message=message, **facts)
-    return transition.replace_replicas(task, [over])
+    return transitioner.replace_replicas(task, [over])
 
 
 def _handed_back(task: Task, event: HandedBack, now: float, _policy: Policy) -> Task | str:
@@ -288,9 +286,9 @@ def _handed_back(task: Task, event: HandedBack, now: float, _policy: Policy) -> 
         return replica
     facts = {"received_time": now, "started": False}
     if replica.state is ReplicaState.OVER:
-        return transition.replace_replicas(task, [replace(replica, **facts)])
+        return transitioner.replace_replicas(task, [replace(replica, **facts)])
     over = _over(replica, now, outcome=Outcome.DIDNT_NEED, message="handed back", **facts)
-    return transition.replace_replicas(task, [over])
+    return transitioner.replace_replicas(task, [over])
 
 
 def _lost(task: Task, event: Lost, now: float, policy: Policy) -> Task | str:
@@ -306,8 +304,8 @@ def _lost(task: Task, event: Lost, now: float, policy: Policy) -> Task | str:
         else f"Executor {event.executor} was lost."
     )
     if run is not None:
-        task = replace(task, judging=judging.failed(run, message, now, policy))
-    return transition.replace_replicas(
+        task = replace(task, judging=comparison.failed(run, message, now, policy))
+    return transitioner.replace_replicas(
         task,
         [
             _over(
@@ -342,7 +340,7 @@ def _cancel_requested(
         if given_up(r) and (r.executor, r.registration) in event.alive
     ]
     task = replace(task, error_mask=mask, cancel_requested_at=now)
-    return transition.replace_replicas(task, doubted)
+    return transitioner.replace_replicas(task, doubted)
 
 
 _IN_DOUBT = {
@@ -365,7 +363,7 @@ def _unsendable(task: Task, event: Unsendable, now: float, policy: Policy) -> Ta
     if not unsent:
         return "nothing of it waits to be sent"
     over = [_over(r, now, outcome=Outcome.COULDNT_SEND) for r in unsent]
-    return transition.replace_replicas(task, over)
+    return transitioner.replace_replicas(task, over)
 
 
 def _unjudgeable(task: Task, now: float, policy: Policy) -> Task | str:
@@ -374,17 +372,19 @@ def _unjudgeable(task: Task, now: float, policy: Policy) -> Task | str:
         return "no judging run of it waits to be sent"
     if now < run.since + policy.unsendable_after:
         return "not waiting for long enough"
-    return replace(task, judging=judging.abandoned(run, "No executor could judge.", policy))
+    return replace(task, judging=comparison.abandoned(run, "No executor could judge.", policy))
 
 
 def _judging_claimed(task: Task, event: JudgingClaimed, now: float, policy: Policy) -> Task | str:
     """A judging run goes to who made none of the results."""
     run = task.judging
-    if run is None or not judging.ready(run, now):
+    if run is None or not comparison.ready(run, now):
         return "no judging run is ready to be sent"
     if not may_judge(task, event.executor, event.owner):
         return "it made one of the results"
-    return replace(task, judging=judging.sent(run, event.executor, event.registration, now, policy))
+    return replace(
+        task, judging=comparison.sent(run, event.executor, event.registration, now, policy)
+    )
 
 
 def _judged(task: Task, event: Judged, now: float, policy: Policy) -> Task | str:
@@ -393,15 +393,15 @@ def _judged(task: Task, event: Judged, now: float, policy: Policy) -> Task | str
     if isinstance(run, str):
         return run
     if isinstance(event.end, Judgement):
-        return replace(task, judging=judging.answered(run, event.end))
-    return replace(task, judging=judging.failed(run, event.end.message, now, policy))
+        return replace(task, judging=comparison.answered(run, event.end))
+    return replace(task, judging=comparison.failed(run, event.end.message, now, policy))
 
 
 def _judging_returned(task: Task, event: JudgingReturned, now: float, policy: Policy) -> Task | str:
     run = _judging_of(task, event)
     if isinstance(run, str):
         return run
-    return replace(task, judging=judging.handed_back(run, now, policy))
+    return replace(task, judging=comparison.handed_back(run, now, policy))
 
 
 def _judging_of(task: Task, event: Judged | JudgingReturned) -> Judging | str:
@@ -536,15 +536,15 @@ def _concerns_judging(event: Lost, run: Judging | None) -> bool:
 def _lose_judging(task: Task, now: float, policy: Policy) -> Task:
     """T2 for judging runs: silence past the deadline. While cancelling it proves nothing."""
     run = task.judging
-    if run is None or not judging.expired(run, now) or transition.cancelling(task):
+    if run is None or not comparison.expired(run, now) or transitioner.cancelling(task):
         return task
     message = f"Executor {run.executor} did not report the comparison in time."
-    return replace(task, judging=judging.failed(run, message, now, policy))
+    return replace(task, judging=comparison.failed(run, message, now, policy))
 
 
 def _wake_judging(task: Task, now: float, _policy: Policy) -> Task:
     run = task.judging
-    if run is None or not run.not_before or not judging.ready(run, now):
+    if run is None or not run.not_before or not comparison.ready(run, now):
         return task
     return replace(task, judging=replace(run, not_before=0.0))
 
@@ -553,7 +553,7 @@ def _want_late_validation(task: Task, _now: float, _policy: Policy) -> Task:
     """V1: whatever comes late is judged, else its files would never go (T12)."""
     if task.canonical is None or task.need_validate:
         return task
-    fresh = any(map(transition.is_fresh, task.replicas))
+    fresh = any(map(transitioner.is_fresh, task.replicas))
     return replace(task, need_validate=True) if fresh else task
 
 
@@ -567,23 +567,23 @@ def _drop_judging(task: Task, _now: float, _policy: Policy) -> Task:
     run = task.judging
     if run is None or not run.pending or task.need_validate:
         return task
-    if run.state is JudgingState.IN_PROGRESS and transition.cancelling(task):
+    if run.state is JudgingState.IN_PROGRESS and transitioner.cancelling(task):
         return task
-    return replace(task, judging=judging.dropped(run))
+    return replace(task, judging=comparison.dropped(run))
 
 
-_STAGES: transition.Stages = (
-    *transition.ARRIVALS,
+_STAGES: transitioner.Stages = (
+    *transitioner.ARRIVALS,
     _lose_judging,
     _want_late_validation,
     _leave_failed,
-    validation.validate,
-    *transition.CONSEQUENCES,
+    validator.validate,
+    *transitioner.CONSEQUENCES,
     _leave_failed,
     _drop_judging,
     _wake_judging,
-    transition.tidy,
-    transition.deleted,
+    transitioner.tidy,
+    transitioner.deleted,
 )
 """The transitioner's rules, with validation before anything is given up. One pass suffices."""
 
@@ -592,7 +592,7 @@ def _settle(task: Task, now: float, policy: Policy) -> Task:
     before = task
     for stage in _STAGES:
         task = stage(task, now, policy)
-    after = transition.schedule(task, now, policy)
+    after = transitioner.schedule(task, now, policy)
     if task is before and now < task.transition_time <= after.transition_time:
         after = task  # looking alone does not push the safety net on
-    return transition.conclude(after, now, policy)
+    return transitioner.conclude(after, now, policy)

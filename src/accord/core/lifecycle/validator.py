@@ -14,10 +14,10 @@ from typing import Any, Protocol
 
 import msgspec
 
-from accord.core.grading import compare as texts
-from accord.core.lifecycle import transitioner as transition
+from accord.core.grading import compare
+from accord.core.lifecycle import transitioner
 from accord.core.lifecycle.transitioner import drop_unsent, replace_replicas
-from accord.core.model import comparison as judging
+from accord.core.model.comparison import asked, given_up, same
 from accord.core.model.policy import Policy
 from accord.core.model.replica import Outcome, Replica, ReplicaState, Stage, Validity
 from accord.core.model.result import Result, Verdict
@@ -98,7 +98,7 @@ class ByPolicy:
 
     def agree(self, one: Replica, other: Replica) -> bool | None:
         found = self._by_core(one, other)
-        return judging.same(self._run, one.number, other.number) if found is None else found
+        return same(self._run, one.number, other.number) if found is None else found
 
     def _by_core(self, one: Replica, other: Replica) -> bool | None:
         if one.result is None or other.result is None:
@@ -189,7 +189,7 @@ def _choose(
     good = [r for r in found if readings[r.number] is Readability.GOOD]
     bad = [r for r in found if readings[r.number] is Readability.UNREADABLE]
     later = [r for r in found if readings[r.number] is Readability.LATER]
-    final = task.judging is not None and judging.given_up(task.judging, policy)
+    final = task.judging is not None and given_up(task.judging, policy)
     try:
         enough = len(good) >= quorum_of(task)
         canonical = (
@@ -218,7 +218,7 @@ _UNREADABLE = {
 def _ask(task: Task, candidates: Sequence[Replica], now: float) -> Task:
     """A judging run is to tell; until then nothing changes (V3, Q3)."""
     numbers = tuple(dict.fromkeys(r.number for r in candidates))
-    run = judging.asked(task.judging, numbers, now)
+    run = asked(task.judging, numbers, now)
     return task if run is task.judging else replace(task, judging=run, transition_time=now)
 
 
@@ -280,10 +280,10 @@ def _judge_late(task: Task, comparison: Comparison, now: float, policy: Policy) 
     if canonical is None:
         return task
     late = [r for r in viable(task) if r.validity in _UNCHECKED]
-    if transition.canonical_gone(task):  # Q7
+    if transitioner.canonical_gone(task):  # Q7
         return _late_done(task, [replace(r, validity=Validity.TOO_LATE) for r in late], now)
     reference = comparison.read(canonical)
-    final = task.judging is not None and judging.given_up(task.judging, policy)
+    final = task.judging is not None and given_up(task.judging, policy)
     final = final or reference is Readability.UNREADABLE
     judged: list[Replica] = []
     for replica in late:
@@ -372,7 +372,7 @@ def unreadable(comparator: Comparator, result: Result, most: int = PARSE_MOST) -
         return f"The file {missing[0]} is missing." if missing else ""
     if isinstance(comparator, JsonComparator):
         text = _text(result, most)
-        parsed = text is None or texts.parsed(text) is not texts.NOT_JSON
+        parsed = text is None or compare.parsed(text) is not compare.NOT_JSON
         return "" if parsed else "The output is not one JSON value."
     return ""
 
@@ -457,20 +457,20 @@ def _by_text(comparator: _Texts, one: Result, other: Result, most: int) -> bool 
 def _same(comparator: _Texts, one: bytes, other: bytes) -> bool:
     """The same pairs are asked of again with each result that a task gets."""
     if isinstance(comparator, NumbersComparator):
-        return texts.same_words(_words(one), _words(other), comparator.abs, comparator.rel)
+        return compare.same_words(_words(one), _words(other), comparator.abs, comparator.rel)
     return _SAME[type(comparator)](one, other)
 
 
 @functools.lru_cache(maxsize=MOST_APART)
 def _words(text: bytes) -> tuple[tuple[bytes, float | None], ...]:
     """Reading the numbers takes longer than comparing them."""
-    return texts.words_of(text)
+    return compare.words_of(text)
 
 
 _SAME: Mapping[type, Callable[[bytes, bytes], bool]] = {
-    LinesComparator: texts.same_lines,
-    TokensComparator: texts.same_tokens,
-    JsonComparator: texts.same_json,
+    LinesComparator: compare.same_lines,
+    TokensComparator: compare.same_tokens,
+    JsonComparator: compare.same_json,
 }
 
 

@@ -15,7 +15,7 @@ from collections.abc import Mapping
 import msgspec
 
 from accord.core.model.ids import ExecutorName, RegistrationId
-from accord.core.scheduling import reputation as reliability
+from accord.core.scheduling import reputation
 from accord.core.scheduling.reputation import DAY, Reliability, TrustPolicy
 
 MOST_SLOTS = 1_000
@@ -201,12 +201,12 @@ def standing(record: Reliability, policy: TrustPolicy, slots: int, now: float) -
         caught=record.caught,
         error_rate=record.error_rate,
         turnaround=record.turnaround.mean,
-        quota=reliability.limit(record, slots, policy),
-        sent_today=reliability.begun_today(record, now),
+        quota=reputation.limit(record, slots, policy),
+        sent_today=reputation.begun_today(record, now),
         failures=record.failures,
         quarantined_until=record.quarantined_until,
         rests_until=record.rests_until,
-        trusted=reliability.proven(record, policy),
+        trusted=reputation.proven(record, policy),
         credit=record.credit,
         note=_note(record, policy, slots, now),
     )
@@ -217,17 +217,17 @@ def _note(record: Reliability, policy: TrustPolicy, slots: int, now: float) -> s
     if now < record.rests_until:
         until = moment(record.rests_until, now)
         return f"no tasks of {class_} until {until}, because it gave a wrong result"
-    if reliability.quarantined(record, policy, now):
+    if reputation.quarantined(record, policy, now):
         until = moment(record.quarantined_until, now)
         return (
             f"quarantined for {class_} until {until} after {record.failures} failures in a row;"
             " then it gets one task as a test"
         )
-    if reliability.probing(record, policy):
+    if reputation.probing(record, policy):
         return f"gets one task of {class_} as a test, after {record.failures} failures in a row"
-    most = reliability.limit(record, slots, policy)
-    if reliability.begun_today(record, now) >= most:
-        until = moment((record.day + 1) * DAY - reliability.shift(record.executor), now)
+    most = reputation.limit(record, slots, policy)
+    if reputation.begun_today(record, now) >= most:
+        until = moment((record.day + 1) * DAY - reputation.shift(record.executor), now)
         return f"has reached its quota of {most} tasks of {class_} a day; the next day begins at {until}"
     return ""
 

@@ -17,7 +17,7 @@ from contextlib import AbstractContextManager, closing, contextmanager
 import msgspec
 
 from accord import __version__
-from accord.core.model import serialization as documents
+from accord.core.model import serialization
 from accord.core.model.errors import Corrupt, Invalid
 from accord.core.model.result import EMPTY, StepResult, Verdict
 from accord.core.model.task import Task
@@ -80,7 +80,7 @@ class CompileEntry(msgspec.Struct, frozen=True, kw_only=True):
         return self.verdict is Verdict.OK or (self.verdict is Verdict.COMPILE_ERROR and told)
 
 
-_read_entry = documents.Reader(CompileEntry)
+_read_entry = serialization.Reader(CompileEntry)
 
 
 class CachedCompile:
@@ -196,7 +196,7 @@ class CompileCache:
 
 
 def _framed(entry: CompileEntry) -> bytes:
-    data = documents.encode(entry)
+    data = serialization.encode(entry)
     return len(data).to_bytes(_LENGTH, "big") + data
 
 

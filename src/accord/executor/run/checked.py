@@ -15,7 +15,7 @@ from pathlib import Path
 
 import msgspec
 
-from accord.core.grading import checks as checking
+from accord.core.grading import checks
 from accord.core.grading.checker_protocols import FEEDBACK, MOST_FEEDBACK, NEXT, JudgeAnswer
 from accord.core.grading.checks import Asked, Ruling
 from accord.core.model.errors import Invalid
@@ -68,7 +68,7 @@ class CheckedRun(ReplicaRun):
         if is_judging(self._assignment.number):
             return result
         ruling = self._talk or Ruling(result.verdict)
-        asked = checking.asked_of(self._spec, self._points)
+        asked = checks.asked_of(self._spec, self._points)
         if ruling.verdict is Verdict.OK and asked:
             self._enter(Phase.JUDGING)
             ruling = self._amiss(asked, result.kept) or ruling
@@ -213,7 +213,7 @@ class JudgeRun(ReplicaRun):
             os.close(fd)
 
     def _head(self, name: str) -> bytes:
-        return self._streams[name].read(0, checking.SAID)
+        return self._streams[name].read(0, checks.SAID)
 
     def _enter(self, phase: Phase) -> None:
         """Whatever it is at, the task is being judged."""

@@ -15,8 +15,7 @@ from pathlib import Path
 
 import msgspec
 
-from accord.core.grading import checker_protocols as protocols
-from accord.core.grading import checks as checking
+from accord.core.grading import checker_protocols, checks
 from accord.core.grading.checker_protocols import JudgeAnswer
 from accord.core.grading.checks import Asked, Ruling
 from accord.core.grading.diff import ANSWERS, difference
@@ -111,7 +110,7 @@ class OutputJudge:
         try:
             found = (
                 self._lacking(group, output) or self._told(group, output)
-                for group in checking.together(asked)
+                for group in checks.together(asked)
             )
             return next((one for one in found if one is not None), None)
         except Invalid as error:
@@ -128,20 +127,23 @@ class OutputJudge:
         that the interactor has written for a checker. Raises what ``found`` does.
         """
         stdin, answer = spec.execute.stdin, spec.expected.text if spec.expected else None
-        checker = protocols.checker_of(interactor, spec.execute.limits.wall)
+        checker = checker_protocols.checker_of(interactor, spec.execute.limits.wall)
         one = Asked(check=checker, answers=True, talks=True, points=points)
-        files = {protocols.INPUT: self._reader(stdin), protocols.ANSWER: self._reader(answer)}
-        files |= protocols.folder_of(checker) | self._feedback
+        files = {
+            checker_protocols.INPUT: self._reader(stdin),
+            checker_protocols.ANSWER: self._reader(answer),
+        }
+        files |= checker_protocols.folder_of(checker) | self._feedback
         size = sum(content.size for content in (stdin, answer) if content)
-        call = protocols.call_of_interactor(checker, size)
+        call = checker_protocols.call_of_interactor(checker, size)
 
         def interact(pipes: Pipes, begins: Callable[[], None]) -> JudgeAnswer:
             return self._run(JudgeRequest(spec=call, files=files, pipes=pipes, begins=begins))
 
         talk = talked(program, interact)
-        written = talk.answer.left.get(checking.output_of(checker), b"")
+        written = talk.answer.left.get(checks.output_of(checker), b"")
         try:
-            ruling = protocols.ruling_of_talk(one, checker, talk)
+            ruling = checker_protocols.ruling_of_talk(one, checker, talk)
             if ruling.verdict is Verdict.OK:
                 self._passed(one, checker, talk.answer)
         except Invalid as error:
@@ -151,7 +153,7 @@ class OutputJudge:
     def _lacking(self, group: Sequence[Asked], output: RunOutput) -> Ruling | None:
         lacks = (one for one in group if one.check.file and one.check.file not in output.kept)
         first = next(lacks, None)
-        return checking.missing(first) if first else None
+        return checks.missing(first) if first else None
 
     def _told(self, group: Sequence[Asked], output: RunOutput) -> Ruling | None:
         program = group[0].program
@@ -179,29 +181,29 @@ class OutputJudge:
         files = self._files(group, output)
         for number, one in enumerate(group):
             if one.answer is not None:
-                files[checking.answer_at(number)] = self._reader(one.answer)
-        question = checking.asking(group)
-        files[checking.ASKED] = lambda: (question,)
-        spec = checking.built_in(self._python, _JUDGE, _size(group, output))
+                files[checks.answer_at(number)] = self._reader(one.answer)
+        question = checks.asking(group)
+        files[checks.ASKED] = lambda: (question,)
+        spec = checks.built_in(self._python, _JUDGE, _size(group, output))
         judged = self._run(JudgeRequest(spec=spec, files=files, mounts=_parts()))
-        return checking.heard(group, judged.step or StepResult(), judged.said, judged.complained)
+        return checks.heard(group, judged.step or StepResult(), judged.said, judged.complained)
 
     def _by_program(self, one: Asked, program: ProgramForm, output: RunOutput) -> Ruling | None:
         files = self._files((one,), output, whole=True)
-        files[protocols.ANSWER] = self._reader(one.answer)
-        files |= protocols.folder_of(program) | self._feedback
-        stdin = files[checking.output_of(program)] if program.protocol == "kattis" else None
+        files[checker_protocols.ANSWER] = self._reader(one.answer)
+        files |= checker_protocols.folder_of(program) | self._feedback
+        stdin = files[checks.output_of(program)] if program.protocol == "kattis" else None
         size = _size((one,), output)
-        spec = protocols.call_of(program, size)
+        spec = checker_protocols.call_of(program, size)
         judged = self._run(JudgeRequest(spec=spec, files=files, stdin=stdin, size=size))
-        found = protocols.ruling_of(one, program, judged)
+        found = checker_protocols.ruling_of(one, program, judged)
         self._passed(one, program, judged)
         return found
 
     def _passed(self, one: Asked, program: ProgramForm, judged: JudgeAnswer) -> None:
         """Take what a judge has left for the next pass. Raises Invalid where there may be none."""
         left = dict(judged.left)
-        wanted = left.pop(protocols.NEXT, None)
+        wanted = left.pop(checker_protocols.NEXT, None)
         self._feedback = {path: partial(_once, data) for path, data in left.items()}
         self._passes += 1
         self.again = None if wanted is None else content(wanted)
@@ -220,12 +222,12 @@ class OutputJudge:
         """
         wanted = set(output.kept) if whole else {one.check.file for one in group if one.check.file}
         files = {
-            f"{checking.RESULTS}/outputs/{path}": self._reader(output.kept[path]) for path in wanted
+            f"{checks.RESULTS}/outputs/{path}": self._reader(output.kept[path]) for path in wanted
         }
         if whole or any(not one.check.file for one in group):
-            files[f"{checking.RESULTS}/stdout"] = output.stdout
+            files[f"{checks.RESULTS}/stdout"] = output.stdout
         if whole:
-            files[protocols.INPUT] = self._reader(output.stdin)
+            files[checker_protocols.INPUT] = self._reader(output.stdin)
         return files
 
     def _reader(self, content: Content | None) -> Bytes:

@@ -15,7 +15,7 @@ from accord.core.model.errors import AccordError
 from accord.core.scheduling.executor import ExecutorState
 from accord.gateway.api.cluster import needs_seen
 from accord.gateway.http.auth import answered, caller, gateway
-from accord.metrics import catalog as metrics
+from accord.metrics import catalog
 from accord.metrics.catalog import Sample
 from accord.metrics.endpoint import Samples, Together, page
 from accord.ports.judicator import Figures, Judicator, Pong, Server
@@ -39,28 +39,28 @@ def of_the_whole(judicator: Judicator) -> list[Sample]:
         figures, judicators = judicator.figures(), judicator.judicators()
         servers, pools = judicator.servers(), judicator.pools().all
     except AccordError:
-        return [Sample(metrics.JUDICATOR_REACHABLE, 0)]
+        return [Sample(catalog.JUDICATOR_REACHABLE, 0)]
     return [
-        Sample(metrics.JUDICATOR_REACHABLE, 1),
+        Sample(catalog.JUDICATOR_REACHABLE, 1),
         *_of_figures(figures),
         *_of_judicators(judicators),
         *(sample for server in servers for sample in _of_server(server)),
-        *(Sample(metrics.POOL_WANTED, known.wanted, (known.pool.name,)) for known in pools),
-        *(Sample(metrics.POOL_FAILING, bool(known.trouble), (known.pool.name,)) for known in pools),
+        *(Sample(catalog.POOL_WANTED, known.wanted, (known.pool.name,)) for known in pools),
+        *(Sample(catalog.POOL_FAILING, bool(known.trouble), (known.pool.name,)) for known in pools),
     ]
 
 
 def _of_figures(figures: Figures) -> list[Sample]:
     tasks, executors = figures.tasks, figures.executors
     return [
-        *(Sample(metrics.TASKS, tasks.get(s, 0), (s,)) for s in Status if s != Status.COMPILING),
+        *(Sample(catalog.TASKS, tasks.get(s, 0), (s,)) for s in Status if s != Status.COMPILING),
         *(
-            Sample(metrics.QUEUE, number, (needs,))
+            Sample(catalog.QUEUE, number, (needs,))
             for needs, number in needs_seen(figures.waiting).items()
         ),
-        *(Sample(metrics.EXECUTORS, executors.get(s, 0), (s,)) for s in ExecutorState),
-        Sample(metrics.SLOTS, figures.slots),
-        Sample(metrics.STALLED, figures.stalled),
+        *(Sample(catalog.EXECUTORS, executors.get(s, 0), (s,)) for s in ExecutorState),
+        Sample(catalog.SLOTS, figures.slots),
+        Sample(catalog.STALLED, figures.stalled),
     ]
 
 
@@ -69,15 +69,15 @@ def _of_judicators(judicators: Sequence[Pong]) -> list[Sample]:
     leaders = [pong for pong in judicators if pong.leader and not pong.trouble]
     terms = [pong.term for pong in leaders if pong.term is not None]
     return [
-        *(Sample(metrics.JUDICATORS, states[s], (s,)) for s in ("working", "silent")),
-        Sample(metrics.LEADERS, len(leaders)),
-        *(Sample(metrics.TERM, max(terms)) for _ in terms[:1]),
+        *(Sample(catalog.JUDICATORS, states[s], (s,)) for s in ("working", "silent")),
+        Sample(catalog.LEADERS, len(leaders)),
+        *(Sample(catalog.TERM, max(terms)) for _ in terms[:1]),
         *(
             Sample(metric, size, (pong.name,))
             for pong in judicators
             for metric, size in (
-                (metrics.DISK_FREE, pong.disk_free),
-                (metrics.DISK_SIZE, pong.disk_size),
+                (catalog.DISK_FREE, pong.disk_free),
+                (catalog.DISK_SIZE, pong.disk_size),
             )
             if size is not None
         ),
@@ -86,8 +86,8 @@ def _of_judicators(judicators: Sequence[Pong]) -> list[Sample]:
 
 def _of_server(server: Server) -> list[Sample]:
     member = server.name or server.address
-    found = [Sample(metrics.MEMBER_UP, server.works, (server.kind, member))]
+    found = [Sample(catalog.MEMBER_UP, server.works, (server.kind, member))]
     if server.lag is not None:
-        lag = metrics.MONGODB_LAG if server.kind == "mongodb" else metrics.ETCD_LAG
+        lag = catalog.MONGODB_LAG if server.kind == "mongodb" else catalog.ETCD_LAG
         found.append(Sample(lag, server.lag, (member,)))
     return found

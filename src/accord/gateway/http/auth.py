@@ -43,7 +43,7 @@ from accord.gateway.http.overview import Glance
 from accord.gateway.http.parsing import check_length, check_query, is_large, unwrapped
 from accord.gateway.http.restricted_view import plain
 from accord.gateway.http.slow_clients import GREET
-from accord.metrics import catalog as metrics
+from accord.metrics import catalog
 from accord.ports.clock import Clock, Ids
 from accord.ports.judicator import Judicator, TaskView
 
@@ -567,7 +567,7 @@ def answered() -> Answered:
     if not in_files:
         values.ValueClass = values.MutexValue
     registry = CollectorRegistry()
-    requested, time = metrics.HTTP_REQUESTS, metrics.HTTP_SECONDS
+    requested, time = catalog.HTTP_REQUESTS, catalog.HTTP_SECONDS
     requests = Count(requested.name, requested.help, requested.labels, registry=registry)
     seconds = Histogram(time.name, time.help, time.labels, registry=registry, buckets=time.bounds)
     shared = MultiProcessCollector(None) if in_files else registry  # type: ignore[no-untyped-call]  # theirs
@@ -593,7 +593,7 @@ def _make_files(folder: Path) -> bool:
 
 def _count(request: Request, status: int, seconds: float) -> None:
     counters = answered()
-    method = request.method if request.method in _METHODS else metrics.OTHER
+    method = request.method if request.method in _METHODS else catalog.OTHER
     counters.requests.labels(method, str(status)).inc()
     if request.url_rule is not None and not request.args.get("wait"):
         counters.seconds.labels(request.url_rule.rule).observe(seconds)

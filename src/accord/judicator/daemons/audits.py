@@ -13,7 +13,7 @@ from collections.abc import Mapping, Sequence
 import msgspec
 
 from accord import logs
-from accord.core.lifecycle import validator as validation
+from accord.core.lifecycle import validator
 from accord.core.lifecycle.events import Disputed
 from accord.core.lifecycle.state_machine import submitted
 from accord.core.lifecycle.transitioner import delay_bound
@@ -25,7 +25,7 @@ from accord.core.model.result import Result
 from accord.core.model.spec import Assimilation, Comparator, Redundancy
 from accord.core.model.task import NewTask, Task
 from accord.core.model.user import AUDITOR
-from accord.core.scheduling import reputation as reliability
+from accord.core.scheduling import reputation
 from accord.core.scheduling.executor import Executor
 from accord.core.scheduling.matching import requirement_class, satisfies, takes_work
 from accord.core.scheduling.reputation import AuditPolicy, task_class
@@ -127,7 +127,7 @@ class Audits:
             extra = {"action": "audit_untold", "task": task.id, "audit": round_.id}
             _log.warning("An audit ended with answers that cannot be compared", extra=extra)
             return
-        found = reliability.findings(answers, self._audits)
+        found = reputation.findings(answers, self._audits)
         class_ = task_class(task)
         caught = ExecutorName(ending.options["caught"])
         if found.truth is None:
@@ -138,14 +138,14 @@ class Audits:
             self._reputation.acquit(caught, class_, int(ending.options["checked"]))
         self._judge(task, found, class_, caught)
         self._tell(task, round_, found)
-        together = reliability.erred_together(answers, self._audits)
+        together = reputation.erred_together(answers, self._audits)
         if found.truth is not None:
             self._go_on(task, round_, ending.options, now, together=together)
 
     def _judge(
         self,
         task: Task,
-        found: reliability.Findings,
+        found: reputation.Findings,
         class_: str,
         caught: ExecutorName,
     ) -> None:
@@ -154,7 +154,7 @@ class Audits:
         for name in sorted(found.wrong - known):
             self._reputation.failed(name, class_)
 
-    def _tell(self, task: Task, round_: Task, found: reliability.Findings) -> None:
+    def _tell(self, task: Task, round_: Task, found: reputation.Findings) -> None:
         canonical = None if task.canonical is None else task.replica(task.canonical)
         extra = {
             "action": "audit_ended",
@@ -248,7 +248,7 @@ def _answers(task: Task, round_: Task | None = None) -> dict[ExecutorName, str]:
 def _like(comparator: Comparator, firsts: Sequence[Result], result: Result) -> int:
     """The place of the first result with which one agrees; the next place where with none."""
     for place, first in enumerate(firsts):
-        same = validation.agree(comparator, first, result)
+        same = validator.agree(comparator, first, result)
         if same is None:
             raise _Untold
         if same:

@@ -16,7 +16,7 @@ from importlib import resources
 
 import msgspec
 
-from accord.core.grading import compare as texts
+from accord.core.grading import compare
 from accord.core.lifecycle.events import Claimed, JudgingClaimed
 from accord.core.model import failures
 from accord.core.model.comparison import spec_of
@@ -25,7 +25,7 @@ from accord.core.model.ids import Digest, ExecutorName, RegistrationId, TaskId
 from accord.core.model.replica import Replica, ReplicaState, is_judging, run_number
 from accord.core.model.result import Content, ErrorClass, content
 from accord.core.model.task import Task
-from accord.core.scheduling import reputation as reliability
+from accord.core.scheduling import reputation
 from accord.core.scheduling.executor import MOST_AHEAD, Executor
 from accord.core.scheduling.matching import (
     Queue,
@@ -335,7 +335,7 @@ def assignment(task: Task, number: int, registration: RegistrationId) -> Assignm
 
 @functools.cache
 def built_in() -> Content:
-    return content(resources.files(texts.__package__).joinpath("compare.py").read_bytes())
+    return content(resources.files(compare.__package__).joinpath("compare.py").read_bytes())
 
 
 def _ready(task: Task) -> Replica:
@@ -390,12 +390,12 @@ class Quotas:
     def _room(self, record: Reliability) -> int:
         policy, slots = self._reputation.policy, self._executor.info.slots
         running = slots - self._vacant  # below zero by what it asks for ahead of a free slot
-        if reliability.probing(record, policy) and not self._at_rest(record, policy):
+        if reputation.probing(record, policy) and not self._at_rest(record, policy):
             running = self._running(record.task_class)
-        return reliability.room(record, policy, self._now, slots=slots, running=running)
+        return reputation.room(record, policy, self._now, slots=slots, running=running)
 
     def _at_rest(self, record: Reliability, policy: TrustPolicy) -> bool:
-        return reliability.quarantined(record, policy, self._now)
+        return reputation.quarantined(record, policy, self._now)
 
     def _running(self, class_: str) -> int:
         name = self._executor.name

@@ -16,7 +16,7 @@ import msgspec
 from accord import logs
 from accord.core.model.ids import ExecutorName, TaskId, UserName
 from accord.core.model.task import Task
-from accord.core.scheduling import reputation as reliability
+from accord.core.scheduling import reputation
 from accord.core.scheduling.executor import Credit, Executor, Standing, standing
 from accord.core.scheduling.reputation import (
     ANY,
@@ -121,7 +121,7 @@ class Reputation:
         found = lessons(before, after)
         if not found:
             return
-        class_ = reliability.task_class(after)
+        class_ = reputation.task_class(after)
         bad = False
         with self._lock:
             for lesson in found:
@@ -214,7 +214,7 @@ class Reputation:
         if task.spec.assimilate.handler == AUDIT:
             return False
         record = self._folded(known)
-        if lesson.adaptive and reliability.proven(record, self.policy):
+        if lesson.adaptive and reputation.proven(record, self.policy):
             found = Caught(task=task.id, executor=lesson.executor, checked=record.checked)
             self._caught.append(found)
         return True

@@ -17,7 +17,6 @@ from accord.ports.sandbox import Mount
 from accord.sandbox.accounting.disk import CountedDisk
 from accord.sandbox.guest.seccomp_supervisor import SUPERVISED_CALLS
 from accord.sandbox.launch import code_bundle, seccomp
-from accord.sandbox.launch import mounts as layout
 from accord.sandbox.launch.bwrap import (
     Spawner,
     StartedBox,
@@ -26,6 +25,7 @@ from accord.sandbox.launch.bwrap import (
     machine,
     open_to_all,
 )
+from accord.sandbox.launch.mounts import PYTHON, TOP, check, looked_up
 
 _CREATE_RULESET, _ASK_VERSION = 444, 1
 OLDEST_LANDLOCK = 6
@@ -66,7 +66,7 @@ class LandlockLauncher:
         self.interpreter, shown = find_interpreter()
         self._shown = [mount.source for mount in shown]
         self._code = code_bundle.compiled(self.interpreter, code_bundle.ALONE)
-        there = str(layout.PYTHON)
+        there = str(PYTHON)
         reached = os.geteuid() != 0 or open_to_all(there)
         self.recorder = there if reached and not there.startswith(_OWN) else ""
         """Programs see the machine's own files: these only where any user may read them."""
@@ -171,10 +171,10 @@ def _is_tmpfs(path: str, mounts: str) -> bool:
 
 def _rules(shown: Sequence[str], mounts: Sequence[Mount], *, network: bool) -> Iterator[str]:
     """Yield what programs may reach of the machine. Raises SandboxError for what cannot be shown."""
-    for name in ("usr", *layout.TOP):
+    for name in ("usr", *TOP):
         if Path("/", name).is_dir():
             yield f"read:/{name}"
-    for path in (*layout.looked_up(), *_PASSWD, *shown):
+    for path in (*looked_up(), *_PASSWD, *shown):
         if Path(path).exists():
             yield f"read:{path}"
     if network:
@@ -184,7 +184,7 @@ def _rules(shown: Sequence[str], mounts: Sequence[Mount], *, network: bool) -> I
     yield from (f"device:/dev/{name}" for name in _DEVICES)
     yield from (f"look:/proc/{name}" for name in _PROC)
     for mount in mounts:
-        layout.check(mount)
+        check(mount)
         if mount.target not in ("", mount.source):
             raise SandboxError(
                 f"Boxes on this machine cannot show the mount {mount.source!r} at another path than its own. "

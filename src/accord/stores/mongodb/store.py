@@ -22,8 +22,7 @@ from accord.core.model.user import Space
 from accord.ports.clock import Clock
 from accord.ports.store import Chunk, Feed, Record, Running, Store
 from accord.stores.common import CAPACITY, Feeds, Shown, next_version, shown_of
-from accord.stores.mongodb import backup, commits, queues
-from accord.stores.mongodb import search as listing
+from accord.stores.mongodb import backup, commits, queues, search
 from accord.stores.mongodb.accounts import MongoAccounts
 from accord.stores.mongodb.batches import MongoBatches
 from accord.stores.mongodb.client import Client
@@ -115,16 +114,16 @@ class MongoStore(MongoAccounts, MongoBatches, Store):
 
     def search(self, query: Query) -> Page:
         shown = self._shown()
-        return self._database.read(lambda: listing.page(self._database, query, shown))
+        return self._database.read(lambda: search.page(self._database, query, shown))
 
     def attempts(self, query: ScoresQuery) -> list[Attempt]:
-        return self._database.read(lambda: listing.attempts(self._database, query))
+        return self._database.read(lambda: search.attempts(self._database, query))
 
     def attempt_marks(self, problems: Sequence[ProblemName]) -> dict[ProblemName, object]:
-        return self._database.read(lambda: listing.attempt_marks(self._database, problems))
+        return self._database.read(lambda: search.attempt_marks(self._database, problems))
 
     def dead(self, user: UserName | None, limit: int) -> list[Group]:
-        return self._database.read(lambda: listing.dead_groups(self._database, user, limit))
+        return self._database.read(lambda: search.dead_groups(self._database, user, limit))
 
     def _shown(self) -> Shown:
         phases = self._progress.unusual()

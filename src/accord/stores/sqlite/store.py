@@ -33,8 +33,7 @@ from accord.stores.common import (
     notices_of,
     shown_of,
 )
-from accord.stores.sqlite import accounts, batches, queues, rows
-from accord.stores.sqlite import search as listing
+from accord.stores.sqlite import accounts, batches, queues, rows, search
 from accord.stores.sqlite.accounts import SqliteAccounts
 from accord.stores.sqlite.blobs import sync_directory
 from accord.stores.sqlite.database import (
@@ -127,20 +126,20 @@ class SqliteStore(SqliteAccounts, SqliteOutput, Store):
 
     def search(self, query: Query) -> Page:
         with self._readers.one() as db:
-            return listing.page(db, query, self._shown(db))
+            return search.page(db, query, self._shown(db))
 
     def attempts(self, query: ScoresQuery) -> list[Attempt]:
         with self._readers.one() as db:
-            return listing.attempts(db, query)
+            return search.attempts(db, query)
 
     def attempt_marks(self, problems: Sequence[ProblemName]) -> dict[ProblemName, object]:
         with self._readers.one() as db:
-            found = db.execute(listing.ATTEMPT_MARKS, (queues.listed(problems),))
+            found = db.execute(search.ATTEMPT_MARKS, (queues.listed(problems),))
             return {ProblemName(name): tuple(mark) for name, *mark in found}
 
     def dead(self, user: UserName | None, limit: int) -> list[Group]:
         with self._readers.one() as db:
-            return listing.dead_groups(db, user, limit)
+            return search.dead_groups(db, user, limit)
 
     def _shown(self, db: sqlite3.Connection) -> Shown:
         phases = self._progress.unusual()
@@ -150,7 +149,7 @@ class SqliteStore(SqliteAccounts, SqliteOutput, Store):
 
     def counts(self, user: UserName | None = None) -> dict[Status, int]:
         with self._readers.one() as db:
-            return listing.counts(db, user)
+            return search.counts(db, user)
 
     def stored(self) -> dict[UserName, int]:
         return dict(self._readers.rows(STORED))

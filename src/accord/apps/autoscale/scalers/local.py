@@ -19,8 +19,7 @@ import msgspec
 
 from accord import logs
 from accord.apps.autoscale.planner import Pool
-from accord.boot import pidfile as pids
-from accord.boot import services
+from accord.boot import pidfile, services
 from accord.boot.data_dir import Layout
 from accord.boot.service_monitor import backoff
 from accord.boot.signals import Signals
@@ -102,7 +101,7 @@ class LocalScaler:
         argv = [sys.executable, "-m", "accord", "serve", "machine", "--config", str(config)]
         child = services.in_background(argv, layout.data, layout.logs / "boot.out")
         self._children.append(child)
-        identity = pids.identify(child.pid)
+        identity = pidfile.identify(child.pid)
         if identity:  # it writes the same, but later than we may look
             layout.pid_file("boot").write(identity)
 
@@ -134,7 +133,7 @@ class LocalScaler:
         for layout in self._layouts():
             running = layout.pid_file("boot").running()
             if layout.data.name in names and running:
-                pids.send(running, signal.SIGTERM)
+                pidfile.send(running, signal.SIGTERM)
                 _told(layout).touch()  # last: a removal that is cut off before is repeated
 
     def close(self) -> None:
@@ -144,9 +143,9 @@ class LocalScaler:
         running = [layout.pid_file("boot").running() for layout in self._layouts()]
         until = self._clock.monotonic() + self._settings.executor.drain + services.GRACE
         for identity in filter(None, running):
-            if not pids.wait_gone(identity, max(0.0, until - self._clock.monotonic())):
-                pids.send(identity, signal.SIGKILL)  # its executor ends with it
-                pids.wait_gone(identity, services.GRACE)
+            if not pidfile.wait_gone(identity, max(0.0, until - self._clock.monotonic())):
+                pidfile.send(identity, signal.SIGKILL)  # its executor ends with it
+                pidfile.wait_gone(identity, services.GRACE)
         self.machines()
         with contextlib.suppress(OSError):  # another pool may be there
             self._folder.rmdir()
@@ -209,7 +208,7 @@ def platform_of(layout: Layout) -> Layout:
     return Layout(layout.data.parents[2])
 
 
-def _end_with(platform: pids.Identity, end: Callable[[], None]) -> None:
-    while not pids.wait_gone(platform, _LONG):
+def _end_with(platform: pidfile.Identity, end: Callable[[], None]) -> None:
+    while not pidfile.wait_gone(platform, _LONG):
         pass
     end()

@@ -12,7 +12,7 @@ import msgspec
 from werkzeug.exceptions import BadRequest
 
 from accord.core.lifecycle.batch import Batch
-from accord.core.model import serialization as documents
+from accord.core.model import serialization
 from accord.core.model.errors import (
     AccordError,
     AlreadyDone,
@@ -42,7 +42,7 @@ def add_list(portions: Portions, tasks: Sequence[NewTask], first: int, *, close:
     """
     try:
         for number, task in enumerate(tasks[first:], first):  # others go on while a portion is sent
-            portions.add(task, len(documents.encode(task)), number)
+            portions.add(task, len(serialization.encode(task)), number)
         return portions.flush(close=close)
     except AccordError as error:
         mark = error.fields.pop("mark", None)

@@ -22,7 +22,7 @@ from accord.gateway.api.responses import API, cases_of, read_content, task_out, 
 from accord.gateway.api.tasks import explained
 from accord.gateway.http.auth import gateway
 from accord.gateway.http.fairness import apart
-from accord.gateway.web.widgets import diff as differences
+from accord.gateway.web.widgets import diff
 from accord.gateway.web.widgets.dependency_graph import before
 from accord.gateway.web.widgets.diff import Comparison
 from accord.gateway.web.widgets.highlight import coloured
@@ -188,7 +188,7 @@ def _differences(task: Task) -> Iterator[tuple[int, Comparison]]:
 
 def _compare(*texts: Any, **titles: Any) -> Comparison | None:
     """Compare two texts, which can take a second, while others are answered."""
-    return apart(partial(differences.compare, *texts, **titles))
+    return apart(partial(diff.compare, *texts, **titles))
 
 
 def _failed(task: Task, result: Result) -> list[tuple[int, Case, CaseResult]]:

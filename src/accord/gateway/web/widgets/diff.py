@@ -11,7 +11,7 @@ from typing import Any
 
 import msgspec
 
-from accord.core.grading import diff as answers
+from accord.core.grading import diff
 
 _BEFORE = 3
 """Lines that are shown before the first that differs."""
@@ -101,7 +101,7 @@ def _rule(type_: str, options: Mapping[str, Any]) -> Callable[[str | None, str |
     def same(one: str | None, other: str | None) -> bool:
         if one is None or other is None or one == other or type_ not in {"lines", *_BY_WORDS}:
             return one == other
-        return answers.difference(type_, options, one.encode(), other.encode()) is None
+        return diff.difference(type_, options, one.encode(), other.encode()) is None
 
     return same
 
