@@ -18,14 +18,7 @@ import msgspec
 import pytest
 
 from accord.apps.problems.course_model import CourseChange
-from accord.apps.problems.model import (
-    Audience,
-    ProblemQuery,
-    Rejudged,
-    ScoresQuery,
-    Version,
-    judged_by,
-)
+from accord.apps.problems.model import Audience, ProblemQuery, Rejudged, Version, judged_by
 from accord.core.lifecycle.certificate import CertifiedPart, Verify, check, statement_of
 from accord.core.lifecycle.status import Query, Status
 from accord.core.model.errors import (
@@ -89,7 +82,7 @@ from accord.core.scheduling.activity import Ended
 from accord.core.scheduling.executor import MOST_AHEAD, Credit, ExecutorState, Isolation
 from accord.ports.judicator import Figures, Judicator
 from accord.ports.reports import Assignment, Finished, Held, LiveInput, Orders
-from accord.ports.store import Chunk
+from accord.ports.store import Chunk, ScoresQuery
 from tests.conformance.batch_suite import BatchSuite
 from tests.conformance.redundancy_suite import RedundancySuite
 from tests.support.builders import fill

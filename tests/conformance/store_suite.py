@@ -13,7 +13,6 @@ from typing import Any
 
 import msgspec
 
-from accord.apps.problems.model import Attempt, ScoresQuery
 from accord.core.lifecycle.batch import BatchQuery
 from accord.core.lifecycle.status import TOTAL_CEILING, Page, Query, Status, index_of
 from accord.core.model.dependencies import TELLS, holder
@@ -36,7 +35,18 @@ from accord.core.model.user import Role, Token, User
 from accord.core.scheduling.executor import Credit, Executor, ExecutorState
 from accord.core.scheduling.reputation import Average, Reliability
 from accord.ports.clock import Clock
-from accord.ports.store import Chunk, Feed, KeptValue, Notice, Record, RecordKind, Running, Store
+from accord.ports.store import (
+    Attempt,
+    Chunk,
+    Feed,
+    KeptValue,
+    Notice,
+    Record,
+    RecordKind,
+    Running,
+    ScoresQuery,
+    Store,
+)
 from tests.conformance.batch_store_suite import BatchStoreSuite
 from tests.support.clock import FakeClock
 from tests.support.samples import (

@@ -8,10 +8,10 @@ import sqlite3
 import msgspec
 import pytest
 
-from accord.apps.problems.model import ScoresQuery
 from accord.core.lifecycle.batch import BatchQuery
 from accord.core.lifecycle.status import Page, Query, Status, index_of
 from accord.core.model.ids import UserName, member
+from accord.ports.store import ScoresQuery
 from accord.stores.common import CounterChanges, next_version
 from accord.stores.sqlite import accounts, batches, output, queues, rows, search
 from accord.stores.sqlite.database import connect, migrate, migrations

@@ -24,7 +24,6 @@ from accord.apps.problems.model import (
     ProblemQuery,
     Rejudged,
     Scores,
-    ScoresQuery,
     Version,
 )
 from accord.apps.problems.scoreboard import Verdicts
@@ -40,7 +39,7 @@ from accord.core.scheduling.executor import Credit, Executor
 from accord.ports.nodes import Nodes
 from accord.ports.registry import Member
 from accord.ports.reports import BlobCalls, ExecutorCalls
-from accord.ports.store import Chunk
+from accord.ports.store import Chunk, ScoresQuery
 
 
 class Pong(msgspec.Struct, frozen=True, kw_only=True):

@@ -15,7 +15,6 @@ from typing import NamedTuple, Protocol
 
 import msgspec
 
-from accord.apps.problems.model import Attempt, ScoresQuery
 from accord.core.lifecycle.batch import Batch, BatchQuery, Counters
 from accord.core.lifecycle.status import Group, Page, Query, Status
 from accord.core.model.ids import (
@@ -368,3 +367,30 @@ class Store(Protocol):
 
     def close(self) -> None:
         """Finish what was accepted and release files; may be called twice."""
+
+
+# -- scores ----------------------------------------------------------------------------------
+
+
+class Attempt(NamedTuple):
+    """A task that was submitted to a problem, as scores need it."""
+
+    task: TaskId
+    problem: ProblemName
+    user: UserName
+    version: int
+    """The version of the problem that judges it."""
+    status: str
+    points: float | None
+    """None where there is no verdict."""
+    retry_of: TaskId | None
+
+
+class ScoresQuery(msgspec.Struct, frozen=True, kw_only=True):
+    """Whose scores, and in what."""
+
+    problems: tuple[ProblemName, ...]
+    user: UserName | None = None
+    """None: everybody's."""
+    versions: bool = False
+    """Add the scores by each version alone."""

@@ -28,7 +28,6 @@ from accord.apps.problems.model import (
     ProblemQuery,
     Rejudged,
     Scores,
-    ScoresQuery,
     Version,
 )
 from accord.apps.problems.scoreboard import Verdicts
@@ -43,6 +42,7 @@ from accord.core.model.task import NewTask, Task
 from accord.core.model.user import Accounts, Storage, Token, User
 from accord.core.scheduling.activity import Activity, Backlog
 from accord.ports.reports import Finished
+from accord.ports.store import ScoresQuery
 from accord.rpc import binary
 from accord.rpc.binary import BadValue, Shape, WireField
 from accord.rpc.frames import FRAME

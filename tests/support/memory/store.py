@@ -20,7 +20,6 @@ from typing import Any, Protocol, TypeVar
 
 import msgspec
 
-from accord.apps.problems.model import Attempt, ScoresQuery
 from accord.core.lifecycle.batch import Batch, BatchQuery, Counters, batch_blobs
 from accord.core.lifecycle.status import (
     TOTAL_CEILING,
@@ -48,7 +47,17 @@ from accord.core.model.user import Space, Token, User
 from accord.core.scheduling.executor import Credit, Executor
 from accord.core.scheduling.reputation import Reliability
 from accord.ports.clock import Clock
-from accord.ports.store import Chunk, Feed, KeptValue, Notice, Record, RecordKind, Running
+from accord.ports.store import (
+    Attempt,
+    Chunk,
+    Feed,
+    KeptValue,
+    Notice,
+    Record,
+    RecordKind,
+    Running,
+    ScoresQuery,
+)
 from accord.stores.common import CAPACITY, Feeds, StoreTime, notices_of
 from tests.support.memory.batches import Batches, Folding
 

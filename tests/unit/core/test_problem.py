@@ -6,8 +6,9 @@ from typing import Any
 
 import pytest
 
-from accord.apps.problems.model import Attempt, ProblemEntry, scores_of, to_judge
+from accord.apps.problems.model import ProblemEntry, scores_of, to_judge
 from accord.core.model.ids import ProblemName, TaskId, UserName
+from accord.ports.store import Attempt
 
 SUM, SAM, TOM = ProblemName("sum"), UserName("sam"), UserName("tom")
 

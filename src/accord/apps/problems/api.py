@@ -20,7 +20,6 @@ from accord.apps.problems.model import (
     ProblemQuery,
     ProblemSubmission,
     Score,
-    ScoresQuery,
     Version,
     judged_by,
 )
@@ -48,6 +47,7 @@ from accord.gateway.api.tasks import answer, created
 from accord.gateway.http.auth import Caller, caller, gateway
 from accord.gateway.http.errors import ERRORS
 from accord.gateway.http.parsing import LINES, NoQuery, Parameters
+from accord.ports.store import ScoresQuery
 
 SUBMITTED = ProblemSubmission.__struct_fields__
 

@@ -13,7 +13,7 @@ from flask_openapi3.models.tag import Tag
 from pydantic import BaseModel, ConfigDict, Field
 
 from accord.apps.problems.course_model import Course, CourseChange
-from accord.apps.problems.model import ProblemEntry, ProblemQuery, ScoresQuery
+from accord.apps.problems.model import ProblemEntry, ProblemQuery
 from accord.apps.problems.scoreboard import Standing, Verdicts, as_csv, standings, tests_as_csv
 from accord.config import is_loopback, network_url
 from accord.core.model.errors import Forbidden, Invalid, NotFound
@@ -25,6 +25,7 @@ from accord.gateway.api.tasks import answer
 from accord.gateway.http.auth import Caller, caller, gateway
 from accord.gateway.http.errors import ERRORS
 from accord.gateway.http.parsing import NoQuery, Parameters
+from accord.ports.store import ScoresQuery
 
 PORTION = 100
 """Submissions whose tests are read at once."""

@@ -24,7 +24,6 @@ from accord.apps.problems.model import (
     Rejudged,
     Score,
     Scores,
-    ScoresQuery,
     Version,
     entry_of,
     is_visible,
@@ -43,7 +42,7 @@ from accord.core.model.task import Task
 from accord.judicator.context import Shared
 from accord.judicator.handlers.batches import BatchService
 from accord.judicator.handlers.tasks import MOST_TASKS, retried
-from accord.ports.store import KeptValue, Store
+from accord.ports.store import KeptValue, ScoresQuery, Store
 
 ENTRIES, VERSIONS = "problem/", "problem-version/"
 """Where the store keeps them."""

@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from operator import attrgetter
-from typing import Annotated, NamedTuple
+from typing import Annotated
 
 import msgspec
 
@@ -38,6 +38,7 @@ from accord.core.model.spec import (
     Spec,
     Tests,
 )
+from accord.ports.store import Attempt
 
 replace = msgspec.structs.replace
 
@@ -280,33 +281,6 @@ def judged_by(spec: Spec, version: Version) -> Spec:
         stop_at_failure=version.stop_at_failure,
         tests=version.tests,
     )
-
-
-# -- scores ----------------------------------------------------------------------------------
-
-
-class Attempt(NamedTuple):
-    """A task that was submitted to a problem, as scores need it."""
-
-    task: TaskId
-    problem: ProblemName
-    user: UserName
-    version: int
-    """The version of the problem that judges it."""
-    status: str
-    points: float | None
-    """None where there is no verdict."""
-    retry_of: TaskId | None
-
-
-class ScoresQuery(msgspec.Struct, frozen=True, kw_only=True):
-    """Whose scores, and in what."""
-
-    problems: tuple[ProblemName, ...]
-    user: UserName | None = None
-    """None: everybody's."""
-    versions: bool = False
-    """Add the scores by each version alone."""
 
 
 class Score(msgspec.Struct, frozen=True, kw_only=True):

@@ -12,7 +12,7 @@ from werkzeug.wrappers import Response
 
 from accord.apps.problems import api, course_api
 from accord.apps.problems.course_model import Course
-from accord.apps.problems.model import ProblemEntry, ProblemQuery, Score, ScoresQuery, Version
+from accord.apps.problems.model import ProblemEntry, ProblemQuery, Score, Version
 from accord.apps.problems.statement import statement
 from accord.core.lifecycle.status import Query, Summary
 from accord.core.model.errors import AccordError
@@ -23,6 +23,7 @@ from accord.gateway.api.cluster import languages_of
 from accord.gateway.http.auth import caller, gateway
 from accord.gateway.http.errors import STATUS_BY_CODE
 from accord.gateway.web.pages import forms
+from accord.ports.store import ScoresQuery
 
 SHOWN = 25
 """Submissions on the page of a problem."""

@@ -11,10 +11,10 @@ from collections.abc import Iterator, Sequence
 
 import msgspec
 
-from accord.apps.problems.model import Attempt, ScoresQuery
 from accord.core.lifecycle.status import TOTAL_CEILING, Group, Page, Query, Summary
 from accord.core.model.ids import ProblemName, UserName
 from accord.core.model.serialization import Reader
+from accord.ports.store import Attempt, ScoresQuery
 from accord.stores.common import Shown, to_page
 from accord.stores.mongodb import commits
 from accord.stores.mongodb.database import LONGEST, Database, Document

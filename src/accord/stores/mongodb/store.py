@@ -13,14 +13,13 @@ from functools import partial
 from bson import ObjectId
 
 from accord import logs
-from accord.apps.problems.model import Attempt, ScoresQuery
 from accord.core.lifecycle.status import Group, Page, Query, Status
 from accord.core.model.errors import AccordError
 from accord.core.model.ids import BatchId, Digest, ExecutorName, ProblemName, TaskId, UserName
 from accord.core.model.task import Task
 from accord.core.model.user import Space
 from accord.ports.clock import Clock
-from accord.ports.store import Chunk, Feed, Record, Running, Store
+from accord.ports.store import Attempt, Chunk, Feed, Record, Running, ScoresQuery, Store
 from accord.stores.common import CAPACITY, Feeds, Shown, next_version, shown_of
 from accord.stores.mongodb import backup, commits, queues, search
 from accord.stores.mongodb.accounts import MongoAccounts

@@ -13,10 +13,10 @@ from collections.abc import Sequence
 
 import msgspec
 
-from accord.apps.problems.model import Attempt, ScoresQuery
 from accord.core.lifecycle.status import TOTAL_CEILING, Group, Page, Query, Status, Summary
 from accord.core.model.ids import BatchId, UserName
 from accord.core.model.serialization import Reader
+from accord.ports.store import Attempt, ScoresQuery
 from accord.stores.common import Shown, to_page
 from accord.stores.sqlite import batches
 

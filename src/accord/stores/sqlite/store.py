@@ -13,7 +13,6 @@ from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import ExitStack
 from pathlib import Path
 
-from accord.apps.problems.model import Attempt, ScoresQuery
 from accord.core.lifecycle.batch import Batch, BatchQuery, Counters
 from accord.core.lifecycle.status import Group, Page, Query, Status
 from accord.core.model.ids import BatchId, Digest, ExecutorName, ProblemName, TaskId, UserName
@@ -21,7 +20,16 @@ from accord.core.model.serialization import Reader, encode
 from accord.core.model.task import Task
 from accord.core.model.user import Space
 from accord.ports.clock import Clock
-from accord.ports.store import Feed, KeptValue, Notice, Record, RecordKind, Store
+from accord.ports.store import (
+    Attempt,
+    Feed,
+    KeptValue,
+    Notice,
+    Record,
+    RecordKind,
+    ScoresQuery,
+    Store,
+)
 from accord.stores.common import (
     CAPACITY,
     Feeds,
