@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import signal
 from collections.abc import Generator, Iterator
-from pathlib import Path
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -18,10 +17,9 @@ if TYPE_CHECKING:
     from tests.support.platforms import RunningPlatform
     from tests.support.servers import ReplicaSet
 
-pytest.register_assert_rewrite("tests.conformance", "tests.support")
+pytest.register_assert_rewrite("tests.support")
 
-_MARKED = {"acceptance", "faults"}
-_TESTS = Path(__file__).parent
+_MARKED = {"e2e", "system"}
 _SERVERS = {"etcd", "replica_set"}
 """Fixtures that start real servers for the whole session."""
 _OWN_SERVERS = {"test_etcd_nodes.py", "test_mongodb.py"}
@@ -39,7 +37,9 @@ if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     """``--update`` lets the stories say what the cluster says now."""
-    parser.addoption("--update", action="store_true", help="rewrite tests/stories/*.txt")
+    parser.addoption(
+        "--update", action="store_true", help="rewrite tests/unit/judicator/stories/*.txt"
+    )
 
 
 def pytest_pycollect_makeitem(obj: object) -> list[pytest.Item] | None:
@@ -49,13 +49,9 @@ def pytest_pycollect_makeitem(obj: object) -> list[pytest.Item] | None:
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """A test in ``tests/acceptance`` is marked ``acceptance``, and so on."""
+    """Groups the tests for the workers."""
     groups: dict[pytest.Item, str] = {}
     for item in items:
-        if item.path.is_relative_to(_TESTS):
-            folder = item.path.relative_to(_TESTS).parts[0]
-            if folder in _MARKED:
-                item.add_marker(folder)
         groups[item] = _group(item)
         if groups[item]:
             item.add_marker(pytest.mark.xdist_group(groups[item]))
@@ -73,7 +69,7 @@ def _group(item: pytest.Item) -> str:
         return "engine"
     if "campaign" in getattr(item, "fixturenames", ()):
         return "machines"
-    if marks & _MARKED:
+    if _MARKED & set(item.path.parts):
         return "clusters" if item.path.name in _OWN_CLUSTERS else "platforms"
     return "boxes" if "box" in marks else ""
 

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.contract.ordinary import UID, python
+from tests.support.ordinary import UID, python
 
 needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="only root can become another account")
 

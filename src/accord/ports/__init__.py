@@ -1,5 +1,5 @@
 """Protocols: what the core's world must offer, and what judicator, executor and gateway ask of each other.
-Each docstring is a contract, and has its tests in ``tests/conformance``.
+Each docstring is a contract, and has its tests in ``tests/support/suites``.
 """
 
 import inspect

@@ -4,7 +4,8 @@ One lock guards everything, so every call is atomic. The tables below mirror the
 database would keep, so that costs grow alike.
 
 Tests of the judicator take half the time that they take with SQLite on a disk in memory (72 s of CPU, not
-136 s), which is why there is a third store. ``tests.properties.test_stores`` holds it against SQLite.
+136 s), which is why there is a third store.
+``tests.integration.stores.test_store_properties`` holds it against SQLite.
 """
 
 from __future__ import annotations

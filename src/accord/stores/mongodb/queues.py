@@ -1,6 +1,6 @@
 """Finding the tasks that something is to be done about. Each query walks one index.
 
-``tests/contract/test_mongodb_plans.py`` asks MongoDB how it runs them all.
+``tests/integration/stores/test_mongodb_plans.py`` asks MongoDB how it runs them all.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Finding the tasks that something is to be done about. Each query walks one index.
 
-``tests/contract/test_plans.py`` asks SQLite how it would run them all.
+``tests/integration/stores/test_sqlite_plans.py`` asks SQLite how it would run them all.
 """
 
 from __future__ import annotations

@@ -1,0 +1,214 @@
+"""From a folder to scores, by the command line."""
+
+from __future__ import annotations
+
+import json
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+from examples.run import begin, load_examples
+
+from accord.client import Client
+from tests.support.absent import absent
+from tests.support.paths import ROOT
+from tests.support.platforms import RunningPlatform, clean_env
+
+EXAMPLES = ROOT / "examples"
+PYTHON = """\
+python3: {compile: "python3 -m py_compile {files}", run: 'python3 "{mainfile}"'}
+"""
+"""By default problemtools runs Python in PyPy, which is seldom there."""
+
+TWICE = """
+import pathlib, sys
+output, folder = sys.stdin.read().split()[0], pathlib.Path(sys.argv[3])
+if (folder / "first").exists():
+    sys.exit(42 if int(output) == 12 else 43)
+(folder / "first").touch()
+(folder / "nextpass.in").write_text(output)
+sys.exit(42)
+"""
+
+
+def accord(platform: RunningPlatform, *args: str) -> subprocess.CompletedProcess[str]:
+    return subprocess.run(
+        [sys.executable, "-m", "accord", "problem", *args],
+        capture_output=True,
+        text=True,
+        check=False,
+        env=clean_env(ACCORD_URL=platform.url, COLUMNS="200"),
+    )
+
+
+@pytest.fixture
+def folder(tmp_path: Path) -> Path:
+    """A problem with a sample and two hidden tests."""
+    root = tmp_path / "sum"
+    files = {
+        "sample/1.in": "1 2",
+        "sample/1.ans": "3",
+        "secret/1.in": "2 2",
+        "secret/1.ans": "4",
+        "secret/2.in": "5 -7",
+        "secret/2.ans": "-2",
+        "submissions/accepted/sum.py": "print(sum(map(int, input().split())))",
+        "submissions/wrong_answer/abs.py": "print(sum(abs(int(n)) for n in input().split()))",
+    }
+    for name, text in files.items():
+        path = root / name
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_text(text + "\n")
+    return root
+
+
+def test_a_folder_becomes_a_problem_whose_programs_are_judged_as_they_must_be(platform, folder):
+    done = accord(platform, "push", str(folder))
+    assert done.returncode == 0, done.stderr
+    assert "sum version 1: 3 tests, 2 points" in done.stdout
+    assert "accepted/sum.py      accepted      accepted" in done.stdout
+    assert "wrong answer in test 2: Line 1 differs: expected -2, got 12." in done.stdout
+    assert "The time limit is 1 s" in done.stderr
+    with Client(platform.url) as client:
+        assert [one.name for one in client.problems(text="sum")] == [
+            "sum"
+        ]  # none for trials is left
+        assert client.scores("sum") == []
+        assert client.problem("sum").limits["cpu"] == 1
+
+
+def test_a_version_whose_accepted_program_fails_is_not_used_unless_it_is_wanted(platform, folder):
+    (folder / "secret/2.ans").write_text("2\n")
+    done = accord(platform, "push", str(folder), "--name", "broken")
+    assert done.returncode == 1
+    assert "accepted/sum.py did not end as it must" in done.stderr
+    assert "There is no problem broken" in accord(platform, "show", "broken").stderr
+    assert accord(platform, "push", str(folder), "--name", "broken", "--anyway").returncode == 0
+    assert accord(platform, "delete", "broken").returncode == 0
+
+
+def test_a_checker_that_refuses_a_model_answer_is_found(platform, folder):
+    (folder / "checker.py").write_text(
+        "import sys\nif open(sys.argv[2]).read() == '4\\n':\n    print('no')\n    sys.exit(1)\n"
+    )
+    done = accord(platform, "push", str(folder), "--name", "strict")
+    assert done.returncode == 1
+    assert "the model answers did not end as it must" in done.stderr
+    assert "wrong answer in test 1: no" in done.stdout
+
+
+def test_a_validator_with_several_passes_is_not_proved_by_answers(platform, tmp_path):
+    files = {
+        "problem.yaml": "name: Two\nproblem_format_version: 2023-07-draft\ntype: [pass-fail, multi-pass]\n",
+        "data/secret/1.in": "3",
+        "data/secret/1.ans": "",
+        "output_validator/validate.py": TWICE,
+        "submissions/accepted/double.py": "print(int(input()) * 2)",
+    }
+    for name, text in files.items():
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_text(text)
+    done = accord(platform, "push", str(tmp_path), "--name", "twice")
+    assert done.returncode == 0, done.stdout + done.stderr
+    assert "accepted/double.py  accepted  accepted" in done.stdout
+
+
+def test_a_validator_gets_the_constants_and_the_arguments_of_each_group(platform, tmp_path):
+    validate = "import sys\nsys.exit(42 if int(input()) + {{more}} == int(sys.argv[4]) else 43)\n"
+    files = {
+        "problem.yaml": "name: N\nproblem_format_version: 2023-07-draft\nconstants: {more: 1}\n",
+        "output_validator/validate.py": validate,
+        "submissions/accepted/same.py": "print(input())",
+    }
+    for number in (1, 2):
+        group = f"data/secret/{number}"
+        files |= {f"{group}/a.in": f"{number}", f"{group}/a.ans": f"{number}"}
+        files[f"{group}/test_group.yaml"] = f"output_validator_args: ['{number + 1}']\n"
+    for name, text in files.items():
+        path = tmp_path / name
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_text(text)
+    done = accord(platform, "push", str(tmp_path), "--name", "groups")
+    assert done.returncode == 0, done.stdout + done.stderr
+    assert "accepted/same.py   accepted  accepted" in done.stdout
+
+
+TALK = """\
+import os, sys
+
+given, answer, feedback = sys.argv[1:4]
+print(open(given).read().strip(), flush=True)
+said = sys.stdin.readline().strip()
+if os.path.exists(feedback + "first"):
+    sys.exit(42 if said == open(answer).read().strip() else 43)
+open(feedback + "first", "w").close()
+open(feedback + "nextpass.in", "w").write(said)
+sys.exit(42)
+"""
+
+
+def test_the_interactor_of_a_package_talks_with_a_submission_twice(platform, tmp_path):
+    """It gives the program what that has said itself: twice the double is the fourfold."""
+    files = {
+        "problem.yaml": "type: [interactive, multi-pass]\nlimits: {time_limit: 5}\n",
+        "data/secret/1.in": "3\n",
+        "data/secret/1.ans": "12\n",
+        "output_validator/talk.py": TALK,
+        "submissions/accepted/double.py": "print(2 * int(input()))",
+        "submissions/wrong_answer/same.py": "print(input())",
+    }
+    for name, text in files.items():
+        path = tmp_path / "talk" / name
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_text(text)
+    done = accord(platform, "push", str(tmp_path / "talk"))
+    assert done.returncode == 0, done.stderr + done.stdout
+    assert "accepted/double.py" in done.stdout
+
+
+def test_a_correction_is_judged_anew_and_can_be_taken_back(platform, folder, tmp_path):
+    assert accord(platform, "push", str(folder), "--name", "again").returncode == 0
+    (tmp_path / "mine.py").write_text("print(sum(abs(int(n)) for n in input().split()))")
+    done = accord(platform, "submit", "again", str(tmp_path / "mine.py"))
+    assert "wrong_answer 1 of 2 points" in done.stdout
+    assert done.returncode == 1
+    (folder / "secret/2.in").write_text("5 7\n")
+    (folder / "secret/2.ans").write_text("12\n")
+    (folder / "submissions/wrong_answer/abs.py").unlink()
+    pushed = accord(platform, "push", str(folder), "--name", "again")
+    assert "accord problem rejudge again" in pushed.stderr
+    assert accord(platform, "rejudge", "again", "--wait").returncode == 0
+    (row,) = json.loads(accord(platform, "scores", "again", "--json").stdout)
+    assert (row["score"], row["versions"]) == (2, {"1": 1, "2": 2})
+    assert accord(platform, "use", "again", "1").returncode == 0
+    (row,) = json.loads(accord(platform, "scores", "again", "--json").stdout)
+    assert row["score"] == 1
+
+
+@pytest.mark.timeout(400)
+def test_the_example_is_judged_as_its_folders_say_and_as_problemtools_does(platform, tmp_path):
+    example = load_examples(EXAMPLES)["fewcoins"]
+    with Client(platform.url) as client:
+        result = begin(client, EXAMPLES / "fewcoins", "fewcoins", example)()
+    assert result.as_expected, result.wanted
+    control = Path(sys.executable).with_name("verifyproblem")
+    if not control.exists():
+        absent("problemtools is not there. make setup-dev installs it.")
+    (tmp_path / "problemtools").mkdir()
+    (tmp_path / "problemtools/languages.yaml").write_text(PYTHON)
+    done = subprocess.run(
+        [str(control), "-t1", "-dsecret/[34]", "-psubmissions", str(EXAMPLES / "fewcoins")],
+        capture_output=True,
+        text=True,
+        check=False,
+        env=clean_env(XDG_CONFIG_HOME=str(tmp_path)),
+    )
+    verdicts = re.findall(r"^ +(\w+)/\S+ \(.*?\) OK: (\w+)", done.stdout, flags=re.MULTILINE)
+    assert sorted(verdicts) == [
+        ("accepted", "AC"),
+        ("accepted", "AC"),
+        ("time_limit_exceeded", "TLE"),
+        ("wrong_answer", "WA"),
+    ], done.stdout + done.stderr

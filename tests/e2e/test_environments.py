@@ -1,0 +1,169 @@
+"""Python packages that users bring along: made by the command line, seen by programs."""
+
+from __future__ import annotations
+
+import io
+import json
+import os
+import shutil
+import tarfile
+import zipfile
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from accord.client import AccordClientError, Client, NotFound
+from accord.client.environments import OWN_VERSION, create, target_of
+from accord.futures import Executor
+from tests.e2e.test_cli import accord
+from tests.support.absent import absent
+from tests.support.platforms import RunningPlatform
+
+TELLS = "import tiny; print(tiny.version, tiny.__file__)"
+
+
+@pytest.fixture
+def client(platform: RunningPlatform) -> Iterator[Client]:
+    with Client(platform.url) as opened:
+        yield opened
+
+
+def put(client: Client, version: str) -> None:
+    """Keep an environment with a package that tells its version."""
+    data = f"version = {version!r}".encode()
+    archive = io.BytesIO()
+    with tarfile.open(fileobj=archive, mode="w:gz") as tar:
+        entry = tarfile.TarInfo("tiny/__init__.py")
+        entry.size = len(data)
+        tar.addfile(entry, io.BytesIO(data))
+    archive.seek(0)
+    client.put_environment("sci", archive, "3.11")
+
+
+ABOUT = "tiny-1.0.dist-info"
+
+
+@pytest.fixture
+def wheel(tmp_path: Path) -> Path:
+    """A package as it is downloaded."""
+    path = tmp_path / "tiny-1.0-py3-none-any.whl"
+    with zipfile.ZipFile(path, "w") as file:
+        file.writestr("tiny/__init__.py", "version = '1.0'")
+        file.writestr(f"{ABOUT}/METADATA", "Metadata-Version: 2.1\nName: tiny\nVersion: 1.0\n")
+        file.writestr(f"{ABOUT}/WHEEL", "Wheel-Version: 1.0\nRoot-Is-Purelib: true\n")
+        file.writestr(f"{ABOUT}/RECORD", "tiny/__init__.py,,\n")
+    return path
+
+
+def test_packages_are_installed_here_and_imported_there(
+    platform: RunningPlatform, client: Client, tmp_path: Path, wheel: Path
+) -> None:
+    (tmp_path / "requirements.txt").write_text(str(wheel))
+    made = accord(platform, "env", "create", "made", "-r", "requirements.txt", cwd=tmp_path)
+    assert (made.returncode, made.stdout) == (0, b"made\n"), made.stderr
+    task = client.run(TELLS, language="python", environment="made")
+    assert task.stdout == "1.0 /env/tiny/__init__.py\n", task.stderr
+
+
+def test_a_task_keeps_the_environment_that_it_came_with(client: Client) -> None:
+    put(client, "1.0")
+    first = client.run(TELLS, language="python", environment="sci")
+    put(client, "2.0")
+    assert client.wait(client.retry(first.id).id).stdout.startswith("1.0 ")
+    assert client.run(TELLS, language="python", environment="sci").stdout.startswith("2.0 ")
+
+
+def test_an_environment_is_read_only_and_for_tasks_that_name_it(client: Client) -> None:
+    put(client, "1.0")
+    writes = client.run("open('/env/x', 'w')", language="python", environment="sci")
+    assert "Read-only file system" in writes.stderr
+    assert "No module named" in client.run(TELLS, language="python").stderr
+    client.delete_environment("sci")
+    with pytest.raises(NotFound, match="accord env create"):
+        client.submit(TELLS, language="python", environment="sci")
+
+
+@pytest.mark.parametrize(
+    "argv",
+    [
+        ("run", "tells.py"),
+        ("map", "python3 tells.py {}", "x"),
+        ("batch", "submit", "--template", "tells.py", "--wait"),
+    ],
+    ids=lambda argv: argv[0],
+)
+def test_commands_name_an_environment(
+    platform: RunningPlatform, client: Client, tmp_path: Path, argv: tuple[str, ...]
+) -> None:
+    put(client, "1.0")
+    (tmp_path / "tells.py").write_text(TELLS)
+    done = accord(platform, *argv, "--environment", "sci", cwd=tmp_path)
+    assert done.returncode == 0, done.stderr
+
+
+def version() -> str:
+    import tiny  # type: ignore[import-not-found]  # it is in the environment alone
+
+    return str(tiny.version)
+
+
+def test_functions_have_an_environment_too(platform: RunningPlatform, client: Client) -> None:
+    put(client, "3.0")
+    with Executor(platform.url, environment="sci") as executor:
+        assert executor.submit(version).result(100) == "3.0"
+
+
+def test_functions_find_the_packages_of_their_caller(
+    platform: RunningPlatform,
+    client: Client,
+    tmp_path: Path,
+    wheel: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    capfd: pytest.CaptureFixture[str],
+) -> None:
+    packages = tmp_path / "site-packages"
+    shutil.unpack_archive(wheel, packages, "zip")
+    (packages / ABOUT / "direct_url.json").write_text(json.dumps({"url": wheel.as_uri()}))
+    monkeypatch.syspath_prepend(packages)
+    before = client.environments()
+    with Executor(platform.url) as executor:
+        assert executor.submit(len, "needs none").result(100) == 10
+        assert client.environments() == before
+        assert list(executor.map(lambda _: version(), range(3))) == ["1.0"] * 3
+    assert "Accord installs tiny" in capfd.readouterr().err
+    made = client.environments()
+    assert len(made) == len(before) + 1
+    with Executor(platform.url) as executor:  # that of the next run finds it there
+        assert executor.submit(version).result(100) == "1.0"
+    assert (client.environments(), capfd.readouterr().err) == (made, "")
+    with Executor(platform.url, environment=None) as executor:
+        assert isinstance(executor.submit(version).exception(100), ModuleNotFoundError)
+
+
+@pytest.mark.timeout(600)
+def test_an_environment_brings_a_python_that_no_executor_has(
+    platform: RunningPlatform, client: Client, wheel: Path
+) -> None:
+    others = (target_of(client, one) for one in ("3.12", "3.13", "3.11") if one != OWN_VERSION)
+    target = next(one for one in others if one.missing)
+    try:
+        create(client, "newer", [str(wheel)], target)
+    except AccordClientError as error:
+        absent(f"This needs the network: {error}")
+    program = (
+        "import bz2, ctypes, lzma, sqlite3, ssl, sys, tiny, zoneinfo\n"
+        "print(sys.version[:4], zoneinfo.ZoneInfo('Asia/Tokyo'))"
+    )
+    task = client.run(program, language="python", environment="newer")
+    assert task.stdout == f"{target.version} Asia/Tokyo\n", task.stderr
+    assert target.version in client.run(execute="python -V", environment="newer").stdout
+    with pytest.raises(RuntimeError, match=f"again with --python {OWN_VERSION}"):
+        Executor(platform.url, environment="newer")
+
+
+def test_packages_are_for_the_processors_of_the_executors(
+    client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("accord.client.environments._OWN_MACHINE", "that of a laptop")
+    assert target_of(client).machine == os.uname().machine

@@ -1,0 +1,370 @@
+"""The website as a person meets it: a real browser, a real platform, a program that runs."""
+
+from __future__ import annotations
+
+import resource
+import socket
+import subprocess
+import sys
+from collections.abc import Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Any
+
+import httpx
+import pytest
+from axe_playwright_python.sync_playwright import Axe
+from playwright.sync_api import Browser, Page, expect
+
+import accord
+from accord.client import Client
+from tests.e2e.conftest import SHARED_HOST
+from tests.support.absent import absent
+from tests.support.platforms import RunningPlatform
+
+pytestmark = pytest.mark.browser
+
+EDITOR = Path(accord.__file__).parent / "gateway/web/static/editor.js"
+
+# It prints, then goes on when the test cancels or its input ends: no sleep decides what is seen.
+LIVE = """
+import sys, time
+print("first <b>line</b>", flush=True)
+print("a warning", file=sys.stderr, flush=True)
+deadline = time.monotonic() + 100
+while time.monotonic() < deadline:
+    time.sleep(0.05)
+"""
+
+
+def open_form(page: Page) -> None:
+    """Open the form of a program, and wait for its editor."""
+    page.goto("/submit")
+    page.locator("form[data-ready]").wait_for()
+
+
+def submit(page: Page, source: str, **fields: str) -> None:
+    open_form(page)
+    page.get_by_label("Language").select_option("python")
+    page.get_by_label("Source").fill(source)
+    page.locator("details").evaluate_all("all => all.forEach(one => one.open = true)")
+    for label, value in fields.items():
+        page.get_by_label(label, exact=False).fill(value)
+    page.get_by_role("button", name="Run", exact=True).click()
+
+
+def test_a_program_is_submitted_and_its_result_is_seen(page: Page) -> None:
+    submit(page, "print('got', input(), 6 * 7)\n", Input="some input")
+    page.locator("#verdict").wait_for()
+    expect(page.locator("#status")).to_have_text("success")
+    expect(page.get_by_label("Output (stdout)")).to_have_text("got some input 42")
+
+
+def test_the_editor_indents_and_takes_the_language_of_a_file(page: Page, tmp_path: Path) -> None:
+    if not EDITOR.exists():
+        absent("The editor is not built. Install npm, then: make editor")
+    open_form(page)
+    editor = page.get_by_role("textbox", name="Source code")
+    editor.fill("for n in range(2):")
+    editor.press("End")
+    editor.press("Enter")
+    page.keyboard.type("print('run', n)")
+    editor.press("Control+Enter")
+    expect(page.get_by_label("Output (stdout)")).to_have_text("run 0\nrun 1\n")
+    (tmp_path / "hello.sh").write_text("echo from a file\n")
+    page.locator("#files").set_input_files(tmp_path / "hello.sh")
+    expect(page.get_by_label("Language")).to_have_value("bash")
+    page.get_by_role("button", name="Run", exact=True).click()
+    expect(page.get_by_label("Output (stdout)")).to_have_text("from a file\n")
+
+
+def test_output_is_seen_while_the_program_runs_and_cancel_ends_it(page: Page) -> None:
+    submit(page, LIVE)
+    live = page.locator("#live-output")
+    live.get_by_text("first <b>line</b>").wait_for()
+    live.get_by_text("a warning").wait_for()
+    page.locator("#why", has_text="unning").wait_for()
+    page.get_by_role("button", name="Cancel").click()
+    page.locator("#status", has_text="cancelled").wait_for()
+
+
+def test_a_task_is_found_in_the_list(page: Page) -> None:
+    submit(page, "raise SystemExit(3)\n", Name="to be found")
+    page.locator("#verdict").wait_for()
+    page.goto("/tasks?status=run_failed")
+    page.get_by_label("Name or id").fill("to be found")
+    page.get_by_role("button", name="Show").click()
+    page.get_by_role("link", name="to be found").first.click()
+    expect(page.locator("main")).to_contain_text("exit code 3")
+
+
+def test_the_list_lives_and_takes_several_statuses_and_times_of_the_readers_zone(
+    browser: Browser, platform: RunningPlatform
+) -> None:
+    with browser.new_context(base_url=platform.url, timezone_id="Asia/Tokyo") as context:
+        page = context.new_page()
+        page.goto("/tasks?text=comes+later")
+        page.get_by_label("Added after").fill("2020-01-01T09:00")
+        page.get_by_text("any status").click()
+        for status in ("success", "run failed"):
+            page.get_by_role("checkbox", name=status).check()
+        page.get_by_role("button", name="Show").click()
+        page.wait_for_url(lambda url: "since=2020-01-01T00%3A00" in url)
+        expect(page.get_by_label("Added after")).to_have_value("2020-01-01T09:00")
+        with Client(platform.url) as client:
+            for code in (0, 1):
+                client.submit(f"raise SystemExit({code})", language="python", name="comes later")
+        expect(page.locator("#list").get_by_text("comes later")).to_have_count(2)
+
+
+def test_a_live_page_says_when_it_is_not_up_to_date(page: Page) -> None:
+    page.goto("/tasks")
+    page.context.set_offline(True)
+    expect(page.locator("#stale")).to_contain_text("not up to date")
+    page.context.set_offline(False)
+    expect(page.locator("#stale")).to_be_empty()
+
+
+def test_a_wrong_form_keeps_what_was_typed(page: Page) -> None:
+    open_form(page)
+    page.get_by_label("Source").fill("\n  indented = 1\n")
+    page.get_by_label("Time (s)").evaluate("field => { field.type = 'text'; field.value = 'soon' }")
+    page.get_by_role("button", name="Run", exact=True).click()
+    page.get_by_role("alert").wait_for()
+    expect(page.locator("#source")).to_have_value("\n  indented = 1\n")
+
+
+def test_a_quorum_is_asked_for_and_agreement_is_seen_also_on_a_phone(page: Page) -> None:
+    open_form(page)
+    page.get_by_label("Source").fill(
+        "import os\nprint(1 + 1e-12 * int(os.environ['ACCORD_REPLICA']))\n"
+    )
+    page.get_by_text("Run it several times").click()
+    page.get_by_label("Quorum").fill("2")
+    page.get_by_label("Run on").select_option("any executor")
+    page.get_by_label("Compare replicas").select_option("numbers with tolerance")
+    page.get_by_label("Tolerance").fill("1e-9")
+    page.get_by_role("button", name="Run", exact=True).click()
+    page.locator("#verdict").wait_for()
+    page.get_by_role("link", name="Link to this run").click()
+    rows = page.get_by_role("table").get_by_role("row").filter(has_text="agrees")
+    expect(rows).to_have_count(2)
+    expect(rows.filter(has_text="result of the task")).to_have_count(1)
+    expect(page.locator("main")).to_contain_text("2 of 2 must agree")
+    page.set_viewport_size({"width": 360, "height": 740})
+    wider = "document.documentElement.scrollWidth - document.documentElement.clientWidth"
+    assert page.evaluate(wider) == 0
+    with page.expect_download() as download:
+        rows.first.get_by_role("link").click()
+    assert float(download.value.path().read_text()) == pytest.approx(1)
+
+
+def test_executors_show_the_machine(page: Page) -> None:
+    page.goto("/executors")
+    expect(page.locator("main")).to_contain_text("online")
+    expect(page.locator("main")).to_contain_text("Python 3")
+
+
+@pytest.mark.parametrize(
+    "path",
+    ["/", "/submit", "/tasks", "/batches", "/dead", "/executors", "/api/start", "/api/swagger"],
+)
+@pytest.mark.parametrize("scheme", ["light", "dark"])
+def test_a_phone_shows_it_without_scrolling_sideways(
+    browser: Browser, platform: RunningPlatform, path: str, scheme: Any
+) -> None:
+    size = {"width": 360, "height": 740}
+    with browser.new_context(base_url=platform.url, viewport=size, color_scheme=scheme) as context:  # type: ignore[arg-type]  # a plain dict does
+        phone = context.new_page()
+        phone.goto(path)
+        wider = "document.documentElement.scrollWidth - document.documentElement.clientWidth"
+        assert phone.evaluate(wider) == 0
+        assert phone.evaluate("document.documentElement.dataset.bsTheme") == scheme
+
+
+@pytest.mark.timeout(600)  # thirty pages, each looked through by a thousand rules
+def test_every_page_is_for_those_who_do_not_see_or_use_a_mouse_too(
+    browser: Browser, platform: RunningPlatform
+) -> None:
+    with Client(platform.url) as client:
+        wrong = client.run(
+            "print(1)\nprint(3)", language="python", expected={"type": "lines", "text": "1\n2\n"}
+        )
+        raised = client.run("print(1 / 0)", language="python")
+    names = ("", "submit", "tasks", "batches", "problems", "courses", "dead", "executors", "pools")
+    tasks = (f"tasks/{wrong.id}", f"tasks/{raised.id}", f"tasks/{wrong.id}/retry")
+    found = []
+    for scheme in ("light", "dark"):
+        with browser.new_context(base_url=platform.url, color_scheme=scheme) as context:
+            page = context.new_page()
+            # Live parts must stand still while they are looked through.
+            page.add_init_script("window.fetch = () => new Promise(() => {})")
+            for path in (
+                *names,
+                *tasks,
+                "users",
+                "judicators",
+                "storage",
+                "sign-in",
+                "api/start",
+                "none",
+            ):
+                page.goto(f"/{path}")
+                violations = Axe().run(page).response["violations"]
+                found += [(scheme, path, one["id"], one["nodes"][0]["html"]) for one in violations]
+    assert found == []
+
+
+def test_the_examples_of_the_api_run_as_they_stand(page: Page) -> None:
+    page.goto("/api/start")
+    for text in page.locator(".example").all_inner_texts():
+        argv = [sys.executable, "-c", text] if text.startswith("from") else ["bash", "-c", text]
+        said = subprocess.run(argv, capture_output=True, text=True, check=True, timeout=100)
+        assert "42" in said.stdout, text
+
+
+def test_another_site_cannot_run_code_through_the_browser(
+    browser: Browser, platform: RunningPlatform
+) -> None:
+    before = httpx.get(f"{platform.url}/api/v1/tasks").json()["total"]
+    target = f"{platform.url}/execute?code=print(1)"
+    attack = f"""
+        <img src="{target}"><iframe src="{target}"></iframe>
+        <form id="f" method="post" action="{platform.url}/submit" target="_self">
+        <input name="language" value="python"><input name="source" value="print(1)"></form>
+        <script>fetch("{target}", {{mode: "no-cors"}}).finally(() => f.submit())</script>
+    """
+    with browser.new_context() as context:
+        evil = context.new_page()
+        evil.route(
+            "http://evil.example/",
+            lambda route: route.fulfill(body=attack, content_type="text/html"),
+        )
+        evil.goto("http://evil.example/")
+        evil.wait_for_url(f"{platform.url}/submit")
+        expect(evil.locator("body")).to_contain_text("another website")
+    assert httpx.get(f"{platform.url}/api/v1/tasks").json()["total"] == before
+
+
+def test_a_page_on_another_port_cannot_run_code_though_it_gets_the_cookie(
+    browser: Browser, tmp_path: Path
+) -> None:
+    data = tmp_path / "data"
+    argv = [sys.executable, "-m", "accord", "token", "create", "--data", str(data), "--user", "ann"]
+    made = subprocess.run(
+        [*argv, "--role", "submitter"], capture_output=True, text=True, check=True
+    )
+    secret = made.stdout.strip()
+    lab = RunningPlatform(data, ["--gateway-tokens"])
+    lab.start()
+    try:
+        _attack_from_another_port(browser, lab.url, secret)
+    finally:
+        lab.stop()
+
+
+def _attack_from_another_port(browser: Browser, url: str, secret: str) -> None:
+    site = url.replace("127.0.0.1", SHARED_HOST)
+    attack = f"""
+        <img src="{site}/execute?code=print(1)"><img src="{site}/static/icon.svg">
+        <form method="post" action="{site}/submit">
+        <input name="language" value="python"><input name="source" value="print(1)"></form>
+        <script>onload = () => document.forms[0].submit()</script>
+    """
+    cookies: list[str] = []
+    with browser.new_context() as context:
+        context.on("response", lambda r: cookies.append(r.request.all_headers().get("cookie", "")))
+        page = context.new_page()
+        page.goto(f"{site}/sign-in")
+        page.locator("[name=token]").fill(secret)
+        page.locator("main button").click()
+        page.wait_for_url(f"{site}/")
+        mallory = f"http://{SHARED_HOST}:8081/~mallory"
+        page.route(mallory, lambda route: route.fulfill(body=attack, content_type="text/html"))
+        cookies.clear()
+        page.goto(mallory)
+        page.wait_for_url(f"{site}/submit")
+        assert "another website" in page.locator("body").inner_text()
+        assert any(secret in sent for sent in cookies), "the attack was none"
+        known = {"Authorization": f"Bearer {secret}"}
+        assert httpx.get(f"{url}/api/v1/tasks", headers=known).json()["total"] == 0
+
+        page.goto(f"{site}/submit")
+        page.get_by_role("button", name="Run", exact=True).click()
+        page.locator("#answer").wait_for()
+
+
+# -- what only the real server shows ---------------------------------------------------------
+
+
+def test_clients_that_never_end_their_request_keep_nobody_waiting(
+    platform: RunningPlatform,
+) -> None:
+    host, port = platform.url.removeprefix("http://").split(":")
+    files = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (files[1], files[1]))
+    with ExitStack() as stack:
+        for _ in range(1200):
+            silent = stack.enter_context(socket.create_connection((host, int(port))))
+            silent.sendall(b"GET / HTTP/1.1\r\n")
+        assert httpx.get(f"{platform.url}/api/v1/tasks", timeout=15).status_code == 200
+    resource.setrlimit(resource.RLIMIT_NOFILE, files)
+
+
+@pytest.mark.parametrize("size", [20_000, 40_000, 48 * 1024])
+def test_long_code_in_an_address_arrives_whole_and_reaches_no_log(
+    platform: RunningPlatform, size: int
+) -> None:
+    code = "print('whole')#SECRET".ljust(size - 1, "x") + "\n"
+    answer = httpx.get(f"{platform.url}/execute", params={"code": code}, timeout=90)
+    assert (answer.status_code, answer.text) == (200, "whole\n")
+    logs = [path.read_bytes() for path in (platform.data / "logs").iterdir()]
+    assert logs
+    assert not any(b"SECRET" in log or b"x" * 100 in log for log in logs)
+
+
+def test_a_chunked_body_arrives_whole(platform: RunningPlatform) -> None:
+    pieces = [b"print('", *[b"y" * 10_000] * 20, b"')\n"]
+    answer = httpx.post(
+        f"{platform.url}/execute",
+        content=iter(pieces),
+        headers={"Content-Type": "text/plain"},
+        timeout=90,
+    )
+    assert (answer.status_code, answer.text) == (200, "y" * 200_000 + "\n")
+
+
+@pytest.mark.parametrize("chunked", [False, True])
+def test_a_body_beyond_64_mib_is_413(platform: RunningPlatform, *, chunked: bool) -> None:
+    size = (64 << 20) + 1
+    content: Any = iter([b"z" * (1 << 20)] * 65) if chunked else b"z" * size
+    answer = httpx.post(
+        f"{platform.url}/api/v1/tasks",
+        content=content,
+        headers={"Content-Type": "application/json"},
+        timeout=90,
+    )
+    assert (answer.status_code, answer.json()["code"]) == (413, "too_large")
+
+
+def all_at_once(calls: Sequence[Callable[[], bool]]) -> list[bool]:
+    """What the calls answer, each made on a thread of its own."""
+    with ThreadPoolExecutor(len(calls)) as pool:
+        return [future.result() for future in [pool.submit(call) for call in calls]]
+
+
+def test_a_hundred_clients_wait_and_follow_at_once(platform: RunningPlatform) -> None:
+    source = "import time\nfor n in range(4):\n    print(n, flush=True)\n    time.sleep(0.5)\n"
+    task = {"language": "python", "source": source}
+    where = httpx.post(f"{platform.url}/api/v1/tasks", json=task).json()["links"]
+
+    def wait() -> bool:
+        answer = httpx.get(f"{platform.url}{where['self']}?wait=60", timeout=90)
+        return bool(answer.json()["status"] == "success")
+
+    def follow() -> bool:
+        text = httpx.get(f"{platform.url}{where['events']}", timeout=90).text
+        return "event: done" in text and text.count("event: output") >= 1
+
+    assert all(all_at_once([wait, follow] * 50))

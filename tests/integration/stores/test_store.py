@@ -1,0 +1,74 @@
+"""The stores keep the port's contract."""
+
+import shutil
+import tempfile
+from pathlib import Path
+
+import pytest
+
+from accord.core.model.serialization import encode
+from accord.stores.mongodb.commits import BATCHES
+from accord.stores.mongodb.store import MongoStore
+from accord.stores.sqlite import SqliteStore
+from accord.stores.sqlite.database import connect
+from tests.support.memory import MemoryStore
+from tests.support.servers import ReplicaSet
+from tests.support.suites.store_suite import DurableStoreSuite, StoreSuite
+
+
+class TestMemoryStore(StoreSuite):
+    def open_store(self, clock, feed_capacity):
+        return MemoryStore(clock, feed_capacity)
+
+    def miscount(self, id_, counters):
+        assert isinstance(self.store, MemoryStore)
+        self.store._batches._counters[id_] = counters
+        self.store._batches._mark(id_)
+
+
+class TestSqliteStore(DurableStoreSuite):
+    def setup_method(self):
+        self.folder = Path(tempfile.mkdtemp(prefix="accord-"))
+        super().setup_method()
+
+    def teardown_method(self):
+        super().teardown_method()
+        shutil.rmtree(self.folder)
+
+    def open_store(self, clock, feed_capacity):
+        return SqliteStore(self.folder / "accord.db", clock, feed_capacity)
+
+    def miscount(self, id_, counters):
+        db = connect(self.folder / "accord.db", writes=True)
+        db.execute(
+            "UPDATE counters SET open = ?, waiting = ?, document = ? WHERE batch = ?",
+            (counters.open, counters.waiting, encode(counters), id_),
+        )
+        db.close()
+
+
+class TestMongoStore(DurableStoreSuite):
+    """On a real replica set. The store goes by the test's clock, not by the servers'."""
+
+    replica_set: ReplicaSet
+
+    @pytest.fixture(scope="class", autouse=True)
+    @classmethod
+    def servers(cls, replica_set):
+        cls.replica_set = replica_set
+
+    def setup_method(self):
+        self.replica_set.empty("store")
+        super().setup_method()
+
+    def open_store(self, clock, feed_capacity):
+        client = self.replica_set.client
+        return MongoStore(client, clock, feed_capacity, "store", server_time=clock.now)
+
+    def miscount(self, id_, counters):
+        shares = self.replica_set.client["store"]["counters"]
+        of = {"of": BATCHES + id_}
+        shares.delete_many({**of, "counts": {"$exists": True}})
+        counts = {status.value: number for status, number in counters.counts.items()}
+        ended = {f"{bucket:012d}": number for bucket, number in counters.ended.items()}
+        shares.insert_one({**of, "counts": counts, "ended": ended})

@@ -1,0 +1,321 @@
+"""The files in ``deploy/`` fit the formats that they are in, and ask of Accord only what it has.
+
+No container engine is needed. What such files mean is checked against the schemas that Compose and
+Kubernetes publish, against systemd itself where it is, and against Accord's own options and settings.
+"""
+
+import contextlib
+import importlib.resources
+import io
+import json
+import re
+import shlex
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+from typing import Any
+
+import jsonschema
+import kubernetes_validate
+import pytest
+import yaml
+
+from accord.boot.services import ROLES
+from accord.boot.uwsgi import answers
+from accord.cli.settings import settings
+from accord.config import Settings, debug_service, is_loopback, load
+from accord.entrypoints.cli import app
+from tests.support.absent import absent
+from tests.support.paths import ROOT
+from tests.support.published import APIS
+
+DEPLOY = ROOT / "deploy"
+SCALING = DEPLOY.parent / "docs" / "howto" / "scale.md"
+DOCKERFILE = (DEPLOY / "Dockerfile").read_text(encoding="utf-8")
+COMPOSE = yaml.safe_load((DEPLOY / "docker-compose.yml").read_text(encoding="utf-8"))
+STACK = yaml.safe_load((DEPLOY / "docker-stack.yml").read_text(encoding="utf-8"))
+MANIFESTS = sorted(
+    p for p in (DEPLOY / "kubernetes").glob("*.yaml") if p.name != "kustomization.yaml"
+)
+OBJECTS: list[dict[str, Any]] = [
+    found
+    for path in MANIFESTS
+    for found in yaml.safe_load_all(path.read_text(encoding="utf-8"))
+    if found
+]
+UNITS = sorted((DEPLOY / "systemd").iterdir())
+VARIABLES = {one.variable for one in settings()}
+DATA = "/var/lib/accord"
+UID = 10001
+BEHIND = 45.0
+"""Seconds for which a node's services stop after its executor has."""
+
+
+def pods() -> list[tuple[str, dict[str, Any]]]:
+    """The pods of each workload, by its name."""
+    return [
+        (found["metadata"]["name"], found["spec"]["template"]["spec"])
+        for found in OBJECTS
+        if "template" in found.get("spec", {})
+    ]
+
+
+def commands() -> list[tuple[str, list[str], dict[str, str]]]:
+    """Everything that is run: where it stands, the arguments of ``accord``, and the variables."""
+    found = []
+    for file, content in (("compose", COMPOSE), ("stack", STACK)):
+        for name, service in content["services"].items():
+            if "entrypoint" in service:  # another program of the image
+                continue
+            env = {key: str(value) for key, value in service.get("environment", {}).items()}
+            found.append((f"{file}: {name}", shlex.split(service["command"]), env))
+    for name, pod in pods():
+        (container,) = pod["containers"]
+        # what is known only where it runs is a name
+        env = {one["name"]: one.get("value", "name") for one in container["env"]}
+        found.append((f"kubernetes: {name}", container["args"], env))
+    for path in UNITS:
+        for argv in re.findall(r"^ExecStart=\S+/accord (.+)", path.read_text("utf-8"), re.M):
+            found.append((path.name, shlex.split(argv), {}))
+    for argv in re.findall(r" YOUR-IMAGE (.+)$", SCALING.read_text("utf-8"), re.M):
+        found.append((SCALING.name, shlex.split(argv), {}))
+    return found
+
+
+@pytest.mark.parametrize("content", [COMPOSE, STACK], ids=["compose", "stack"])
+def test_files_for_docker_fit_the_schema_of_compose(content):
+    schemas = importlib.resources.files("check_jsonschema") / "builtin_schemas" / "vendor"
+    schema = json.loads((schemas / "compose-spec.json").read_text(encoding="utf-8"))
+    jsonschema.validate(content, schema)
+
+
+@pytest.mark.parametrize("version", ["1.33.0", "1.37.0"])
+def test_manifests_fit_the_schemas_of_kubernetes(version):
+    for found in OBJECTS:
+        kubernetes_validate.validate(found, version, strict=True)
+
+
+def test_a_manifest_with_an_unknown_field_would_be_noticed():
+    policy = next(found for found in OBJECTS if found["kind"] == "NetworkPolicy")
+    found = json.loads(json.dumps(policy))
+    found["spec"]["podSelektor"] = {}
+    with pytest.raises(kubernetes_validate.ValidationError):
+        kubernetes_validate.validate(found, "1.33.0", strict=True)
+
+
+def test_every_manifest_is_applied():
+    listed = yaml.safe_load((DEPLOY / "kubernetes" / "kustomization.yaml").read_text("utf-8"))
+    assert sorted(listed["resources"]) == [path.name for path in MANIFESTS]
+
+
+@pytest.mark.parametrize(("where", "arguments", "env"), commands(), ids=lambda v: str(v)[:40])
+def test_every_command_and_variable_is_known_to_accord(where, arguments, env):
+    with contextlib.redirect_stdout(io.StringIO()) as told:
+        app([*arguments, "--help"], prog_name="accord", standalone_mode=False)
+    assert "Usage" in told.getvalue()
+    assert set(env) <= VARIABLES, f"{where} sets what is no setting"
+    load(None, env, {})
+
+
+def test_an_unknown_option_would_be_noticed():
+    with pytest.raises(Exception, match="No such option"):
+        app(["node", "judicator", "--etcd-membres", "--help"], standalone_mode=False)
+
+
+def test_compose_starts_what_it_promises_at_the_ports_that_it_promises():
+    roles = [s["command"].split()[1] for s in COMPOSE["services"].values() if s["command"]]
+    counts = {role: roles.count(role) for role in ROLES}
+    assert counts == {"judicator": 3, "executor": 1, "gateway": 1}
+    assert COMPOSE["services"]["executor"]["deploy"]["replicas"] == 2
+    gateway = COMPOSE["services"]["gateway"]
+    site = load(None, gateway["environment"], {}).gateway
+    debug = debug_service(site)
+    assert debug
+    assert not is_loopback(site.host)
+    assert not is_loopback(debug.host)
+    assert dict(port.rsplit(":", 1) for port in gateway["ports"]) == {
+        "7000": str(site.port),
+        "5000": str(site.port),
+        "5001": str(debug.port),
+        "${ACCORD_HTTP_PORT:-80}": str(site.port),
+    }
+
+
+def test_the_first_judicators_of_compose_name_each_other():
+    for name, service in COMPOSE["services"].items():
+        if name.startswith("judicator"):
+            members = load(None, service["environment"], {}).etcd.members
+            assert service["hostname"] == name
+            assert f"{name}={name}:{Settings().etcd.peer_port}" in members
+            assert len(members) == 3
+            assert service["volumes"] == [f"{name}:{DATA}", "authority:/srv/authority:ro"]
+
+
+def test_every_node_is_given_what_it_joins_by():
+    made = COMPOSE["services"]["authority"]["command"].split()
+    folder, tokens = (made[made.index(option) + 1] for option in ("--data", "--tokens"))
+    assert f"{folder} {tokens}" in DOCKERFILE  # so that the image's user may write there
+    *_, source, copy = COMPOSE["services"]["executors-token"]["entrypoint"]
+    assert source == f"{tokens}/executor"
+    assert copy.rpartition("/")[0] in DOCKERFILE
+    for where, arguments, env in commands():
+        node = load(None, env, {}).node
+        if arguments[:2] == ["node", "judicator"] and env:
+            assert node.authority.startswith(folder), where
+        elif arguments[0] == "node" and env:
+            own = copy if where == "compose: executor" else f"{tokens}/{arguments[1]}"
+            assert node.join == own, where
+            assert node.judicators, where
+
+
+def test_executors_see_no_other_token_than_theirs():
+    mounted = COMPOSE["services"]["executor"]["volumes"]
+    assert [one.split(":")[0] for one in mounted] == ["executor"]
+    assert [one["source"] for one in STACK["services"]["executor"]["secrets"]] == ["executor"]
+
+
+def test_swarm_may_list_judicators_before_they_work_and_kills_no_executor():
+    for name in ("judicator", "executor"):
+        assert STACK["services"][name]["healthcheck"] == {"disable": True}
+
+
+def test_containers_have_no_more_rights_than_they_need():
+    for file in (COMPOSE, STACK):
+        assert all(service["cap_drop"] == ["ALL"] for service in file["services"].values())
+    published = APIS / "github.com/docker/docker/profiles/seccomp/default.json"
+    if not published.exists():
+        absent("Docker's seccomp profile is not here. make deps-system installs it.")
+    first, *others = _calls(DEPLOY / "seccomp.json")
+    added = {"clone", "mount", "pivot_root", "sethostname", "umount2", "unshare"}
+    assert first == (added, ["SCMP_ACT_ALLOW"])
+    usual = [
+        ({name for name in names if not name.startswith("io_uring_")}, conditions)
+        for names, conditions in _calls(published)
+    ]
+    assert others == usual
+    assert "seccomp=seccomp.json" in COMPOSE["services"]["executor"]["security_opt"]
+
+
+def _calls(path: Path) -> list[tuple[set[str], list[Any]]]:
+    """The system calls of each rule, and what it depends on."""
+    rules = json.loads(path.read_text(encoding="utf-8"))["syscalls"]
+    others = ("action", "errnoRet", "args", "includes", "excludes")
+    return [(set(rule["names"]), [rule[key] for key in others if rule.get(key)]) for rule in rules]
+
+
+def test_the_ports_are_those_that_accord_uses():
+    used = Settings()
+    debug = debug_service(used.gateway)
+    assert debug
+    ports = {
+        "judicator": {
+            used.judicator.port,
+            used.etcd.client_port,
+            used.etcd.peer_port,
+            used.mongodb.port,
+        },
+        "gateway": {used.gateway.port},
+        "executor": set(),
+    }
+    exposed = re.search(r"^EXPOSE (.+)", DOCKERFILE, re.M)
+    assert exposed
+    assert set(map(int, exposed[1].split())) == {debug.port}.union(*ports.values())
+    for name, pod in pods():
+        given = {port["containerPort"] for port in pod["containers"][0].get("ports", [])}
+        assert given == ports[name]
+
+
+def test_executors_reach_neither_mongodb_nor_the_members_of_etcd():
+    policies = {p["metadata"]["name"]: p["spec"] for p in OBJECTS if p["kind"] == "NetworkPolicy"}
+    stores = {Settings().mongodb.port, Settings().etcd.peer_port}
+    for rule in policies["judicator"]["ingress"]:
+        if "executor" in json.dumps(rule["from"]):
+            assert not stores & {port["port"] for port in rule["ports"]}
+    reached = {port["port"] for rule in policies["executor"]["egress"] for port in rule["ports"]}
+    assert reached == {Settings().judicator.port, 53}
+
+
+def test_pods_get_no_variables_that_accord_would_take_for_settings():
+    for name, pod in pods():
+        assert pod["enableServiceLinks"] is False, name
+
+
+def test_probes_ask_what_there_is():
+    probe = dict(pods())["gateway"]["containers"][0]["readinessProbe"]["httpGet"]
+    assert probe["path"] == (answers.__defaults__ or ())[0]
+    told = re.search(r"^HEALTHCHECK .*CMD (\[.+\])", DOCKERFILE, re.M)
+    asked = [json.loads(told[1]) if told else []]
+    asked += [
+        pod["containers"][0]["readinessProbe"]["exec"]["command"]
+        for name, pod in pods()
+        if name != "gateway"
+    ]
+    assert asked == [["accord", "health"]] * 3
+    with contextlib.redirect_stdout(io.StringIO()):
+        app(["health", "--help"], standalone_mode=False)
+
+
+def test_who_stops_has_the_time_that_a_drain_takes():
+    needed = Settings().executor.drain + BEHIND
+    graces = [_seconds(s["stop_grace_period"]) for f in (COMPOSE, STACK) for s in _services(f)]
+    graces += [pod["terminationGracePeriodSeconds"] for _, pod in pods()]
+    graces += [
+        int(found)
+        for path in UNITS
+        for found in re.findall(r"^TimeoutStopSec=(\d+)$", path.read_text("utf-8"), re.M)
+    ]
+    assert len(graces) == 7 + 3 + 3 + 4
+    assert min(graces) > needed
+
+
+def _services(content: dict[str, Any]) -> list[dict[str, Any]]:
+    return [*content["services"].values()]
+
+
+def _seconds(text: str) -> int:
+    return int(text.removesuffix("m")) * 60
+
+
+def test_the_image_holds_what_the_build_needs_and_one_user_owns_the_data():
+    root = DEPLOY.parent
+    lines = (root / ".dockerignore").read_text(encoding="utf-8").splitlines()
+    sent = {line[1:] for line in lines if line.startswith("!")}
+    assert all((root / name).exists() for name in sent)
+    copied = re.findall(r"^COPY (?!--from)(.+) \S+$", DOCKERFILE, re.M)
+    assert set(" ".join(copied).split()) == sent, "what else lies there may be a key"
+    project = (root / "pyproject.toml").read_text(encoding="utf-8")
+    assert {"pyproject.toml", "src", "constraints.txt", "README.md", "LICENSE"} == sent
+    assert 'readme = "README.md"' in project
+    assert f"--uid {UID} --home-dir {DATA}" in DOCKERFILE
+    assert f"USER {UID}:{UID}" in DOCKERFILE
+    assert f"ACCORD_DATA={DATA}" in DOCKERFILE
+    for _, pod in pods():
+        assert pod["securityContext"]["runAsUser"] == pod["securityContext"]["fsGroup"] == UID
+        assert {"name": "data", "mountPath": DATA} in pod["containers"][0]["volumeMounts"]
+
+
+def test_systemd_takes_the_units(tmp_path):
+    if not shutil.which("systemd-analyze"):
+        absent("There is no systemd-analyze here. make deps-system installs it.")
+    program = tmp_path / "accord"
+    program.symlink_to(sys.executable)
+    for path in UNITS:
+        text = path.read_text(encoding="utf-8").replace("/opt/accord/bin/accord", str(program))
+        (tmp_path / path.name).write_text(text, encoding="utf-8")
+    done = subprocess.run(
+        ["systemd-analyze", "verify", "--man=no", *(str(tmp_path / p.name) for p in UNITS)],
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    ours = [line for line in done.stderr.splitlines() if "accord" in line]
+    assert (done.returncode, ours) == (0, [])
+
+
+def test_executors_may_make_control_groups():
+    for path in UNITS:
+        text = path.read_text(encoding="utf-8")
+        runs_programs = path.name in {"accord.service", "accord-executor.service"}
+        assert ("\nDelegate=yes\n" in text) == runs_programs
+        assert not (runs_programs and re.search(r"^(NoNew|Private|Protect)", text, re.M))

@@ -1,0 +1,95 @@
+"""Pools of executors over HTTP, on a page and for Prometheus."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from accord.apps.autoscale.planner import Pool, PoolRecord, RemovalPhase, ScalingDecision
+from accord.core.model.ids import ExecutorName
+from accord.core.model.user import Role
+from accord.judicator.handlers.executors import PoolRecords
+from tests.support.site import Site, a_site
+
+LAB = PoolRecord(
+    pool=Pool(name="lab", maximum=4),
+    wanted=2,
+    leaving={ExecutorName("lab-1"): RemovalPhase.DRAINING},
+    trouble="No <room> is left.",
+    decisions=(
+        ScalingDecision(
+            at=1_700_000_000.0, had=0, wanted=3, why="Tasks wait.", start=3, waiting={"any": 5}
+        ),
+        ScalingDecision(
+            at=1_700_000_100.0, had=3, wanted=2, why="Enough.", drain=(ExecutorName("lab-1"),)
+        ),
+    ),
+)
+
+
+@pytest.fixture
+def site(tmp_path: Path) -> Iterator[Site]:
+    """A gateway with a pool about which nothing more is decided."""
+    with a_site(tmp_path, pools=[LAB.pool]) as found:
+        yield a_pool(found)
+
+
+@pytest.fixture
+def guarded(tmp_path: Path) -> Iterator[Site]:
+    """The same, where tokens are needed."""
+    with a_site(tmp_path, pools=[LAB.pool], tokens=True) as found:
+        yield a_pool(found)
+
+
+def a_pool(site: Site) -> Site:
+    site.judicator.leader.scale_duties.stop()
+    there = site.judicator.pools().get("lab")
+    assert PoolRecords(site.store, ["lab"]).put(LAB, there)
+    return site
+
+
+def test_a_pool_tells_how_many_are_wanted_and_why(site: Site) -> None:
+    pool = site.get("/api/v1/pools/lab").json or {}
+    assert (pool["wanted"], pool["maximum"], pool["leaving"]) == (2, 4, {"lab-1": "draining"})
+    latest, first = pool["decisions"]
+    assert (latest["why"], latest["drain"], latest["at"]) == (
+        "Enough.",
+        ["lab-1"],
+        "2023-11-14T22:15:00.000000Z",
+    )
+    assert (first["start"], first["waiting"]) == (3, {"any": 5})
+    assert site.get("/api/v1/pools/attic").status_code == 404
+
+
+def test_only_an_administrator_keeps_a_pool_at_a_number(guarded: Site) -> None:
+    site = guarded
+    reader, admin = (site.token("ada", role) for role in (Role.READER, Role.ADMIN))
+    path = "/api/v1/pools/lab/fixed"
+    for verb, where in (("PUT", f"{path}/3"), ("DELETE", path), ("POST", "/pools/lab")):
+        assert site.call(verb, where, token=reader).status_code == 403, verb
+    assert (site.call("PUT", f"{path}/3", token=admin).json or {})["fixed"] == 3
+    refused = site.call("PUT", f"{path}/5", token=admin)
+    assert refused.status_code == 422
+    assert "maximum, 4" in refused.text
+    assert (site.call("DELETE", path, token=admin).json or {})["fixed"] is None
+
+
+def test_the_page_shows_decisions_and_trouble(site: Site) -> None:
+    page = site.get("/pools").text
+    for said in ("Tasks wait.", "drain lab-1", "5 any", "No &lt;room&gt; is left."):
+        assert said in page
+    assert "lab needs 2 executors (maximum 4)" in site.get("/executors").text
+    site.call("POST", "/pools/lab", data={"number": "1"})
+    assert site.judicator.pools().all[0].fixed == 1
+    for number in ("", "-1", "1.5", "9" * 5000):
+        assert site.call("POST", "/pools/lab", data={"number": number}).status_code == 422
+    site.call("POST", "/pools/lab", data={"number": "1", "follow": "1"})
+    assert site.judicator.pools().all[0].fixed is None
+
+
+def test_prometheus_reads_the_wanted_number(site: Site) -> None:
+    told = site.get("/metrics").text
+    assert 'accord_pool_wanted_executors{pool="lab"} 2.0' in told
+    assert 'accord_pool_failing{pool="lab"} 1.0' in told

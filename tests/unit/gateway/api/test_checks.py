@@ -1,0 +1,260 @@
+"""Checks and cases through the API and the pages: taken in whole, read back, and told."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from accord.core.grading.cases import file_of_cases, without_most
+from accord.core.model.result import CaseResult, Content, Finding, Verdict, content
+from accord.core.model.spec import (
+    CsvForm,
+    JsonForm,
+    LinesAnswer,
+    NumbersAnswer,
+    ProgramAnswer,
+    SequenceForm,
+    SizeForm,
+    Tests,
+    TokensAnswer,
+)
+from tests.support.builders import a_result, a_step_result
+from tests.support.judicator_parts import a_new
+from tests.support.site import Site
+
+ECHO: dict[str, Any] = {"execute": {"command": ["cat"]}}
+FINDING = Finding(
+    check="tokens",
+    message="Word 1 differs: expected <3>, got 4.",
+    where="word 1",
+    expected="<3>",
+    found="4",
+)
+
+
+def test_checks_reach_the_executor_as_they_were_given(site: Site) -> None:
+    schema = {"type": "object", "properties": {"a": {"const": None}}}
+    made = site.submit(
+        **ECHO,
+        outputs=["*.csv"],
+        check=[
+            {"type": "json", "schema": schema},
+            {"type": "csv", "file": "a.csv", "columns": ["x"]},
+        ],
+        expected={"type": "numbers", "rel": 1e-6, "text": "3.0"},
+    )
+    spec = site.executor.take().task.spec
+    assert spec.check == (JsonForm(schema=schema), CsvForm(file="a.csv", columns=("x",)))
+    assert spec.expected == NumbersAnswer(rel=1e-6, text=content(b"3.0"))
+    assert made["spec"]["check"][0] == {"type": "json", "file": "", "schema": schema}
+    assert made["spec"]["expected"]["rel"] == 1e-6
+
+
+def test_one_check_and_a_text_are_the_short_form(site: Site) -> None:
+    site.submit(**ECHO, check={"type": "sequence", "pattern": r"page(\d+)"}, expected="42\n")
+    spec = site.executor.take().task.spec
+    assert spec.check == (SequenceForm(pattern=r"page(\d+)"),)
+    assert spec.expected == LinesAnswer(text=content(b"42\n"))
+
+
+def test_checks_may_come_as_form_fields(site: Site) -> None:
+    fields = {"execute.command": "cat", "expected": "3", "check.type": "size", "check.max": "9"}
+    assert site.post("/api/v1/tasks", data=fields, content_type="multipart/form-data").json
+    spec = site.executor.take().task.spec
+    assert spec.check == (SizeForm(max=9),)
+
+
+def test_a_program_that_judges_is_taken_like_any_program(site: Site) -> None:
+    judge = {"type": "program", "language": "python", "source": "import sys"}
+    site.submit(**ECHO, expected=judge | {"text": "7"})
+    expected = site.executor.take().task.spec.expected
+    assert isinstance(expected, ProgramAnswer)
+    assert expected.execute.command == ("python3", "main.py")
+
+
+@pytest.mark.parametrize(
+    ("more", "field"),
+    [
+        ({"check": {"type": "xml"}}, "check.0.type"),
+        ({"check": {"type": "regex"}}, "check.0.pattern"),
+        ({"check": {"type": "csv", "columns": ["a"], "file": "a.csv"}}, "check.0.file"),
+        ({"check": {"type": "size", "max": -1}}, "check.0.max"),
+        ({"check": {"type": "json", "file": "../x"}}, "check.0.file"),
+        ({"check": {"type": "json", "schema": "x"}}, "check.0.schema"),
+        ({"check": {"type": "size", "min": 4, "max": 2}}, "check.0.max"),
+        ({"check": {"type": "sequence", "pattern": "(.)", "start": 3, "end": 1}}, "check.0.end"),
+        ({"expected": {"type": "tokens"}}, "expected.text"),
+        ({"expected": {"type": "program"}}, "expected.execute.command"),
+        ({"cases": []}, "cases"),
+        ({"cases": [{}] * 10_001}, "cases"),
+        ({"cases": [{"points": -1}]}, "cases.0.points"),
+        ({"cases": [{}, {"limits": {"wall": 1e9}}]}, "cases.1.limits.wall"),
+    ],
+)
+def test_what_cannot_be_checked_is_refused_by_field(
+    shared: Site, more: dict[str, Any], field: str
+) -> None:
+    response = shared.post("/api/v1/tasks", json=ECHO | more)
+    refusal = response.json or {}
+    assert (response.status_code, refusal["field"]) == (422, field), refusal
+
+
+def nested(levels: int) -> dict[str, Any]:
+    schema: dict[str, Any] = {}
+    for _ in range(levels - 1):
+        schema = {"not": schema}
+    return schema
+
+
+def test_a_schema_that_is_taken_can_be_read_back(site: Site) -> None:
+    def checked(schema: dict[str, Any]) -> dict[str, Any]:
+        return ECHO | {"check": {"type": "json", "schema": schema}}
+
+    made = site.submit(**checked(nested(100)))
+    assert site.get(made["links"]["self"]).status_code == 200
+    batch = {"tasks": [ECHO], "finish": checked(nested(100))}
+    assert site.post("/api/v1/batches", json=batch).status_code == 201
+    assert site.get("/api/v1/batches").status_code == 200
+
+    response = site.post("/api/v1/tasks", json=checked(nested(101)))
+    assert response.status_code == 422
+    assert "levels" in (response.json or {})["detail"]
+
+
+CASES = [
+    {"name": "small", "stdin": "1 2", "expected": "3", "points": 10},
+    {"stdin": "2 2", "expected": "4", "limits": {"wall": 2}},
+    {"stdin": "3 3", "expected": "6", "points": 4.5},
+]
+
+
+def test_cases_read_back_with_their_points_and_what_is_wrong(site: Site) -> None:
+    made = site.submit(**ECHO, cases=CASES, limits={"cpu": 3}, stop_at_failure=True)
+    job = site.executor.take()
+    assert job.task.spec.stop_at_failure
+    limits = job.task.spec.cases[1].limits
+    assert limits is not None
+    assert (limits.wall, limits.cpu) == (2, 3)
+    ran = (
+        CaseResult(verdict=Verdict.OK, stdout=(0, 2)),
+        CaseResult(verdict=Verdict.WRONG_ANSWER, stdout=(2, 4), finding=FINDING),
+    )
+    step = a_step_result(stdout=b"3\n5\n")
+    site.executor.finish(
+        job, a_result(verdict=Verdict.WRONG_ANSWER, execute=step, cases=ran, finding=FINDING)
+    )
+    task = site.get(made["links"]["self"]).json or {}
+    assert task["status"] == "wrong_answer"
+    assert (task["score"], task["most_score"]) == (10, 15.5)
+    told = [(c["name"], c["verdict"], c["points"], c["stdout"]) for c in task["cases"]]
+    assert told == [("small", "ok", 10, "3\n"), ("", "wrong_answer", 0, "5\n"), ("", None, 0, "")]
+    assert task["finding"]["where"] == "word 1"
+
+    assert site.get(f"{made['links']['files']}/cases/3/expected").data == b"6"
+
+    page = site.get(made["links"]["page"]).text
+    assert "10 of 15.5 points" in page
+    assert "&lt;3&gt;" in page
+    assert "right in 1 of 3 cases" in page
+
+
+def test_many_cases_are_packed_and_their_results_come_in_pages(site: Site) -> None:
+    number = 250
+    cases = [{"name": f"t{n}", "stdin": f"{n}", "expected": "1"} for n in range(number)]
+    made = site.submit(**ECHO, cases=cases)
+    job = site.executor.take()
+    spec = job.task.spec
+    assert spec.cases == ()
+    assert spec.tests is not None
+    assert (spec.tests.number, spec.tests.points) == (number, number)
+    assert spec.expected == LinesAnswer()
+    ran = [CaseResult(verdict=Verdict.OK)] * number
+    ran[120] = CaseResult(verdict=Verdict.WRONG_ANSWER, finding=FINDING)
+    site.judicator.write_blob("results", 0, file_of_cases(ran))
+    digest, size = site.judicator.commit_blob("results")
+    result = a_result(verdict=Verdict.WRONG_ANSWER, points=249.0)
+    site.executor.finish(job, without_most(result, ran, Content(digest=digest, size=size)))
+
+    links = made["links"]
+    task = site.get(links["self"]).json or {}
+    assert (task["score"], task["most_score"], task["all_cases"]) == (249, number, number)
+    assert len(task["cases"]) == 100
+    worst = task["cases"][0]
+    assert (worst["number"], worst["name"], worst["points"]) == (121, "t120", 0)
+    assert worst["finding"]["where"] == "word 1"
+    assert "right in 249 of 250 cases" in (site.get(links["explain"]).json or {})["explanation"]
+    assert "100 of 250 cases" in site.get(links["page"]).text
+
+    pages = [site.get(f"{links['self']}/cases?after={after}").json or {} for after in (0, 100, 200)]
+    assert [page["next"] for page in pages] == [100, 200, None]
+    names = [case["name"] for page in pages for case in page["items"]]
+    assert names == [f"t{n}" for n in range(number)]
+    failed = site.get(f"{links['self']}/cases?failed=true").json or {}
+    assert [case["number"] for case in failed["items"]] == [121]
+
+    assert site.get(f"{links['files']}/cases/250/stdin").data == b"249"
+    assert site.get(f"{links['files']}/cases/251/stdin").status_code == 404
+
+
+def test_there_are_only_so_many_cases(site: Site) -> None:
+    refused = site.post("/api/v1/tasks", json={**ECHO, "cases": [{"stdin": "1"}] * 10_001})
+    assert (refused.json or {})["detail"] == "cases takes at most 10000."
+
+
+def test_the_many_cases_of_a_template_are_the_same_for_all_tasks(site: Site) -> None:
+    given = {**ECHO, "args": ["{a}"], "cases": [{"stdin": str(n)} for n in range(101)]}
+    batch = {"template": given, "parameters": {"a": {"list": [1, 2]}}}
+    made = site.post("/api/v1/batches", json=batch)
+    assert made.status_code == 201, made.json
+    cases = [site.executor.take().task.spec.tests for _ in range(2)]
+    assert [tests and tests.number for tests in cases] == [101, 101]
+
+    given["cases"] = [*given["cases"], {"stdin": "{a}"}]
+    refused = site.post("/api/v1/batches", json=batch)
+    assert "cannot have placeholders" in (refused.json or {})["detail"]
+
+
+def test_nobody_sends_tests_that_lie_apart(site: Site) -> None:
+    tests = {"pack": {"sha256": "0" * 64}, "number": 1, "points": 1, "problem": "sums"}
+    response = site.post("/api/v1/tasks", json={**ECHO, "tests": tests})
+    assert response.status_code == 422
+    assert "submit the program to a problem" in (response.json or {})["detail"]
+
+
+def test_the_score_of_tests_that_lie_apart_comes_with_the_result(site: Site) -> None:
+    tests = Tests(pack=content(b"?"), number=2, points=7.5, problem="sums")
+    task = site.judicator.add([a_new(tests=tests)])[0]
+    made = site.get(f"/api/v1/tasks/{task.id}").json or {}
+    assert (made["score"], made["most_score"]) == (None, 7.5)
+    ran = (CaseResult(verdict=Verdict.OK), CaseResult(verdict=Verdict.WRONG_ANSWER))
+    result = a_result(verdict=Verdict.WRONG_ANSWER, cases=ran, points=2.5)
+    site.executor.finish(site.executor.take(), result)
+    made = site.get(f"/api/v1/tasks/{task.id}").json or {}
+    assert (made["score"], made["most_score"]) == (2.5, 7.5)
+    told = site.get(made["links"]["explain"]).json or {}
+    assert "2.5 of 7.5 points" in told["explanation"]
+    refused = site.post(f"/api/v1/tasks/{task.id}/retry", json={"limits": {"cpu": 3600}})
+    assert "Submit your program there again" in (refused.json or {})["detail"]
+
+
+def test_the_form_takes_an_expected_output_and_a_schema(site: Site) -> None:
+    form = {
+        "execute": "cat",
+        "expected": "a\r\nb",
+        "compare": "tokens",
+        "schema": '{"type": "array"}',
+    }
+    assert site.post("/submit", data=form).status_code == 303
+    spec = site.executor.take().task.spec
+    assert spec.expected == TokensAnswer(text=content(b"a\nb"))
+    assert spec.check == (JsonForm(schema={"type": "array"}),)
+    refused = site.post("/submit", data=form | {"schema": "{"})
+    assert refused.status_code == 422
+    assert "schema: The JSON cannot be read" in refused.text
+
+
+def test_the_form_takes_cases(site: Site) -> None:
+    form = {"execute": "cat", "cases": '[{"stdin": "1", "expected": "2"}]'}
+    assert site.post("/submit", data=form).status_code == 303
+    assert site.executor.take().task.spec.cases[0].expected == content(b"2")

@@ -1,0 +1,178 @@
+"""Webhooks: whom they call, what they say, and how often."""
+
+from __future__ import annotations
+
+import base64
+import json
+import threading
+from collections.abc import Iterator
+from http.server import BaseHTTPRequestHandler, HTTPServer
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from accord.core.lifecycle.status import Status
+from accord.core.model.errors import Invalid
+from accord.core.model.replica import Stage
+from accord.core.model.spec import Assimilation
+from accord.judicator.daemons.webhook import NAME, Webhook
+from accord.judicator.signing import StoreSigner, verify
+from tests.support.judicator_world import World
+from tests.support.suites.batch_suite import a_sweep
+
+
+class Receiver:
+    """A program that is called. ``answers`` are the next statuses; then 204."""
+
+    def __init__(self) -> None:
+        self.calls: list[tuple[dict[str, str], bytes]] = []
+        self.answers: list[int] = []
+        outer = self
+
+        class Handler(BaseHTTPRequestHandler):
+            def do_POST(self) -> None:
+                body = self.rfile.read(int(self.headers["Content-Length"]))
+                outer.calls.append(({k.lower(): v for k, v in self.headers.items()}, body))
+                self.send_response(outer.answers.pop(0) if outer.answers else 204)
+                self.send_header("Location", "/elsewhere")
+                self.end_headers()
+
+            def log_message(self, *_: Any) -> None:
+                """Print nothing."""
+
+        self.server = HTTPServer(("127.0.0.1", 0), Handler)
+        self.url = f"http://127.0.0.1:{self.server.server_port}/hooks"
+
+
+@pytest.fixture
+def receiver() -> Iterator[Receiver]:
+    found = Receiver()
+    thread = threading.Thread(target=found.server.serve_forever, args=(0.01,))
+    thread.start()
+    yield found
+    found.server.shutdown()
+    thread.join()
+    found.server.server_close()
+
+
+@pytest.fixture
+def world(tmp_path: Path, receiver: Receiver) -> World:
+    found = World(tmp_path)
+    found.handlers[NAME] = Webhook(StoreSigner(found.store), found.clock, [receiver.url])
+    found.new_judicator()
+    return found
+
+
+def hook(url: str) -> Assimilation:
+    return Assimilation(handler=NAME, options={"url": url})
+
+
+def test_the_end_of_a_task_is_told_once_and_signed(world: World, receiver: Receiver) -> None:
+    task = world.add(assimilate=hook(receiver.url))
+    machine = world.machine()
+    machine.finish(*machine.poll(vacant=1).assign)
+    world.work()
+    ((headers, body),) = receiver.calls
+    told = json.loads(body)
+    assert (told["type"], told["data"]["id"], told["data"]["status"]) == (
+        "task.done",
+        task.id,
+        "success",
+    )
+    signed = f"{headers['webhook-id']}.{headers['webhook-timestamp']}.".encode() + body
+    signature = base64.b64decode(headers["webhook-signature"].removeprefix("v1a,"))
+    assert verify(world.judicator.public_key(), signature, signed)
+
+
+@pytest.mark.parametrize("answer", [500, 404, 302])
+def test_who_does_not_take_it_is_called_again_with_the_same_id(
+    world: World, receiver: Receiver, answer: int
+) -> None:
+    receiver.answers = [answer]
+    task = world.add(assimilate=hook(receiver.url))
+    machine = world.machine()
+    machine.finish(*machine.poll(vacant=1).assign)
+    world.work()
+    assert len(receiver.calls) == 1
+    world.pass_time(5, machine)
+    assert len(receiver.calls) == 2
+    assert len({headers["webhook-id"] for headers, _ in receiver.calls}) == 1
+    assert world.store.get([task.id])[task.id].assimilate_state is Stage.DONE
+
+
+def test_nobody_is_called_for_longer_than_three_days(world: World, receiver: Receiver) -> None:
+    receiver.answers = [500] * 9999
+    task = world.add(assimilate=hook(receiver.url))
+    machine = world.machine()
+    machine.finish(*machine.poll(vacant=1).assign)
+    world.work()
+    world.clock.advance(3 * 86400 + 1)
+    world.work()
+    assert len(receiver.calls) == 1
+    assert world.store.get([task.id])[task.id].assimilate_state is Stage.DONE
+
+
+def test_only_allowed_addresses_can_be_named(world: World, receiver: Receiver) -> None:
+    origin = receiver.url.removesuffix("/hooks")
+    for url in (
+        "https://example.org",
+        origin,
+        f"{origin}/hooksmith",
+        f"{receiver.url}/../x",
+        f"{receiver.url}/%2e%2e/x",
+        receiver.url.replace("http:", "https:"),
+        receiver.url.replace("//", "//user@"),
+        receiver.url.replace("127.0.0.1", "127.0.0.1\\@example.org"),
+        "http://[",
+        "",
+    ):
+        with pytest.raises(Invalid, match="not allowed"):
+            world.add(assimilate=hook(url))
+    world.add(assimilate=hook(f"{receiver.url}/a?b=c"))
+    with pytest.raises(Invalid, match="not allowed"):
+        Webhook(StoreSigner(world.store), world.clock, ()).check({"url": receiver.url})
+
+
+def test_the_end_of_a_batch_is_told_and_again_after_a_retry(
+    world: World, receiver: Receiver
+) -> None:
+    batch = world.judicator.create_batch(a_sweep(2, on_finish=hook(receiver.url)))
+    machine = world.machine(slots=2)
+    world.work()
+    first, second = machine.poll(vacant=2).assign
+    machine.finish(first)
+    world.judicator.cancel(second.task.id)
+    world.work()
+    assert receiver.calls == []
+    machine.finish(second, end=None, killed=True)
+    world.work()
+    world.work()
+    ((headers, body),) = receiver.calls
+    assert json.loads(body)["data"] == {
+        "id": batch.id,
+        "name": "",
+        "labels": {},
+        "total": 2,
+        "status": "done",
+        "counts": {"success": 1, "cancelled": 1},
+    }
+    world.judicator.retry_batch(batch.id)
+    world.work()
+    world.pass_time(1, machine)
+    machine.finish(*machine.poll(vacant=2).assign)
+    world.work()
+    assert json.loads(receiver.calls[1][1])["data"]["counts"] == {Status.SUCCESS: 2}
+    assert receiver.calls[1][0]["webhook-id"] != headers["webhook-id"]
+
+
+def test_a_bad_address_does_not_delay_the_others_of_its_host(
+    world: World, receiver: Receiver
+) -> None:
+    receiver.answers = [404]
+    for name in ("bad", "good"):
+        world.add(assimilate=hook(f"{receiver.url}/{name}"))
+    machine = world.machine(slots=2)
+    machine.finish(*machine.poll(vacant=2).assign)
+    world.work()
+    assert len(receiver.calls) == 2
