@@ -14,14 +14,11 @@ from pathlib import Path
 
 from accord import logs
 from accord.config import Settings
-from accord.core.grading import checks
-from accord.core.grading.cases import number_of_cases
 from accord.core.model.errors import AccordError, Corrupt, SandboxError
 from accord.core.model.failures import Backoff
 from accord.core.model.ids import Digest, RegistrationId
 from accord.core.model.languages import PRESETS, Preset
 from accord.core.model.result import ErrorClass, Failure, Result
-from accord.core.model.spec import Spec
 from accord.core.scheduling.executor import Isolation
 from accord.core.scheduling.matching import ExecutorResources
 from accord.executor import host_info
@@ -33,9 +30,8 @@ from accord.executor.cache.precompiled import Libraries
 from accord.executor.job_table import Job, JobTable, Part
 from accord.executor.network_guard import check_guarded
 from accord.executor.report_loop import POLLERS, LinkState, Outbox, Poller, Pusher, Watchdog
-from accord.executor.run.cases import CasesRun
-from accord.executor.run.checked import CheckedRun
-from accord.executor.run.replica import ReplicaRun, RunEnd, Tools, unforeseen
+from accord.executor.run.cases import run_of
+from accord.executor.run.replica import RunEnd, Tools, unforeseen
 from accord.executor.spool import Spool, Spooled, chunks_of
 from accord.executor.toolchains import Toolchains, presets_with
 from accord.metrics import catalog
@@ -45,13 +41,6 @@ from accord.ports.reports import ExecutorCalls, Finished
 from accord.ports.sandbox import Sandbox
 
 PIECE = 1 << 20
-
-
-def run_of(spec: Spec) -> type[ReplicaRun]:
-    """Return the kind of run that a task needs."""
-    if number_of_cases(spec):
-        return CasesRun
-    return CheckedRun if spec.interactor or checks.asked_of(spec) else ReplicaRun
 
 
 class Uploader:

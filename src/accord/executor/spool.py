@@ -8,7 +8,6 @@ synced. After a crash one may be torn; then its replica runs again.
 from __future__ import annotations
 
 import contextlib
-import errno
 import functools
 import hashlib
 import os
@@ -132,9 +131,7 @@ class Spool:
     def _write(self, path: str, payload: bytes) -> None:
         fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
         try:
-            data = _MARK + hashlib.sha256(payload).digest() + payload
-            if os.write(fd, data) < len(data):  # a file takes all at once, unless there is no room
-                raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+            write_all(fd, _MARK + hashlib.sha256(payload).digest() + payload)
         finally:
             os.close(fd)
 

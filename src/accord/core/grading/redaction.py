@@ -115,3 +115,8 @@ def _about(seconds: float) -> float:
 def _whole(size: int) -> int:
     """Return bytes as whole MiB, for the same reason."""
     return -(-size // MIB) * MIB
+
+
+def is_secret(task: Task) -> bool:
+    """Return whether its tests are those of a problem."""
+    return task.spec.tests is not None and bool(task.spec.tests.problem)

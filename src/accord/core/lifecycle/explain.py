@@ -18,7 +18,7 @@ from accord.core.grading.cases import (
     score_of,
 )
 from accord.core.grading.diff import shown
-from accord.core.grading.redaction import disclosed
+from accord.core.grading.redaction import disclosed, is_secret
 from accord.core.lifecycle.status import Reason, Status, reason_of, shown_replica, status_of
 from accord.core.model import failures
 from accord.core.model.dependencies import broken, missing, waits
@@ -35,7 +35,7 @@ from accord.core.model.replica import (
     Validity,
 )
 from accord.core.model.result import Result, StepResult, Verdict
-from accord.core.model.task import Task, is_secret, quorum_of
+from accord.core.model.task import Task, quorum_of
 from accord.core.scheduling.executor import Executor, base_of, versions_of
 from accord.core.scheduling.matching import (
     RequirementClass,

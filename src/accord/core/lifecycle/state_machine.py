@@ -129,7 +129,7 @@ def _new(new: NewTask, id_: TaskId, now: float, origin: Origin) -> Task:
         batch=origin.batch,
         parameters=origin.parameters,
         finishes=origin.finishes,
-        ended=origin.ended and fitting(origin.ended),
+        ended=fitting(origin.ended),
     )
 
 

@@ -22,7 +22,7 @@ from accord.core.model.failures import FAULTS, FailureKind, cause_text, failure_
 from accord.core.model.ids import BatchId, ExecutorName, ProblemName, TaskId, UserName
 from accord.core.model.replica import JudgingState, Outcome, Phase, Replica, ReplicaState, Stage
 from accord.core.model.result import Result, StepResult, Verdict
-from accord.core.model.task import End, ErrorMask, Scalar, Task, is_secret
+from accord.core.model.task import End, ErrorMask, Scalar, Task
 from accord.core.model.user import AUDITOR
 from accord.core.scheduling.matching import next_class, queue_key
 
@@ -247,7 +247,7 @@ def shown_step(result: Result) -> StepResult | None:
 
 
 def summary_of(task: Task, phases: Mapping[int, Phase] | None = None) -> Summary:
-    task = disclosed(task) if is_secret(task) else task
+    task = disclosed(task)
     shown = shown_replica(task)
     result = shown.result if shown and task.canonical is not None else None
     step = shown_step(result) if result else None
@@ -439,8 +439,7 @@ def index_of(task: Task) -> Index:
     if task.judging and task.judging.state is JudgingState.IN_PROGRESS and task.judging.executor:
         held.add(task.judging.executor)
     summary = summary_with_letter(task)
-    if task.awaited or task.spec.after:
-        held |= holders(task, done=summary.status.done)
+    held |= holders(task, done=summary.status.done)
     return Index(
         ready=queue_key(needs, task.user, priority) if needs else None,
         priority=priority,

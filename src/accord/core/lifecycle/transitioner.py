@@ -190,7 +190,7 @@ def give_up(task: Task, now: float, _policy: Policy) -> Task:
     mask |= failures.exhausted(task)
     if now >= own_deadline(task):
         mask |= ErrorMask.DEADLINE
-    if task.ended and broken(task):
+    if broken(task):
         mask |= ErrorMask.DEPENDENCY
     return replace(task, error_mask=int(task.error_mask | mask)) if mask else task
 
@@ -286,7 +286,7 @@ def create(task: Task, now: float, policy: Policy) -> Task:
     The ones that were handed back give way to those made in their place, so that the document of
     a task that many a draining executor returned stays small. Numbers go on from the highest.
     """
-    if task.error_mask or task.canonical is not None or (task.spec.after and waits(task)):
+    if task.error_mask or task.canonical is not None or waits(task):
         return task
     counts = tally(task.replicas)
     room = task.spec.redundancy.max_total_replicas - counts.total
@@ -338,7 +338,7 @@ def schedule(task: Task, now: float, policy: Policy) -> Task:
     least = min(waits_until(task, now, policy), *waits_for(task))
     if cancelling(task) or not (task.error_mask or task.canonical is not None):
         least = min(least, now + max(SAFETY_NET, 1.5 * delay_bound(task, policy)))
-    if task.spec.after and waits(task):
+    if waits(task):
         first = task.add_time + FIRST_LOOK
         least = min(least, first if now < first else now + NEXT_LOOK)
     return task if task.transition_time == least else replace(task, transition_time=least)
@@ -633,7 +633,7 @@ def _broken_waiting(task: Task) -> str:
     if task.error_mask or task.canonical is not None:
         if unsent:
             return "nothing more may be sent of a task that has its end"
-    elif task.spec.after and waits(task):
+    elif waits(task):
         if task.replicas:
             return "it has a replica, yet waits for its dependencies"
     elif not unsent and not running and not (task.judging and task.judging.pending):

@@ -132,11 +132,6 @@ class NewTask(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     retry_of: TaskId | None = None
 
 
-def is_secret(task: Task) -> bool:
-    """Return whether its tests are those of a problem."""
-    return task.spec.tests is not None and bool(task.spec.tests.problem)
-
-
 def quorum_of(task: Task) -> int:
     """Return how many results must be there before one can be the task's."""
     return task.spec.redundancy.min_quorum if task.quorum is None else task.quorum

@@ -15,10 +15,12 @@ from typing import NamedTuple
 
 import msgspec
 
+from accord.core.grading import checks
 from accord.core.grading.case_pack import TestSet, expanded, points_made, samples_of
 from accord.core.grading.cases import (
     file_of_cases,
     limits_of,
+    number_of_cases,
     passes_of,
     result_of_case,
     result_of_cases,
@@ -380,3 +382,10 @@ class CasesRun(ReplicaRun):
             size += content.size
             if (file := run.file(content)) is not None:
                 self._files[content.digest] = file
+
+
+def run_of(spec: Spec) -> type[ReplicaRun]:
+    """Return the kind of run that a task needs."""
+    if number_of_cases(spec):
+        return CasesRun
+    return CheckedRun if spec.interactor or checks.asked_of(spec) else ReplicaRun

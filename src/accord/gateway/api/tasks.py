@@ -13,7 +13,7 @@ from flask import Request, Response, request
 from pydantic import BaseModel, Field, StringConstraints
 from werkzeug.exceptions import TooManyRequests
 
-from accord.core.grading.redaction import teaches
+from accord.core.grading.redaction import is_secret, teaches
 from accord.core.lifecycle.batch import BatchQuery
 from accord.core.lifecycle.explain import plainly
 from accord.core.lifecycle.status import Query, Status, status_of
@@ -21,7 +21,7 @@ from accord.core.model.errors import Forbidden, Invalid, NotFound, Unavailable
 from accord.core.model.ids import BatchId, TaskId, UserName, task_id
 from accord.core.model.serialization import encode
 from accord.core.model.spec import secrets_of
-from accord.core.model.task import NewTask, Task, is_secret
+from accord.core.model.task import NewTask, Task
 from accord.core.model.user import Role
 from accord.gateway.api.intake.task import HARMLESS, Intake
 from accord.gateway.api.intake.uploads import (

@@ -31,12 +31,12 @@ from werkzeug.exceptions import TooManyRequests
 from accord import logs
 from accord.apps.problems.course_model import shares
 from accord.config import GatewaySettings, Settings, is_loopback
-from accord.core.grading.redaction import disclosed
+from accord.core.grading.redaction import disclosed, is_secret
 from accord.core.lifecycle.batch import Batch, BatchView
 from accord.core.lifecycle.explain import unplaced
 from accord.core.model.errors import AccordError, Forbidden, NotFound, Unauthenticated, Unavailable
 from accord.core.model.ids import ProblemName, UserName
-from accord.core.model.task import Task, is_secret
+from accord.core.model.task import Task
 from accord.core.model.user import LOCAL_USER, Role, Token, hash_of
 from accord.core.scheduling.activity import Backlog
 from accord.gateway.http.overview import Glance

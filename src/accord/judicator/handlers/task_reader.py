@@ -7,7 +7,7 @@ import binascii
 
 import msgspec
 
-from accord.core.grading.redaction import disclosed
+from accord.core.grading.redaction import disclosed, is_secret
 from accord.core.lifecycle.certificate import MOST, canonical, statement_of, written
 from accord.core.lifecycle.status import shown_replica, status_of
 from accord.core.model.errors import Invalid, NotFound, TooLarge
@@ -15,7 +15,7 @@ from accord.core.model.ids import TaskId
 from accord.core.model.replica import Phase, Replica, ReplicaState
 from accord.core.model.result import Content
 from accord.core.model.serialization import finite
-from accord.core.model.task import Task, is_secret
+from accord.core.model.task import Task
 from accord.judicator.context import Shared
 from accord.judicator.state.task_updater import streams
 from accord.ports.judicator import News, TaskView

@@ -83,7 +83,7 @@ class Adding:
         """The task as it is stored first. Invalid."""
         if one.retry_of:
             one = self._dependencies.latest(one)
-        if one.spec.after and (ended := self._dependencies.ends(one)):
+        if ended := self._dependencies.ends(one):
             origin = msgspec.structs.replace(origin, ended=ended)
         return submitted(one, id_, now, self._policy, origin)
 
@@ -119,8 +119,7 @@ class Adding:
     def check(self, one: NewTask) -> None:
         """Check one. Invalid, NotFound."""
         self._check_alone(one)
-        if one.spec.after:
-            self._dependencies.check(one)
+        self._dependencies.check(one)
         for field, found in contents_in(one.spec) if one.spec.contents else ():
             tests = one.spec.tests if field == "tests.pack" else None
             self._check_stored(field, found, tests.owner or one.user if tests else one.user)

@@ -323,7 +323,7 @@ def assignment(task: Task, number: int, registration: RegistrationId) -> Assignm
     """
     own = tuple(r for r in task.replicas if r.number == number)
     broke = tuple(r for r in task.replicas if r.error_class is ErrorClass.JUDGE_FAIL)
-    whole = whole_spec(task) if task.spec.after else task.spec
+    whole = whole_spec(task)
     sent = msgspec.structs.replace(task, replicas=(*own, *broke), spec=whole, ended=())
     if own and own[0].memory:
         sent = msgspec.structs.replace(sent, spec=failures.with_memory(whole, own[0].memory))

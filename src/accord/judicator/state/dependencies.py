@@ -90,6 +90,8 @@ class Dependencies:
         """Check that they are there, and that no more tasks can be added to batches. A task of a batch for
         which it waits could never begin. Raises NotFound, Invalid.
         """
+        if not new.spec.after:
+            return
         self._forget()
         for number, one in enumerate(new.spec.after):
             if (new.user, one.id) in self._checked:  # thousands of tasks may name the same ones
@@ -113,6 +115,8 @@ class Dependencies:
 
     def ends(self, new: NewTask) -> tuple[End, ...]:
         """Return the ends of those that have ended. The others will tell of theirs."""
+        if not new.spec.after:
+            return ()
         self._forget()
         return self._ends(new.spec.after, new.user, self._known)
 

@@ -20,7 +20,7 @@ from accord.core.model.policy import Policy
 from accord.core.model.replica import Replica, ReplicaState, Stage
 from accord.core.model.result import Content, ErrorClass, Failure, Result, StepResult
 from accord.core.model.serialization import encode
-from accord.core.model.task import INLINE_DOCUMENT, INLINE_STREAM, Task, inputs, is_secret
+from accord.core.model.task import INLINE_DOCUMENT, INLINE_STREAM, Task, inputs
 from accord.core.scheduling.reputation import granted
 from accord.ports.assimilator import KEEP
 from accord.ports.blobs import Blobs
@@ -139,7 +139,7 @@ class Changes:
 
     def _allow_results(self, before: Task, after: Task) -> None:
         """Let the task's user name the blobs of results that are new, as far as they may be seen."""
-        for replica in (disclosed(after) if is_secret(after) else after).replicas:
+        for replica in disclosed(after).replicas:
             if replica.result and not ((was := before.replica(replica.number)) and was.result):
                 for found in replica.result.contents():
                     if found.inline is None:

@@ -28,10 +28,10 @@ from accord.core.model.spec import (
 )
 from accord.core.model.task import INLINE_STREAM
 from accord.executor.run import cases, checked
+from accord.executor.run.cases import run_of
 from accord.executor.run.checked import CheckedRun
 from accord.executor.run.checker_runner import FIRST_SLOT
 from accord.executor.run.replica import RunEnd
-from accord.executor.service import run_of
 from tests.support.builders import a_compile_step, a_spec, a_step
 from tests.support.scripted_sandbox import Act, ScriptedBox
 from tests.support.virtual_platform import Platform
