@@ -40,7 +40,7 @@ from accord.gateway.api import cluster as nodes
 from accord.gateway.api import dead_letters as dead
 from accord.gateway.api.intake.schemas import schemas
 from accord.gateway.http import auth as access
-from accord.gateway.http import errors
+from accord.gateway.http import errors, middleware
 from accord.gateway.http import parsing as requests
 from accord.gateway.http.overview import glance
 from accord.gateway.http.parsing import Environ, StartResponse
@@ -127,7 +127,7 @@ def make_api(kind: type[T], judicator: Judicator, settings: Settings, clock: Clo
         hold=access.holder(settings.gateway),
         large=access.turns(),
     )
-    access.install(app)
+    middleware.install(app)
     errors.install(app)
     for module in (
         tasks,

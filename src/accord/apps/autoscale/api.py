@@ -10,8 +10,7 @@ from accord.apps.autoscale.planner import PoolRecord
 from accord.core.model.errors import NotFound
 from accord.core.model.user import Role
 from accord.gateway.api.cluster import needs_seen
-from accord.gateway.api.responses import API, ApiDocument, OptionalTime
-from accord.gateway.api.tasks import answer
+from accord.gateway.api.responses import API, ApiDocument, OptionalTime, answer
 from accord.gateway.http.auth import caller, gateway
 from accord.gateway.http.errors import blueprint
 from accord.gateway.http.parsing import NoQuery

@@ -25,8 +25,8 @@ from accord.core.model.limits import EXECUTE_DEFAULTS
 from accord.core.model.result import Verdict
 from accord.core.model.task import Task
 from accord.core.model.user import Role
-from accord.gateway.api.responses import iso
-from accord.gateway.api.tasks import json_answer, purge_one, read, read_to_change
+from accord.gateway.api.responses import iso, json_answer
+from accord.gateway.api.tasks import purge_one, read, read_to_change
 from accord.gateway.http.auth import caller, gateway
 from accord.ports.judicator import TaskView
 

@@ -22,8 +22,8 @@ from accord.core.model.task import Task
 from accord.core.model.user import Role
 from accord.gateway.api.files import files_of
 from accord.gateway.api.intake.uploads import idempotency_key
-from accord.gateway.api.responses import iso, short_form, task_out
-from accord.gateway.api.tasks import at_end, explained, json_answer, read, read_to_change
+from accord.gateway.api.responses import iso, json_answer, short_form, task_out
+from accord.gateway.api.tasks import at_end, explained, read, read_to_change
 from accord.gateway.http.auth import caller, gateway, next_large
 from accord.ports.judicator import TaskView
 

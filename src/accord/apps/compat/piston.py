@@ -14,7 +14,7 @@ from accord.core.lifecycle.status import result_of
 from accord.core.model.errors import Invalid
 from accord.core.model.languages import PRESETS, preset
 from accord.core.model.result import StepResult, Verdict
-from accord.gateway.api.tasks import json_answer
+from accord.gateway.api.responses import json_answer
 from accord.gateway.http.auth import gateway
 
 _LONGEST = 300.0

@@ -33,7 +33,7 @@ from accord.core.model.result import CaseResult, Result, StepResult, Verdict
 from accord.core.model.spec import MOST_CASES
 from accord.core.model.task import Task
 from accord.gateway.api.cases import case_results
-from accord.gateway.api.tasks import json_answer
+from accord.gateway.api.responses import json_answer
 from accord.gateway.proxy import patience
 
 _LANGUAGES = [

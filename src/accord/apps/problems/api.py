@@ -41,9 +41,10 @@ from accord.gateway.api.responses import (
     PageOut,
     TaskOut,
     Time,
+    answer,
     text_of,
 )
-from accord.gateway.api.tasks import answer, created
+from accord.gateway.api.tasks import created
 from accord.gateway.http.auth import Caller, caller, gateway
 from accord.gateway.http.errors import ERRORS
 from accord.gateway.http.parsing import LINES, NoQuery, Parameters

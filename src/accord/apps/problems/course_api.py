@@ -20,8 +20,7 @@ from accord.core.model.errors import Forbidden, Invalid, NotFound
 from accord.core.model.ids import ProblemName, TaskId, UserName
 from accord.core.model.result import Verdict
 from accord.core.model.user import Role
-from accord.gateway.api.responses import API, ApiDocument, OptionalTime, Time
-from accord.gateway.api.tasks import answer
+from accord.gateway.api.responses import API, ApiDocument, OptionalTime, Time, answer
 from accord.gateway.http.auth import Caller, caller, gateway
 from accord.gateway.http.errors import ERRORS
 from accord.gateway.http.parsing import NoQuery, Parameters

@@ -18,8 +18,7 @@ from accord.core.model.errors import Invalid, NotFound, Unavailable
 from accord.core.model.ids import Digest, UserName
 from accord.core.model.user import Role
 from accord.gateway.api.files import BINARY, Download, send
-from accord.gateway.api.responses import API
-from accord.gateway.api.tasks import answer
+from accord.gateway.api.responses import API, answer
 from accord.gateway.http.auth import caller, gateway, recheck
 from accord.gateway.http.errors import blueprint, error_response
 from accord.gateway.http.parsing import NoQuery, open_body

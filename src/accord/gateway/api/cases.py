@@ -11,8 +11,8 @@ from accord.core.grading.cases import place_of
 from accord.core.lifecycle.status import result_of
 from accord.core.model.result import EMPTY, CaseResult, Result, Verdict
 from accord.core.model.serialization import Reader
-from accord.gateway.api.responses import API, CaseOut, cases_out, read_content
-from accord.gateway.api.tasks import TaskPath, answer, read
+from accord.gateway.api.responses import API, CaseOut, answer, cases_out, read_content
+from accord.gateway.api.tasks import TaskPath, read
 from accord.gateway.http.auth import gateway
 from accord.gateway.http.errors import ERRORS
 from accord.gateway.http.parsing import Parameters

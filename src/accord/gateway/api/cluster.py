@@ -26,10 +26,10 @@ from accord.gateway.api.responses import (
     ServerOut,
     StorageOut,
     UserStorageOut,
+    answer,
     executor_out,
     judicator_out,
 )
-from accord.gateway.api.tasks import answer
 from accord.gateway.http.auth import caller, gateway
 from accord.gateway.http.errors import blueprint
 from accord.gateway.http.parsing import NoQuery

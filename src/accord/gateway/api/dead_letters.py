@@ -8,8 +8,8 @@ from pydantic import BaseModel, Field
 from accord.core.lifecycle.status import Group, Query
 from accord.core.model.errors import NotFound
 from accord.core.model.user import Role
-from accord.gateway.api.responses import API, ApiDocument, SummaryOut, iso
-from accord.gateway.api.tasks import EDIT, answer, changes_of, retried, user_of
+from accord.gateway.api.responses import API, ApiDocument, SummaryOut, answer, iso
+from accord.gateway.api.tasks import EDIT, changes_of, retried, user_of
 from accord.gateway.http.auth import Caller, caller, gateway
 from accord.gateway.http.errors import blueprint
 from accord.gateway.http.parsing import Parameters, moment_of

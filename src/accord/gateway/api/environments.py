@@ -10,8 +10,7 @@ from pydantic import BaseModel, Field
 from accord.core.model.spec import Environment
 from accord.core.model.user import Role
 from accord.gateway.api.intake.uploads import pending_blobs
-from accord.gateway.api.responses import API
-from accord.gateway.api.tasks import answer
+from accord.gateway.api.responses import API, answer
 from accord.gateway.http.auth import caller, gateway
 from accord.gateway.http.errors import ERRORS
 from accord.gateway.http.parsing import NoQuery

@@ -21,8 +21,8 @@ from accord.core.model.errors import NotDone, NotFound, TooLarge
 from accord.core.model.replica import Replica
 from accord.core.model.result import Content, StepResult
 from accord.core.model.task import Task
-from accord.gateway.api.responses import API, FileOut, file_out, pack_of, read_content
-from accord.gateway.api.tasks import TaskPath, answer, read
+from accord.gateway.api.responses import API, FileOut, answer, file_out, pack_of, read_content
+from accord.gateway.api.tasks import TaskPath, read
 from accord.gateway.http.auth import caller, gateway
 from accord.gateway.http.errors import blueprint
 from accord.gateway.http.fairness import apart

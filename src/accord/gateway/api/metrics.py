@@ -14,7 +14,8 @@ from accord.core.lifecycle.status import Status
 from accord.core.model.errors import AccordError
 from accord.core.scheduling.executor import ExecutorState
 from accord.gateway.api.cluster import needs_seen
-from accord.gateway.http.auth import answered, caller, gateway
+from accord.gateway.http.auth import caller, gateway
+from accord.gateway.http.middleware import answered
 from accord.metrics import catalog
 from accord.metrics.catalog import Sample
 from accord.metrics.endpoint import Samples, Together, page

@@ -9,10 +9,12 @@ from __future__ import annotations
 
 import datetime
 import functools
+import json
 from collections.abc import Mapping
 from typing import Annotated, Any, Literal, Self
 from urllib.parse import quote
 
+from flask import Response
 from pydantic import BaseModel, BeforeValidator, ConfigDict, Field
 
 from accord.core.grading.case_pack import Pack
@@ -775,3 +777,11 @@ def executor_out(executor: Executor) -> ExecutorOut:
 def judicator_out(pong: Pong) -> JudicatorOut:
     low = is_low(pong.disk_free, pong.disk_size)
     return JudicatorOut.of(pong, clock_offset=round(pong.offset, 3), disk_low=low)
+
+
+def json_answer(found: object, status: int = 200) -> Response:
+    return Response(json.dumps(found, ensure_ascii=False), status, content_type="application/json")
+
+
+def answer(body: BaseModel, status: int = 200) -> Response:
+    return Response(body.model_dump_json(), status, content_type="application/json")

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import hashlib
-import json
 import re
 from collections.abc import Callable, Iterable, Sequence
 from typing import Annotated, Any, Literal
@@ -30,7 +29,15 @@ from accord.gateway.api.intake.uploads import (
     pending_blobs,
     read_submission,
 )
-from accord.gateway.api.responses import API, PageOut, TaskOut, short_form, task_out
+from accord.gateway.api.responses import (
+    API,
+    PageOut,
+    TaskOut,
+    answer,
+    json_answer,
+    short_form,
+    task_out,
+)
 from accord.gateway.http.auth import Caller, caller, gateway, next_large, seen
 from accord.gateway.http.errors import blueprint
 from accord.gateway.http.parsing import NoQuery, Parameters, labels_of, moment_of, unwrapped
@@ -220,14 +227,6 @@ def shown(view: TaskView, status: int = 200, *, short: bool = False) -> Response
     """Return a task as JSON, as far as the caller may see it."""
     body = task_out(caller().shown(view), gateway().judicator)
     return json_answer(short_form(body), status) if short else answer(body, status)
-
-
-def json_answer(found: object, status: int = 200) -> Response:
-    return Response(json.dumps(found, ensure_ascii=False), status, content_type="application/json")
-
-
-def answer(body: BaseModel, status: int = 200) -> Response:
-    return Response(body.model_dump_json(), status, content_type="application/json")
 
 
 @api.get("", responses={200: PageOut})

@@ -1,34 +1,22 @@
-"""Every request passes here: it finds its caller, may be refused, and is logged and counted.
+"""Who makes a request, what they may see, and the services that views use.
 
-A request carries a token, or the cookie of the sign-in page. Browsers send this cookie from pages of other
-ports too, so it changes something only together with a header that names a page of ours. Without tokens
-whoever reaches the port is the administrator. Then the Host must be a loopback name (DNS rebinding), and
-Sec-Fetch-Site, Origin and Referer must not be foreign (cross-site requests).
+A request carries a token, or the cookie of the sign-in page. Without tokens, whoever reaches the port is the
+administrator.
 """
 
 from __future__ import annotations
 
-import functools
-import os
-import re
 import threading
 from collections import Counter, defaultdict
 from collections.abc import Callable, Mapping
 from concurrent.futures import Future
 from contextlib import ExitStack, nullcontext, suppress
-from pathlib import Path
-from typing import Generic, NamedTuple, TypeVar
-from urllib.parse import urlsplit
+from typing import Generic, TypeVar
 
 import msgspec
-from flask import Flask, Request, Response, current_app, g, has_request_context, request
-from prometheus_client import CollectorRegistry, Histogram, disable_created_metrics, values
-from prometheus_client import Counter as Count
-from prometheus_client.multiprocess import MultiProcessCollector
-from prometheus_client.registry import Collector
+from flask import Request, current_app, g, has_request_context, request
 from werkzeug.exceptions import TooManyRequests
 
-from accord import logs
 from accord.apps.problems.course_model import shares
 from accord.config import GatewaySettings, Settings, is_loopback
 from accord.core.grading.redaction import disclosed, is_secret
@@ -40,27 +28,15 @@ from accord.core.model.task import Task
 from accord.core.model.user import LOCAL_USER, Role, Token, hash_of
 from accord.core.scheduling.activity import Backlog
 from accord.gateway.http.overview import Glance
-from accord.gateway.http.parsing import check_length, check_query, is_large, unwrapped
+from accord.gateway.http.parsing import unwrapped
 from accord.gateway.http.restricted_view import plain
 from accord.gateway.http.slow_clients import GREET
-from accord.metrics import catalog
 from accord.ports.clock import Clock, Ids
 from accord.ports.judicator import Judicator, TaskView
 
 View = TypeVar("View", TaskView, BatchView)
 T = TypeVar("T")
-WARNING = "Accord-Warning"
-"""The header that warns who submits and has nearly no room left."""
 COOKIE = "accord_token"
-FILES = "PROMETHEUS_MULTIPROC_DIR"
-"""Names the folder in which the processes of uWSGI count for each other."""
-_COUNTS = 1 << 20
-"""Bytes of a file there: enough for all routes."""
-_SAFE = frozenset({"GET", "HEAD", "OPTIONS"})
-_FOR_ALL = frozenset({None, "web.signed_in", "web.sign_out"})
-"""The endpoints that people without a role may use to change something; None: there is nothing."""
-_ORIGINS = ("HTTP_ORIGIN", "HTTP_REFERER")
-"""The headers by which browsers name the page that a request comes from."""
 _CACHED = 2.0
 """Seconds for which a token's state is cached: a revoked token works no longer than this."""
 _CACHE_SIZE = 1024
@@ -70,19 +46,6 @@ _SHARE = 5
 """One user holds at most one of so many places."""
 _RETRY_AFTER = 2
 """Seconds after which a place may be free again."""
-_POLICY = (
-    "default-src 'none'; script-src 'self'; style-src 'self'{style}; img-src 'self' data:; "
-    "font-src 'self'; connect-src 'self'; form-action 'self'; base-uri 'none'; "
-    "frame-ancestors 'none'"
-)
-_METHODS = frozenset({"GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS"})
-_SENT = (
-    "Authorization, Content-Type, Idempotency-Key, Last-Event-ID, Range, "
-    "X-Auth-Token, MCP-Protocol-Version, Mcp-Method, Mcp-Name"
-)
-_READ = "Location, Retry-After, Content-Range, Accord-Warning, X-Accord-Task, X-Accord-Status"
-"""Headers that pages of other sites may send, and read."""
-_log = logs.get("access")
 
 # -- the gateway that answers ---------------------------------------------------------------
 
@@ -228,7 +191,7 @@ def _token(services: Services) -> Token | None:
 
 
 def _secret() -> str | None:
-    return _bearer(request) or request.cookies.get(COOKIE) or _of_other_clients(request)
+    return bearer_token(request) or request.cookies.get(COOKIE) or _of_other_clients(request)
 
 
 def _of_other_clients(request: Request) -> str | None:
@@ -242,7 +205,7 @@ def _of_other_clients(request: Request) -> str | None:
     return request.headers.get("X-Auth-Token") or (alone if alone and " " not in alone else None)
 
 
-def _bearer(request: Request) -> str | None:
+def bearer_token(request: Request) -> str | None:
     scheme, _, value = request.headers.get("Authorization", "").partition(" ")
     return value.strip() if scheme.lower() == "bearer" and value.strip() else None
 
@@ -327,44 +290,6 @@ def seen(ask: Callable[[float], View], wait: float) -> View:
         return who.shown(view) if isinstance(view, TaskView) else view
 
 
-# -- every request --------------------------------------------------------------------------
-
-
-def install(app: Flask) -> None:
-    """Have every request of this application pass here."""
-    app.before_request(_admit)
-    app.after_request(_finish)
-    app.teardown_request(next_large)
-
-
-def _admit() -> None:
-    asked, services = unwrapped(request), gateway()
-    unwrapped(g).started = services.clock.monotonic()
-    _check_site(asked, services.settings.gateway)
-    check_length(asked)
-    check_query(asked)
-    if asked.method not in _SAFE and asked.endpoint not in _FOR_ALL:
-        caller().need(Role.SUBMITTER)  # before anything reads the body
-        if is_large(asked):
-            take_turn()
-
-
-def _finish(response: Response) -> Response:
-    asked, services, notes = unwrapped(request), gateway(), vars(unwrapped(g))
-    user = notes["caller"].user if "caller" in notes else None
-    status = response.status_code
-    # whoever has submitted something is told before there is no room for more
-    if status == 201 and user and (warning := services.warning_of(user)):
-        response.headers[WARNING] = warning
-    _share(asked, response, services.settings.gateway)
-    _secure(asked, response)
-    seconds = services.clock.monotonic() - notes["started"]
-    _write(asked, status, user, seconds)
-    if "metrics" in unwrapped(current_app).blueprints:
-        _count(asked, status, seconds)
-    return response
-
-
 def take_turn() -> None:
     """Wait until the request may have something large in memory, if it has nothing yet."""
     if "large" not in g:
@@ -379,101 +304,10 @@ def next_large(error: BaseException | None = None) -> None:  # noqa: ARG001  # t
         large.release()
 
 
-def _secure(request: Request, response: Response) -> None:
-    # Swagger's page styles its elements inline; it shows nothing that a user has written.
-    style = " 'unsafe-inline'" if request.blueprint == "swagger" else ""
-    own = {name.lower() for name, _ in response.headers}
-    if "content-security-policy" not in own:
-        response.headers.add("Content-Security-Policy", _POLICY.format(style=style))
-    if "cache-control" not in own and not (request.endpoint or "").endswith("static"):
-        response.headers.add("Cache-Control", "no-store")
-
-
-# -- requests of other websites -------------------------------------------------------------
-
-
-def _share(request: Request, response: Response, settings: GatewaySettings) -> None:
-    """Let pages of the sites that the administrator named read the answer (CORS). They must send a token:
-    browsers keep back the cookie.
-    """
-    origin = request.environ.get("HTTP_ORIGIN")
-    if origin in settings.origins:
-        response.headers["Access-Control-Allow-Origin"] = str(origin)
-        response.headers["Access-Control-Allow-Methods"] = ", ".join(sorted(_METHODS))
-        response.headers["Access-Control-Allow-Headers"] = _SENT
-        response.headers["Access-Control-Expose-Headers"] = _READ
-        response.headers["Access-Control-Max-Age"] = "600"
-        response.headers["Vary"] = "Origin"
-
-
-def _check_site(request: Request, settings: GatewaySettings) -> None:
-    if not needs_tokens(settings):
-        _check_host(request, settings.port)
-        _check_same_origin(request)
-    elif signed_in() and request.method in _SAFE:
-        _check_same_origin(request, "HTTP_ORIGIN")  # a link on another page may lead here
-    elif signed_in():
-        _check_same_origin(request)
-        _check_says_origin(request)
-    elif _bearer(request) is None and request.method not in _SAFE:
-        _check_same_origin(request)
-
-
 def signed_in() -> bool:
     """Return whether the current request has no other token than the cookie of the sign-in page."""
     tokens = needs_tokens(gateway().settings.gateway)
-    return tokens and _bearer(request) is None and COOKIE in request.cookies
-
-
-def _check_host(request: Request, port: int) -> None:
-    if _local_port(request.environ.get("HTTP_HOST", "")) != port:
-        raise Forbidden(
-            f"Without tokens this gateway answers only as localhost:{port} or 127.0.0.1:{port}. "
-            "Use that address, or turn tokens on (gateway.tokens)."
-        )
-
-
-@functools.lru_cache(maxsize=16)
-def _local_port(host: str) -> int | None:
-    """Return the port of a header Host that names this machine, else None."""
-    try:
-        parts = urlsplit(f"//{host}")
-        return parts.port or 80 if is_loopback(parts.hostname or "") else None
-    except ValueError:  # an unclosed bracket, or a port that is no number
-        return None
-
-
-def _check_same_origin(request: Request, *headers: str) -> None:
-    """Refuse what a page of another site sends. ``headers`` are the ones that count; all if none is given."""
-    said = request.environ.get
-    foreign = said("HTTP_SEC_FETCH_SITE", "none") not in {"same-origin", "none"}
-    for name in headers or _ORIGINS:
-        page = said(name)
-        foreign = foreign or (page is not None and _host_of(page) != said("HTTP_HOST"))
-    if foreign:
-        raise Forbidden(
-            "This request comes from another website, so it is not allowed. "
-            "Open the page itself, or call the API with a token."
-        )
-
-
-def _host_of(page: str) -> str:
-    """Return the host of an address, with its port.
-
-    >>> _host_of("http://lab:7000/tasks?text=a"), _host_of("null")
-    ('lab:7000', '')
-    """
-    return re.split("[/?#]", page.partition("://")[2], maxsplit=1)[0]
-
-
-def _check_says_origin(request: Request) -> None:
-    if request.headers.get("Sec-Fetch-Site") != "same-origin" and not any(
-        name in request.environ for name in _ORIGINS
-    ):
-        raise Forbidden(
-            "With a cookie, a request must say from which page it comes, as browsers do. Use the "
-            "website, or send the token as 'Authorization: Bearer TOKEN'."
-        )
+    return tokens and bearer_token(request) is None and COOKIE in request.cookies
 
 
 # -- requests that are held open ------------------------------------------------------------
@@ -524,76 +358,3 @@ class ConcurrencyLimit:
             self._taken[user] -= 1
             if not self._taken[user]:
                 del self._taken[user]
-
-
-# -- the access log -------------------------------------------------------------------------
-# A line holds the route's pattern and ids. It never holds the query, the body or a path that matched no
-# route: these may contain a user's program.
-
-
-def _write(request: Request, status: int, user: str | None, seconds: float) -> None:
-    rule = request.url_rule
-    _log.info(
-        "A request was answered",
-        extra={
-            "action": "request",
-            "method": request.method,
-            "route": rule.rule if rule else None,
-            "task": (request.view_args or {}).get("task_id") if status < 400 else None,
-            "user": user,
-            "status": status,
-            "ms": round(seconds * 1000, 1),
-        },
-    )
-
-
-# -- counters -------------------------------------------------------------------------------
-
-
-class Answered(NamedTuple):
-    """The counters of requests."""
-
-    requests: Count
-    seconds: Histogram
-    all: Collector
-    """As all processes have counted it."""
-
-
-@functools.cache
-def answered() -> Answered:
-    """Return the counters of this process, however many applications it has."""
-    disable_created_metrics()  # type: ignore[no-untyped-call]  # theirs
-    in_files = bool(os.environ.get(FILES)) and _make_files(Path(os.environ[FILES]))
-    if not in_files:
-        values.ValueClass = values.MutexValue
-    registry = CollectorRegistry()
-    requested, time = catalog.HTTP_REQUESTS, catalog.HTTP_SECONDS
-    requests = Count(requested.name, requested.help, requested.labels, registry=registry)
-    seconds = Histogram(time.name, time.help, time.labels, registry=registry, buckets=time.bounds)
-    shared = MultiProcessCollector(None) if in_files else registry  # type: ignore[no-untyped-call]  # theirs
-    return Answered(requests, seconds, shared)
-
-
-def _make_files(folder: Path) -> bool:
-    """Make the files in which this process counts, and return whether there was room for them.
-
-    The library would map files with holes. On a full disk, the kernel kills whoever writes into a hole.
-    """
-    for kind in ("counter", "histogram"):
-        path = folder / f"{kind}_{os.getpid()}.db"
-        new = path.with_suffix(".new")
-        try:
-            new.write_bytes(bytes(_COUNTS))
-            new.replace(path)
-        except OSError:
-            new.unlink(missing_ok=True)
-            return False
-    return True
-
-
-def _count(request: Request, status: int, seconds: float) -> None:
-    counters = answered()
-    method = request.method if request.method in _METHODS else catalog.OTHER
-    counters.requests.labels(method, str(status)).inc()
-    if request.url_rule is not None and not request.args.get("wait"):
-        counters.seconds.labels(request.url_rule.rule).observe(seconds)

@@ -13,7 +13,7 @@ from accord.apps.autoscale.planner import Pool, PoolRecord, Pools
 from accord.core.model.errors import Unavailable
 from accord.core.model.user import Role
 from accord.gateway.app import make_app
-from accord.gateway.http import auth
+from accord.gateway.http.middleware import FILES, answered
 from accord.metrics.catalog import METRICS, MetricKind, MetricSource
 from accord.metrics.endpoint import page
 from accord.ports.judicator import Figures, Pong, Server
@@ -146,12 +146,12 @@ def test_where_tokens_are_needed_any_will_do_and_none_will_not(guarded: Site) ->
 def test_whichever_process_is_asked_tells_of_all(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setenv(auth.FILES, str(tmp_path))
+    monkeypatch.setenv(FILES, str(tmp_path))
     for worker in ("11", "12"):  # as if there were two, each with its own files
         monkeypatch.setattr(values, "ValueClass", values.MultiProcessValue(lambda w=worker: w))
-        answered = auth.answered.__wrapped__()
-        answered.requests.labels("GET", "200").inc()
-        answered.seconds.labels("/").observe(0.01)
-    found = read(page(answered.all, "")[0].decode())
+        counters = answered.__wrapped__()
+        counters.requests.labels("GET", "200").inc()
+        counters.seconds.labels("/").observe(0.01)
+    found = read(page(counters.all, "")[0].decode())
     assert found["accord_http_requests_total", "GET", "200"] == 2
     assert found["accord_http_request_duration_seconds_count", "/"] == 2
