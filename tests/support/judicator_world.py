@@ -17,6 +17,7 @@ from accord.core.scheduling.reputation import AuditPolicy, Reliability, TrustPol
 from accord.judicator.service import JudicatorService
 from accord.judicator.signing import StoreSigner
 from accord.ports.assimilator import Assimilator
+from tests.support.apps import judicator_apps
 from tests.support.clock import FakeClock, FakeIds
 from tests.support.judicator_parts import Machine, a_new
 from tests.support.memory.blobs import MemoryBlobs
@@ -59,8 +60,7 @@ class World:
             trust=self.trust,
             audits=self.audits,
             handlers=self.handlers,
-            pools=self.pools,
-            scalers=self.scalers,
+            apps=judicator_apps(self.pools, self.scalers),
         )
         return self.judicator
 
@@ -106,7 +106,7 @@ class World:
         leader.leadership.step()
         self.judicator.housekeeping.step()
         loops = (leader.duties, leader.batch_duties, leader.slow_duties)
-        if self.pools:
-            leader.scale_duties.step()
+        for loop in leader.extension_loops:
+            loop.step()
         while 0 in [loop.step() for loop in loops]:
             pass

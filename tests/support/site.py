@@ -30,6 +30,7 @@ from accord.judicator.service import JudicatorService
 from accord.judicator.signing import StoreSigner
 from accord.ports.reports import Assignment, Finished, Held, Report
 from accord.ports.store import Chunk
+from tests.support.apps import judicator_apps
 from tests.support.certified import Shifted
 from tests.support.memory.blobs import MemoryBlobs
 from tests.support.memory.registry import MemoryRegistry
@@ -195,7 +196,7 @@ def a_site(folder: Path, pools: Sequence[Pool] = (), **gateway: Any) -> Iterator
         signer=StoreSigner(store),
         spool=folder,
         handlers={"append": Append(folder / "endings")},
-        pools=pools,
+        apps=judicator_apps(pools),
     )
     judicator.start()
     try:

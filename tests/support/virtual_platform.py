@@ -20,6 +20,7 @@ from accord.judicator.signing import StoreSigner
 from accord.ports.judicator import Judicator as JudicatorPort
 from accord.ports.reports import Orders, Report
 from accord.ports.sandbox import Sandbox
+from tests.support.apps import judicator_apps
 from tests.support.builders import a_new_task
 from tests.support.memory.blobs import MemoryBlobs
 from tests.support.memory.registry import MemoryRegistry
@@ -115,6 +116,7 @@ class Platform:
             clock=self.clock,
             ids=self.ids,
             signer=StoreSigner(self.store),
+            apps=judicator_apps(),
             spool=root / "uploads",
             settings=JudicatorSettings(),
             policy=policy,

@@ -10,8 +10,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from accord import logs
-from accord.apps.autoscale.interface import Scaler
-from accord.apps.autoscale.planner import Pool
+from accord.apps.autoscale import judicator_extension as autoscale
+from accord.apps.problems import judicator_extension as problems
 from accord.clock import Loop, SystemClock, SystemIds
 from accord.config import Settings, address
 from accord.core.cluster.node_identity import JUDICATOR, Peer
@@ -20,6 +20,7 @@ from accord.judicator.authorization import Permissions
 from accord.judicator.daemons.assimilator import assimilators
 from accord.judicator.daemons.webhook import NAME as WEBHOOK
 from accord.judicator.daemons.webhook import Webhook
+from accord.judicator.extension import JudicatorExtension, Kernel
 from accord.judicator.handlers.cluster import Ask
 from accord.judicator.service import JudicatorService
 from accord.judicator.signing import StoreSigner
@@ -47,14 +48,17 @@ if TYPE_CHECKING:
     from accord.stores.mongodb.client import Client
     from accord.stores.nodes import Entries, RevocationWatcher
 
+APPS: list[Callable[[Settings, Kernel], JudicatorExtension]] = [
+    problems.extend,
+    autoscale.extend,
+]
+
 _LOOK = 2.0
 """Seconds between two looks whether a backup is being restored."""
 _JOINED = 512
 """Connections from the network to a platform of one machine, so that open files are left for its own."""
 _PAUSE = 0.2
 """Seconds between two attempts to reach the cluster's store."""
-
-MakeScaler = Callable[[Pool, Settings], Scaler]
 
 
 class _Trust(NamedTuple):
@@ -83,13 +87,12 @@ class _Base(NamedTuple):
     """None where nodes speak in plain text, or there are no others."""
 
 
-def run(settings: Settings, stop: threading.Event, local: MakeScaler | None = None) -> None:
-    """Run the judicator until ``stop``. ``local`` starts executors here. Raises Unavailable, Invalid."""
+def run(settings: Settings, stop: threading.Event) -> None:
+    """Run the judicator until ``stop``. Raises Unavailable, Invalid."""
     base = _cluster(settings, stop) if settings.node.role else _machine(settings)
     if base is None:
         return
     clock, chosen, trust = SystemClock(), settings.judicator, base.trust
-    scalers = _scalers(settings, local)
     signer = StoreSigner(base.store)
     webhook = Webhook(signer, clock, chosen.webhooks)
     timing = Timing(clock) if chosen.metrics_port else None  # else nobody could read it
@@ -111,8 +114,7 @@ def run(settings: Settings, stop: threading.Event, local: MakeScaler | None = No
         servers=base.servers,
         nodes=trust and trust.nodes,
         handlers={**assimilators(Path(settings.data) / "assimilated"), WEBHOOK: webhook},
-        pools=settings.scaling.pools,
-        scalers=scalers,
+        apps=[partial(extend, settings) for extend in APPS],
     )
     served = timing.service(judicator) if timing else judicator
     security = None
@@ -142,8 +144,7 @@ def run(settings: Settings, stop: threading.Event, local: MakeScaler | None = No
         with readable(samples, chosen.metrics_host, chosen.metrics_port, judicator.authenticate):
             stop.wait()
     finally:
-        for scaler in scalers.values():
-            scaler.close()
+        judicator.extensions.close()
         judicator.stop()  # answers what is held, so that the server can end
         for server in servers:
             server.stop()
@@ -161,23 +162,6 @@ def _make_room(restored: Callable[[], bool], stop: threading.Event) -> None:
                 stop.set()
         except Unavailable:
             continue  # nothing can be restored either
-
-
-def _scalers(settings: Settings, local: MakeScaler | None) -> dict[str, Scaler]:
-    """Return the scaler of each pool. A pool without one is started by somebody else."""
-    found: dict[str, Scaler] = {}
-    for pool in settings.scaling.pools:
-        if pool.scaler == "local" and local:
-            found[pool.name] = local(pool, settings)
-        elif pool.scaler == "kubernetes":
-            from accord.apps.autoscale.scalers.kubernetes import KubernetesScaler
-
-            found[pool.name] = KubernetesScaler(pool)
-        elif pool.scaler == "swarm":
-            from accord.apps.autoscale.scalers.swarm import SwarmScaler
-
-            found[pool.name] = SwarmScaler(pool, SystemIds())
-    return found
 
 
 def _machine(settings: Settings) -> _Base:

@@ -12,17 +12,13 @@ import signal
 import sys
 import threading
 from collections.abc import Callable
-from functools import partial
 from pathlib import Path
 
 from accord import logs
-from accord.apps.autoscale.interface import Scaler
-from accord.apps.autoscale.planner import Pool
 from accord.boot import uwsgi
 from accord.boot.data_dir import Layout
 from accord.boot.process import PARENT
 from accord.boot.signals import Signals
-from accord.clock import SystemClock, SystemIds
 from accord.config import GatewaySettings, Settings, load
 from accord.core.model.errors import AccordError, Unavailable
 
@@ -39,7 +35,7 @@ _FILES = 4
 def serve(argv: list[str]) -> int:
     """Run one service until SIGTERM; returns its exit code."""
     parser = argparse.ArgumentParser(prog="accord serve")
-    parser.add_argument("service", choices=(*SERVICES, "front", "node", "machine"))
+    parser.add_argument("service", choices=(*SERVICES, "front", "node"))
     parser.add_argument("--config", type=Path, required=True)
     chosen = parser.parse_args(argv)
     if chosen.service == "node":
@@ -47,10 +43,6 @@ def serve(argv: list[str]) -> int:
         from accord.cli.errors import guarded
 
         return guarded(lambda: run_node(load(chosen.config, {}, {})))
-    if chosen.service == "machine":
-        from accord.apps.autoscale.scalers import local
-
-        return local.run_machine(load(chosen.config, {}, {}))
     end_with_parent()
     faulthandler.enable()  # Boot keeps what it writes, should a library written in C crash us
     try:
@@ -81,13 +73,6 @@ def end_with_parent() -> None:
     ctypes.CDLL(None, use_errno=True).prctl(_PR_SET_PDEATHSIG, signal.SIGTERM, 0, 0, 0)
     if os.getppid() != int(parent):
         sys.exit(0)
-
-
-def _local(pool: Pool, settings: Settings) -> Scaler:
-    """Executors as processes of this machine, which are Boot's affair."""
-    from accord.apps.autoscale.scalers.local import LocalScaler
-
-    return LocalScaler(pool, settings, SystemClock(), SystemIds())
 
 
 def _allow_files(gateway: GatewaySettings) -> None:
@@ -132,7 +117,7 @@ def _main(service: str) -> Callable[[Settings, threading.Event], None]:
         from accord.entrypoints import judicator
 
         _keep_imported()
-        return partial(judicator.run, local=_local)
+        return judicator.run
     from accord.entrypoints import executor
 
     _keep_imported()

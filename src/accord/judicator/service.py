@@ -29,11 +29,6 @@ from types import MappingProxyType
 from typing import Any
 
 from accord import logs
-from accord.apps.autoscale.controller import Scale
-from accord.apps.autoscale.interface import Scaler
-from accord.apps.autoscale.planner import Pool
-from accord.apps.problems.course_handler import CourseBook
-from accord.apps.problems.handler import Problems, problem_bytes
 from accord.config import JudicatorSettings
 from accord.core.model.errors import NotRegistered
 from accord.core.model.limits import CAPS, Limits
@@ -45,10 +40,11 @@ from accord.judicator.daemons.audits import Audits
 from accord.judicator.daemons.leader import Leader
 from accord.judicator.daemons.periodic import Duties
 from accord.judicator.daemons.transitioner import Expire
+from accord.judicator.extension import Extend, Extensions, Kernel
 from accord.judicator.handlers.batches import BatchService
 from accord.judicator.handlers.cluster import Ask, Members, Statistics
 from accord.judicator.handlers.environments import EnvironmentService
-from accord.judicator.handlers.executors import ExecutorControl, PoolRecords
+from accord.judicator.handlers.executors import ExecutorControl
 from accord.judicator.handlers.live_input import LiveInputs
 from accord.judicator.handlers.task_reader import TaskReader
 from accord.judicator.handlers.tasks import Adding, Tasks
@@ -135,8 +131,8 @@ class JudicatorService(port.Judicator, Connections, _Parts):  # type: ignore[mis
     """``start`` and ``stop`` may each be called twice. Store, blobs and registry belong to the
     caller, who closes them after ``stop``. ``spool`` is a directory for uploads, of this process
     alone; ``address`` is what the registry is told. ``ask`` asks another judicator by its address,
-    within seconds; ``servers`` tells of what is below; ``nodes`` lets others into the cluster. ``scalers``
-    start the executors of ``pools``, by their names; those of a pool without one somebody else starts.
+    within seconds; ``servers`` tells of what is below; ``nodes`` lets others into the cluster. ``apps``
+    build the extensions; see ``extension``.
     """
 
     def __init__(
@@ -159,18 +155,13 @@ class JudicatorService(port.Judicator, Connections, _Parts):  # type: ignore[mis
         ask: Ask | None = None,
         servers: Callable[[], Sequence[Server]] = lambda: (),
         nodes: Nodes | None = None,
-        pools: Sequence[Pool] = (),
-        scalers: Mapping[str, Scaler] = MappingProxyType({}),
+        apps: Sequence[Extend] = (),
     ) -> None:
         self._lock = threading.Lock()
         self._started = self._stopped = False
         me = Member(name=settings.name, address=address)
         self.shared = shared = Shared(
             store, blobs, clock, settings, policy, trust, lambda: self.housekeeping.kick()
-        )
-        shared.storage.besides = lambda: sum(
-            (one.stored() for one in handlers.values() if isinstance(one, Append)),
-            problem_bytes(store),
         )
         auditing = Audits(shared, ids, audits)
         evaluator = Evaluator(store, policy, settings.weakest_isolation, shared.storage.sendable)
@@ -179,16 +170,23 @@ class JudicatorService(port.Judicator, Connections, _Parts):  # type: ignore[mis
             store, blobs, ids, caps, policy, handlers, shared.storage.admit, dependencies
         )
         control = ExecutorControl(shared)
-        scaling = PoolRecords(store, [pool.name for pool in pools])
+        batches = BatchService(shared, ids, adding)
+        kernel = Kernel(shared=shared, ids=ids, batches=batches)
+        self.extensions = extensions = Extensions(extend(kernel) for extend in apps)
+        shared.storage.besides = lambda: sum(
+            (one.stored() for one in handlers.values() if isinstance(one, Append)),
+            extensions.storage_usage(),
+        )
         self.leader = Leader(
             shared,
             registry,
             me,
             adding,
             dependencies,
-            scaling,
             {**handlers, AUDIT: auditing},
-            Scale(shared, control, scaling, pools, scalers) if pools else None,
+            jobs=extensions.leader_jobs,
+            blob_roots=extensions.blob_roots,
+            forecast=extensions.forecast,
         )
         self._uploads = UploadSpool(blobs, clock, spool, settings.upload_space, shared.storage)
         drop_output = DropOutput(store)
@@ -218,31 +216,27 @@ class JudicatorService(port.Judicator, Connections, _Parts):  # type: ignore[mis
         )
 
         reading = TaskReader(shared, signer)
-        batches = BatchService(shared, ids, adding)
-        courses = CourseBook(store, ids)
         statistics = Statistics(shared)
         claims = Claims(shared, evaluator, ids.jitter)
         results = ReportIntake(shared, drop_output.note, caps.output)
         self._take_calls(
-            Tasks(shared, adding, reading, control, scaling, evaluator, dependencies),
+            Tasks(shared, adding, reading, control, extensions.forecast, evaluator, dependencies),
             reading,
             LiveInputs(shared, reading),
             batches,
-            Problems(shared, batches, courses),
-            courses,
+            *extensions.handlers.values(),
             EnvironmentService(shared),
             self._uploads,
             Reporting(shared, claims, results),
             shared.registrations,
             shared.storage,
             control,
-            scaling,
             statistics,
             Members(
                 shared,
                 self.leader.leadership,
                 statistics,
-                courses,
+                extensions.check_token,
                 spool.parent,
                 ask,
                 servers,
@@ -253,8 +247,9 @@ class JudicatorService(port.Judicator, Connections, _Parts):  # type: ignore[mis
     def _take_calls(self, *parts: object) -> None:
         """Have each call of the port done by the part that has it."""
         for name in calls_of(port.Judicator) | calls_of(Connections):
-            (call,) = (getattr(part, name) for part in parts if hasattr(part, name))
-            setattr(self, name, call)
+            for part in parts:
+                if hasattr(part, name):
+                    setattr(self, name, getattr(part, name))
 
     def start(self) -> None:
         """Begin: the feed first, so that no write after this goes unseen."""

@@ -14,6 +14,12 @@ from accord.core.model.task import Task
 from accord.core.scheduling.executor import ExecutorInfo
 from accord.ports.store import Chunk
 
+STREAMS = ("compile_stdout", "compile_stderr", "stdout", "stderr")
+"""The streams of live output."""
+LIVE_INPUT_REPLICA = -1
+"""The replica number under which the store keeps a task's live input. Only comparison runs have negative
+numbers, and a task with live input has no such run."""
+
 
 class Finished(msgspec.Struct, frozen=True, kw_only=True):
     """The end of a replica, as its executor reports it. Repeated until acknowledged."""

@@ -14,6 +14,7 @@ from accord.ports.store import Store
 from accord.stores.mongodb.store import MongoStore
 from accord.stores.sqlite import SqliteStore
 from accord.stores.sqlite.blobs import FileBlobs
+from tests.support.apps import judicator_apps
 from tests.support.clock import FakeClock, FakeIds
 from tests.support.memory.blobs import MemoryBlobs
 from tests.support.memory.registry import MemoryRegistry
@@ -35,6 +36,7 @@ def served(store: Store, blobs: Blobs, clock: FakeClock, spool: Path) -> Iterato
         clock=clock,
         ids=FakeIds(),
         signer=StoreSigner(store),
+        apps=judicator_apps(),
         spool=spool,
     )
     service.start()

@@ -18,11 +18,11 @@ from hypothesis import strategies as st
 from msgspec import msgpack
 from thrift.Thrift import TType
 
+from accord.apps.autoscale.handler import PoolRecords
 from accord.apps.autoscale.planner import Pool, PoolRecord
 from accord.clock import SystemClock, SystemIds
 from accord.core.cluster.join_token import JoinToken
 from accord.core.model.errors import NameTaken
-from accord.judicator.handlers.executors import PoolRecords
 from accord.judicator.service import JudicatorService
 from accord.judicator.signing import StoreSigner
 from accord.ports.judicator import Judicator as Port
@@ -40,6 +40,7 @@ from tests.integration.rpc.apache import (
     generated,
     passed_on,
 )
+from tests.support.apps import judicator_apps
 from tests.support.memory.blobs import MemoryBlobs
 from tests.support.memory.registry import MemoryRegistry
 from tests.support.memory.store import MemoryStore
@@ -97,7 +98,7 @@ def service(tmp_path_factory: pytest.TempPathFactory, authority: Authority) -> I
         nodes=ClusterNodes(
             authority, NodeRecords(KeptEntries(store, clock), authority, clock), clock, 1.0
         ),
-        pools=[LAB],
+        apps=judicator_apps([LAB]),
     )
     real.start()
     yield Refusing(real)

@@ -27,6 +27,7 @@ from accord.rpc.pool import secured
 from accord.rpc.server import SMALL, STRANGERS, RpcServer, Security
 from accord.tls.authority import Authority, serial_of
 from accord.tls.credentials import Credentials, unknown
+from tests.support.apps import judicator_apps
 from tests.support.certified import DAY, Shifted, certified
 from tests.support.clock import FakeClock, FakeIds
 from tests.support.judicator_parts import Machine, a_new
@@ -79,6 +80,7 @@ class Secured:
             clock=clock,
             ids=FakeIds(),
             signer=StoreSigner(self.store),
+            apps=judicator_apps(),
             spool=self.folder / "uploads",
         )
 

@@ -56,6 +56,7 @@ from accord.tls.authority import (
     validity,
 )
 from accord.tls.credentials import Credentials
+from tests.support.apps import judicator_apps
 from tests.support.certified import DAY, Shifted, certified
 from tests.support.etcds import EtcdServer
 from tests.support.memory.blobs import MemoryBlobs
@@ -86,6 +87,7 @@ class Running:
             clock=self.clock,
             ids=SystemIds(),
             signer=StoreSigner(store),
+            apps=judicator_apps(),
             spool=folder / "uploads",
             nodes=ClusterNodes(self.authority, self.roll, self.clock, DAYS, self.members),
         )

@@ -55,7 +55,7 @@ def hers(site) -> dict[str, str]:
     running = site.executor.take()
     site.submit(alice, **document, requires={"tags": [MARK]})  # for which there is no executor
     site.submit(alice, **document, requires={"isolation": "bwrap+poll"})
-    site.judicator.leader.scale_duties.step()
+    site.judicator.leader.extension_loops[0].step()
     site.executor.print(running, 0, MARK.encode())
     site.judicator.housekeeping.step()
     assert site.get(f"/api/v1/tasks/{failed['id']}", token=alice).json["status"] == "failed"

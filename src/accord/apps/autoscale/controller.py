@@ -11,6 +11,7 @@ from functools import partial
 import msgspec
 
 from accord import logs
+from accord.apps.autoscale.handler import PoolRecords
 from accord.apps.autoscale.interface import Scaler
 from accord.apps.autoscale.planner import (
     Plan,
@@ -34,7 +35,7 @@ from accord.core.scheduling.matching import (
 )
 from accord.judicator.context import Shared
 from accord.judicator.daemons.periodic import Patience, Uptime
-from accord.judicator.handlers.executors import ExecutorControl, PoolRecords
+from accord.judicator.handlers.executors import ExecutorControl
 
 WAITS = 0.5
 """Seconds for which a task must have waited: whoever has room takes it sooner."""

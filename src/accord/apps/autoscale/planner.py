@@ -489,14 +489,26 @@ def serves(known: PoolRecord, needs: RequirementClass, weakest: str) -> bool:
     return offer.owner not in needs.owners and not lacks(Executor(info=offer), needs, weakest)
 
 
-def promise(
-    pools: Iterable[PoolRecord], needs: RequirementClass, weakest: str
-) -> PoolRecord | None:
-    """The first pool that is to start an executor for such tasks, whether or not it can at the moment."""
-    for known in pools:
-        if not known.pool.dry_run and known.pool.maximum and serves(known, needs, weakest):
-            return known
-    return None
+def forecast(
+    pools: Iterable[PoolRecord], classes: Collection[RequirementClass], weakest: str
+) -> dict[RequirementClass, str]:
+    """Describe for each class the first pool that is to start an executor, even if it cannot just now."""
+    sentences: dict[RequirementClass, str] = {}
+    for record in pools:
+        if record.pool.maximum and not record.pool.dry_run:
+            for needs in classes:
+                if needs not in sentences and serves(record, needs, weakest):
+                    sentences[needs] = _describe_start(record)
+    return sentences
+
+
+def _describe_start(record: PoolRecord) -> str:
+    name = record.pool.name
+    if record.trouble:
+        return f"Pool {name} cannot start an executor for it: {record.trouble}"
+    if record.fixed == 0:
+        return f"Pool {name} could start an executor for it, but an administrator keeps it at 0."
+    return f"Pool {name} starts an executor for it."
 
 
 # -- who comes back, who goes ------------------------------------------------------------

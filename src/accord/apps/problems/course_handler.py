@@ -54,6 +54,15 @@ class CourseBook:
             )
         )
 
+    def check_token(self, token: Token) -> Token | None:
+        """Refuse a course's token once its user is in no course, and mark any token of a student."""
+        courses = self.courses(token.user).items
+        if token.course and not courses:
+            return None
+        attended = next((course.name for course in courses if token.user in course.people), "")
+        is_student = attended and not token.role.may(Role.ADMIN)
+        return msgspec.structs.replace(token, course=attended) if is_student else token
+
     def change_course(self, name: str, user: str, change: CourseChange) -> Course:
         """See the port."""
         return self._changed(name, UserName(user), lambda course: changed(course, change))

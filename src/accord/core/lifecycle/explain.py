@@ -7,7 +7,6 @@ from collections.abc import Callable, Mapping, Sequence
 
 import msgspec
 
-from accord.apps.autoscale.planner import PoolRecord, promise
 from accord.core.grading.cases import (
     counted,
     decisive,
@@ -68,8 +67,8 @@ class Surroundings(msgspec.Struct, frozen=True, kw_only=True):
     """The part of the executors that its user gets while others wait too."""
     rivals: int = 0
     """Other users whose tasks wait for the same executors, at the same priority."""
-    pools: tuple[PoolRecord, ...] = ()
-    """Pools of executors."""
+    forecasts: Mapping[RequirementClass, str] = {}
+    """See ``Forecast``."""
     phases: Mapping[int, Phase] = {}
     held: str = ""
     """The reason why no tasks of its user are sent, in a sentence; empty where they are."""
@@ -203,18 +202,10 @@ def _kept_from(task: Task, around: Surroundings) -> str:
 
 
 def _sending(task: Task, needs: RequirementClass, around: Surroundings) -> str:
-    """Return who could take it and when its turn comes, or which pool starts somebody who can."""
-    known = promise(around.pools, needs, around.weakest)
-    if known is None or not is_stuck(needs, around):
-        return _taking(task, needs, around)
-    pool = known.pool
-    if known.trouble:
-        return f"Pool {pool.name} cannot start an executor for it: {known.trouble}"
-    if known.fixed == 0:
-        return (
-            f"Pool {pool.name} could start an executor for it, but an administrator keeps it at 0."
-        )
-    return f"Pool {pool.name} starts an executor for it."
+    """Return who could take it and when its turn comes, or that an executor is started for it."""
+    if needs in around.forecasts and is_stuck(needs, around):
+        return around.forecasts[needs]
+    return _taking(task, needs, around)
 
 
 def _taking(task: Task, needs: RequirementClass, around: Surroundings) -> str:

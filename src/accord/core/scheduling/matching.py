@@ -71,6 +71,13 @@ def _spelled(needs: RequirementClass) -> str:
     return json.dumps(msgspec.to_builtins(needs), sort_keys=True, separators=(",", ":"))
 
 
+Forecast = Callable[[Collection[RequirementClass]], Mapping[RequirementClass, str]]
+"""Returns those of the classes for which an executor is to be started, each with a sentence for the user.
+
+Their tasks do not fail as unsendable. One call takes many classes, so that it reads the store once.
+"""
+
+
 def requirement_class(task: Task) -> RequirementClass:
     """Return the class of a task's next replica. It names those who cannot be sent it."""
     wished = task.spec.redundancy.homogeneous

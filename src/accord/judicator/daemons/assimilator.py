@@ -5,8 +5,9 @@ from __future__ import annotations
 import os
 import threading
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from importlib.metadata import entry_points
 from pathlib import Path
 from typing import IO
@@ -14,10 +15,19 @@ from typing import IO
 import msgspec
 
 from accord import logs
+from accord.core.grading.redaction import disclosed
+from accord.core.lifecycle.events import Assimilated, Tick
 from accord.core.model import ids
 from accord.core.model.errors import Invalid
+from accord.core.model.ids import TaskId
+from accord.core.model.task import Task
 from accord.core.model.user import LEAST_FILE
-from accord.ports.assimilator import Assimilator, Ending
+from accord.judicator.daemons.periodic import Patience
+from accord.judicator.handlers.result_export import line_of, read
+from accord.judicator.state.task_updater import Changes
+from accord.ports.assimilator import KEEP, Assimilator, Ending
+from accord.ports.blobs import Blobs
+from accord.ports.store import Store
 
 GROUP = "accord.assimilators"
 
@@ -91,3 +101,79 @@ def assimilators(folder: Path) -> dict[str, Assimilator]:
             extra = {"action": "assimilator_missing", "name_": entry.name, "from": entry.value}
             _log.exception("An assimilator could not be loaded", extra=extra)
     return found
+
+
+READY = 500
+"""Tasks that the store is asked for at once of those whose handler is to be called."""
+PAGES = 20
+"""So often one pass asks for more, where the handlers of all that it got have a pause."""
+
+
+class Assimilate:
+    """Assimilation: calls the handler of a task that has come to its end, at least once (rule A1)."""
+
+    name = "assimilate"
+    every = 0.0
+
+    def __init__(
+        self, store: Store, blobs: Blobs, changes: Changes, handlers: Mapping[str, Assimilator]
+    ) -> None:
+        self._store = store
+        self._changes = changes
+        self._handlers = handlers
+        self._blobs = blobs
+        self._patience: Patience[TaskId] = Patience()
+        """Of tasks whose handler raised."""
+        self._after: TaskId | None = None
+        """The last task of the present round, so that failing handlers keep no others waiting."""
+
+    def run(self, now: float) -> int:
+        """Assimilate a batch of tasks that are ready for it; how many."""
+        for _ in range(PAGES):
+            ready = self._store.to_assimilate(READY, self._after)
+            self._after = ready[-1].id if len(ready) == READY else None
+            due = [task for task in ready if not self._patience.rests(task.id, now)]
+            if due:
+                return self._assimilate(due, now)
+            if self._after is None:
+                break
+        return 0
+
+    def _assimilate(self, due: Sequence[Task], now: float) -> int:
+        called = [task for task in due if self._handled(task, now)]
+        # Every decision of Changes ends by assimilating what is kept; a Tick adds nothing else.
+        events = {t.id: (Tick() if _kept(t) else Assimilated(),) for t in called}
+        changed = self._changes.many_of(called, events)
+        return sum(c.task is not None for c in changed.values())
+
+    def _handled(self, task: Task, now: float) -> bool:
+        """Call the handler; whether it returned."""
+        if _kept(task):
+            return True
+        call = partial(self._call, task)
+        return self._patience.attempt(task.id, now, call, partial(_complain, task)) > 0
+
+    def _call(self, task: Task) -> int:
+        wish = task.spec.assimilate
+        handler = self._handlers.get(wish.handler)
+        if handler is None:
+            raise LookupError(f"There is no assimilator {wish.handler!r} in this judicator.")
+        handler.assimilate(
+            Ending(
+                token=task.id,
+                task=disclosed(task),
+                options=wish.options,
+                result=line_of(task, self._blobs),
+                read=partial(read, blobs=self._blobs),
+            )
+        )
+        return 1
+
+
+def _complain(task: Task, error: Exception, pause: float) -> None:
+    extra = {"action": "assimilation_failed", "task": task.id, "pause": pause}
+    _log.warning("An assimilator raised and is called again", extra=extra, exc_info=error)
+
+
+def _kept(task: Task) -> bool:
+    return task.spec.assimilate.handler == KEEP

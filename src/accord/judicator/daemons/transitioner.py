@@ -7,7 +7,6 @@ from collections.abc import Sequence
 import msgspec
 
 from accord import logs
-from accord.apps.autoscale.planner import promise
 from accord.core.lifecycle.events import Event, Lost, Tick, Unsendable
 from accord.core.lifecycle.transitioner import leaves_at
 from accord.core.model.errors import AccordError, NotRegistered
@@ -15,10 +14,9 @@ from accord.core.model.ids import ExecutorName, TaskId
 from accord.core.model.replica import JudgingState, ReplicaState
 from accord.core.model.task import Task
 from accord.core.scheduling.executor import Executor, ExecutorState, Lease, lost
-from accord.core.scheduling.matching import Queue, satisfies, waits_since
+from accord.core.scheduling.matching import Forecast, Queue, satisfies, waits_since
 from accord.judicator.context import Shared
 from accord.judicator.daemons.periodic import Uptime
-from accord.judicator.handlers.executors import PoolRecords
 from accord.judicator.state.dependencies import Dependencies
 
 PORTION = 500
@@ -192,14 +190,14 @@ class FailUnsendable:
 
     An executor counts as able while it is not lost, and, lost, for that long after its last
     report, or after an outage of the judicators: a task must not fail because the only machine for it
-    is being restarted, nor because everything was off over night. Nor while a pool is to start one.
+    is being restarted, nor because everything was off over night. Nor while an app is to start one.
     """
 
     name = "unsendable"
     every = 10.0
 
-    def __init__(self, shared: Shared, scaling: PoolRecords) -> None:
-        self._scaling = scaling
+    def __init__(self, shared: Shared, forecast: Forecast) -> None:
+        self._forecast = forecast
         self._store = shared.store
         self._changes = shared.changes
         self._executors = shared.executors
@@ -219,8 +217,8 @@ class FailUnsendable:
             if orphaned:
                 able = [executor for executor in read() if just_up or _counts(executor, before)]
                 orphaned = [key for key in orphaned if not self._anyone(able, key)]
-        pools = self._scaling.pools().all if orphaned else ()
-        orphaned = [k for k in orphaned if not promise(pools, Queue.parse(k).needs, self._weakest)]
+        expected = self._forecast({Queue.parse(key).needs for key in orphaned}) if orphaned else {}
+        orphaned = [key for key in orphaned if Queue.parse(key).needs not in expected]
         old = self._waiting_since(orphaned, before) if orphaned else []
         changed = self._changes.many_of(old, {task.id: (_event(task),) for task in old})
         return sum(c.task is not None and not c.refused for c in changed.values())

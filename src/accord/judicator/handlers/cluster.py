@@ -13,17 +13,16 @@ from typing import Any, cast
 import msgspec
 
 from accord import __version__
-from accord.apps.problems.course_handler import CourseBook
 from accord.clock import ask_all
 from accord.core.model import ids
 from accord.core.model.errors import AccordError, NotFound
 from accord.core.model.ids import ExecutorName, TokenId
-from accord.core.model.user import Accounts, Role, Token, User
+from accord.core.model.user import Accounts, Token, User
 from accord.core.scheduling.activity import Activity
 from accord.core.scheduling.executor import Executor
 from accord.core.scheduling.matching import Queue, takes_work
 from accord.judicator.context import Shared
-from accord.judicator.daemons.leader import Leadership
+from accord.judicator.state.election import Leadership
 from accord.metrics.catalog import gathered
 from accord.ports.judicator import Figures, Judicator, Pong, Server
 from accord.ports.nodes import Admission, Application, Nodes
@@ -53,7 +52,7 @@ class Members:
         shared: Shared,
         leadership: Leadership,
         statistics: Statistics,
-        courses: CourseBook,
+        check_token: Callable[[Token], Token | None],
         folder: Path,
         ask: Ask | None,
         servers: Callable[[], Sequence[Server]],
@@ -65,7 +64,7 @@ class Members:
         self._registry = leadership.registry
         self._leadership = leadership
         self._statistics = statistics
-        self._courses = courses
+        self._check_token = check_token
         self._me = leadership.member
         self._folder = folder
         self._ask = ask
@@ -174,12 +173,7 @@ class Members:
         token = self._store.token_by_hash(hash_)
         if token is None or not token.alive(self._store.now()):
             return None
-        found = self._courses.courses(token.user).items
-        if token.course and not found:
-            return None
-        learns = next((one.name for one in found if token.user in one.people), "")
-        is_student = learns and not token.role.may(Role.ADMIN)
-        return msgspec.structs.replace(token, course=learns) if is_student else token
+        return self._check_token(token)
 
     def put_token(self, token: Token) -> None:
         ids.name(token.user, "user")

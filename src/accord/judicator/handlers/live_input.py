@@ -14,11 +14,9 @@ from accord.core.model.ids import TaskId
 from accord.core.model.serialization import finite
 from accord.judicator.context import Shared
 from accord.judicator.handlers.task_reader import GLANCE, LONGEST_WAIT, PIECE, TaskReader
-from accord.ports.reports import LiveInput
+from accord.ports.reports import LIVE_INPUT_REPLICA, LiveInput
 from accord.ports.store import Chunk
 
-NUMBER = -1
-"""The number that the store has it by. Only judging runs have such, and these tasks are not judged."""
 MOST = 1 << 20
 """Bytes that one task takes."""
 _DATA, _END = "stdin", "end"
@@ -46,7 +44,7 @@ class LiveInputs:
         if status_of(task).done:
             raise AlreadyDone("The task is done, so its program reads no more input.", id=id_)
         with self._writing:
-            sizes = self._store.output_sizes(id_, NUMBER)
+            sizes = self._store.output_sizes(id_, LIVE_INPUT_REPLICA)
             there = sizes.get(_DATA, 0)
             begin = there if offset < 0 else offset
             end = begin + len(data)
@@ -65,8 +63,8 @@ class LiveInputs:
             while True:
                 done = status_of(self._reading.task(id_)).done
                 # The end is looked for first: what was sent before it is there then.
-                ended = done or bool(self._store.output(id_, NUMBER, _END, 0, 1))
-                data = self._store.output(id_, NUMBER, _DATA, offset, PIECE)
+                ended = done or bool(self._store.output(id_, LIVE_INPUT_REPLICA, _END, 0, 1))
+                data = self._store.output(id_, LIVE_INPUT_REPLICA, _DATA, offset, PIECE)
                 # Another judicator may have taken the input, and the store sends no news of it.
                 if data or ended or not watch.wait(GLANCE):
                     return LiveInput(data=data, ended=ended and not data)
@@ -87,4 +85,4 @@ def _check_place(begin: int, end: int, there: int, *, ended: bool) -> None:
 
 
 def _chunk(id_: TaskId, stream: str, offset: int, data: bytes) -> Chunk:
-    return Chunk(task=id_, number=NUMBER, stream=stream, offset=offset, data=data)
+    return Chunk(task=id_, number=LIVE_INPUT_REPLICA, stream=stream, offset=offset, data=data)

@@ -20,6 +20,7 @@ from accord.judicator.context import Shared
 from accord.judicator.state.task_updater import streams
 from accord.ports.judicator import News, TaskView
 from accord.ports.nodes import Signer
+from accord.ports.reports import STREAMS
 from accord.ports.store import Chunk
 
 LONGEST_WAIT = 60.0
@@ -28,7 +29,6 @@ GLANCE = 0.5
 """Seconds between two looks at live output that comes in at another judicator."""
 PIECE = 64 * 1024
 """Bytes of one stream in one News at most."""
-STREAMS = ("compile_stdout", "compile_stderr", "stdout", "stderr")
 
 
 class Cursor(msgspec.Struct, frozen=True, kw_only=True):

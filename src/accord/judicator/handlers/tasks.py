@@ -29,9 +29,9 @@ from accord.core.model.result import Content
 from accord.core.model.spec import Assimilation, contents_in
 from accord.core.model.task import NewTask, Scalar, Task
 from accord.core.scheduling.activity import Backlog, Waiting
-from accord.core.scheduling.matching import Queue
+from accord.core.scheduling.matching import Forecast, Queue, judging_class, requirement_class
 from accord.judicator.context import Shared
-from accord.judicator.handlers.executors import ExecutorControl, PoolRecords
+from accord.judicator.handlers.executors import ExecutorControl
 from accord.judicator.handlers.task_reader import TaskReader
 from accord.judicator.scheduler.evaluator import Evaluator
 from accord.judicator.state.dependencies import Dependencies
@@ -211,7 +211,7 @@ class Tasks:
         adding: Adding,
         reading: TaskReader,
         control: ExecutorControl,
-        scaling: PoolRecords,
+        forecast: Forecast,
         evaluator: Evaluator,
         dependencies: Dependencies,
     ) -> None:
@@ -225,7 +225,7 @@ class Tasks:
         self._adding = adding
         self._reading = reading
         self._control = control
-        self._scaling = scaling
+        self._forecast = forecast
         self._evaluator = evaluator
 
     def add(self, new: Sequence[NewTask]) -> list[Task]:
@@ -297,7 +297,7 @@ class Tasks:
             position=place.position,
             share=place.share,
             rivals=place.rivals,
-            pools=self._scaling.pools().all,
+            forecasts=self._forecast({requirement_class(view.task), judging_class(view.task)}),
             phases=view.phases,
             held=self._storage.held(view.task.user),
             policy=self._policy,
@@ -306,15 +306,15 @@ class Tasks:
         return explain(view.task, around)
 
     def backlog(self) -> Backlog:
+        firsts = self._store.queues()
+        classes = {queue.class_: queue.needs for queue in map(Queue.parse, firsts)}
         around = Surroundings(
             now=self._store.now(),
             executors=tuple(self._control.executors()),
             weakest=self._weakest,
-            pools=self._scaling.pools().all,
+            forecasts=self._forecast(classes.values()),
             policy=self._policy,
         )
-        firsts = self._store.queues()
-        classes = {queue.class_: queue.needs for queue in map(Queue.parse, firsts)}
         fits = {class_: not is_stuck(needs, around) for class_, needs in classes.items()}
         found: dict[tuple[UserName, str], Waiting] = {}
         for key in sorted(firsts, key=lambda key: fits[Queue.parse(key).class_])[:MOST_GROUPS]:

@@ -42,13 +42,13 @@ from accord.core.model.task import Task
 from accord.core.scheduling.executor import Executor
 from accord.core.scheduling.matching import Room, room_of, takes_work
 from accord.judicator.context import Shared
-from accord.judicator.handlers import live_input
-from accord.judicator.handlers.task_reader import STREAMS
 from accord.judicator.scheduler.claims import ASSIGN_BYTES, Claims, Grant, assignment
 from accord.judicator.state.executor_sessions import Key, Reporter
 from accord.judicator.state.long_poll import Poll
 from accord.judicator.state.task_updater import RESULT, result_bytes, task_bytes
 from accord.ports.reports import (
+    LIVE_INPUT_REPLICA,
+    STREAMS,
     Assignment,
     Finished,
     Held,
@@ -305,7 +305,7 @@ class ReportIntake:
                 extra = {"action": "report_refused", "task": id_, "executor": executor, "why": why}
                 _log.info("The end of a replica was not taken", extra=extra)
             if outcome.task and outcome.task.spec.live_input and _unwanted(outcome.task):
-                self._ended(id_, live_input.NUMBER, now)
+                self._ended(id_, LIVE_INPUT_REPLICA, now)
         return [finished for finished in complete if finished.task in changed]
 
     def _event(self, executor: ExecutorName, finished: Finished) -> Event:

@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
+from accord.apps.autoscale.handler import PoolRecords
 from accord.apps.autoscale.planner import Pool, PoolRecord, RemovalPhase, ScalingDecision
 from accord.core.model.ids import ExecutorName
 from accord.core.model.user import Role
-from accord.judicator.handlers.executors import PoolRecords
 from tests.support.site import Site, a_site
 
 LAB = PoolRecord(
@@ -44,7 +44,7 @@ def guarded(tmp_path: Path) -> Iterator[Site]:
 
 
 def a_pool(site: Site) -> Site:
-    site.judicator.leader.scale_duties.stop()
+    site.judicator.leader.extension_loops[0].stop()
     there = site.judicator.pools().get("lab")
     assert PoolRecords(site.store, ["lab"]).put(LAB, there)
     return site

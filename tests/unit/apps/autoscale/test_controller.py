@@ -10,12 +10,12 @@ from typing import Any
 import pytest
 
 from accord.apps.autoscale.controller import QUEUES
+from accord.apps.autoscale.handler import PoolRecords
 from accord.apps.autoscale.planner import Pool, PoolRecord, ScalingDecision
 from accord.core.model.errors import Invalid, NotFound, Unavailable
 from accord.core.model.ids import ExecutorName
 from accord.core.model.spec import Redundancy, Requires
 from accord.core.scheduling.executor import ExecutorState
-from accord.judicator.handlers.executors import PoolRecords
 from accord.ports.reports import Assignment
 from tests.support.judicator_parts import Machine
 from tests.support.judicator_world import World

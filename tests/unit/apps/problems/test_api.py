@@ -16,7 +16,7 @@ from accord.core.model.ids import UserName
 from accord.core.model.result import EMPTY, CaseResult, ErrorClass, Failure, StepResult, Verdict
 from accord.core.model.user import Role
 from accord.gateway.http.parsing import LINES
-from accord.judicator.daemons.purge import SweepBlobs
+from accord.judicator.daemons.file_deleter import SweepBlobs
 from accord.stores import backup
 from tests.support.certified import Shifted
 from tests.support.memory import MemoryBlobs, MemoryStore
@@ -236,7 +236,9 @@ def test_the_tests_of_a_problem_stay_as_long_as_it_does_also_in_a_backup(
     put(guarded, people["tina"])
     packs = [guarded.judicator.problem("sum", n, "").tests.pack.digest for n in (1, 2)]
     store, blobs = guarded.store, guarded.judicator.shared.blobs
-    sweep = SweepBlobs(store, blobs, SystemClock(), grace=1.0)
+    sweep = SweepBlobs(
+        store, blobs, SystemClock(), grace=1.0, roots=guarded.judicator.extensions.blob_roots
+    )
     sweep.run(store.now() + 9)
     assert {*packs} <= {*blobs.digests()}
     assert store.kept_below("problem")

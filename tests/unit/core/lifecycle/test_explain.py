@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-from functools import partial
 from typing import Any
 
 import msgspec
 import pytest
 
-from accord.apps.autoscale.planner import Pool, PoolRecord
 from accord.core.lifecycle.explain import Surroundings, explain
 from accord.core.lifecycle.status import Status, status_of
 from accord.core.model.ids import ExecutorName
@@ -18,6 +16,7 @@ from accord.core.model.result import Finding, Raised, Verdict
 from accord.core.model.spec import Requires
 from accord.core.model.task import ErrorMask, Task
 from accord.core.scheduling.executor import ExecutorState, Isolation, Standing
+from accord.core.scheduling.matching import requirement_class
 from tests.support.builders import (
     NOW,
     a_compile_step,
@@ -57,14 +56,13 @@ def test_a_task_that_waits_tells_how_many_match_and_its_place() -> None:
 
 
 def test_a_task_that_waits_for_a_pool_is_not_said_to_need_a_person() -> None:
-    lab = PoolRecord(pool=Pool(name="lab"))
-    told_of = partial(told, a_task(spec=a_spec(language="cpp")), executors=())
-    assert told_of(pools=(lab,)) == "Waiting for an executor. Pool lab starts an executor for it."
-    failing = msgspec.structs.replace(lab, trouble="The quota is used up.")
-    assert "cannot start an executor for it: The quota is used up." in told_of(pools=(failing,))
-    assert "keeps it at 0" in told_of(pools=(msgspec.structs.replace(lab, fixed=0),))
-    learnt = msgspec.structs.replace(lab, offer=an_executor("lab-1", languages={}).info)
-    assert "Start one" in told_of(pools=(learnt,))
+    task = a_task(spec=a_spec(language="cpp"))
+    forecasts = {requirement_class(task): "Pool lab starts an executor for it."}
+    assert told(task, executors=(), forecasts=forecasts) == (
+        "Waiting for an executor. Pool lab starts an executor for it."
+    )
+    assert "It is the next in the queue." in told(task, forecasts=forecasts)
+    assert "Start one" in told(task, executors=())
 
 
 def test_a_task_that_waits_tells_which_executors_are_kept_from_its_class() -> None:

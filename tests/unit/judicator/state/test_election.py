@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from accord.core.model.errors import Unavailable
-from accord.judicator.daemons.leader import Leadership
+from accord.judicator.state.election import Leadership
 from accord.ports.registry import Member
 from tests.support.clock import FakeClock
 from tests.support.memory.registry import MemoryRegistry

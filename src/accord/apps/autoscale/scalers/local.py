@@ -98,7 +98,7 @@ class LocalScaler:
         layout.make()
         config = layout.data / "machine.json"
         config.write_text(dump(self._settings_of(layout)), encoding="utf-8")
-        argv = [sys.executable, "-m", "accord", "serve", "machine", "--config", str(config)]
+        argv = [sys.executable, "-m", __name__, str(config)]
         child = services.in_background(argv, layout.data, layout.logs / "boot.out")
         self._children.append(child)
         identity = pidfile.identify(child.pid)
@@ -212,3 +212,7 @@ def _end_with(platform: pidfile.Identity, end: Callable[[], None]) -> None:
     while not pidfile.wait_gone(platform, _LONG):
         pass
     end()
+
+
+if __name__ == "__main__":  # the Boot of one executor, started by ``LocalScaler``
+    sys.exit(run_machine(load(Path(sys.argv[1]), {}, {})))

@@ -1,0 +1,58 @@
+"""What autoscaling adds to the judicator."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from functools import partial
+
+from accord.apps.autoscale.controller import Scale
+from accord.apps.autoscale.handler import PoolRecords
+from accord.apps.autoscale.interface import Scaler
+from accord.clock import SystemClock, SystemIds
+from accord.config import Pool, Settings
+from accord.judicator.extension import JudicatorExtension, Kernel
+from accord.judicator.handlers.executors import ExecutorControl
+
+
+def extend(settings: Settings, kernel: Kernel) -> JudicatorExtension:
+    """Build the extension for the configured pools. Raises Invalid if a scaler is misconfigured."""
+    pools = settings.scaling.pools
+    scalers = {pool.name: scaler for pool in pools if (scaler := _create_scaler(pool, settings))}
+    return extend_with_scalers(pools, scalers, kernel)
+
+
+def extend_with_scalers(
+    pools: Sequence[Pool], scalers: Mapping[str, Scaler], kernel: Kernel
+) -> JudicatorExtension:
+    """Build the extension. ``scalers`` is keyed by pool name; another program scales a pool without one."""
+    shared = kernel.shared
+    records = PoolRecords(shared.store, [pool.name for pool in pools])
+    scale = Scale(shared, ExecutorControl(shared), records, pools, scalers)
+
+    def close() -> None:
+        for scaler in scalers.values():
+            scaler.close()
+
+    return JudicatorExtension(
+        handlers={PoolRecords: records},
+        leader_jobs=[scale] if pools else [],
+        forecast=partial(records.forecast, weakest=shared.settings.weakest_isolation),
+        close=close,
+    )
+
+
+def _create_scaler(pool: Pool, settings: Settings) -> Scaler | None:
+    """Import only the scaler in use: the clients of Kubernetes and Docker are optional dependencies."""
+    if pool.scaler == "local":
+        from accord.apps.autoscale.scalers.local import LocalScaler
+
+        return LocalScaler(pool, settings, SystemClock(), SystemIds())
+    if pool.scaler == "kubernetes":
+        from accord.apps.autoscale.scalers.kubernetes import KubernetesScaler
+
+        return KubernetesScaler(pool)
+    if pool.scaler == "swarm":
+        from accord.apps.autoscale.scalers.swarm import SwarmScaler
+
+        return SwarmScaler(pool, SystemIds())
+    return None
