@@ -41,11 +41,13 @@ from accord.judicator.daemons.leader import Leader
 from accord.judicator.daemons.periodic import Duties
 from accord.judicator.daemons.transitioner import Expire
 from accord.judicator.extension import Extend, Extensions, Kernel
+from accord.judicator.handlers.accounts import AccountHandler
 from accord.judicator.handlers.batches import BatchService
-from accord.judicator.handlers.cluster import Ask, Members, Statistics
+from accord.judicator.handlers.cluster import Ask, Members
 from accord.judicator.handlers.environments import EnvironmentService
 from accord.judicator.handlers.executors import ExecutorControl
 from accord.judicator.handlers.live_input import LiveInputs
+from accord.judicator.handlers.statistics import Statistics
 from accord.judicator.handlers.task_reader import TaskReader
 from accord.judicator.handlers.tasks import Adding, Tasks
 from accord.judicator.scheduler.claims import Claims
@@ -232,11 +234,11 @@ class JudicatorService(port.Judicator, Connections, _Parts):  # type: ignore[mis
             shared.storage,
             control,
             statistics,
+            AccountHandler(store, extensions.check_token),
             Members(
                 shared,
                 self.leader.leadership,
                 statistics,
-                extensions.check_token,
                 spool.parent,
                 ask,
                 servers,

@@ -1,11 +1,9 @@
-"""The members of the cluster, their certificates, the tokens of users, and the figures of the whole."""
+"""The status of the judicators and the servers below them, and the certificates of nodes."""
 
 from __future__ import annotations
 
 import math
 import shutil
-import threading
-from collections import Counter
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any, cast
@@ -14,17 +12,12 @@ import msgspec
 
 from accord import __version__
 from accord.clock import ask_all
-from accord.core.model import ids
 from accord.core.model.errors import AccordError, NotFound
-from accord.core.model.ids import ExecutorName, TokenId
-from accord.core.model.user import Accounts, Token, User
 from accord.core.scheduling.activity import Activity
-from accord.core.scheduling.executor import Executor
-from accord.core.scheduling.matching import Queue, takes_work
 from accord.judicator.context import Shared
+from accord.judicator.handlers.statistics import Statistics
 from accord.judicator.state.election import Leadership
-from accord.metrics.catalog import gathered
-from accord.ports.judicator import Figures, Judicator, Pong, Server
+from accord.ports.judicator import Judicator, Pong, Server
 from accord.ports.nodes import Admission, Application, Nodes
 from accord.ports.registry import Member
 
@@ -34,14 +27,6 @@ PATIENCE = 2.0
 """Seconds for the answer of another judicator."""
 REGISTERED = 1.0
 """Seconds for which the list of judicators is told as it was last read."""
-FRESH = 5.0
-"""Seconds for which the numbers are told again: several may watch."""
-NAMED = 20
-"""Stalled executors that are named."""
-SPARING = 50.0
-"""For so many times the seconds that counting took: queues may be long."""
-QUEUES = 500
-"""Queues that are counted; see ``evaluator.Queue``."""
 
 
 class Members:
@@ -52,7 +37,6 @@ class Members:
         shared: Shared,
         leadership: Leadership,
         statistics: Statistics,
-        check_token: Callable[[Token], Token | None],
         folder: Path,
         ask: Ask | None,
         servers: Callable[[], Sequence[Server]],
@@ -64,7 +48,6 @@ class Members:
         self._registry = leadership.registry
         self._leadership = leadership
         self._statistics = statistics
-        self._check_token = check_token
         self._me = leadership.member
         self._folder = folder
         self._ask = ask
@@ -168,84 +151,3 @@ class Members:
                 "The nodes of this platform have no certificates. Only clusters have them."
             )
         return self._nodes
-
-    def authenticate(self, hash_: str) -> Token | None:
-        token = self._store.token_by_hash(hash_)
-        if token is None or not token.alive(self._store.now()):
-            return None
-        return self._check_token(token)
-
-    def put_token(self, token: Token) -> None:
-        ids.name(token.user, "user")
-        ids.digest(token.hash)
-        self._store.put_token(token, User(name=token.user, created=self._store.now()))
-
-    def tokens(self) -> list[Token]:
-        return self._store.tokens()
-
-    def accounts(self, text: str, limit: int) -> Accounts:
-        found = [one for one in self._store.users() if text.lower() in one.name.lower()]
-        names, now = {one.name for one in found[:limit]}, self._store.now()
-        alive = (one for one in self._store.tokens() if one.user in names and one.alive(now))
-        return Accounts(
-            users=tuple(found[:limit]),
-            tokens=tuple(msgspec.structs.replace(one, hash="") for one in alive),
-            more=len(found) > limit,
-        )
-
-    def set_quotas(self, user: User) -> None:
-        ids.name(user.name, "user")
-        known = (one.created for one in self._store.users() if one.name == user.name)
-        user.check()
-        self._store.put_user(msgspec.structs.replace(user, created=next(known, self._store.now())))
-
-    def revoke_token(self, id_: TokenId) -> None:
-        token = self._store.token_by_id(id_)
-        if token is None:
-            raise NotFound("There is no such token. List the users again.")
-        if token.revoked is None:
-            self.put_token(msgspec.structs.replace(token, revoked=self._store.now()))
-
-
-class Statistics:
-    """The whole in numbers."""
-
-    def __init__(self, shared: Shared) -> None:
-        self._store = shared.store
-        self._executors = shared.executors
-        self._clock = shared.clock
-        self._lock = threading.Lock()
-        self._known = Figures()
-        self._until = -math.inf
-
-    def figures(self) -> Figures:
-        """As of a few seconds ago."""
-        with self._lock:  # who comes meanwhile has the same answer
-            began = self._clock.monotonic()
-            if began >= self._until:
-                self._known = self._counted()
-                now = self._clock.monotonic()
-                self._until = now + max(FRESH, SPARING * (now - began))
-            return self._known
-
-    def _counted(self) -> Figures:
-        known = self._executors.all()
-        return Figures(
-            tasks={status.value: number for status, number in self._store.counts().items()},
-            waiting=self._waiting(),
-            executors={s.value: number for s, number in Counter(e.state for e in known).items()},
-            slots=sum(e.info.slots for e in known if takes_work(e)),
-            stalled=sum(map(_is_stalled, known)),
-        )
-
-    def _waiting(self) -> dict[str, int]:
-        keys = list(self._store.queues())[:QUEUES]
-        return gathered((Queue.parse(key).needs, self._store.queued(key)) for key in keys)
-
-    def stalled(self) -> tuple[ExecutorName, ...]:
-        """The first of those that are idle while work that they could do waits."""
-        return tuple(e.name for e in self._executors.all() if _is_stalled(e))[:NAMED]
-
-
-def _is_stalled(executor: Executor) -> bool:
-    return executor.stalled_since > 0
