@@ -19,21 +19,21 @@ from pathlib import Path
 from typing import Annotated, Any
 
 import msgspec
-from accord.cli.failure import CliError, guarded
-from accord.cli.platform import Platform, free_ports, private_platform
-from accord.cli.pushing import pushed
-from accord.cli.run import score
-from accord.cli.target import load_settings, tell
-from accord.cli.tasks import agreement
-from accord.core.limits import amount
 from typer import Argument, Exit, Option, Typer
 
+from accord.apps.problems.push import pushed
 from accord.boot.signals import Signals
 from accord.boot.uwsgi import is_free
+from accord.cli.admin.launcher import Platform, free_ports, private_platform
+from accord.cli.connection import load_settings, tell
+from accord.cli.errors import CliError, guarded
 from accord.cli.options import Data
 from accord.cli.output import duration, print_table
+from accord.cli.user.run import score
+from accord.cli.user.tasks import agreement
 from accord.client import Batch, Client, Task, read_package, spec
 from accord.clock import SystemClock
+from accord.core.model.limits import amount
 
 
 class Expect(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
