@@ -582,10 +582,10 @@ def test_folders_that_are_shut_while_they_are_counted_are_counted_again(tmp_path
     disk = disk_usage.CountedDisk(os.getpid(), MIB, in_memory=False)
     below, shut = disk_usage._below, [PermissionError()] * 3
 
-    def racing(folder, depth):
+    def racing(folder, depth, *, unlock):
         if shut:
             raise shut.pop()
-        yield from below(folder, depth)
+        yield from below(folder, depth, unlock=unlock)
 
     monkeypatch.setattr(disk_usage, "_below", racing)
     try:

@@ -1029,12 +1029,7 @@ def a_work_directory_is_made_again_exactly_in_another_box(sandbox: Sandbox) -> N
 
 @promise
 def what_a_program_has_made_unreadable_is_made_again_too(sandbox: Sandbox) -> None:
-    # A known flaw (docs/critiques.md): without namespaces, the count of files opens shut folders for a
-    # moment, and now and then a program looks just then.
-    for _ in range(3 if sandbox.isolation().level in ("landlock", "none") else 0):
-        with contextlib.suppress(AssertionError):
-            return _made_again(sandbox, _UNREADABLE, 5)
-    return _made_again(sandbox, _UNREADABLE, 5)
+    _made_again(sandbox, _UNREADABLE, 5)
 
 
 def _made_again(sandbox: Sandbox, script: str, count: int) -> None:

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import msgspec
 
-from accord.sandbox.accounting.procfs import descendants
+from accord.sandbox.accounting.procfs import descendants, pause_descendants
 
 INODE = 1024
 """Bytes that a file takes besides its content: of kernel memory, where it is in a tmpfs."""
@@ -70,7 +70,14 @@ class CountedDisk(Disk):
     def look(self, roots: Sequence[int], *, fresh: bool) -> Sequence[DiskUsage]:
         began = time.monotonic()  # noqa: TID251 - of the effort, not of what is measured
         if fresh or began >= self._next or not self._last:
-            first, *others = (_counted(root, self._most) for root in roots)
+            try:
+                first, *others = (_walked(root, self._most, unlock=False) for root in roots)
+            except PermissionError:
+                # A program with our uid has made a folder unreadable. Reading it takes a change of its
+                # mode, which a running program could see, or overwrite with a change of its own.
+                with pause_descendants(self._init):
+                    began = time.monotonic()  # noqa: TID251 - stalling must not delay the next count
+                    first, *others = (_counted(root, self._most) for root in roots)
             hidden = sum(_nameless(self._init, os.fstat(roots[0]).st_dev).values())
             self._last = [DiskUsage(first.used + hidden, first.files, first.full), *others]
             now = time.monotonic()  # noqa: TID251
@@ -82,20 +89,20 @@ class CountedDisk(Disk):
 
 
 def _counted(root: int, most: int) -> DiskUsage:
-    """Count everything below a folder, up to where it is too much. No link is followed."""
+    """Count everything below a folder, unreadable folders too, up to ``most`` bytes. No link is followed."""
     for _ in range(_TRIES):
         try:
-            return _walked(root, most)
-        except PermissionError:  # the program has shut a folder under our eyes: now we open it
+            return _walked(root, most, unlock=True)
+        except PermissionError:  # a hostile program can resume itself and change modes meanwhile
             continue
     return DiskUsage(most + 1, 0, full=True)
 
 
-def _walked(root: int, most: int) -> DiskUsage:
+def _walked(root: int, most: int, *, unlock: bool) -> DiskUsage:
     sizes: dict[int, int] = {}
     used = 0
     try:
-        for about in _below(root, _DEEPEST):
+        for about in _below(root, _DEEPEST, unlock=unlock):
             size = about.st_blocks * _BLOCK
             used += size - sizes.get(about.st_ino, 0)
             sizes[about.st_ino] = size
@@ -106,17 +113,18 @@ def _walked(root: int, most: int) -> DiskUsage:
     return DiskUsage(used, len(sizes))
 
 
-def _below(folder: int, depth: int) -> Iterator[os.stat_result]:
+def _below(folder: int, depth: int, *, unlock: bool) -> Iterator[os.stat_result]:
+    """Yield all entries below a folder. Without ``unlock`` an unreadable one raises PermissionError."""
     if depth == 0:
         raise RecursionError
-    with _readable(folder), os.scandir(folder) as entries:
+    with _readable(folder) if unlock else contextlib.nullcontext(), os.scandir(folder) as entries:
         for entry in entries:
             try:
                 about = entry.stat(follow_symlinks=False)
                 yield about
                 if stat.S_ISDIR(about.st_mode):
-                    with _entered(folder, entry.name) as below:
-                        yield from _below(below, depth - 1)
+                    with _entered(folder, entry.name, unlock=unlock) as below:
+                        yield from _below(below, depth - 1, unlock=unlock)
             except (FileNotFoundError, NotADirectoryError, ValueError):
                 continue  # the program has removed it, or put a link in its place
 
@@ -136,11 +144,13 @@ def _readable(folder: int) -> Iterator[None]:
 
 
 @contextlib.contextmanager
-def _entered(above: int, name: str) -> Iterator[int]:
-    """Yield a descriptor of a folder, also where its mode shuts it."""
+def _entered(above: int, name: str, *, unlock: bool) -> Iterator[int]:
+    """Yield a descriptor of a folder; with ``unlock`` also where its mode forbids that."""
     try:
         folder = os.open(name, _OPEN, dir_fd=above)
     except PermissionError:
+        if not unlock:
+            raise
         # looked at only now: the program may have shut it after it was listed, and shut it stays
         mode = stat.S_IMODE(os.stat(name, dir_fd=above, follow_symlinks=False).st_mode)
         os.chmod(name, _LOOK, dir_fd=above, follow_symlinks=False)

@@ -5,9 +5,12 @@ Memory is the sum of what processes hold, but for files; beyond the limit, what 
 
 from __future__ import annotations
 
+import contextlib
 import math
 import os
+import signal
 import threading
+import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple
@@ -17,6 +20,10 @@ from accord.sandbox.accounting.base import Account, Meter, UsageSample, UsageTot
 
 _TICKS = os.sysconf("SC_CLK_TCK")
 _OWN = ("RssAnon", "VmSwap", "VmPTE")
+_PAUSE_TIMEOUT_SECONDS = 0.25
+"""A process that waits in vfork() never stops, and a hostile one can resume itself with a timer."""
+_PAUSE_POLL_SECONDS = 0.0005
+_HALTED_STATES = frozenset("TtZX")
 
 
 class ProcAccounting:
@@ -117,6 +124,41 @@ def descendants(pid: int) -> Iterator[int]:
                 yield from found
         except OSError:  # it has ended meanwhile
             continue
+
+
+@contextlib.contextmanager
+def pause_descendants(init: int) -> Iterator[None]:
+    """Stop all descendants of ``init`` for the duration of the block. Those that were stopped stay so."""
+    paused: dict[int, None] = {}
+    deadline = time.monotonic() + _PAUSE_TIMEOUT_SECONDS  # noqa: TID251 - waits for the kernel
+    try:
+        # Parents stop first and resume last, so that none of them finds a child stopped.
+        while running := [pid for pid in descendants(init) if not _is_halted(pid)]:
+            for pid in running:
+                paused[pid] = None
+                _send_signal(pid, signal.SIGSTOP)
+            if time.monotonic() > deadline:  # noqa: TID251 - as above
+                break
+            time.sleep(_PAUSE_POLL_SECONDS)  # noqa: TID251 - as above
+        yield
+    finally:
+        for pid in reversed(paused):
+            _send_signal(pid, signal.SIGCONT)
+
+
+def _is_halted(pid: int) -> bool:
+    """Return whether every thread of a process is stopped or has ended."""
+    try:
+        threads = [_stat(int(task.name)) for task in Path(f"/proc/{pid}/task").iterdir()]
+    except OSError:  # it has ended meanwhile
+        return True
+    return all(not fields or fields[0] in _HALTED_STATES for fields in threads)
+
+
+def _send_signal(pid: int, number: signal.Signals) -> None:
+    # It may have ended, or run a setuid program where nothing confines it.
+    with contextlib.suppress(ProcessLookupError, PermissionError):
+        os.kill(pid, number)
 
 
 def _stat(pid: int) -> list[str] | None:

@@ -1,0 +1,78 @@
+"""Counting the files of a sandbox whose programs have the executor's uid."""
+
+from __future__ import annotations
+
+import os
+import signal
+import stat
+import subprocess
+
+import psutil
+import pytest
+
+from accord.core.model.limits import MIB
+from accord.sandbox.accounting.disk import CountedDisk
+from tests.support.waiting import until
+
+UID = os.geteuid() or 65534
+"""Root can read every folder, so the test acts as another user."""
+
+
+@pytest.fixture
+def program():
+    """A process below a shell, which stands for the sandbox's init."""
+    with subprocess.Popen(
+        ["sh", "-c", "cat; true"], stdin=subprocess.PIPE, user=UID, cwd="/"
+    ) as init:
+        (child,) = until(psutil.Process(init.pid).children)
+        yield child
+        child.kill()
+
+
+@pytest.fixture
+def work(tmp_path):
+    """A descriptor of a work directory with a file in an unreadable folder."""
+    os.chown(tmp_path, UID, -1)
+    root = os.open(tmp_path, os.O_RDONLY)
+    before = os.geteuid()
+    (tmp_path / "locked").mkdir()
+    (tmp_path / "locked" / "file").write_bytes(b"x" * 100_000)
+    os.chown(tmp_path / "locked", UID, -1)
+    (tmp_path / "locked").chmod(0)
+    os.seteuid(UID)
+    yield root
+    os.seteuid(before)
+    (tmp_path / "locked").chmod(0o700)
+    os.close(root)
+
+
+def count(program, work):
+    (usage,) = CountedDisk(program.ppid(), MIB, in_memory=False).look([work], fresh=True)
+    return usage
+
+
+def test_a_program_never_runs_while_the_mode_of_its_folder_is_changed(program, work, monkeypatch):
+    states = []
+
+    def record(change):
+        def call(*args, **kwargs):
+            states.append(program.status())
+            change(*args, **kwargs)
+
+        return call
+
+    monkeypatch.setattr(os, "chmod", record(os.chmod))
+    monkeypatch.setattr(os, "fchmod", record(os.fchmod))
+    usage = count(program, work)
+    monkeypatch.undo()
+    assert (usage.files, usage.used >= 100_000) == (2, True)
+    assert set(states) == {psutil.STATUS_STOPPED}
+    assert stat.S_IMODE(os.stat("locked", dir_fd=work).st_mode) == 0
+    assert program.status() != psutil.STATUS_STOPPED
+
+
+def test_a_program_that_was_stopped_stays_stopped(program, work):
+    program.send_signal(signal.SIGSTOP)
+    until(lambda: program.status() == psutil.STATUS_STOPPED)
+    assert count(program, work).files == 2
+    assert program.status() == psutil.STATUS_STOPPED
