@@ -19,7 +19,7 @@ import typer.main
 from accord import config
 from accord.cli import settings
 from accord.core.model import errors, failures, languages, limits
-from accord.entrypoints.cli import app
+from accord.entrypoints.cli import build_app
 from accord.gateway.api.intake.schemas import schemas
 from accord.metrics import catalog
 
@@ -133,7 +133,7 @@ def metric_names() -> str:
 
 def commands() -> str:
     """The command line, as its own help has it."""
-    return "\n\n".join(_of_group(typer.main.get_command(app), "accord"))
+    return "\n\n".join(_of_group(typer.main.get_command(build_app()), "accord"))
 
 
 def _of_group(group: Any, path: str) -> list[str]:

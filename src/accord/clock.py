@@ -16,6 +16,8 @@ from accord.ports.clock import Clock
 
 _Asked = TypeVar("_Asked")
 _Answer = TypeVar("_Answer")
+_MIN_POLL_SECONDS, _MAX_POLL_SECONDS = 0.02, 0.2
+"""Bounds of the pause in ``until``. It grows with the time waited, since some polls are expensive."""
 _OF_MEMBERS = 35
 """Bits of an id in which the tasks of a batch differ (``core.ids.member``)."""
 
@@ -156,3 +158,22 @@ class Loop:
             if seconds > 0 and not self._kicked and not self._stopped:
                 self._clock.wait(self._changed, seconds)
             self._kicked = False
+
+
+def until(
+    question: Callable[[], _Answer | None],
+    seconds: float = 20.0,
+    what: str = "",
+    clock: Clock = SystemClock(),
+) -> _Answer:
+    """Return the first true answer. Raises TimeoutError where none came in time; ``what`` was waited for."""
+    began = clock.monotonic()
+    while True:
+        answer = question()
+        if answer:
+            return answer
+        waited = clock.monotonic() - began
+        if waited >= seconds:
+            raise TimeoutError(f"not within {seconds:g} s: {what or question}")
+        pause = min(max(_MIN_POLL_SECONDS, waited / 20), _MAX_POLL_SECONDS)
+        clock.wait_event(threading.Event(), pause)

@@ -20,7 +20,6 @@ from typing import Any, get_args, get_origin
 
 import msgspec
 
-from accord.apps.autoscale.planner import Pool
 from accord.core.model.errors import Invalid
 from accord.core.model.languages import PRESETS
 from accord.core.model.limits import CAPS, Limits
@@ -297,6 +296,33 @@ class MongodbSettings(msgspec.Struct, frozen=True, kw_only=True):
     """A new member can replace a member that has not answered for so many seconds."""
     hung: float = 30.0
     """MongoDB is restarted if it has not answered for so many seconds."""
+
+
+class Pool(msgspec.Struct, frozen=True, kw_only=True):
+    """The settings of a pool."""
+
+    name: str
+    """The unique name of the pool. The names of its executors begin with it."""
+    scaler: str = "local"
+    """``local`` starts processes on this machine. ``kubernetes`` and ``swarm`` use a cluster. With ``none``,
+    another program such as KEDA reads the wanted number, and starts and stops the executors."""
+    target: str = ""
+    """The Deployment of ``kubernetes`` as ``NAMESPACE/NAME``, or the service that ``swarm`` copies. Empty:
+    the name of the pool, in the namespace of the judicator."""
+    slots: int = 0
+    """Slots of each ``local`` executor. 0: like ``executor.slots``."""
+    minimum: int = 0
+    """The number of executors that stay if there are no tasks."""
+    maximum: int = 1
+    """The highest number of executors, including drained ones."""
+    cooldown: float = 60.0
+    """Seconds to wait before executors are stopped."""
+    patience: float = 300.0
+    """Seconds to wait for a new or lost executor before another one is started."""
+    tasks_per_slot: int = 1
+    """Start a new slot for so many waiting tasks. Use a higher number for short tasks."""
+    dry_run: bool = False
+    """Only show the decisions, and do not start or stop executors."""
 
 
 class ScalingSettings(msgspec.Struct, frozen=True, kw_only=True):

@@ -6,8 +6,7 @@ from pathlib import Path
 from typing import Any
 
 from accord.apps.autoscale.interface import Scaler
-from accord.apps.autoscale.planner import Pool
-from accord.config import JudicatorSettings
+from accord.config import JudicatorSettings, Pool
 from accord.core.lifecycle.status import Status
 from accord.core.model.ids import ExecutorName
 from accord.core.model.policy import Policy

@@ -15,10 +15,9 @@ from typing import Any
 from flask.testing import FlaskClient
 from werkzeug.test import TestResponse
 
-from accord.apps.autoscale.planner import Pool
 from accord.apps.problems.course_model import CourseChange
 from accord.clock import SystemClock, SystemIds
-from accord.config import GatewaySettings, SandboxSettings, Settings
+from accord.config import GatewaySettings, Pool, SandboxSettings, Settings
 from accord.core.model.ids import ExecutorName, RegistrationId, TaskId, TokenId, UserName
 from accord.core.model.replica import Phase
 from accord.core.model.result import Failure, Result

@@ -1,5 +1,5 @@
 """A bounded poll, for what real processes give no signal of: that of the product."""
 
-from accord.apps.chaos.nodes import until
+from accord.clock import until
 
 __all__ = ["until"]

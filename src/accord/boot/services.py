@@ -22,6 +22,8 @@ from accord.core.model.ids import Digest
 from accord.ports.clock import Clock
 from accord.ports.judicator import Judicator
 
+SERVICES = ("etcd", "mongodb", "judicator", "executor", "gateway")
+"""The services that a node can run, by the names that commands use."""
 GRACE = 20.0
 """Seconds for the executors of a pool to end, beyond those that running programs get."""
 UIDS = 2000

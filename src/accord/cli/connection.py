@@ -12,10 +12,10 @@ from typing import Any
 
 import msgspec
 
-from accord.apps.chaos.nodes import until
 from accord.boot.data_dir import Layout
 from accord.cli.errors import UNREACHABLE, CliError, complain
 from accord.client import AccordClientError, Batch, Client, NotFound, Task, Unreachable
+from accord.clock import until
 from accord.config import Settings, load
 from accord.ports.store import Store
 

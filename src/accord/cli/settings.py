@@ -13,6 +13,10 @@ import typer
 
 from accord import config
 
+ANY_OPTION: dict[str, object] = {"ignore_unknown_options": True, "allow_extra_args": True}
+"""Click's context settings for a command that takes every setting as an option."""
+ANY_OPTION_OWN_HELP: dict[str, object] = {**ANY_OPTION, "help_option_names": []}
+"""The same for a command that handles ``--help`` itself."""
 _KINDS = {int: "INTEGER", float: "NUMBER", str: "TEXT"}
 _WIDTH = 96
 

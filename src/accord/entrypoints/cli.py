@@ -1,41 +1,93 @@
-"""The commands, put together."""
+"""The command line: which commands exist, and where each is defined.
+
+Commands are named as ``module:attribute``, and only the one that runs is imported. Importing all of them,
+and letting typer build their options, takes longer than most commands do.
+"""
 
 from __future__ import annotations
 
-import copy
+import pkgutil
 import sys
-from collections.abc import Callable, Mapping
-from typing import Annotated
+from typing import Annotated, NamedTuple
 
 import typer
 
 from accord import __version__, logs
-from accord.apps.chaos import cli
-from accord.apps.compat import cli as mcp
-from accord.apps.problems import cli as problem
-from accord.apps.problems import course_cli
-from accord.cli.admin import backup, cluster, doctor, executors, node, up, users
 from accord.cli.errors import USAGE, complain
-from accord.cli.user import batch, certificates, download, environments, tasks
-from accord.cli.user import run as running
-from accord.cli.user.map import map_
+from accord.cli.settings import ANY_OPTION, ANY_OPTION_OWN_HELP
 
-app = typer.Typer(
-    name="accord",
-    help="Accord compiles and runs programs in boxes, on one machine or on many.",
-    no_args_is_help=True,
-    pretty_exceptions_enable=False,
-    context_settings={"help_option_names": ["-h", "--help"]},
+
+class Command(NamedTuple):
+    """A command, or a group of commands."""
+
+    panel: str
+    """The heading under which ``accord --help`` lists it; empty to hide it."""
+    name: str
+    target: str
+    """A function or a ``typer.Typer``, as ``module:attribute``."""
+    context: dict[str, object] | None = None
+    """Click's context settings."""
+
+
+_PANELS = ("Programs", "The platform", "Clusters", "Certificates", "")
+_PROGRAMS, _PLATFORM, _CLUSTERS, _CERTIFICATES, _HIDDEN = _PANELS
+
+KERNEL = (
+    Command(_PROGRAMS, "run", "accord.cli.user.run:run"),
+    Command(_PROGRAMS, "map", "accord.cli.user.map:map_"),
+    Command(_PROGRAMS, "submit", "accord.cli.user.tasks:submit"),
+    Command(_PROGRAMS, "list", "accord.cli.user.tasks:list_"),
+    Command(_PROGRAMS, "show", "accord.cli.user.tasks:show"),
+    Command(_PROGRAMS, "logs", "accord.cli.user.tasks:logs"),
+    Command(_PROGRAMS, "get", "accord.cli.user.download:get"),
+    Command(_PROGRAMS, "cancel", "accord.cli.user.tasks:cancel"),
+    Command(_PROGRAMS, "retry", "accord.cli.user.tasks:retry"),
+    Command(_PROGRAMS, "purge", "accord.cli.user.storage:purge"),
+    Command(_PROGRAMS, "storage", "accord.cli.user.storage:storage"),
+    Command(_PROGRAMS, "batch", "accord.cli.user.batch:app"),
+    Command(_PROGRAMS, "dead", "accord.cli.user.tasks:dead"),
+    Command(_PROGRAMS, "env", "accord.cli.user.environments:app"),
+    Command(_PLATFORM, "up", "accord.cli.admin.up:up", ANY_OPTION),
+    Command(_PLATFORM, "join", "accord.cli.admin.node:join", ANY_OPTION_OWN_HELP),
+    Command(_PLATFORM, "doctor", "accord.cli.admin.doctor:doctor"),
+    Command(_PLATFORM, "health", "accord.cli.admin.up:health"),
+    Command(_PLATFORM, "executors", "accord.cli.admin.executors:executors"),
+    Command(_PLATFORM, "judicators", "accord.cli.admin.executors:judicators"),
+    Command(_PLATFORM, "backup", "accord.cli.admin.backup:backup"),
+    Command(_PLATFORM, "restore", "accord.cli.admin.backup:restore"),
+    Command(_PLATFORM, "maintain", "accord.cli.admin.up:maintain"),
+    Command(_PLATFORM, "version", "accord.entrypoints.cli:show_version"),
+    Command(_PLATFORM, "token", "accord.cli.admin.users:tokens"),
+    Command(_PLATFORM, "user", "accord.cli.admin.users:users"),
+    Command(_CLUSTERS, "leave", "accord.cli.admin.node:leave"),
+    Command(_CLUSTERS, "recover", "accord.cli.admin.node:recover"),
+    Command(_CLUSTERS, "cluster", "accord.cli.admin.cluster:app"),
+    Command(_CLUSTERS, "node", "accord.cli.admin.node:app"),
+    Command(_CERTIFICATES, "certificate", "accord.cli.user.certificates:certificate"),
+    Command(_CERTIFICATES, "key", "accord.cli.user.certificates:key"),
+    Command(_CERTIFICATES, "verify", "accord.cli.user.certificates:verify"),
+    Command(_HIDDEN, "tasks", "accord.cli.user.tasks:list_"),
 )
+APPS: tuple[Command, ...] = (
+    Command(_PROGRAMS, "mcp", "accord.apps.compat.cli:mcp"),
+    Command(_PROGRAMS, "problem", "accord.apps.problems.cli:app"),
+    Command(_PROGRAMS, "course", "accord.apps.problems.course_cli:app"),
+    Command(_CLUSTERS, "chaos", "accord.apps.chaos.cli:chaos"),
+    Command(_CLUSTERS, "scaling", "accord.apps.autoscale.cli:pools"),
+)
+
+
+def show_version() -> None:
+    """Show the version."""
+    print(f"accord {__version__}")
 
 
 def _version(value: bool) -> None:  # typer's callback
     if value:
-        print(f"accord {__version__}")
+        show_version()
         raise typer.Exit
 
 
-@app.callback()
 def _root(
     _: Annotated[
         bool, typer.Option("--version", callback=_version, is_eager=True, help="Show the version.")
@@ -44,101 +96,39 @@ def _root(
     pass
 
 
-def _show_version() -> None:
-    """Show the version."""
-    print(f"accord {__version__}")
-
-
-_COMMANDS: Mapping[str, Mapping[str, typer.Typer | Callable[..., None]]] = {
-    "Programs": {
-        "run": running.run,
-        "map": map_,
-        "submit": tasks.submit,
-        "list": tasks.list_,
-        "show": tasks.show,
-        "logs": tasks.logs,
-        "get": download.get,
-        "cancel": tasks.cancel,
-        "retry": tasks.retry,
-        "purge": executors.purge,
-        "storage": executors.storage,
-        "batch": batch.app,
-        "dead": tasks.dead,
-        "env": environments.app,
-        "mcp": mcp.mcp,
-        "problem": problem.app,
-        "course": course_cli.app,
-    },
-    "The platform": {
-        "up": up.up,
-        "join": node.join,
-        "doctor": doctor.doctor,
-        "health": up.health,
-        "executors": executors.executors,
-        "judicators": executors.judicators,
-        "backup": backup.backup,
-        "restore": backup.restore,
-        "maintain": up.maintain,
-        "version": _show_version,
-        "token": users.tokens,
-        "user": users.users,
-    },
-    "Clusters": {
-        "leave": node.leave,
-        "recover": node.recover,
-        "chaos": cli.chaos,
-        "cluster": cluster.app,
-        "node": node.app,
-        "scaling": executors.pools,
-    },
-    "Certificates": {
-        "certificate": certificates.certificate,
-        "key": certificates.key,
-        "verify": certificates.verify,
-    },
-    "": {"tasks": tasks.list_},
-}
-"""The commands as ``accord --help`` groups them. Those without a group are not shown."""
-_CONTEXTS: Mapping[object, dict[str, object]] = {
-    up.up: {"ignore_unknown_options": True, "allow_extra_args": True},
-    node.join: node.ANY,
-}
-"""Of commands that take every setting as an option."""
-
-for _group, _commands in _COMMANDS.items():
-    for _name, _command in _commands.items():
-        if isinstance(_command, typer.Typer):
-            app.add_typer(_command, name=_name, rich_help_panel=_group)
+def build_app(only: str | None = None) -> typer.Typer:
+    """Return the application with the command named ``only``, or with all if none has that name."""
+    app = typer.Typer(
+        name="accord",
+        help="Accord compiles and runs programs in boxes, on one machine or on many.",
+        no_args_is_help=True,
+        pretty_exceptions_enable=False,
+        context_settings={"help_option_names": ["-h", "--help"]},
+    )
+    app.callback()(_root)
+    commands = sorted((*KERNEL, *APPS), key=lambda command: _PANELS.index(command.panel))
+    for panel, name, target, context in [c for c in commands if c.name == only] or commands:
+        command = pkgutil.resolve_name(target)
+        if isinstance(command, typer.Typer):
+            app.add_typer(command, name=name, rich_help_panel=panel)
         else:
-            context = _CONTEXTS.get(_command)
-            app.command(_name, rich_help_panel=_group, hidden=not _group, context_settings=context)(
-                _command
+            app.command(name, rich_help_panel=panel, hidden=not panel, context_settings=context)(
+                command
             )
+    return app
 
 
 def run() -> int:
     """Run a command of this process's arguments; returns its exit code."""
     logs.quiet()
     try:
-        code = with_only(sys.argv[1:2])(prog_name="accord", standalone_mode=False)
+        app = build_app(sys.argv[1] if len(sys.argv) > 1 else None)
+        code = app(prog_name="accord", standalone_mode=False)
     except typer.TyperException as error:
         return _misused(error)
     except typer.Abort as error:
         raise KeyboardInterrupt from error
     return code if isinstance(code, int) else 0
-
-
-def with_only(names: list[str]) -> typer.Typer:
-    """The application with the command of that name alone, or all of it where there is no such command.
-
-    typer builds the options of every command that it knows, which takes longer than most commands.
-    """
-    chosen = copy.copy(app)
-    chosen.registered_groups = [group for group in app.registered_groups if group.name in names]
-    chosen.registered_commands = [
-        command for command in app.registered_commands if command.name in names
-    ]
-    return chosen if chosen.registered_groups or chosen.registered_commands else app
 
 
 def _misused(error: typer.TyperException) -> int:

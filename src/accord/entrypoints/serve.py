@@ -18,11 +18,11 @@ from accord import logs
 from accord.boot import uwsgi
 from accord.boot.data_dir import Layout
 from accord.boot.process import PARENT
+from accord.boot.services import SERVICES
 from accord.boot.signals import Signals
 from accord.config import GatewaySettings, Settings, load
 from accord.core.model.errors import AccordError, Unavailable
 
-SERVICES = ("etcd", "mongodb", "judicator", "executor", "gateway")
 CANNOT_START = 78
 """As sysexits.h: something is wrong with the configuration or the machine."""
 HUNG = 75

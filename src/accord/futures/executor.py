@@ -13,14 +13,12 @@ platforms whose executors you trust.
 from __future__ import annotations
 
 import contextlib
-import dis
 import functools
 import hashlib
 import io
 import itertools
 import pickle
 import sys
-import sysconfig
 import tempfile
 import threading
 import weakref
@@ -29,8 +27,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent import futures
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from types import CodeType, ModuleType
-from typing import Any, NamedTuple, TypeVar, cast
+from typing import Any, TypeVar, cast
 
 import cloudpickle
 
@@ -39,6 +36,7 @@ from accord.client.batch_watcher import Following
 from accord.client.environments import OWN_VERSION, create, installed, target_of
 from accord.client.model import OPEN
 from accord.client.specs import Uploaded
+from accord.futures.pickling import pickle_value
 
 __all__ = ["Executor", "RemoteFuture", "TaskFailed"]
 
@@ -86,17 +84,11 @@ class RemoteFuture(futures.Future[T]):
         return self._started
 
 
-class _Pickled(NamedTuple):
-    data: bytes
-    modules: frozenset[str]
-    """Modules of installed packages that are needed to read it, or to call what is in it."""
-
-
 class _Each:
     """A function that one task calls for many arguments."""
 
     def __init__(self, function: Callable[..., Any]) -> None:
-        self.pickled = _pickled(function)
+        self.pickled = pickle_value(function)
 
 
 class _Bar:
@@ -186,9 +178,9 @@ class Executor(futures.Executor):
             arguments: tuple[bool, list[tuple[Any, dict[str, Any]]]]
             function, arguments = called.pickled, (True, [(one, {}) for one in args[0]])
         else:
-            function, arguments = _pickled(fn), (False, [(args, kwargs)])
+            function, arguments = pickle_value(fn), (False, [(args, kwargs)])
         arrays: list[Content] = []
-        given = _pickled(arguments, lambda array: self._apart(array, arrays))
+        given = pickle_value(arguments, lambda array: self._apart(array, arrays))
         files = {
             **self._files,
             **self._own,
@@ -496,64 +488,6 @@ def _finish() -> None:
 
 # This runs before the end of the thread pools that were imported above; ``atexit`` would run after it.
 threading._register_atexit(_finish)  # type: ignore[attr-defined]
-
-
-# -- pickles ---------------------------------------------------------------------------------
-
-
-class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]  # cloudpickle has no types
-    """Notes the modules of what it pickles, and those that pickled functions import."""
-
-    def __init__(
-        self, file: io.BytesIO, array: Callable[[pickle.PickleBuffer], bool] | None
-    ) -> None:
-        super().__init__(file, buffer_callback=array)
-        self.modules: set[str] = set()
-
-    def reducer_override(self, value: Any) -> Any:
-        if isinstance(value, CodeType):
-            steps = dis.get_instructions(value)
-            self.modules |= {str(step.argval) for step in steps if step.opname == "IMPORT_NAME"}
-        elif isinstance(value, ModuleType):
-            self.modules.add(value.__name__)
-        else:
-            self.modules.add(str(getattr(value, "__module__", "")))
-        return super().reducer_override(value)
-
-
-def _pickled(value: object, array: Callable[[pickle.PickleBuffer], bool] | None = None) -> _Pickled:
-    """Return a pickle that needs only installed packages: modules of the caller's own travel in it. ``array``
-    returns False for arrays that are not to be in it.
-    """
-    own = [module for module in list(sys.modules.values()) if _is_own(module)]
-    for module in own:
-        cloudpickle.register_pickle_by_value(module)
-    file = io.BytesIO()
-    pickler = _Pickler(file, array)
-    try:
-        pickler.dump(value)
-    finally:
-        for module in own:
-            cloudpickle.unregister_pickle_by_value(module)
-    used = {name.partition(".")[0] for name in pickler.modules}
-    travel = {module.__name__.partition(".")[0] for module in own}
-    return _Pickled(file.getvalue(), frozenset(used - travel - _THERE))
-
-
-_THERE = {*sys.stdlib_module_names, "__main__", "accord", "cloudpickle", "None", ""}
-"""Modules that need no environment."""
-_STANDARD = sysconfig.get_path("stdlib")
-_PACKAGES = {"site-packages", "dist-packages"}
-
-
-def _is_own(module: ModuleType) -> bool:
-    """Return whether a module is neither installed nor of Python itself."""
-    file = getattr(module, "__file__", None)
-    if not file or file.startswith(_STANDARD):
-        return False
-    if module.__name__.partition(".")[0] in ("__main__", "accord"):
-        return False
-    return _PACKAGES.isdisjoint(Path(file).parts)
 
 
 def _source_of(module: str) -> bytes:

@@ -19,8 +19,9 @@ from msgspec import msgpack
 from thrift.Thrift import TType
 
 from accord.apps.autoscale.handler import PoolRecords
-from accord.apps.autoscale.planner import Pool, PoolRecord
+from accord.apps.autoscale.planner import PoolRecord
 from accord.clock import SystemClock, SystemIds
+from accord.config import Pool
 from accord.core.cluster.join_token import JoinToken
 from accord.core.model.errors import NameTaken
 from accord.judicator.service import JudicatorService

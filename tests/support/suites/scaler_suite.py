@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from accord.apps.autoscale.interface import Scaler
-from accord.apps.autoscale.planner import Pool
+from accord.config import Pool
 from accord.core.model.ids import ExecutorName
 
 POOL = Pool(name="lab", maximum=8)

@@ -25,7 +25,7 @@ from accord.boot.services import ROLES
 from accord.boot.uwsgi import answers
 from accord.cli.settings import settings
 from accord.config import Settings, debug_service, is_loopback, load
-from accord.entrypoints.cli import app
+from accord.entrypoints.cli import build_app
 from tests.support.absent import absent
 from tests.support.paths import ROOT
 from tests.support.published import APIS
@@ -112,7 +112,7 @@ def test_every_manifest_is_applied():
 @pytest.mark.parametrize(("where", "arguments", "env"), commands(), ids=lambda v: str(v)[:40])
 def test_every_command_and_variable_is_known_to_accord(where, arguments, env):
     with contextlib.redirect_stdout(io.StringIO()) as told:
-        app([*arguments, "--help"], prog_name="accord", standalone_mode=False)
+        build_app()([*arguments, "--help"], prog_name="accord", standalone_mode=False)
     assert "Usage" in told.getvalue()
     assert set(env) <= VARIABLES, f"{where} sets what is no setting"
     load(None, env, {})
@@ -120,7 +120,7 @@ def test_every_command_and_variable_is_known_to_accord(where, arguments, env):
 
 def test_an_unknown_option_would_be_noticed():
     with pytest.raises(Exception, match="No such option"):
-        app(["node", "judicator", "--etcd-membres", "--help"], standalone_mode=False)
+        build_app()(["node", "judicator", "--etcd-membres", "--help"], standalone_mode=False)
 
 
 def test_compose_starts_what_it_promises_at_the_ports_that_it_promises():
@@ -253,7 +253,7 @@ def test_probes_ask_what_there_is():
     ]
     assert asked == [["accord", "health"]] * 3
     with contextlib.redirect_stdout(io.StringIO()):
-        app(["health", "--help"], standalone_mode=False)
+        build_app()(["health", "--help"], standalone_mode=False)
 
 
 def test_who_stops_has_the_time_that_a_drain_takes():

@@ -11,7 +11,7 @@ from accord.cli.errors import CliError
 from accord.config import Settings
 from accord.core.model.errors import Corrupt, Invalid, Unavailable
 from accord.core.model.ids import TaskId
-from accord.entrypoints.cli import app
+from accord.entrypoints.cli import build_app
 from accord.stores.factory import opened
 from tests.support.samples import succeeded, task, task_id
 
@@ -20,7 +20,7 @@ NUMBER = 1200
 
 def accord(*arguments: object) -> None:
     """Run a command in this process."""
-    app([str(one) for one in arguments], prog_name="accord", standalone_mode=False)
+    build_app()([str(one) for one in arguments], prog_name="accord", standalone_mode=False)
 
 
 def kept(data: Path) -> set[TaskId]:

@@ -101,7 +101,7 @@ def test_an_unexpected_error_is_one_line_that_says_where_the_details_are(
     def broken():
         raise ZeroDivisionError("by zero")
 
-    monkeypatch.setattr(cli, "with_only", lambda _: lambda **_: broken())
+    monkeypatch.setattr(cli, "build_app", lambda _: lambda **_: broken())
     code, out, err = accord("list")
     assert (code, out, err.count("\n")) == (1, "", 1)
     log = tmp_path / "state" / "accord" / "cli.log"
@@ -113,7 +113,7 @@ def test_another_users_data_directory_is_refused_with_what_to_do(monkeypatch, ac
     def others(**_):
         raise PermissionError(13, "Permission denied", "/data/run")
 
-    monkeypatch.setattr(cli, "with_only", lambda _: others)
+    monkeypatch.setattr(cli, "build_app", lambda _: others)
     code, out, err = accord("list")
     assert (code, out) == (1, "")
     assert err.startswith("accord: /data/run: Permission denied. Run this as the user who owns it")
@@ -123,7 +123,7 @@ def test_ctrl_c_is_no_error_message(monkeypatch, accord):
     def interrupted(**_):
         raise KeyboardInterrupt
 
-    monkeypatch.setattr(cli, "with_only", lambda _: interrupted)
+    monkeypatch.setattr(cli, "build_app", lambda _: interrupted)
     assert accord("list") == (130, "", "")
 
 

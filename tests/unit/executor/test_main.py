@@ -8,7 +8,7 @@ import pytest
 
 from accord.config import ExecutorSettings, LanguageSettings, SandboxSettings, Settings
 from accord.core.model.errors import SandboxError
-from accord.entrypoints.executor import make_sandbox
+from accord.executor.probe import make_sandbox
 from accord.ports.sandbox import Mount
 
 

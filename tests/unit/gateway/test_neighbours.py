@@ -8,7 +8,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from accord.apps.autoscale.planner import Pool
+from accord.config import Pool
 from accord.core.model.result import ErrorClass, Failure, content
 from accord.core.model.user import Role
 from tests.support.builders import a_result

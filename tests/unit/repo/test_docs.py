@@ -12,7 +12,7 @@ from accord.core.lifecycle.status import OPEN, Reason, Status
 from accord.core.model.replica import Outcome, ReplicaState
 from accord.core.model.result import ErrorClass, Verdict
 from accord.core.model.spec import ISOLATION_LEVELS
-from accord.entrypoints.cli import app
+from accord.entrypoints.cli import build_app
 from tests.support.paths import ROOT
 
 PAGES = [
@@ -50,7 +50,7 @@ def test_every_link_leads_somewhere(page):
 
 
 def test_every_command_that_is_named_exists():
-    top = typer.main.get_command(app)
+    top = typer.main.get_command(build_app())
     for page in [*PAGES, *(ROOT / "src").rglob("*.py"), *(ROOT / "src").rglob("*.html")]:
         text = page.read_text(encoding="utf-8")
         for words in re.findall(r"(?:^|[`'>]|\$ |bin/)accord((?: [a-z]+\b)+)", text, re.MULTILINE):

@@ -13,15 +13,8 @@ import msgspec
 from accord import logs
 from accord.apps.autoscale.handler import PoolRecords
 from accord.apps.autoscale.interface import Scaler
-from accord.apps.autoscale.planner import (
-    Plan,
-    Pool,
-    PoolMachine,
-    PoolRecord,
-    ScalingTimers,
-    View,
-    decide,
-)
+from accord.apps.autoscale.planner import Plan, PoolMachine, PoolRecord, ScalingTimers, View, decide
+from accord.config import Pool
 from accord.core.model.errors import AccordError
 from accord.core.model.ids import ExecutorName, moment
 from accord.core.model.replica import JudgingState, ReplicaState

@@ -15,6 +15,7 @@ from typing import NamedTuple
 
 import msgspec
 
+from accord.config import Pool
 from accord.core.model.ids import ExecutorName, RegistrationId
 from accord.core.scheduling.executor import Executor, ExecutorInfo, ExecutorState, Isolation
 from accord.core.scheduling.matching import RequirementClass, kept_apart, lacks, size_of
@@ -28,34 +29,6 @@ _TINY = 1e-9
 _UNNAMED = ExecutorName("")
 
 _replace = msgspec.structs.replace
-
-
-class Pool(msgspec.Struct, frozen=True, kw_only=True):
-    """The settings of a pool."""
-
-    name: str
-    """The unique name of the pool. The names of its executors begin with it."""
-    scaler: str = "local"
-    """``local`` starts processes on this machine. ``kubernetes`` and ``swarm`` use a cluster. With ``none``,
-    another program such as KEDA reads the wanted number, and starts and stops the executors."""
-    target: str = ""
-    """The Deployment of ``kubernetes`` as ``NAMESPACE/NAME``, or the service that ``swarm`` copies. Empty:
-    the
-    name of the pool, in the namespace of the judicator."""
-    slots: int = 0
-    """Slots of each ``local`` executor. 0: like ``executor.slots``."""
-    minimum: int = 0
-    """The number of executors that stay if there are no tasks."""
-    maximum: int = 1
-    """The highest number of executors, including drained ones."""
-    cooldown: float = 60.0
-    """Seconds to wait before executors are stopped."""
-    patience: float = 300.0
-    """Seconds to wait for a new or lost executor before another one is started."""
-    tasks_per_slot: int = 1
-    """Start a new slot for so many waiting tasks. Use a higher number for short tasks."""
-    dry_run: bool = False
-    """Only show the decisions, and do not start or stop executors."""
 
 
 class RemovalPhase(enum.StrEnum):

@@ -12,10 +12,10 @@ import msgspec
 from accord.apps.chaos.faults import Fault, order
 from accord.apps.chaos.invariants import History, violations
 from accord.apps.chaos.judged_workload import Programs
-from accord.apps.chaos.nodes import PATIENCE, Machines, until
+from accord.apps.chaos.nodes import PATIENCE, Machines
 from accord.apps.chaos.workload import Load
 from accord.client import AccordClientError
-from accord.clock import SystemClock
+from accord.clock import SystemClock, until
 from accord.ports.clock import Clock
 
 INSIDE = Path("/ledger")

@@ -10,8 +10,9 @@ from contextlib import AbstractContextManager, nullcontext
 
 import msgspec
 
-from accord.apps.chaos.nodes import Machines, until
+from accord.apps.chaos.nodes import Machines
 from accord.client import AccordClientError
+from accord.clock import until
 
 HOUR = 3600
 MAJORITY, OTHERS = 3, 2

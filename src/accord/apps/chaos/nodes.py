@@ -8,10 +8,9 @@ import os
 import re
 import signal
 import tempfile
-import threading
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from pathlib import Path
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 import psutil
 
@@ -19,32 +18,8 @@ from accord.apps.chaos.invariants import History
 from accord.apps.chaos.network import Network, run
 from accord.boot.data_dir import LocalNode, Placement, processes
 from accord.client import AccordClientError, Client
-from accord.clock import SystemClock
+from accord.clock import until
 from accord.core.model.errors import Unavailable
-from accord.ports.clock import Clock
-
-T = TypeVar("T")
-_POLL, _POLL_MOST = 0.02, 0.2
-"""Seconds between two questions: a twentieth of what it has taken so far. Some questions cost much."""
-
-
-def until(
-    question: Callable[[], T | None],
-    seconds: float = 20.0,
-    what: str = "",
-    clock: Clock = SystemClock(),
-) -> T:
-    """Return the first true answer. Raises TimeoutError where none came in time; ``what`` was waited for."""
-    began = clock.monotonic()
-    while True:
-        answer = question()
-        if answer:
-            return answer
-        waited = clock.monotonic() - began
-        if waited >= seconds:
-            raise TimeoutError(f"not within {seconds:g} s: {what or question}")
-        clock.wait_event(threading.Event(), min(max(_POLL, waited / 20), _POLL_MOST))
-
 
 PATIENCE = 180.0
 """Seconds within which work flows again after any harm."""

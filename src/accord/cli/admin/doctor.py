@@ -130,7 +130,7 @@ def _box(settings: Settings) -> Iterator[MachineCheck]:
 
 def _languages(settings: Settings) -> Iterator[MachineCheck]:
     from accord.core.model.languages import PRESETS
-    from accord.entrypoints.executor import probe_languages
+    from accord.executor.probe import probe_languages
 
     versions, absent = probe_languages(settings)
     for name in (*PRESETS, *(one.name for one in settings.executor.languages)):

@@ -1,26 +1,18 @@
-"""Commands for the machines of a platform: executors, judicators, and pools of executors."""
+"""``accord executors`` and ``accord judicators``: list and control the machines of a cluster."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from datetime import UTC, datetime
-from typing import Annotated, Any
+from collections.abc import Sequence
+from typing import Annotated
 
-from typer import Argument, Option, Typer
+from typer import Option
 
 from accord.cli.connection import connect
 from accord.cli.errors import USAGE, CliError
-from accord.cli.options import Json, Token, Url, seconds
-from accord.cli.output import print_found, print_json, print_table, printable
-from accord.client import Client, Executor, Judicator, Server
-from accord.clock import SystemClock
-from accord.core.lifecycle.status import Status
+from accord.cli.options import Json, Token, Url
+from accord.cli.output import print_json, print_table, printable
+from accord.client import Executor, Judicator, Server
 from accord.core.model.limits import amount
-
-pools = Typer(
-    help="Manage pools. A pool starts and stops executors automatically.", no_args_is_help=True
-)
-PoolName = Annotated[str, Argument(help="The name of the pool.")]
 
 
 def executors(
@@ -125,143 +117,3 @@ def _server(server: Server) -> tuple[object, ...]:
     unit = "s" if server.kind == "mongodb" else "entries"
     lag = "" if server.lag is None else f"{server.lag:g} {unit}"
     return server.kind, server.name, server.state, lag, server.version, server.address
-
-
-@pools.command(name="list")
-def list_(json: Json = False, url: Url = None, token: Token = None) -> None:
-    """List the pools of executors, with the latest decision about each.
-
-    Example: accord scaling list
-    """
-    with connect(url, token) as client:
-        found = client.pools()
-    columns = ("pool", "scaler", "wanted", "bounds", "last decision")
-    print_found(found, columns, map(_pool_row, found), json=json)
-
-
-def _pool_row(pool: Mapping[str, Any]) -> tuple[object, ...]:
-    last = pool["decisions"][0]["why"] if pool["decisions"] else ""
-    fixed = "" if pool["fixed"] is None else f", kept at {pool['fixed']}"
-    bounds = f"{pool['minimum']} to {pool['maximum']}{fixed}"
-    return pool["name"], pool["scaler"], pool["wanted"], bounds, pool["trouble"] or last
-
-
-@pools.command()
-def show(name: PoolName, json: Json = False, url: Url = None, token: Token = None) -> None:
-    """Show the latest decisions about a pool, and the reasons for them.
-
-    Example: accord scaling show lab
-    """
-    with connect(url, token) as client:
-        pool = client.pool(name)
-    if pool["trouble"] and not json:
-        print(printable(f"It cannot be scaled: {pool['trouble']}"))
-    columns = ("at", "had", "wanted", "done", "waiting", "machines", "why")
-    print_found(pool, columns, map(_decision_row, pool["decisions"]), json=json)
-
-
-def _decision_row(one: Mapping[str, Any]) -> tuple[object, ...]:
-    counts = (_counts(one["waiting"]), _counts(one["machines"]))
-    return (one["at"][:19], one["had"], one["wanted"], _done(one), *counts, one["why"])
-
-
-def _done(decision: Mapping[str, Any]) -> str:
-    """Return what a decision does, in a few words.
-
-    >>> _done({"start": 2, "back": [], "drain": ["a"], "remove": [], "dry_run": True})
-    'would start 2, drain a'
-    """
-    said = [f"start {decision['start']}"] if decision["start"] else []
-    verbs = {"back": "take back", "drain": "drain", "remove": "remove"}
-    said += [f"{verb} {' '.join(decision[key])}" for key, verb in verbs.items() if decision[key]]
-    return ("would " if decision["dry_run"] and said else "") + ", ".join(said)
-
-
-def _counts(counts: Mapping[str, int]) -> str:
-    return ", ".join(f"{number} {name}" for name, number in counts.items())
-
-
-@pools.command()
-def fix(
-    name: PoolName,
-    number: Annotated[int, Argument(min=0, help="The number of executors.")],
-    url: Url = None,
-    token: Token = None,
-) -> None:
-    """Keep a pool at a fixed number of executors. Only administrators can do this.
-
-    Example: accord scaling fix lab 4
-    """
-    with connect(url, token) as client:
-        client.fix_pool(name, number)
-
-
-@pools.command()
-def follow(name: PoolName, url: Url = None, token: Token = None) -> None:
-    """Let a pool start and stop executors automatically again. Only administrators can do this.
-
-    Example: accord scaling follow lab
-    """
-    with connect(url, token) as client:
-        client.fix_pool(name, None)
-
-
-DONE = [status.value for status in Status if status.done]
-
-
-def storage(json: Json = False, url: Url = None, token: Token = None) -> None:
-    """Show how much you have stored, and how much you can store.
-
-    Administrators see all users.
-    """
-    with connect(url, token) as client:
-        found = client.storage()
-    if json:
-        print_json(found)
-        return
-    sizes = ("used", "limit", "tasks", "files", "uploads")
-    rows = [(one["user"], *(amount(one[name]) for name in sizes)) for one in found["items"]]
-    print_table(("user", *sizes), rows)
-    free, size, reserve = (amount(found[f"disk_{name}"]) for name in ("free", "size", "reserve"))
-    print(f"\n{free} of {size} are free on the disk. New tasks need more than {reserve}.")
-    if found["warning"]:
-        print(printable(found["warning"]))
-
-
-def purge(
-    ids: Annotated[list[str] | None, Argument(help="The ids of done tasks.")] = None,
-    done: Annotated[bool, Option("--done", help="All your done tasks and batches.")] = False,
-    older: Annotated[
-        float | None,
-        Option(parser=seconds, metavar="TIME", help="With --done: only those older than this."),
-    ] = None,
-    url: Url = None,
-    token: Token = None,
-) -> None:
-    """Delete done tasks with their results and files. They cannot be restored.
-
-    Example: accord purge --done --older 7d
-    """
-    if bool(ids) == done:
-        raise CliError("Name the tasks, or delete all that are done with --done.", USAGE)
-    with connect(url, token) as client:
-        for id_ in ids or ():
-            client.purge(id_)
-        if done:
-            tasks, batches = _purge_done(client, older or 0.0)
-            print(f"{tasks} tasks and {batches} batches deleted")
-
-
-def _purge_done(client: Client, older: float) -> tuple[int, int]:
-    """Delete what the caller has that is done and was submitted so many seconds ago; how much it was."""
-    until = datetime.fromtimestamp(SystemClock().now() - older, UTC).isoformat()
-    user = client.storage()["user"]
-    batches = [one.id for one in client.batches(user=user, live="false", until=until)]
-    for id_ in batches:
-        client.purge_batch(id_)
-    tasks = 0
-    for task in client.list(user=user, status=DONE, until=until):
-        if not task.batch:  # those of a batch go with it
-            client.purge(task.id)
-            tasks += 1
-    return tasks, len(batches)

@@ -15,7 +15,7 @@ from accord.cli.admin.up import JUDICATOR
 from accord.cli.connection import default_data, layout_of, load_settings, tell
 from accord.cli.errors import CliError
 from accord.cli.options import Config, Data, Json
-from accord.cli.settings import parse
+from accord.cli.settings import ANY_OPTION_OWN_HELP, parse
 from accord.clock import SystemClock, SystemIds
 from accord.config import Settings, load
 from accord.core.cluster import join_token
@@ -23,11 +23,6 @@ from accord.core.cluster.node_identity import EXECUTOR
 
 app = Typer(no_args_is_help=True, help="Run a node of a cluster, or list the nodes.")
 
-ANY: dict[str, object] = {
-    "ignore_unknown_options": True,
-    "allow_extra_args": True,
-    "help_option_names": [],
-}
 STOP = 120.0
 """Seconds for a node to stop; its services have time-outs of their own."""
 _PAUSE = 0.5
@@ -40,7 +35,7 @@ _GROUPS = {
 """Groups of settings that a node of each role reads."""
 
 
-@app.command(context_settings=ANY)
+@app.command(context_settings=ANY_OPTION_OWN_HELP)
 def judicator(context: Context) -> None:
     """Run a judicator with its etcd and MongoDB until Ctrl-C. Every setting is an option.
 
@@ -49,7 +44,7 @@ def judicator(context: Context) -> None:
     _run("judicator", judicator.__doc__, context)
 
 
-@app.command(context_settings=ANY)
+@app.command(context_settings=ANY_OPTION_OWN_HELP)
 def executor(context: Context) -> None:
     """Run an executor until Ctrl-C. Every setting is an option.
 
@@ -58,7 +53,7 @@ def executor(context: Context) -> None:
     _run("executor", executor.__doc__, context)
 
 
-@app.command(context_settings=ANY)
+@app.command(context_settings=ANY_OPTION_OWN_HELP)
 def gateway(context: Context) -> None:
     """Run a gateway with the website and the API until Ctrl-C. Every setting is an option.
 

@@ -199,7 +199,7 @@ def maintain(
       accord maintain --stop judicator -- sqlite3 data/store/accord.db .schema
     """
     from accord.boot.decommission import stop_service
-    from accord.entrypoints.serve import SERVICES
+    from accord.boot.services import SERVICES
 
     if service not in SERVICES:
         raise CliError(f"There is no service {service!r}. Choose from: {', '.join(SERVICES)}.")

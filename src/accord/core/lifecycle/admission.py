@@ -150,7 +150,7 @@ def _check_spec(spec: Spec, caps: Limits) -> None:
     _require(few, "cases", f"takes at most {CASES_INLINE} here. Put more into a blob")
     check_cases(spec.cases, caps)
     check_retry(spec.retry, caps)
-    for field, found in contents_in(spec) if spec.contents else ():
+    for field, found in contents_in(spec):
         _check_content(field, found)
     _require(
         _size(spec) <= _LARGEST_SPEC,

@@ -485,7 +485,7 @@ class Spec(Runnable, frozen=True, kw_only=True, omit_defaults=True, dict=True):
     @functools.cached_property
     def contents(self) -> tuple[Content, ...]:
         """Every content that it refers to."""
-        return tuple(found for _, found in contents_in(self))
+        return tuple(found for _, found in _walk_contents(self, ""))
 
 
 Name = Annotated[str, bound(maxLength=200)]
@@ -535,20 +535,26 @@ def plain_types(union: Any) -> tuple[str, ...]:
     )
 
 
-def contents_in(value: Any, path: str = "") -> Iterator[tuple[str, Content]]:
-    """Yield every content within a part of a spec, with its path: ``execute.stdin``."""
+def contents_in(value: Any) -> Iterator[tuple[str, Content]]:
+    """Yield every content within a spec or a part of one, with its path: ``execute.stdin``."""
+    if isinstance(value, Spec) and not value.contents:  # cached; a walk takes about 5 microseconds
+        return iter(())
+    return _walk_contents(value, "")
+
+
+def _walk_contents(value: Any, path: str) -> Iterator[tuple[str, Content]]:
     if isinstance(value, Content):
         yield path, value
     elif isinstance(value, msgspec.Struct):
         for name, default in _holding(type(value)):
             if (inner := getattr(value, name)) and inner is not default:
-                yield from contents_in(inner, f"{path}.{name}" if path else name)
+                yield from _walk_contents(inner, f"{path}.{name}" if path else name)
     elif isinstance(value, tuple):
         for number, inner in enumerate(value):
-            yield from contents_in(inner, f"{path}.{number}")
+            yield from _walk_contents(inner, f"{path}.{number}")
     elif isinstance(value, dict):
         for key, inner in value.items():
-            yield from contents_in(inner, f"{path}.{key}")
+            yield from _walk_contents(inner, f"{path}.{key}")
 
 
 @functools.cache

@@ -120,7 +120,7 @@ class Adding:
         """Check one. Invalid, NotFound."""
         self._check_alone(one)
         self._dependencies.check(one)
-        for field, found in contents_in(one.spec) if one.spec.contents else ():
+        for field, found in contents_in(one.spec):
             tests = one.spec.tests if field == "tests.pack" else None
             self._check_stored(field, found, tests.owner or one.user if tests else one.user)
 

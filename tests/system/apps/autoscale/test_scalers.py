@@ -15,14 +15,13 @@ import urllib3
 import yaml
 from kubernetes import client, config
 
-from accord.apps.autoscale.planner import Pool
 from accord.apps.autoscale.scalers import kubernetes, swarm
 from accord.apps.autoscale.scalers.kubernetes import CHEAP, COST, KubernetesScaler
 from accord.apps.autoscale.scalers.local import LocalScaler
 from accord.apps.autoscale.scalers.swarm import SwarmScaler
 from accord.boot import pidfile
 from accord.clock import SystemClock, SystemIds
-from accord.config import Settings
+from accord.config import Pool, Settings
 from accord.core.model.errors import Invalid, Unavailable
 from tests.support.memory.scaler import MemoryScaler
 from tests.support.published import DOCKER, KUBERNETES, Answer, Operation, Server

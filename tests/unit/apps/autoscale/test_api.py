@@ -8,7 +8,8 @@ from pathlib import Path
 import pytest
 
 from accord.apps.autoscale.handler import PoolRecords
-from accord.apps.autoscale.planner import Pool, PoolRecord, RemovalPhase, ScalingDecision
+from accord.apps.autoscale.planner import PoolRecord, RemovalPhase, ScalingDecision
+from accord.config import Pool
 from accord.core.model.ids import ExecutorName
 from accord.core.model.user import Role
 from tests.support.site import Site, a_site

@@ -11,7 +11,8 @@ import pytest
 
 from accord.apps.autoscale.controller import QUEUES
 from accord.apps.autoscale.handler import PoolRecords
-from accord.apps.autoscale.planner import Pool, PoolRecord, ScalingDecision
+from accord.apps.autoscale.planner import PoolRecord, ScalingDecision
+from accord.config import Pool
 from accord.core.model.errors import Invalid, NotFound, Unavailable
 from accord.core.model.ids import ExecutorName
 from accord.core.model.spec import Redundancy, Requires

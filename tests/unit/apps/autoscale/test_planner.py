@@ -10,7 +10,6 @@ import pytest
 
 from accord.apps.autoscale.planner import (
     DECISIONS,
-    Pool,
     PoolMachine,
     PoolRecord,
     RemovalPhase,
@@ -18,6 +17,7 @@ from accord.apps.autoscale.planner import (
     View,
     decide,
 )
+from accord.config import Pool
 from accord.core.model.ids import ExecutorName, RegistrationId
 from accord.core.model.limits import MIB
 from accord.core.scheduling.executor import Executor, ExecutorInfo, ExecutorState, Isolation

@@ -9,7 +9,8 @@ import pytest
 from prometheus_client import values
 from prometheus_client.parser import text_string_to_metric_families
 
-from accord.apps.autoscale.planner import Pool, PoolRecord, Pools
+from accord.apps.autoscale.planner import PoolRecord, Pools
+from accord.config import Pool
 from accord.core.model.errors import Unavailable
 from accord.core.model.user import Role
 from accord.gateway.app import make_app

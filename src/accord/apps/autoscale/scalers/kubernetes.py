@@ -14,7 +14,7 @@ from typing import Any
 import urllib3
 from kubernetes import client, config
 
-from accord.apps.autoscale.planner import Pool
+from accord.config import Pool
 from accord.core.model.errors import Invalid, Unavailable
 from accord.core.model.ids import ExecutorName
 

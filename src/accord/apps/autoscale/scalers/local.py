@@ -18,14 +18,13 @@ from pathlib import Path
 import msgspec
 
 from accord import logs
-from accord.apps.autoscale.planner import Pool
 from accord.boot import pidfile, services
 from accord.boot.data_dir import Layout
 from accord.boot.service_monitor import backoff
 from accord.boot.signals import Signals
 from accord.boot.supervisor import BootError, Supervisor
 from accord.clock import SystemClock
-from accord.config import ScalingSettings, Settings, dump, load, own_judicator
+from accord.config import Pool, ScalingSettings, Settings, dump, load, own_judicator
 from accord.core.model.errors import Unavailable
 from accord.core.model.ids import ExecutorName
 from accord.ports.clock import Clock, Ids

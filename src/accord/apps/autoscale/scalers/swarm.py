@@ -9,7 +9,7 @@ from typing import Any
 import docker
 import requests
 
-from accord.apps.autoscale.planner import Pool
+from accord.config import Pool
 from accord.core.model.errors import Invalid, Unavailable
 from accord.core.model.ids import ExecutorName
 from accord.ports.clock import Ids
