@@ -4,20 +4,25 @@
 PYTHON ?= python3
 VENV := .venv
 PY := $(VENV)/bin/python
-# Two stamps, two sizes: what runs Accord, and that with the tools of its developers.
+INSTALL := $(PY) -m pip install --quiet --disable-pip-version-check -c constraints.txt
+# Stamps: one for what runs Accord, and one for each dependency group of pyproject.toml.
 RUN := $(VENV)/.run
-DEV := $(VENV)/.dev
+GROUP := $(VENV)/.group-
+DEV := $(addprefix $(GROUP),unit integration e2e lint)
 # Made of packages of npm, where npm is. Without it, programs are written into a plain field of the website.
 EDITOR := src/accord/gateway/web/static/editor.js
 MINUTES ?= 60
-# Processes that run tests side by side: one more than two cores, since many tests wait. 0: one after the
-# other, which is slower and steadier.
+# Processes that run tests side by side. Integration and e2e tests often wait, so there is one more than two
+# cores. 0: one after the other.
 WORKERS ?= 3
-# Groups of tests stay together, and begin in the order of tests/conftest.py.
-BESIDE := -n $(WORKERS) --dist loadgroup --no-loadscope-reorder
+test-unit test-system coverage: WORKERS = 2
+# A file or group of tests stays on one worker, and they start in the order of tests/conftest.py.
+PYTEST = $(PY) -m pytest -n $(WORKERS) --dist loadgroup --no-loadscope-reorder -ra --durations 15
 
 .DEFAULT_GOAL := help
-.PHONY: help setup setup-dev run test test-fast soak lint format editor bench deps-system clean
+# Two pips must not write to one .venv.
+.NOTPARALLEL:
+.PHONY: help setup setup-dev run test-unit test test-system coverage soak lint format editor bench deps-system clean
 
 help: ## Show what there is
 	@echo 'make TARGET, where TARGET is one of'
@@ -26,42 +31,49 @@ help: ## Show what there is
 setup: $(RUN) ## Make .venv with what runs Accord, and nothing else
 	@echo 'Accord is ready. Run a program: $(VENV)/bin/accord run FILE. Start the website: make run'
 
-setup-dev: $(DEV) ## Add what tests Accord: linters, a browser's driver, etcd, MongoDB
+setup-dev: $(DEV) ## Add what make test needs: linters, a browser's driver, etcd, MongoDB
 
 $(RUN): pyproject.toml constraints.txt
 	@echo 'Setting up $(VENV) with what runs Accord (160 MB, about a minute) ...'
-	@$(call install,.)
+	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' || \
+	  { echo 'Accord needs Python 3.11 or newer. Name one: make PYTHON=python3.11 ...' >&2; exit 1; }
+	@$(PYTHON) -m venv $(VENV)
+	@$(INSTALL) -e .
 	@$(PY) -m compileall -q src
 	@! command -v npm >/dev/null || $(MAKE) --silent editor || echo 'The website will have a plain field for programs.'
 	@touch $@
 
-$(DEV): pyproject.toml constraints.txt
-	@echo 'Setting up $(VENV) with the tools of developers (930 MB, some minutes) ...'
-	@$(call install,.[dev])
-	@# Only its reward function is tested, which needs nothing of the gigabytes that train models.
-	@$(PY) -m pip install --quiet --disable-pip-version-check --no-deps -c constraints.txt verl
-	@! command -v npm >/dev/null || { $(MAKE) --silent editor && \
-	  npm install --silent --no-save --no-audit --no-fund --prefix $(VENV) piston-client@1.0.2; }
-	@touch $(RUN) $@
+# The pip that comes with Python 3.11 has no --group. Extras of accord are read from the installed checkout.
+$(GROUP)%: $(RUN)
+	@echo 'Adding the dependency group "$*" to $(VENV) ...'
+	@$(PY) -c 'import tomllib; print(*tomllib.load(open("pyproject.toml", "rb"))["dependency-groups"]["$*"], sep="\n")' > $@.txt
+	@$(INSTALL) -r $@.txt
+	@mv $@.txt $@ && touch $@
 
-define install
-$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' || \
-  { echo 'Accord needs Python 3.11 or newer. Name one: make PYTHON=python3.11 ...' >&2; exit 1; }; \
-$(PYTHON) -m venv $(VENV) && \
-$(PY) -m pip install --quiet --disable-pip-version-check -c constraints.txt -e '$(1)'
-endef
+# What a group cannot express. Only verl's reward function is tested, which needs none of its gigabytes of
+# dependencies; Piston's client is a package of npm.
+$(VENV)/.clients: $(GROUP)system
+	@$(INSTALL) --no-deps verl
+	@! command -v npm >/dev/null || npm install --silent --no-save --no-audit --no-fund --prefix $(VENV) piston-client@1.0.2
+	@touch $@
 
 run: $(RUN) ## Start the platform on this machine and run the examples on it
 	@$(PY) examples/run.py
 
-test: lint ## Run everything: lint, types, import contracts and all tests
-	$(PY) -m pytest -m 'not soak' $(BESIDE)
+test-unit: $(GROUP)unit ## Run the tests that start no process, server or sandbox
+	$(PYTEST) tests/unit
 
-test-fast: $(DEV) ## Run the tests that start no processes, boxes or browser
-	$(PY) -m pytest -m 'not acceptance and not faults and not box and not browser and not soak' $(BESIDE)
+test: lint ## Run lint and the unit, integration and e2e tests
+	$(PYTEST) tests/unit tests/integration tests/e2e
 
-soak: $(DEV) ## Run the long forms of the tests
-	ACCORD_SOAK_MINUTES=$(MINUTES) $(PY) -m pytest -m soak --timeout 0
+test-system: $(DEV) $(VENV)/.clients ## Run the tests of clusters, faults, containers and third-party clients
+	$(PYTEST) tests/system
+
+coverage: $(GROUP)unit $(GROUP)coverage ## Print the branch coverage of the unit tests
+	$(PYTEST) tests/unit --cov
+
+soak: $(DEV) $(VENV)/.clients ## Run the long forms of the tests
+	ACCORD_SOAK_MINUTES=$(MINUTES) $(PY) -m pytest tests -m soak --timeout 0
 
 lint: $(DEV) ## Check style, types and the direction of imports
 	$(PY) -m ruff check
@@ -69,7 +81,7 @@ lint: $(DEV) ## Check style, types and the direction of imports
 	$(PY) -m mypy
 	$(VENV)/bin/lint-imports
 
-format: $(DEV) ## Put the code into its form
+format: $(GROUP)lint ## Put the code into its form
 	$(PY) -m ruff check --fix
 	$(PY) -m ruff format
 
@@ -114,6 +126,6 @@ deps-system: $(APIS) ## Install the Debian packages that the full tests want (as
 	apt-get update -q && apt-get install -q -y --no-install-recommends $$missing
 
 clean: ## Remove .venv, caches and what was built; ./data stays
-	rm -rf $(VENV) build dist .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache
+	rm -rf $(VENV) build dist .mypy_cache .ruff_cache .pytest_cache .hypothesis .coverage .import_linter_cache
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +
 	find src -name '*.egg-info' -type d -prune -exec rm -rf {} +

@@ -1,4 +1,4 @@
-"""A real browser for the tests of the site."""
+"""The e2e tier: a real platform, used only through its public interfaces, and a real browser."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from accord.cli.admin.launcher import free_ports
 from tests.support.absent import absent
 from tests.support.platforms import RunningPlatform
 
@@ -29,6 +30,29 @@ FLAGS = [
     "--disable-sync",
 ]
 PATIENCE = 40_000  # milliseconds
+
+
+def pytest_itemcollected(item: pytest.Item) -> None:
+    """The sandboxes of all platforms have the same host uids."""
+    item.add_marker(pytest.mark.xdist_group("platforms"))
+
+
+@pytest.fixture(scope="package")
+def shared_platform(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningPlatform]:
+    """``accord up`` in a directory of its own."""
+    ports = zip(("judicator", "executor"), free_ports(2), strict=True)
+    options = [f"--{service}-metrics-port={port}" for service, port in ports]
+    running = RunningPlatform(tmp_path_factory.mktemp("platform") / "data", options)
+    running.start()
+    yield running
+    running.stop()
+
+
+@pytest.fixture(scope="module")
+def platform(shared_platform: RunningPlatform) -> RunningPlatform:
+    """The platform that a worker's tests share. Each module finds it whole, and with nothing to do."""
+    shared_platform.restore()
+    return shared_platform
 
 
 @pytest.fixture(scope="module")

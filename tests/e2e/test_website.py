@@ -23,8 +23,6 @@ from tests.e2e.conftest import SHARED_HOST
 from tests.support.absent import absent
 from tests.support.platforms import RunningPlatform
 
-pytestmark = pytest.mark.browser
-
 EDITOR = Path(accord.__file__).parent / "gateway/web/static/editor.js"
 
 # It prints, then goes on when the test cancels or its input ends: no sleep decides what is seen.

@@ -16,8 +16,6 @@ from accord.client import Batch, Client, Conflict, NotFound, spec
 from tests.support.paths import ROOT
 from tests.support.platforms import RunningPlatform
 
-pytestmark = pytest.mark.browser
-
 EXAMPLES = ROOT / "examples"
 MINUTES = 180_000  # milliseconds, for 64 programs to be compiled and run
 

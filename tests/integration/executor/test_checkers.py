@@ -31,8 +31,6 @@ from accord.sandbox.linux import LinuxSandbox
 from tests.support.builders import a_compile_step, a_spec, a_step
 from tests.support.virtual_platform import Platform
 
-pytestmark = pytest.mark.box
-
 
 @pytest.fixture(scope="module")
 def platform(tmp_path_factory) -> Iterator[Platform]:

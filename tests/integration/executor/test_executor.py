@@ -25,9 +25,6 @@ from tests.support.archives import zipped
 from tests.support.builders import a_compile_step, a_spec, a_step, fill
 from tests.support.virtual_platform import PATIENCE, Platform
 
-pytestmark = pytest.mark.box
-
-
 OTHER_PYTHON = """#!/bin/sh
 [ "$1" = --version ] && echo Python 9.1.0 && exit
 echo other $(cat "$1")

@@ -19,8 +19,6 @@ from accord.sandbox.linux import LinuxSandbox
 from tests.support.builders import a_spec, a_step
 from tests.support.virtual_platform import Platform
 
-pytestmark = pytest.mark.box
-
 GUESSING = """
 secret=$(cat "$2") left=$(cat "$1")
 while [ $((left--)) -gt 0 ]; do

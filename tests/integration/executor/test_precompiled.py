@@ -19,7 +19,7 @@ from accord.ports.sandbox import Command, Kept
 from accord.sandbox.linux import LinuxSandbox
 from tests.support.absent import absent
 
-pytestmark = [pytest.mark.box, pytest.mark.timeout(600)]
+pytestmark = pytest.mark.timeout(600)
 
 PROGRAMS = {
     "cpp": "#include <bits/stdc++.h>\nint main() { std::map<int, std::string> m; std::cout << m.size(); }",

@@ -40,7 +40,7 @@ from tests.support.suites.sandbox_suite import (
     python,
 )
 
-pytestmark = [pytest.mark.box, pytest.mark.timeout(300)]
+pytestmark = pytest.mark.timeout(300)
 
 FIRST_UID = 220_000
 

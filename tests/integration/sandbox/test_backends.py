@@ -27,7 +27,7 @@ from accord.sandbox.pool import gone
 from tests.support import ordinary
 from tests.support.suites.sandbox_suite import DISK, bash, execute, opened, python
 
-pytestmark = [pytest.mark.box, pytest.mark.timeout(300)]
+pytestmark = pytest.mark.timeout(300)
 
 FIRST_UID = 250_000
 needs_landlock = pytest.mark.skipif(

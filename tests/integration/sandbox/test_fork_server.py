@@ -23,7 +23,7 @@ from tests.integration.sandbox.test_sandbox import SETTINGS
 from tests.support.absent import absent
 from tests.support.suites.sandbox_suite import DISK, LIMITS, _readable, opened
 
-pytestmark = [pytest.mark.box, pytest.mark.timeout(300)]
+pytestmark = pytest.mark.timeout(300)
 
 FIRST_UID = 240_000
 PROGRAMS = dict(

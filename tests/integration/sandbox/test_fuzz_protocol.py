@@ -281,12 +281,10 @@ def try_hosts(seeds: range, sandbox: LinuxSandbox) -> None:
         assert bash(box, "echo well").out == b"well\n"
 
 
-@pytest.mark.box
 def test_an_init_that_hears_nonsense_answers_or_ends(sandbox):
     try_hosts(range(12), sandbox)
 
 
-@pytest.mark.box
 @pytest.mark.soak
 @pytest.mark.timeout(0)
 def test_very_many_inits_that_hear_nonsense_answer_or_end(sandbox):
@@ -326,7 +324,6 @@ sys.stdout.write(f"{reached} {len(os.listdir('/proc/self/fd')) - 1}")
 """
 
 
-@pytest.mark.box
 def test_a_program_gets_hold_of_no_descriptor_but_its_own_three(sandbox):
     with opened(sandbox) as box:
         found = python(box, SEIZE)
@@ -347,7 +344,6 @@ OWN = {
 }
 
 
-@pytest.mark.box
 @pytest.mark.parametrize("what", OWN)
 def test_a_program_may_do_what_it_likes_with_its_own(what, sandbox):
     with opened(sandbox) as box:
@@ -387,7 +383,6 @@ def a_command(chance: Random) -> tuple[list[str], dict[str, str]]:
     return [program, "--", "/proc/self/cmdline", "/proc/self/environ", *words], env
 
 
-@pytest.mark.box
 def test_any_command_is_started_alike_with_and_without_a_compiler(sandbox, by_fork):
     if shutil.which("cc") is None:
         absent("There is no C compiler here. make deps-system installs it.")
@@ -413,7 +408,6 @@ PRETENDERS = {
 }
 
 
-@pytest.mark.box
 @pytest.mark.parametrize("what", PRETENDERS)
 def test_a_program_that_is_no_bubblewrap_is_an_error(what, tmp_path, monkeypatch):
     monkeypatch.setattr(bwrap, "_HELLO_TIMEOUT", 1.0)

@@ -39,7 +39,7 @@ from tests.support.suites.sandbox_suite import (
 )
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.box, pytest.mark.timeout(300)]
+pytestmark = pytest.mark.timeout(300)
 
 FIRST_UID = 230_000
 USER = "ann"

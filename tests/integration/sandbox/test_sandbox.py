@@ -42,7 +42,7 @@ from tests.support.suites.sandbox_suite import (
     opened,
 )
 
-pytestmark = [pytest.mark.box, pytest.mark.timeout(300)]  # one fixture runs the whole suite
+pytestmark = pytest.mark.timeout(300)  # one fixture runs the whole suite
 
 SETTINGS = SandboxSettings(archive_bytes=32 * MIB, archive_entries=200)
 FIRST_UID = 210_000

@@ -19,7 +19,7 @@ import pytest
 
 from accord.apps.problems.course_model import CourseChange
 from accord.apps.problems.model import Audience, ProblemQuery, Rejudged, Version, judged_by
-from accord.core.lifecycle.certificate import CertifiedPart, Verify, check, statement_of
+from accord.core.lifecycle.certificate import CertifiedPart, check, statement_of
 from accord.core.lifecycle.status import Query, Status
 from accord.core.model.errors import (
     AlreadyDone,
@@ -80,6 +80,7 @@ from accord.core.model.task import NewTask
 from accord.core.model.user import Role, Token, User, hash_of
 from accord.core.scheduling.activity import Ended
 from accord.core.scheduling.executor import MOST_AHEAD, Credit, ExecutorState, Isolation
+from accord.judicator.signing import verify
 from accord.ports.judicator import Figures, Judicator
 from accord.ports.reports import Assignment, Finished, Held, LiveInput, Orders
 from accord.ports.store import Chunk, ScoresQuery
@@ -1556,7 +1557,7 @@ class _Certifying:
         return given.task.id
 
     def test_a_result_is_certified_by_the_key_of_the_cluster(
-        self, judicator: Judicator, clock: FakeClock, verify: Verify
+        self, judicator: Judicator, clock: FakeClock
     ) -> None:
         id_ = self._done(judicator, a_result(b"42\n"))
         clock.advance(5)
@@ -1572,9 +1573,7 @@ class _Certifying:
         assert len(judicator.public_key()) == 32
         assert judicator.public_key() == judicator.public_key()
 
-    def test_a_program_that_failed_has_a_result_to_certify(
-        self, judicator: Judicator, verify: Verify
-    ) -> None:
+    def test_a_program_that_failed_has_a_result_to_certify(self, judicator: Judicator) -> None:
         end = a_result(verdict=Verdict.RUNTIME_ERROR, execute=StepResult(exit_code=3))
         data = judicator.certificate(self._done(judicator, end))
         assert check(data, judicator.public_key(), verify).verdict is Verdict.RUNTIME_ERROR

@@ -9,8 +9,8 @@ import pytest
 import requests
 
 from accord.client import AccordClientError, Client
-from tests.support.engine import Engine
 from tests.support.waiting import until
+from tests.system.docker_engine import Engine
 
 pytestmark = pytest.mark.timeout(2400)  # the first waits for the image
 PATIENCE = 240.0

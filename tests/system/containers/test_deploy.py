@@ -28,7 +28,7 @@ from accord.config import Settings, debug_service, is_loopback, load
 from accord.entrypoints.cli import build_app
 from tests.support.absent import absent
 from tests.support.paths import ROOT
-from tests.support.published import APIS
+from tests.system.published import APIS
 
 DEPLOY = ROOT / "deploy"
 SCALING = DEPLOY.parent / "docs" / "howto" / "scale.md"

@@ -12,7 +12,7 @@ from accord.boot.etcd.paths import EtcdLocation
 from accord.core.model.errors import Invalid, NotFound, Unavailable
 from tests.support.waiting import until
 from tests.system.faults.etcds import Nodes
-from tests.system.faults.scenes import scene
+from tests.system.scenes import scene
 
 pytestmark = pytest.mark.timeout(400)  # the first waits for scenes before its own, if they are slow
 

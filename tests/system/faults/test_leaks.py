@@ -26,7 +26,7 @@ from tests.support.virtual_platform import Platform
 from tests.support.waiting import until
 from tests.system.faults.lone_executor import PATIENCE, LoneExecutor
 
-pytestmark = [pytest.mark.box, pytest.mark.timeout(900)]
+pytestmark = pytest.mark.timeout(900)
 
 FIRST_UID = 1_000_000 + 10 * os.getpid()
 """Nobody else's: whoever runs these tests beside us has users of their own."""

@@ -102,7 +102,7 @@ def test_every_rule_that_the_core_cites_is_stated():
     ):
         ends = [int(n) for n in re.findall(r"\d+", match[0])]
         stated |= {f"{match[1][0]}{n}" for n in range(ends[0], ends[-1] + 1)}
-    for module in (ROOT / "src/accord/core").glob("*.py"):
+    for module in (ROOT / "src/accord/core").rglob("*.py"):
         for rule in re.findall(r"\b[Rr]ules? ([STRVAF]\d+)", module.read_text(encoding="utf-8")):
             assert rule in stated, (
                 f"{module.name} cites {rule}, which docs/reference/redundancy.md does not state"

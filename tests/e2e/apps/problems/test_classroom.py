@@ -20,7 +20,7 @@ from playwright.sync_api import Browser, Page, expect
 from tests.e2e.conftest import PATIENCE
 from tests.support.platforms import RunningPlatform, clean_env
 
-pytestmark = [pytest.mark.browser, pytest.mark.timeout(600)]
+pytestmark = pytest.mark.timeout(600)
 
 PROBLEM = {
     "title": "Sum",

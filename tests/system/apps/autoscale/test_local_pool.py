@@ -9,10 +9,9 @@ import psutil
 import pytest
 
 from accord.boot.data_dir import Layout
+from tests.e2e.test_platform import accord, done, submit
 from tests.support.platforms import RunningPlatform
 from tests.support.waiting import until
-
-from .test_platform import accord, done, submit
 
 pytestmark = pytest.mark.timeout(300)  # each starts several platforms' worth of processes
 

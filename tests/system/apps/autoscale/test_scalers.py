@@ -24,9 +24,9 @@ from accord.clock import SystemClock, SystemIds
 from accord.config import Pool, Settings
 from accord.core.model.errors import Invalid, Unavailable
 from tests.support.memory.scaler import MemoryScaler
-from tests.support.published import DOCKER, KUBERNETES, Answer, Operation, Server
 from tests.support.suites.scaler_suite import ScalerSuite
 from tests.system.containers.test_deploy import DEPLOY
+from tests.system.published import DOCKER, KUBERNETES, Answer, Operation, Server
 
 
 class TestMemoryScaler(ScalerSuite):

@@ -11,8 +11,8 @@ import pytest
 import yaml
 
 from accord.client import AccordClientError, Client
-from tests.support.engine import DEPLOY, Engine
 from tests.support.waiting import until
+from tests.system.docker_engine import DEPLOY, Engine
 
 pytestmark = pytest.mark.timeout(2400)  # the first waits for the image
 PATIENCE = 300.0

@@ -19,7 +19,7 @@ from accord.core.model.errors import Unavailable
 from tests.support.absent import absent
 from tests.support.platforms import clean_env
 from tests.support.waiting import until
-from tests.system.faults.scenes import scene
+from tests.system.scenes import scene
 
 pytestmark = pytest.mark.timeout(300)
 SMALL = ("--judicators", "1", "--executors", "1", "--seed", "3")

@@ -19,8 +19,8 @@ import pytest
 
 from tests.support.absent import absent
 from tests.support.platforms import RunningPlatform
-from tests.support.rewards import reward_of_verl, right_program
 from tests.support.waiting import until
+from tests.system.apps.compat.rewards import reward_of_verl, right_program
 
 DOORS = "sandboxfusion,piston,judge0,mcp"
 
@@ -163,7 +163,7 @@ def test_the_client_of_piston_runs_programs(platform):
 def test_the_client_of_piston_for_node_runs_programs(platform, tmp_path):
     modules = Path(sys.prefix) / "node_modules"
     if not shutil.which("node") or not (modules / "piston-client").exists():
-        absent("piston-client is not there. Install npm, then: make setup-dev")
+        absent("piston-client is not there. Install npm, then: make test-system")
     script = tmp_path / "run.mjs"
     script.write_text(
         f"import piston from '{modules}/piston-client/index.js';\n"

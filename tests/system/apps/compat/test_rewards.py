@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from tests.support.platforms import SERVICES, RunningPlatform
-from tests.support.rewards import reward_of_verl, right_program
 from tests.support.waiting import until
+from tests.system.apps.compat.rewards import reward_of_verl, right_program
 
 CLIENTS = 16
 

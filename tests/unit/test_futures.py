@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from accord.futures import RemoteFuture, _Bar
+from accord.futures.executor import RemoteFuture, _Bar
 
 
 def test_the_bar_counts_each_call_of_a_task(capsys: pytest.CaptureFixture[str]) -> None:

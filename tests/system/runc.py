@@ -2,7 +2,7 @@
 """runc for a machine without CAP_SYS_RESOURCE, as machines for tests often are: no limit is raised above its
 own, and no process is spared by the OOM killer.
 
-``tests.support.engine`` gives it to Docker as a runtime.
+``tests.system.docker_engine`` gives it to Docker as a runtime.
 """
 
 import json

@@ -20,10 +20,10 @@ from pathlib import Path
 from accord.apps.chaos import network
 from accord.boot.child_server import MONGOD, find_program
 from tests.support.absent import absent
+from tests.support.paths import ROOT
 from tests.support.servers import launched
 from tests.support.waiting import until
 
-ROOT = Path(__file__).parents[2]
 DEPLOY = ROOT / "deploy"
 PROGRAMS = ("dockerd", "docker", "runc", "mmdebstrap", "iptables")
 SYSTEM = "/usr/sbin:/usr/bin:/sbin:/bin"

@@ -1,0 +1,60 @@
+"""The system tier: clusters, faults, containers and third-party clients."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.support.platforms import RunningPlatform
+from tests.system import docker_engine
+from tests.system.scenes import Stage
+
+_TIER = Path(__file__).parent
+_GROUPS = {
+    "containers/test_compose.py": "engine",
+    "apps/autoscale/test_swarm.py": "engine",
+    "cluster/test_cluster.py": "clusters",
+    "cluster/test_joining.py": "clusters",
+    "containers/test_kubernetes_nodes.py": "clusters",
+    "faults/test_cluster.py": "clusters",
+    "apps/chaos/test_chaos.py": "clusters",
+    "faults/test_etcd_nodes.py": "servers",
+    "faults/test_mongodb.py": "servers",
+}
+"""Files of a group run one after the other. The image is built once, and two cores never carry two of the
+large clusters, whose elections time out on a starved machine. All other files are the group "platforms".
+"""
+
+
+def pytest_itemcollected(item: pytest.Item) -> None:
+    group = _GROUPS.get(item.path.relative_to(_TIER).as_posix(), "platforms")
+    item.add_marker(pytest.mark.xdist_group(group))
+
+
+@pytest.fixture(scope="module")
+def platform(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningPlatform]:
+    """``accord up`` for one module, which may kill its services."""
+    running = RunningPlatform(tmp_path_factory.mktemp("platform") / "data")
+    running.start()
+    yield running
+    running.stop()
+
+
+@pytest.fixture(scope="package")
+def engine() -> Iterator[docker_engine.Engine]:
+    """A Docker engine that has the image of this checkout."""
+    with docker_engine.engine() as running:
+        yield running
+
+
+@pytest.fixture(scope="module")
+def stage(
+    request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
+) -> Iterator[Stage]:
+    """See ``tests.system.scenes``."""
+    items = [item for item in request.session.items if item.path == request.path]
+    running = Stage(items, lambda: tmp_path_factory.mktemp("scene"))
+    yield running
+    running.end()

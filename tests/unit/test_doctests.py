@@ -1,0 +1,21 @@
+"""The examples in docstrings are true."""
+
+import doctest
+import importlib
+
+import pytest
+
+from tests.support.paths import ROOT
+
+SOURCE = ROOT / "src"
+MODULES = [
+    ".".join(path.relative_to(SOURCE).with_suffix("").parts).removesuffix(".__init__")
+    for path in sorted(SOURCE.rglob("*.py"))
+    if b">>> " in path.read_bytes()
+]
+
+
+@pytest.mark.parametrize("name", [*MODULES, "examples.run"])
+def test_the_examples_of_a_module_hold(name):
+    module = importlib.import_module(name)
+    assert doctest.testmod(module, verbose=False, optionflags=doctest.ELLIPSIS).failed == 0
