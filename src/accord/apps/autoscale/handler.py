@@ -2,19 +2,27 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 
 import msgspec
 
 from accord.apps.autoscale.planner import PoolRecord, Pools, forecast
-from accord.core.model.errors import Invalid, NotFound, Unavailable
+from accord.core.model.errors import Invalid, NotFound
 from accord.core.model.serialization import Reader, encode
 from accord.core.scheduling.matching import RequirementClass
+from accord.judicator.state.versioned import update_value
 from accord.ports.store import Store
 
 KEPT = "scaling"
-ATTEMPTS = 20
 _read = Reader(Pools)
+
+
+def _decode(stored: bytes | None) -> dict[str, PoolRecord]:
+    return {record.pool.name: record for record in _read(stored).all} if stored else {}
+
+
+def _encode(records: Mapping[str, PoolRecord]) -> bytes:
+    return encode(Pools(all=tuple(records.values())))
 
 
 class PoolRecords:
@@ -25,7 +33,7 @@ class PoolRecords:
         self._names = names
 
     def pools(self) -> Pools:
-        found = self._read()[0] if self._names else {}
+        found = _decode(self._store.kept(KEPT)) if self._names else {}
         return Pools(all=tuple(found[name] for name in self._names if name in found))
 
     def forecast(
@@ -34,31 +42,29 @@ class PoolRecords:
         """See ``Forecast``. ``weakest`` is the cluster's lowest isolation level."""
         return forecast(self.pools().all, classes, weakest)
 
-    def _read(self) -> tuple[dict[str, PoolRecord], bytes | None]:
-        stored = self._store.kept(KEPT)
-        return {one.pool.name: one for one in _read(stored).all} if stored else {}, stored
-
     def put(self, known: PoolRecord, expected: PoolRecord | None) -> bool:
         """Store what is known of a pool if what is stored equals ``expected``. Return whether it did."""
-        found, stored = self._read()
+        stored = self._store.kept(KEPT)
+        found = _decode(stored)
         if found.get(known.pool.name) != expected:
             return False
         found[known.pool.name] = known
-        return self._store.exchange(KEPT, encode(Pools(all=tuple(found.values()))), stored)
+        return self._store.exchange(KEPT, _encode(found), stored)
 
     def fix_pool(self, name: str, number: int) -> PoolRecord:
-        for _ in range(ATTEMPTS):
-            pools = self.pools()
-            known = pools.get(name)
-            if known is None:
-                there = ", ".join(one.pool.name for one in pools.all) or "none"
+        def pin(stored: bytes | None) -> tuple[bytes, PoolRecord]:
+            records = _decode(stored)
+            configured = [one for one in self._names if one in records]
+            if name not in configured:
+                there = ", ".join(configured) or "none"
                 raise NotFound(f"There is no pool {name!r}. There are: {there}.", pool=name)
+            known = records[name]
             if not -1 <= number <= known.pool.maximum:
                 raise Invalid(
                     f"number must lie between 0 and the pool's maximum, {known.pool.maximum}.",
                     field="number",
                 )
-            fixed = msgspec.structs.replace(known, fixed=None if number < 0 else number)
-            if fixed == known or self.put(fixed, known):
-                return fixed
-        raise Unavailable("Too many requests change this pool now. Try again in a moment.")
+            records[name] = msgspec.structs.replace(known, fixed=None if number < 0 else number)
+            return _encode(records), records[name]
+
+        return update_value(self._store, KEPT, pin, subject="pool")

@@ -13,17 +13,16 @@ import msgspec
 
 from accord.apps.problems.course_model import Course, CourseChange, Courses, Enrolment, changed
 from accord.core.model import ids
-from accord.core.model.errors import Invalid, NotFound, Unavailable
+from accord.core.model.errors import Invalid, NotFound
 from accord.core.model.ids import ProblemName, UserName
 from accord.core.model.limits import amount
 from accord.core.model.serialization import Reader, encode
 from accord.core.model.user import AUDITOR, LOCAL_USER, SHARE, Role, Token, User, hash_of
+from accord.judicator.state.versioned import update_value
 from accord.ports.clock import Ids
 from accord.ports.store import Store
 
 PREFIX = "course/"
-ATTEMPTS = 50
-"""Races for one course that are lost before giving up."""
 MOST = 1000
 """Courses that there can be."""
 LARGEST = 6 << 20
@@ -69,8 +68,8 @@ class CourseBook:
 
     def _changed(self, name: str, user: UserName, change: Callable[[Course], Course]) -> Course:
         key = PREFIX + ids.name(name)
-        for _ in range(ATTEMPTS):
-            stored = self._store.kept(key)
+
+        def apply(stored: bytes | None) -> tuple[bytes, Course]:
             former = (
                 _read(stored)
                 if stored
@@ -80,9 +79,9 @@ class CourseBook:
             document = encode(course)
             if len(document) > len(stored or b""):
                 self._check_room(key, course.owner, len(document))
-            if self._store.exchange(key, document, stored):
-                return course
-        raise Unavailable("Too many requests change this course now. Try again in a moment.")
+            return document, course
+
+        return update_value(self._store, key, apply, subject="course")
 
     def _check_room(self, key: str, owner: UserName, size: int) -> None:
         """Raise Invalid if a course cannot have so many bytes. One owner has a quarter of the room."""
@@ -113,13 +112,13 @@ class CourseBook:
 
     def delete_course(self, name: str) -> None:
         """See the port."""
-        for _ in range(ATTEMPTS):
-            stored = self._store.kept(PREFIX + name)
+
+        def delete(stored: bytes | None) -> tuple[None, None]:
             if stored is None:
                 raise NotFound(f"There is no course {name}.", name=name)
-            if self._store.exchange(PREFIX + name, None, stored):
-                return
-        raise Unavailable("Too many requests change this course now. Try again in a moment.")
+            return None, None
+
+        update_value(self._store, PREFIX + name, delete, subject="course")
 
     # -- people ----------------------------------------------------------------------------
 

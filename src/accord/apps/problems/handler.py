@@ -35,19 +35,18 @@ from accord.apps.problems.scoreboard import Verdicts
 from accord.core.lifecycle.batch import BatchSource, NewBatch
 from accord.core.lifecycle.status import result_of
 from accord.core.model import ids
-from accord.core.model.errors import Invalid, NameTaken, NotFound, Unavailable
+from accord.core.model.errors import Invalid, NameTaken, NotFound
 from accord.core.model.ids import BatchId, Digest, TaskId, UserName
 from accord.core.model.serialization import Reader, encode
 from accord.core.model.task import Task
 from accord.judicator.context import Shared
 from accord.judicator.handlers.batches import BatchService
 from accord.judicator.handlers.tasks import MOST_TASKS, retried
+from accord.judicator.state.versioned import update_value
 from accord.ports.store import KeptValue, ScoresQuery, Store
 
 ENTRIES, VERSIONS = "problem/", "problem-version/"
 """Where the store keeps them."""
-ATTEMPTS = 50
-"""Races for one problem that are lost before giving up."""
 PORTION = 1000
 """Entries that are read at once."""
 LARGEST = 512 << 10
@@ -87,8 +86,8 @@ class Problems:
         self._check(new, size)
         self._courses.check_shown(new.owner, new.audience.courses)
         self._storage.take(new.owner, size)
-        for _ in range(ATTEMPTS):
-            stored = self._store.kept(ENTRIES + new.name)
+
+        def add_version(stored: bytes | None) -> tuple[bytes, Version]:
             former = _read_entry(stored) if stored else None
             # also if it was deleted: submissions and courses still name it
             if former and former.owner != new.owner:
@@ -97,11 +96,11 @@ class Problems:
                     name=new.name,
                 )
             version = self._kept(new, former.newest + 1 if former else 1)
-            entry = entry_of(version, former, size)
-            if self._store.exchange(ENTRIES + new.name, encode(entry), stored):
-                self._courses.include(new.name, new.owner, new.audience.courses)
-                return version
-        raise Unavailable("Too many requests change this problem now. Try again in a moment.")
+            return encode(entry_of(version, former, size)), version
+
+        version = update_value(self._store, ENTRIES + new.name, add_version, subject="problem")
+        self._courses.include(new.name, new.owner, new.audience.courses)
+        return version
 
     def _check(self, new: Version, size: int) -> None:
         """Check its names and size, and renew the grace of its blobs. Raises NotFound, Invalid."""
@@ -174,26 +173,23 @@ class Problems:
 
     def use_problem(self, name: str, version: int) -> ProblemEntry:
         """See the port."""
-        for _ in range(ATTEMPTS):
-            stored = self._store.kept(ENTRIES + name)
-            if stored is None or not (entry := _read_entry(stored)).version:
-                raise _unknown(name)
+
+        def switch(stored: bytes | None) -> tuple[bytes, ProblemEntry]:
+            entry = _require_entry(name, stored)
             changed = entry_of(self._version(name, version), entry)
-            if self._store.exchange(ENTRIES + name, encode(changed), stored):
-                return changed
-        raise Unavailable("Too many requests change this problem now. Try again in a moment.")
+            return encode(changed), changed
+
+        return update_value(self._store, ENTRIES + name, switch, subject="problem")
 
     def delete_problem(self, name: str) -> None:
         """See the port. What stays of it is the entry, so that no number is given twice."""
-        for _ in range(ATTEMPTS):
-            stored = self._store.kept(ENTRIES + name)
-            if stored is None or not (entry := _read_entry(stored)).version:
-                raise _unknown(name)
+
+        def clear(stored: bytes | None) -> tuple[bytes, None]:
+            entry = _require_entry(name, stored)
             left = ProblemEntry(name=entry.name, owner=entry.owner, version=0, newest=entry.newest)
-            if self._store.exchange(ENTRIES + name, encode(left), stored):
-                break
-        else:
-            raise Unavailable("Too many requests change this problem now. Try again in a moment.")
+            return encode(left), None
+
+        update_value(self._store, ENTRIES + name, clear, subject="problem")
         for kept in _below(self._store, f"{VERSIONS}{name}/"):
             self._store.exchange(kept.name, None, kept.value)
 
@@ -276,6 +272,13 @@ _by_user = attrgetter("user")
 def version_key(name: str, number: int) -> str:
     """Return the name under which a version is kept."""
     return f"{VERSIONS}{name}/{number}"
+
+
+def _require_entry(name: str, stored: bytes | None) -> ProblemEntry:
+    """Decode an entry. Raises NotFound if there is none, or if its problem was deleted."""
+    if stored is None or not (entry := _read_entry(stored)).version:
+        raise _unknown(name)
+    return entry
 
 
 def _unknown(name: str) -> NotFound:

@@ -45,11 +45,10 @@ from accord.judicator.context import Shared
 from accord.judicator.handlers.result_export import encoded, line_of
 from accord.judicator.handlers.task_reader import LONGEST_WAIT
 from accord.judicator.handlers.tasks import Adding, same
+from accord.judicator.state.versioned import attempts
 from accord.ports.clock import Ids
 from accord.ports.judicator import Results
 
-ATTEMPTS = 50
-"""Races for one batch that are lost before giving up."""
 MOST_TASKS = 100_000_000
 """Tasks of one batch."""
 FOLLOWERS = 10
@@ -360,14 +359,14 @@ class BatchService:
         self, id_: BatchId, change: Callable[[Batch], tuple[Batch, Sequence[Task]]]
     ) -> Batch:
         """Change it by compare-and-set, together with tasks that are added to it."""
-        for _ in range(ATTEMPTS):
+        for _ in attempts("batch"):
             batch, _counters = self._find(id_)
             changed, tasks = change(batch)
             if changed is batch:
                 return batch
             if self._store.add_to_batch(changed, tasks):
-                return _replace(changed, version=changed.version + 1)
-        raise Unavailable("Too many requests change this batch now. Try again in a moment.")
+                break
+        return _replace(changed, version=changed.version + 1)
 
 
 def _former(task: Task | None, batch: BatchId) -> Task:

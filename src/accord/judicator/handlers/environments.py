@@ -9,17 +9,16 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from accord.core.model import ids
-from accord.core.model.errors import Invalid, NotFound, Unavailable
+from accord.core.model.errors import Invalid, NotFound
 from accord.core.model.ids import Digest, UserName
 from accord.core.model.serialization import Reader, encode
 from accord.core.model.spec import Environment, Environments
 from accord.judicator.context import Shared
+from accord.judicator.state.versioned import update_value
 from accord.ports.store import Store
 
 ENVIRONMENTS = "env/"
 """Where the store keeps them: below it by user, then by name."""
-ATTEMPTS = 50
-"""Races for one name that are lost before giving up."""
 MOST = 1000
 """Environments of one user."""
 _PAGE = 1000
@@ -57,10 +56,7 @@ class EnvironmentService:
 
     def _replace(self, user: UserName, name: str, value: bytes | None) -> None:
         key = f"{ENVIRONMENTS}{user}/{name}"
-        for _ in range(ATTEMPTS):
-            if self._store.exchange(key, value, self._store.kept(key)):
-                return
-        raise Unavailable("Too many requests change this environment now. Try again in a moment.")
+        update_value(self._store, key, lambda _: (value, None), subject="environment")
 
 
 def environment_blobs(store: Store) -> Iterator[Digest]:

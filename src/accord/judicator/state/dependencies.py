@@ -15,11 +15,12 @@ from accord.core.lifecycle.batch import Batch, Counters, end_of_batch, status_of
 from accord.core.lifecycle.events import Awaited, DependencyEnded, EndTold
 from accord.core.lifecycle.status import done, end_of, status_of
 from accord.core.model.dependencies import TELLS, holder, missing, waits
-from accord.core.model.errors import Invalid, NotFound, Unavailable
+from accord.core.model.errors import Invalid, NotFound
 from accord.core.model.ids import MOST_ATTEMPTS, BatchId, TaskId, UserName
 from accord.core.model.spec import Dependency
 from accord.core.model.task import INLINE_STREAM, End, NewTask, Task
 from accord.judicator.state.task_updater import Changes, inline_bytes, moved
+from accord.judicator.state.versioned import attempts
 from accord.ports.blobs import Blobs
 from accord.ports.store import Store
 
@@ -29,8 +30,6 @@ WINDOW = 500
 """Tasks that have ended that are looked at together."""
 FRESH = 1.0
 """Seconds for which it is remembered that something has not ended. A new task looks again after more."""
-ATTEMPTS = 50
-"""Races for one batch that are lost before giving up."""
 
 _replace = msgspec.structs.replace
 _Known = dict[tuple[UserName, str], End | None]
@@ -169,7 +168,7 @@ class Dependencies:
 
     def _end(self, id_: str, user: UserName) -> End | None:
         """Return the end of a task or batch; None if it has not ended, and will tell of it."""
-        for _ in range(ATTEMPTS):
+        for _ in attempts("batch"):
             found = self._find(id_, user)
             if found is None:
                 return End(id=id_, failed="deleted")
@@ -181,8 +180,8 @@ class Dependencies:
             if batch.done is not None:
                 return self._end_of_batch(batch, counters)
             if batch.awaited or all(self._store.apply_batches([_replace(batch, awaited=True)])):
-                return None
-        raise Unavailable("Too many requests change this batch now. Try again in a moment.")
+                break
+        return None
 
     def _end_of_batch(self, batch: Batch, counters: Counters) -> End:
         last = batch.finish_task

@@ -20,7 +20,6 @@ from accord.core.model.errors import (
     NameTaken,
     NotRegistered,
     Superseded,
-    Unavailable,
 )
 from accord.core.model.ids import ExecutorName, RegistrationId, TaskId, name
 from accord.core.model.serialization import encode
@@ -33,6 +32,7 @@ from accord.core.scheduling.executor import (
     ExecutorInfo,
     ExecutorState,
 )
+from accord.judicator.state.versioned import attempts
 from accord.ports.reports import Report
 from accord.ports.store import Store
 
@@ -45,7 +45,8 @@ Key = tuple[TaskId, int]
 
 _log = logs.get("judicator")
 _replace = msgspec.structs.replace
-ATTEMPTS = 20
+MAX_EDIT_ATTEMPTS = 20
+"""Fewer than for other records, because each retry reads all executors."""
 LONGEST_HELLO = 32 << 10
 """Bytes that an executor can say of itself. All of them together must fit into one answer."""
 MOST_MACHINES = 100
@@ -447,7 +448,7 @@ class ExecutorCache:
         The first attempt is made on what is at hand, so that thousands of executors that come at
         once do not each read all of them; a refusal counts only on what is stored.
         """
-        for attempt in range(ATTEMPTS):
+        for attempt in attempts("executor", MAX_EDIT_ATTEMPTS):
             there = self.get(name) if attempt == 0 else self._stored(name)
             try:
                 wanted = change(there)
@@ -456,12 +457,12 @@ class ExecutorCache:
                     continue
                 raise
             if wanted is there or self._store.put_executor(wanted, there):
-                with self._lock:
-                    self._edits += 1
-                    self._known[name] = wanted
-                    self.benchmarks[name] = wanted.info.benchmark
-                return there, wanted
-        raise Unavailable("Too many requests change this executor now. Try again in a moment.")
+                break
+        with self._lock:
+            self._edits += 1
+            self._known[name] = wanted
+            self.benchmarks[name] = wanted.info.benchmark
+        return there, wanted
 
     def _stored(self, name: ExecutorName) -> Executor | None:
         return next((e for e in self.refresh() if e.name == name), None)

@@ -1,0 +1,46 @@
+"""The compare-and-swap loop: read, decide, write if nothing changed meanwhile, else start again.
+
+Tasks are changed many at a time, so they have their own loop in ``task_updater``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from typing import TypeVar
+
+from accord.core.model.errors import Unavailable
+from accord.ports.store import Store
+
+MAX_ATTEMPTS = 50
+"""Each conflict means that another writer succeeded, so this many concurrent writers all get through."""
+
+T = TypeVar("T")
+
+
+def update_value(
+    store: Store,
+    key: str,
+    change: Callable[[bytes | None], tuple[bytes | None, T]],
+    *,
+    subject: str,
+) -> T:
+    """Replace a stored value atomically, and return the result of the call of ``change`` that won.
+
+    ``change`` takes the current value and returns the new one with a result; None stands for no value. It
+    is called again after each conflict, and may raise to refuse. Raises Unavailable as ``attempts`` does.
+    """
+    for _ in attempts(subject):
+        stored = store.kept(key)
+        value, result = change(stored)
+        if store.exchange(key, value, stored):
+            break
+    return result
+
+
+def attempts(subject: str, limit: int = MAX_ATTEMPTS) -> Iterator[int]:
+    """Count the attempts of a compare-and-swap from 0. The caller leaves the loop when a write succeeds.
+
+    Raises Unavailable after ``limit`` attempts. ``subject`` names the record for the user, as in "batch".
+    """
+    yield from range(limit)
+    raise Unavailable(f"Too many requests change this {subject} now. Try again in a moment.")
