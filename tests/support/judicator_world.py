@@ -13,6 +13,7 @@ from accord.core.model.policy import Policy
 from accord.core.model.task import Task
 from accord.core.scheduling.executor import Executor
 from accord.core.scheduling.reputation import AuditPolicy, Reliability, TrustPolicy
+from accord.judicator.extension import Extend
 from accord.judicator.service import JudicatorService
 from accord.judicator.signing import StoreSigner
 from accord.ports.assimilator import Assimilator
@@ -43,8 +44,8 @@ class World:
         self._settings = JudicatorSettings(**settings)
         self.judicator = self.new_judicator()
 
-    def new_judicator(self, **settings: Any) -> JudicatorService:
-        """Another process over the same store: it knows what the store knows."""
+    def new_judicator(self, apps: list[Extend] | None = None, **settings: Any) -> JudicatorService:
+        """Another process over the same store: it knows what the store knows. By default it has all apps."""
         fields = {f: getattr(self._settings, f) for f in JudicatorSettings.__struct_fields__}
         self.judicator = JudicatorService(
             store=self.store,
@@ -59,7 +60,7 @@ class World:
             trust=self.trust,
             audits=self.audits,
             handlers=self.handlers,
-            apps=judicator_apps(self.pools, self.scalers),
+            apps=judicator_apps(self.pools, self.scalers) if apps is None else apps,
         )
         return self.judicator
 

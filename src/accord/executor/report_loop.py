@@ -29,6 +29,7 @@ from accord.ports.reports import ExecutorCalls, Finished, Held, Orders, Report
 from accord.ports.store import Chunk
 
 POLLERS = 2
+"""While one thread waits in a held poll, the other can replace that poll with a newer one."""
 LINGER = 0.1
 """Seconds without a poll after the last slot was filled: short programs are over by then."""
 UNCHANGED_FIRST, UNCHANGED_MOST = 0.02, 0.25
@@ -299,6 +300,7 @@ MOST_OUTPUT = 1 << 20
 MOST_RESULTS = 2 << 20
 """Bytes of results in one push, where there are several: far below what a frame may hold."""
 OUTPUT_PAUSE = 0.1
+"""Minimum seconds between two pushes of one run's live output, since each costs a write to the store."""
 UPLOAD_HOLDS = 1200.0
 """Seconds after which a blob that no stored result names yet is sent again: it may be swept."""
 _REFUSED_FIRST, _REFUSED_MOST = 0.2, 5.0
@@ -456,8 +458,9 @@ def _bounded(chunks: Iterator[Chunk]) -> Iterator[Chunk]:
 
 
 REBUILD_AFTER = 3
+"""Leases for which a response may be overdue before the executor reconnects."""
 GIVE_UP_AFTER = 6
-"""Leases for which a link hangs, counted from when its call should have been answered."""
+"""Leases after which reconnecting has not helped either. The executor then exits, and Boot restarts it."""
 
 
 class _Call:

@@ -21,7 +21,8 @@ REFRESH = 1.0
 REST = 1.0
 """Seconds for which a judicator that failed is asked last, at least."""
 SPREAD = 10.0
-"""Seconds over which the choosers come back to one that failed, or turn to a new one."""
+"""Seconds over which the choosers come back to one that failed, or turn to a new one. The delay keeps
+them from all connecting at once."""
 
 _log = logs.get("choice")
 

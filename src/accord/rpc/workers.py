@@ -23,7 +23,8 @@ HANG_UP = select.EPOLLRDHUP | select.EPOLLHUP | select.EPOLLERR
 WOKEN, DUE = 0, 1 << 20
 """Events beside those of epoll: see ``wake`` and ``later``."""
 TICK = 0.2
-"""Seconds by which ``later`` may be late."""
+"""Seconds by which ``later`` may be late. Parked polls that got no work time out together once per tick, so
+idle executors cost few wake-ups."""
 SPARE, KEPT = 5.0, 4
 """Seconds after which a thread without work ends, unless fewer than so many others wait."""
 _HELPERS = 8

@@ -1,4 +1,4 @@
-"""Executors that come and go with the work: ``core.scaling`` decides; here is looked, stored and done.
+"""The leader's job that scales the pools: it observes, lets ``planner`` decide, stores the plan and acts.
 
 What is stored before it is done is done again by the next pass, should this one be cut off.
 """

@@ -9,7 +9,7 @@ from accord.core.model.ids import ExecutorName
 
 
 class Scaler(Protocol):
-    """The machines of one pool. Which are wanted, and which may go, is not its affair (``core.scaling``).
+    """The machines of one pool. Which are wanted, and which may go, is not its affair (``planner``).
 
     Every method may be repeated after a failure, whether or not it had done its work, and returns within
     some ten seconds, sooner than its machines have started or ended. All raise Unavailable where what is

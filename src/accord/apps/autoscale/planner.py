@@ -141,7 +141,8 @@ class View(msgspec.Struct, frozen=True, kw_only=True):
     weakest: str
     """The cluster's lowest isolation level."""
     settled: float
-    """Seconds after which every judicator knows that an executor is drained."""
+    """Seconds after which every judicator knows that an executor is drained. Until then another one may still
+    send it a task, so it must be seen empty for this long before it is removed."""
     picks: bool = True
     """True if the scaler removes the machines that it is told to."""
     grows: bool = True

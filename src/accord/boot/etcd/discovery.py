@@ -36,7 +36,8 @@ from accord.stores.etcd.client import Etcd, EtcdRefused, new_session, to_member
 from accord.tls.credentials import Credentials
 
 PROMISE = 30.0
-"""Seconds for which a node that was asked by one about to begin a cluster begins none itself."""
+"""Seconds for which a node that was asked by one about to begin a cluster begins none itself. This
+keeps two nodes from each starting a cluster."""
 PATIENCE = 1.0
 """Seconds for an answer."""
 

@@ -44,7 +44,8 @@ UNANSWERED = 20.0
 UNANSWERED_PASSES = 3
 """if it was asked in so many passes; this process may have been frozen itself."""
 IDLE_LEARNER = 30.0
-"""Seconds of silence after which a learner is removed; twice as long each further time."""
+"""Seconds of silence after which a learner is removed; twice as long each further time. etcd admits one
+learner at a time, so a silent one keeps all other nodes from joining."""
 STARTING = 120.0
 """Seconds that etcd gets for its first answer, in place of ``UNANSWERED``: much data take long."""
 REFUSED_START = 1.0

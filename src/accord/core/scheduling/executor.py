@@ -251,9 +251,10 @@ class Lease(msgspec.Struct, frozen=True, kw_only=True):
     """The silence that is allowed, in seconds."""
 
     lease: float = 15.0
-    """From the last report."""
+    """From the last report. Three times the default duration of a poll, so one late report does no harm."""
     reconnect: float = 3.0
-    """From when the last open connection broke."""
+    """From when the last open connection broke. Shorter than the lease, because a live executor reconnects at
+    once, if need be to another judicator."""
 
 
 class Contact(msgspec.Struct, frozen=True, kw_only=True):
@@ -289,16 +290,18 @@ def lost(contact: Contact, lease: Lease, up_since: float, now: float) -> bool:
 RECENT = 0.125
 """The weight of the newest sample (that of TCP's mean round trip)."""
 LEAST_PATIENCE = 1.0
+"""Seconds that a prefetched task waits behind a long run before it is handed back for another executor."""
 MOST_AHEAD = 32
 """Tasks asked ahead for one slot: what an executor holds, no other can have."""
 SHORT = 0.15
-"""Seconds below which a run is short, however near the judicator is."""
+"""Seconds below which a run is short, however near the judicator is. Only short runs lead to prefetching:
+their slots would otherwise spend much of their time waiting for the next poll."""
 REACH = 0.06
 """Seconds of work that are asked ahead at least. A poll for many tasks costs little more than one for one."""
 
 
 class Pace:
-    """Decide how many tasks to ask for ahead. Its caller holds a lock."""
+    """Decides how many tasks to prefetch beyond the free slots. Its caller holds a lock."""
 
     def __init__(self) -> None:
         self._run: float | None = None

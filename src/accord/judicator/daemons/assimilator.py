@@ -1,4 +1,4 @@
-"""Assimilators that come with Accord, and those that other packages register."""
+"""The assimilator: hands each finished task to its handler, a built-in one or one from another package."""
 
 from __future__ import annotations
 
@@ -32,6 +32,7 @@ from accord.ports.store import Store
 GROUP = "accord.assimilators"
 
 _log = logs.get("judicator")
+_job_log = logs.get("duties")
 
 
 class Append:
@@ -172,7 +173,7 @@ class Assimilate:
 
 def _complain(task: Task, error: Exception, pause: float) -> None:
     extra = {"action": "assimilation_failed", "task": task.id, "pause": pause}
-    _log.warning("An assimilator raised and is called again", extra=extra, exc_info=error)
+    _job_log.warning("An assimilator raised and is called again", extra=extra, exc_info=error)
 
 
 def _kept(task: Task) -> bool:

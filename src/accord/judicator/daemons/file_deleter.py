@@ -29,13 +29,13 @@ class SweepBlobs:
         grace: float,
         roots: Callable[[], Iterable[Digest]],
     ) -> None:
-        self._roots = roots
         self.every = SWEEP
         self._longest = max(60.0, grace / 12)
         self._store = store
         self._blobs = blobs
         self._clock = clock
         self._grace = grace
+        self._roots = roots
 
     def run(self, now: float) -> int:
         """Sweep once. One pass does it all, so it answers 0: nothing is left for the next."""

@@ -1,4 +1,4 @@
-"""Upkeep that nobody waits for: old tasks, blobs that no task names, counters of batches, old executors."""
+"""Upkeep that nobody waits for: purges old tasks, forgets departed executors and recounts batches."""
 
 from __future__ import annotations
 

@@ -20,15 +20,19 @@ from accord.judicator.daemons.periodic import Uptime
 from accord.judicator.state.dependencies import Dependencies
 
 PORTION = 500
+"""Due tasks per pass, so that the other jobs of the loop get their turn."""
 GRACE_PORTION = 10_000
 """While overdue replicas are left alone they stand at the head of what is due."""
 SETTLED = 60.0
 """Seconds after which whatever was under way for a lost executor has ended."""
-_log = logs.get("duties")
 WAITING = 200
+"""Tasks per page when looking for unsendable ones."""
 ROUNDS = 10
+"""Pages per pass, which bounds its cost however long the queue is."""
 GAP = 60.0
 """Seconds between two passes that speak for an outage."""
+
+_log = logs.get("duties")
 
 
 class Transition:

@@ -1,6 +1,6 @@
 """Batches as users see them: create, extend, read, cancel, retry, purge.
 
-``duties.batches`` finds what follows from a change: tasks to generate, to cancel, to submit again.
+``daemons.work_generator`` finds what follows from a change: tasks to generate, cancel or submit again.
 """
 
 from __future__ import annotations

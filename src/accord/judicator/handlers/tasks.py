@@ -1,4 +1,4 @@
-"""Tasks as users see them: add, cancel, retry, purge, list, explain. ``reading`` has how one is read."""
+"""Tasks as users see them: add, cancel, retry, purge, list, explain. ``task_reader`` reads one."""
 
 from __future__ import annotations
 

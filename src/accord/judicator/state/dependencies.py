@@ -37,7 +37,7 @@ _Known = dict[tuple[UserName, str], End | None]
 
 class Dependencies:
     """The dependencies of new tasks, and the duty to tell those that wait of the ends of tasks. The ends of
-    batches are told by ``duties.batches``.
+    batches are told by ``daemons.work_generator``.
     """
 
     name = "dependencies"

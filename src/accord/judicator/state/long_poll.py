@@ -33,7 +33,8 @@ TURN = 10.0
 FEED_WAIT = 3600.0
 """Seconds for which the feed is asked at once; closing it ends the call."""
 FEW = 16
-"""Polls are parked if more than so many are held."""
+"""Polls are parked if more than this many are held. A waiting thread responds soonest, but thousands of
+executors cannot have one each."""
 
 
 class Poll:

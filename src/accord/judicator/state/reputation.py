@@ -93,7 +93,7 @@ def _add(sums: dict[str, float], name: str, amount: float) -> None:
 
 
 class Reputation:
-    """See the module's docstring. A duty (``duties.duty.Duty``): a pass is a flush."""
+    """See the module's docstring. A duty (``daemons.periodic.Duty``): a pass is a flush."""
 
     name = "reputation"
     every = 0.0

@@ -16,6 +16,7 @@ from accord.apps.autoscale.planner import (
     ScalingTimers,
     View,
     decide,
+    forecast,
 )
 from accord.config import Pool
 from accord.core.model.ids import ExecutorName, RegistrationId
@@ -227,3 +228,21 @@ def test_a_thousand_plans_remove_nothing_but_what_was_drained_and_empty_for_long
         assert len(machines) <= POOL.maximum
     assert removed > 10
     assert RemovalPhase.REMOVED not in [known.leaving.get(m.name) for m in machines.values()]
+
+
+@pytest.mark.parametrize(
+    ("changes", "sentence"),
+    [
+        ({}, "Pool lab starts an executor for it."),
+        ({"trouble": "No quota."}, "Pool lab cannot start an executor for it: No quota."),
+        (
+            {"fixed": 0},
+            "Pool lab could start an executor for it, but an administrator keeps it at 0.",
+        ),
+    ],
+)
+def test_the_forecast_names_the_first_pool_that_serves_a_class(changes, sentence):
+    dry_run = PoolRecord(pool=Pool(name="dry", dry_run=True))
+    later = msgspec.structs.replace(KNOWN, pool=Pool(name="later"))
+    pools = [dry_run, msgspec.structs.replace(KNOWN, **changes), later]
+    assert forecast(pools, [PYTHON, GO], "none") == {PYTHON: sentence}
