@@ -13,6 +13,7 @@ from flask import Response
 from flask_bootstrap import Bootstrap5
 from flask_openapi3.models.info import Info
 from flask_openapi3.openapi import OpenAPI
+from jinja2 import StrictUndefined
 from pydantic import ValidationError
 from werkzeug.routing import PathConverter
 
@@ -92,6 +93,7 @@ class GatewayApp(OpenAPI):
     """The application: a Flask one whose requests are read strictly."""
 
     request_class = requests.Request
+    jinja_options = {"undefined": StrictUndefined}  # noqa: RUF012  # Flask declares it so
 
     def generate_spec_json(self) -> None:
         """Make the schemas when the API's document is first asked for, so that no start waits for them."""

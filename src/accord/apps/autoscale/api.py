@@ -6,7 +6,7 @@ import msgspec
 from flask import Response
 from pydantic import BaseModel, Field
 
-from accord.apps.autoscale.planner import PoolRecord
+from accord.apps.autoscale.planner import Pool, PoolRecord, ScalingDecision
 from accord.core.model.errors import NotFound
 from accord.core.model.user import Role
 from accord.gateway.api.cluster import needs_seen
@@ -33,6 +33,8 @@ class FixedPath(PoolPath):
 class DecisionOut(ApiDocument):
     """A decision, and the figures behind it."""
 
+    SOURCES = (ScalingDecision,)
+
     at: OptionalTime
     had: int = Field(description="Executors that took work, or would once they had started.")
     wanted: int
@@ -52,6 +54,9 @@ class DecisionOut(ApiDocument):
 
 class PoolOut(ApiDocument):
     """A pool of executors that are alike."""
+
+    SOURCES = (PoolRecord, Pool)
+    COMPUTED = frozenset({"decisions"})
 
     name: str
     scaler: str

@@ -16,6 +16,7 @@ from pydantic import BaseModel, Field
 
 from accord.apps.problems.intake import ProblemIntake
 from accord.apps.problems.model import (
+    GroupOutline,
     ProblemEntry,
     ProblemQuery,
     ProblemSubmission,
@@ -67,7 +68,7 @@ class ProblemPath(BaseModel):
     problem: str = Field(description="Its name.")
 
 
-class SampleOut(ApiDocument):
+class SampleOut(BaseModel):
     """A test that everybody sees."""
 
     name: str
@@ -78,6 +79,8 @@ class SampleOut(ApiDocument):
 class GroupOut(ApiDocument):
     """Tests that count together."""
 
+    SOURCES = (GroupOutline,)
+
     name: str
     sample: bool
     points: float = Field(description="Of all its tests together.")
@@ -86,6 +89,21 @@ class GroupOut(ApiDocument):
 
 class ProblemOut(ApiDocument):
     """A problem as the caller may see it."""
+
+    SOURCES = (Version,)
+    COMPUTED = frozenset(
+        {
+            "title",
+            "version",
+            "statement",
+            "samples",
+            "most_score",
+            "limits",
+            "language_limits",
+            "audience",
+            "links",
+        }
+    )
 
     name: str
     title: str
@@ -112,6 +130,9 @@ class ProblemOut(ApiDocument):
 
 class EntryOut(ApiDocument):
     """A problem as a list shows it."""
+
+    SOURCES = (ProblemEntry,)
+    COMPUTED = frozenset({"title", "most_score", "tests"})
 
     name: str
     title: str
@@ -154,6 +175,9 @@ class SubmissionsQuery(Parameters):
 
 class ScoreOut(ApiDocument):
     """What counts of one user's submissions."""
+
+    SOURCES = (Score,)
+    COMPUTED = frozenset({"versions"})
 
     user: str
     score: float | None

@@ -64,6 +64,9 @@ class CourseIn(BaseModel):
 class CourseOut(ApiDocument):
     """A course as the caller may see it."""
 
+    SOURCES = (Course,)
+    COMPUTED = frozenset({"title", "people"})
+
     name: str
     title: str
     owner: str

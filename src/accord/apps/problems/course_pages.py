@@ -26,7 +26,9 @@ blueprint = Blueprint("courses", __name__, url_prefix="/courses")
 def index() -> str:
     """Show the courses that the reader teaches, with a form for a new one."""
     caller().need(Role.TEACHER)
-    return render_template("courses.html", courses=course_api.courses(), error=None, name="")
+    return render_template(
+        "courses.html", courses=course_api.courses(), error=None, name="", scores=False
+    )
 
 
 @blueprint.post("")
@@ -41,7 +43,11 @@ def make() -> Response | tuple[str, int]:
         )
     except AccordError as error:
         page = render_template(
-            "courses.html", courses=course_api.courses(), error=error.message, name=name
+            "courses.html",
+            courses=course_api.courses(),
+            error=error.message,
+            name=name,
+            scores=False,
         )
         return page, STATUS_BY_CODE.get(error.code, 500)
     return redirect(url_for(".show", name=name), 303)

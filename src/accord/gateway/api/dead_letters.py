@@ -49,6 +49,9 @@ class GroupPath(BaseModel):
 class DeadGroupOut(ApiDocument):
     """Tasks that failed alike."""
 
+    SOURCES = (Group,)
+    COMPUTED = frozenset({"error_class", "error_code", "why"})
+
     name: str
     error_class: str
     error_code: str

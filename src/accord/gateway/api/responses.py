@@ -11,7 +11,7 @@ import datetime
 import functools
 import json
 from collections.abc import Mapping
-from typing import Annotated, Any, Literal, Self
+from typing import Annotated, Any, ClassVar, Literal, Self
 from urllib.parse import quote
 
 from flask import Response
@@ -19,21 +19,30 @@ from pydantic import BaseModel, BeforeValidator, ConfigDict, Field
 
 from accord.core.grading.case_pack import Pack
 from accord.core.grading.cases import number_of_cases, place_of, points_for, score_of
-from accord.core.lifecycle.batch import BatchPage, BatchSource, BatchStatus, BatchView
-from accord.core.lifecycle.status import reason_of, result_of, shown_replica
+from accord.core.lifecycle.batch import Batch, BatchPage, BatchSource, BatchStatus, BatchView
+from accord.core.lifecycle.status import Page, Summary, reason_of, result_of, shown_replica
 from accord.core.model.errors import NotFound
 from accord.core.model.failures import failure_of
 from accord.core.model.ids import place
 from accord.core.model.parameters import Axis, Range, Rows
-from accord.core.model.replica import Replica, Validity
-from accord.core.model.result import CaseResult, Content, Result, StepResult
+from accord.core.model.replica import Judging, Replica, Validity
+from accord.core.model.result import (
+    CaseResult,
+    Content,
+    Finding,
+    Raised,
+    Result,
+    StackFrame,
+    StepResult,
+)
 from accord.core.model.serialization import plain
 from accord.core.model.spec import MASK, Case, Secret, Spec, Tests
 from accord.core.model.task import NewTask, Scalar, Task, quorum_of
-from accord.core.scheduling.executor import Executor
+from accord.core.model.user import UserStorage
+from accord.core.scheduling.executor import Credit, Executor, ExecutorInfo, Standing
 from accord.gateway.http.fairness import let_others
 from accord.metrics.catalog import is_low
-from accord.ports.judicator import Judicator, Pong, TaskView
+from accord.ports.judicator import Judicator, Pong, Server, TaskView
 
 SHOWN_TEXT = 64 * 1024
 """Bytes of a stream that a document shows."""
@@ -60,27 +69,54 @@ Time = Annotated[str, BeforeValidator(lambda time: iso(time) or "")]
 
 
 class ApiDocument(BaseModel):
-    """The base of all answers. It takes structs of the core for documents within it."""
+    """The base of responses that copy fields from the core's structs by name.
+
+    Defining a subclass raises TypeError if one of its fields is neither an attribute of one of ``SOURCES``
+    nor in ``COMPUTED``, so renaming a struct's field cannot silently empty a field of the API.
+    """
 
     model_config = ConfigDict(from_attributes=True)
 
+    SOURCES: ClassVar[tuple[type, ...]] = ()
+    """The types of the positional arguments of ``of``. A field comes from the first one that has it."""
+    COMPUTED: ClassVar[frozenset[str]] = frozenset()
+    """The fields that ``of`` takes as keyword arguments."""
+    _source_index: ClassVar[Mapping[str, int]]
+
+    @classmethod
+    def __pydantic_init_subclass__(cls, **kwargs: Any) -> None:
+        super().__pydantic_init_subclass__(**kwargs)
+        names = cls.__pydantic_fields__.keys()
+        if unknown := cls.COMPUTED - names:
+            raise TypeError(f"{cls.__name__}.COMPUTED names no field: {', '.join(sorted(unknown))}")
+        cls._source_index = {name: cls._find_source(name) for name in names - cls.COMPUTED}
+
+    @classmethod
+    def _find_source(cls, name: str) -> int:
+        for index, source in enumerate(cls.SOURCES):
+            if hasattr(source, name):
+                return index
+        raise TypeError(f"{cls.__name__}.{name} is in none of SOURCES, and not in COMPUTED.")
+
     @classmethod
     def of(cls, *sources: object, **fields: Any) -> Self:
-        """Return the document about ``sources``. A field that is not given has the value of the first source
-        with an attribute of this name, else None.
+        """Return the document about one value of each of ``SOURCES``. The fields of a source that is None
+        are None. Raises TypeError unless ``fields`` are exactly those in ``COMPUTED``.
         """
-        for name in cls.__pydantic_fields__.keys() - fields.keys():
-            for source in sources:
-                if hasattr(source, name):
-                    fields[name] = getattr(source, name)
-                    break
-            else:
-                fields[name] = None
+        if fields.keys() != cls.COMPUTED:
+            differing = ", ".join(sorted(fields.keys() ^ cls.COMPUTED))
+            raise TypeError(f"{cls.__name__}.of and COMPUTED differ in: {differing}")
+        for name, index in cls._source_index.items():
+            source = sources[index]
+            fields[name] = None if source is None else getattr(source, name)
         return cls(**fields)
 
 
 class FileOut(ApiDocument):
     """A file that belongs to a task."""
+
+    SOURCES = (Content,)
+    COMPUTED = frozenset({"name", "sha256", "href"})
 
     name: str
     size: int
@@ -90,6 +126,9 @@ class FileOut(ApiDocument):
 
 class ReplicaOut(ApiDocument):
     """One run of the task."""
+
+    SOURCES = (Replica, StepResult)
+    COMPUTED = frozenset({"phase", "canonical", "digest", "kept", "error", "error_code"})
 
     number: int
     executor: str | None
@@ -123,6 +162,8 @@ class ReplicaOut(ApiDocument):
 class JudgingOut(ApiDocument):
     """The run of a program that compares results, for tasks that need one."""
 
+    SOURCES = (Judging,)
+
     state: str
     executor: str | None
     candidates: list[int]
@@ -132,6 +173,8 @@ class JudgingOut(ApiDocument):
 
 class FindingOut(ApiDocument):
     """The first difference that a check found in an output."""
+
+    SOURCES = (Finding,)
 
     check: str
     message: str
@@ -143,6 +186,8 @@ class FindingOut(ApiDocument):
 class FrameOut(ApiDocument):
     """A call that was under way when an exception was raised."""
 
+    SOURCES = (StackFrame,)
+
     file: str
     line: int
     function: str
@@ -152,6 +197,8 @@ class FrameOut(ApiDocument):
 class ExceptionOut(ApiDocument):
     """An exception that a Python program did not catch."""
 
+    SOURCES = (Raised,)
+
     type: str
     message: str
     frames: list[FrameOut] = Field(description="From the outermost to where it was raised.")
@@ -159,6 +206,11 @@ class ExceptionOut(ApiDocument):
 
 class CaseOut(ApiDocument):
     """One run of several with the same program."""
+
+    SOURCES = (CaseResult,)
+    COMPUTED = frozenset(
+        {"number", "name", "points", "most_points", "stdout", "stdout_range", "stderr_range"}
+    )
 
     number: int
     name: str
@@ -179,6 +231,43 @@ class CaseOut(ApiDocument):
 
 class TaskOut(ApiDocument):
     """A task as it reads back."""
+
+    SOURCES = (Task, StepResult, Result)
+    COMPUTED = frozenset(
+        {
+            "status",
+            "done",
+            "reason",
+            "compile_cached",
+            "error_class",
+            "error_code",
+            "exception",
+            "score",
+            "most_score",
+            "problem",
+            "problem_version",
+            "unstable",
+            "cases",
+            "all_cases",
+            "quorum",
+            "replicas",
+            "outputs",
+            "outputs_dropped",
+            "index",
+            "language",
+            "spec",
+            "links",
+            "truncated",
+            "stdout",
+            "stdout_truncated",
+            "stderr",
+            "stderr_truncated",
+            "compile_stdout",
+            "compile_stdout_truncated",
+            "compile_stderr",
+            "compile_stderr_truncated",
+        }
+    )
 
     id: str
     status: str
@@ -259,6 +348,8 @@ def _is_empty(value: object) -> bool:
 class SummaryOut(ApiDocument):
     """A task as a list shows it."""
 
+    SOURCES = (Summary,)
+
     id: str
     user: str
     name: str
@@ -290,6 +381,8 @@ class SummaryOut(ApiDocument):
 class PageOut(ApiDocument):
     """One page of a list of tasks."""
 
+    SOURCES = (Page,)
+
     items: list[SummaryOut]
     total: int
     more_than_total: bool
@@ -298,6 +391,8 @@ class PageOut(ApiDocument):
 
 class StandingOut(ApiDocument):
     """The record of an executor with one class of tasks: a label app, else a language, else any."""
+
+    SOURCES = (Standing,)
 
     task_class: str
     consecutive_valid: int = Field(description="Since an invalid one, an error or a time-out.")
@@ -318,12 +413,16 @@ class StandingOut(ApiDocument):
 class CreditOut(ApiDocument):
     """Credit in all, in seconds of a processor of benchmark 1."""
 
+    SOURCES = (Credit,)
+
     users: dict[str, float] = Field(description="What users had computed for them.")
     owners: dict[str, float] = Field(description="What the executors of owners earned.")
 
 
 class UserStorageOut(ApiDocument):
     """The bytes that a user has stored."""
+
+    SOURCES = (UserStorage,)
 
     user: str
     used: int = Field(description="All of it.")
@@ -348,6 +447,9 @@ class StorageOut(BaseModel):
 
 class ExecutorOut(ApiDocument):
     """A machine that runs replicas."""
+
+    SOURCES = (Executor, ExecutorInfo)
+    COMPUTED = frozenset({"isolation", "isolation_why", "isolation_checks", "reliability"})
 
     name: str
     state: str
@@ -379,6 +481,9 @@ class ExecutorOut(ApiDocument):
 class JudicatorOut(ApiDocument):
     """A manager process."""
 
+    SOURCES = (Pong,)
+    COMPUTED = frozenset({"clock_offset", "disk_low"})
+
     name: str
     version: str
     leader: bool
@@ -400,6 +505,8 @@ class JudicatorOut(ApiDocument):
 class ServerOut(ApiDocument):
     """A member of etcd, or of MongoDB's replica set."""
 
+    SOURCES = (Server,)
+
     kind: Literal["etcd", "mongodb"]
     name: str = Field(description="Its node's.")
     address: str
@@ -416,6 +523,24 @@ class ServerOut(ApiDocument):
 
 class BatchOut(ApiDocument):
     """A batch as it reads back."""
+
+    SOURCES = (Batch, BatchView)
+    COMPUTED = frozenset(
+        {
+            "done",
+            "counts",
+            "to_generate",
+            "open",
+            "parameters",
+            "template",
+            "finish",
+            "rate",
+            "eta",
+            "explanation",
+            "done_time",
+            "links",
+        }
+    )
 
     id: str
     name: str
@@ -449,7 +574,7 @@ class BatchOut(ApiDocument):
     links: dict[str, str]
 
 
-class BatchPageOut(ApiDocument):
+class BatchPageOut(BaseModel):
     """One page of a list of batches."""
 
     items: list[BatchOut]
