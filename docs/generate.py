@@ -19,6 +19,7 @@ import typer.main
 from accord import config
 from accord.cli import settings
 from accord.core.model import errors, failures, languages, limits
+from accord.entrypoints import gateway_apps
 from accord.entrypoints.cli import build_app
 from accord.gateway.api.intake.schemas import schemas
 from accord.metrics import catalog
@@ -171,7 +172,9 @@ _OF_PROBLEMS = ("Problem", "Group", "Audience", "ProblemSubmission")
 
 def task_fields() -> str:
     """Everything that the document of a task may have."""
-    return _fields_of(name for name in schemas() if name not in {*_BY_WORDS, *_OF_PROBLEMS})
+    return _fields_of(
+        name for name in schemas(gateway_apps.APPS) if name not in {*_BY_WORDS, *_OF_PROBLEMS}
+    )
 
 
 def problem_fields() -> str:
@@ -182,7 +185,7 @@ def problem_fields() -> str:
 
 def _fields_of(names: Iterable[str]) -> str:
     """The fields of documents, from the schemas of the API."""
-    found, parts = schemas(), []
+    found, parts = schemas(gateway_apps.APPS), []
     for name in names:
         schema = found[name]
         about = " ".join(schema.get("description", "").split())

@@ -23,6 +23,7 @@ from accord.core.model.replica import Phase
 from accord.core.model.result import Failure, Result
 from accord.core.model.user import Role, Token
 from accord.core.scheduling.executor import ExecutorInfo, Isolation
+from accord.entrypoints.gateway_apps import APPS
 from accord.gateway.app import make_app
 from accord.judicator.daemons.assimilator import Append
 from accord.judicator.service import JudicatorService
@@ -123,7 +124,7 @@ class Site:
         self._clock = clock
         self.store = store
         self.settings = settings
-        self.app = make_app(judicator, settings, SystemClock(), SystemIds())
+        self.app = make_app(judicator, settings, SystemClock(), SystemIds(), APPS)
         self.client: FlaskClient = self.app.test_client()
         self.executor = Executor(judicator)
 

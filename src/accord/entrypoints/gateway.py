@@ -32,6 +32,7 @@ def application() -> Any:
     from accord import logs
     from accord.clock import SystemClock, SystemIds
     from accord.config import debug_service, load
+    from accord.entrypoints.gateway_apps import APPS
     from accord.gateway.app import PortRouter, make_app
     from accord.gateway.http.auth import needs_tokens
     from accord.gateway.http.fairness import entrance
@@ -48,7 +49,7 @@ def application() -> Any:
     sys.setswitchinterval(_SWITCH)
     settings = load(Path(os.environ[CONFIG]), {}, {})
     logs.set_up("gateway", settings.log_level)
-    app: Any = make_app(connect(settings, keep=_KEEP), settings, SystemClock(), SystemIds())
+    app: Any = make_app(connect(settings, keep=_KEEP), settings, SystemClock(), SystemIds(), APPS)
     debug = debug_service(settings.gateway)
     if debug:
         app = PortRouter(app, debug.port, lambda: _debug_application(settings))
@@ -84,10 +85,11 @@ def _debug_application(settings: Settings) -> Any:
     from functools import partial
 
     from accord.clock import SystemClock, SystemIds
+    from accord.entrypoints.gateway_apps import APPS
     from accord.gateway.debug import make_debug_app, note
     from accord.rpc.discovery import connect
     from accord.rpc.tracing import ObservedPool
 
     clock = SystemClock()
     observed = connect(settings, pool=partial(ObservedPool, clock, note))
-    return make_debug_app(observed, settings, clock, SystemIds())
+    return make_debug_app(observed, settings, clock, SystemIds(), APPS)

@@ -49,9 +49,9 @@ def serve(argv: list[str]) -> int:
         settings = load(chosen.config, {}, {})
         logs.set_up(chosen.service, settings.log_level)
         if chosen.service == "front":
-            from accord.gateway.proxy import Front
+            from accord.entrypoints import proxy
 
-            Front(settings).serve(uwsgi.hosts(settings.gateway.host))
+            proxy.run(settings)
         if chosen.service == "gateway":
             _become_uwsgi(settings.gateway)
         _run(chosen.service, settings)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import importlib
 import threading
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from pathlib import Path
 from typing import TypeVar
@@ -18,11 +18,7 @@ from pydantic import ValidationError
 from werkzeug.routing import PathConverter
 
 from accord import __version__
-from accord.apps.autoscale import api as scaling
-from accord.apps.compat import judge0, mcp, piston, sandboxfusion
-from accord.apps.problems import api as problems
-from accord.apps.problems import course_api as courses
-from accord.config import Settings
+from accord.config import Settings, misconfigured
 from accord.core.model.errors import AccordError
 from accord.gateway import web
 from accord.gateway.api import (
@@ -30,6 +26,8 @@ from accord.gateway.api import (
     blobs,
     cases,
     certificates,
+    cluster,
+    dead_letters,
     environments,
     events,
     execute,
@@ -37,15 +35,12 @@ from accord.gateway.api import (
     metrics,
     tasks,
 )
-from accord.gateway.api import cluster as nodes
-from accord.gateway.api import dead_letters as dead
 from accord.gateway.api.intake.schemas import schemas
-from accord.gateway.http import auth as access
-from accord.gateway.http import errors, middleware
-from accord.gateway.http import parsing as requests
+from accord.gateway.extension import EXTENSIONS_KEY, GatewayExtension
+from accord.gateway.http import auth, errors, middleware, parsing
 from accord.gateway.http.overview import glance
 from accord.gateway.http.parsing import Environ, StartResponse
-from accord.gateway.web import site as pages
+from accord.gateway.web import site
 from accord.ports.clock import Clock, Ids
 from accord.ports.judicator import Judicator
 
@@ -76,7 +71,6 @@ class PortRouter:
         return debug(environ, start_response)
 
 
-_DOORS = {door.name: door for door in (sandboxfusion.door, piston.door, judge0.door, mcp.door)}
 _GLANCE_KEPT = 1.0
 """Seconds for which the first page shows the same, however many people look."""
 _WARNING_KEPT = 10.0
@@ -92,43 +86,66 @@ class _AnyPath(PathConverter):
 class GatewayApp(OpenAPI):
     """The application: a Flask one whose requests are read strictly."""
 
-    request_class = requests.Request
+    request_class = parsing.Request
     jinja_options = {"undefined": StrictUndefined}  # noqa: RUF012  # Flask declares it so
 
     def generate_spec_json(self) -> None:
         """Make the schemas when the API's document is first asked for, so that no start waits for them."""
-        self.components_schemas = schemas() | self.components_schemas
+        self.components_schemas = schemas(self.extensions[EXTENSIONS_KEY]) | self.components_schemas
         super().generate_spec_json()  # type: ignore[no-untyped-call]  # the library's
 
 
 T = TypeVar("T", bound=GatewayApp)
 
 
-def make_app(judicator: Judicator, settings: Settings, clock: Clock, ids: Ids) -> GatewayApp:
-    """Return the application that speaks for ``judicator``: the API and the website."""
-    app = make_api(GatewayApp, judicator, settings, clock, ids)
-    app.register_blueprint(pages.blueprint)
+def make_app(
+    judicator: Judicator,
+    settings: Settings,
+    clock: Clock,
+    ids: Ids,
+    extensions: Sequence[GatewayExtension] = (),
+) -> GatewayApp:
+    """Return the application that speaks for ``judicator``: the API and the website. Raises Invalid if
+    the settings name a compatible API that no extension provides.
+    """
+    app = make_api(GatewayApp, judicator, settings, clock, ids, extensions)
+    app.register_blueprint(site.blueprint)
+    for extension in extensions:
+        for pages in extension.pages:  # under "web", so that the site's error handler applies
+            app.register_blueprint(pages, name=f"{site.blueprint.name}.{pages.name}")
+    compat_apis = {api.name: api for extension in extensions for api in extension.compat_apis}
     for name in settings.gateway.doors:
-        app.register_blueprint(_DOORS[name])
+        if name not in compat_apis:
+            raise misconfigured(f"gateway.doors: no installed app provides {name!r}.")
+        app.register_blueprint(compat_apis[name])
     app.register_blueprint(metrics.blueprint)
     return app
 
 
-def make_api(kind: type[T], judicator: Judicator, settings: Settings, clock: Clock, ids: Ids) -> T:
+def make_api(
+    kind: type[T],
+    judicator: Judicator,
+    settings: Settings,
+    clock: Clock,
+    ids: Ids,
+    extensions: Sequence[GatewayExtension] = (),
+) -> T:
     """Return the API alone, as an application of that kind."""
     app = _bare(kind, settings)
-    app.extensions["accord"] = access.Services(
+    app.extensions["accord"] = auth.Services(
         judicator=judicator,
         settings=settings,
         clock=clock,
         ids=ids,
-        token_of=access.TokenCache(judicator.authenticate, clock),
-        warning_of=access.Cache(partial(_warning, judicator), clock, _WARNING_KEPT),
-        glance=access.Cache(lambda _: glance(judicator), clock, _GLANCE_KEPT),
-        backlog=access.Cache(lambda _: judicator.backlog(), clock, _GLANCE_KEPT),
-        hold=access.holder(settings.gateway),
-        large=access.turns(),
+        token_of=auth.TokenCache(judicator.authenticate, clock),
+        warning_of=auth.Cache(partial(_warning, judicator), clock, _WARNING_KEPT),
+        glance=auth.Cache(lambda _: glance(judicator), clock, _GLANCE_KEPT),
+        backlog=auth.Cache(lambda _: judicator.backlog(), clock, _GLANCE_KEPT),
+        hold=auth.holder(settings.gateway),
+        large=auth.turns(),
+        task_policies=[one.task_policy for one in extensions if one.task_policy],
     )
+    app.extensions[EXTENSIONS_KEY] = extensions
     middleware.install(app)
     errors.install(app)
     for module in (
@@ -139,16 +156,16 @@ def make_api(kind: type[T], judicator: Judicator, settings: Settings, clock: Clo
         certificates,
         events,
         batches,
-        problems,
-        courses,
         execute,
-        nodes,
-        dead,
+        cluster,
+        dead_letters,
         environments,
-        scaling,
     ):
         app.register_api(module.api)
-    app.wsgi_app = requests.RequestMiddleware(  # type: ignore[method-assign]  # Flask's own way
+    for extension in extensions:
+        for api in extension.apis:
+            app.register_api(api)
+    app.wsgi_app = parsing.RequestMiddleware(  # type: ignore[method-assign]  # Flask's own way
         app.wsgi_app, chunk_reader(), settings.gateway.largest_body, clock
     )
     return app
@@ -176,7 +193,7 @@ def _bare(kind: type[T], settings: Settings) -> T:
     )
     app.config.update(
         MAX_CONTENT_LENGTH=settings.gateway.largest_body,
-        MAX_FORM_MEMORY_SIZE=requests.LARGEST_DOCUMENT,
+        MAX_FORM_MEMORY_SIZE=parsing.LARGEST_DOCUMENT,
         BOOTSTRAP_SERVE_LOCAL=True,
         SEND_FILE_MAX_AGE_DEFAULT=300,
         OPENAPI_HTML_STRING=web.API_HOME,

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import json
 import traceback
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Any
 
 import msgspec
@@ -22,6 +22,7 @@ from accord.core.model.task import Task
 from accord.core.model.user import Role
 from accord.gateway.api.responses import iso
 from accord.gateway.app import GatewayApp, make_api
+from accord.gateway.extension import GatewayExtension
 from accord.gateway.http import auth
 from accord.gateway.http.auth import gateway
 from accord.ports.clock import Clock, Ids
@@ -38,13 +39,19 @@ class DebugApp(GatewayApp):
         return super().handle_user_exception(e)
 
 
-def make_debug_app(judicator: Judicator, settings: Settings, clock: Clock, ids: Ids) -> DebugApp:
+def make_debug_app(
+    judicator: Judicator,
+    settings: Settings,
+    clock: Clock,
+    ids: Ids,
+    extensions: Sequence[GatewayExtension] = (),
+) -> DebugApp:
     """Return the debug service of a gateway with these settings. Raises Invalid where it is to have none."""
     own = debug_service(settings.gateway)
     if own is None:
         raise Invalid("gateway.debug is off.", field="configuration")
     settings = msgspec.structs.replace(settings, gateway=own)
-    app = make_api(DebugApp, judicator, settings, clock, ids)
+    app = make_api(DebugApp, judicator, settings, clock, ids, extensions)
     app.before_request(_admit)
     app.after_request(_tell)
     return app

@@ -6,7 +6,7 @@ same port, so that no command needs to know the certificate. Others who do are s
 ``https``.
 
 It also outlives the gateway, so it keeps the requests of clients that take any failure for a wrong program
-(``PATHS``): it asks again until there is a result. A repeat joins the same task (``doors.sandboxfusion``).
+(``retried_paths``): it asks again until there is a result.
 """
 
 from __future__ import annotations
@@ -31,9 +31,6 @@ from accord.clock import SystemClock
 from accord.config import Settings, is_loopback
 from accord.tls.credentials import MARK, SOCKET, website_files
 
-PATHS = (b"/run_code", b"/common_evaluate_batch")
-"""The addresses whose requests are kept."""
-_KEPT = tuple(b"POST %s " % path for path in PATHS)
 _PATIENCE = 15.0
 """Seconds for a client to begin, to agree on a key, and to say what it wants; also for a gateway to start."""
 _FAREWELL = 1.0
@@ -136,8 +133,9 @@ class SlowClients:
 class Front:
     """Answers at the gateway's address. See the module's docstring."""
 
-    def __init__(self, settings: Settings) -> None:
+    def __init__(self, settings: Settings, retried_paths: Sequence[bytes]) -> None:
         self._settings = settings.gateway
+        self._retried = tuple(b"POST %s " % path for path in retried_paths)
         self._files = website_files(settings) if settings.gateway.secure else ()
         self._context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         self._context.minimum_version = ssl.TLSVersion.TLSv1_2
@@ -183,7 +181,7 @@ class Front:
                 if (agreed := self._agreed(client, host)) is None:
                     return
                 begun = _head(opened.enter_context(agreed))
-            if self._settings.doors and begun.startswith(_KEPT):
+            if self._settings.doors and begun.startswith(self._retried):
                 begun = self._kept(agreed, host, begun)
             if begun:
                 self._connect(agreed, host, begun)

@@ -16,6 +16,7 @@ from accord.clock import SystemClock, SystemIds
 from accord.core.model.errors import Corrupt
 from accord.core.model.result import ErrorClass
 from accord.core.model.user import Role
+from accord.entrypoints.gateway_apps import APPS
 from accord.gateway.app import PortRouter
 from accord.gateway.debug import make_debug_app, note
 from accord.gateway.http.parsing import Environ, StartResponse
@@ -63,7 +64,7 @@ def a_debug_service(folder: Path, **gateway: Any) -> Iterator[Debug]:
         serving(site.judicator, store="tests.support.memory") as server,
         remote(server.address, pool=partial(ObservedPool, SystemClock(), note)) as judicator,
     ):
-        app = make_debug_app(judicator, site.settings, SystemClock(), SystemIds())
+        app = make_debug_app(judicator, site.settings, SystemClock(), SystemIds(), APPS)
         yield Debug(site, app.test_client())
 
 
@@ -234,7 +235,7 @@ def test_a_judicator_that_is_gone_is_told_of_by_each_try(debug, monkeypatch):
     with serving() as gone:
         address = gone.address
     with remote(address, pool=partial(ObservedPool, SystemClock(), note)) as judicator:
-        app = make_debug_app(judicator, debug.site.settings, SystemClock(), SystemIds())
+        app = make_debug_app(judicator, debug.site.settings, SystemClock(), SystemIds(), APPS)
         response = app.test_client().get("/api/v1/judicators", base_url=BASE)
     assert response.status_code == 503
     (call,) = (response.json or {})["debug"]["calls"]

@@ -11,6 +11,7 @@ import gevent
 import pytest
 from gevent.event import Event
 
+from accord.apps.compat.proxy_paths import SANDBOXFUSION_PATHS
 from accord.config import GatewaySettings, Settings
 from accord.gateway import proxy
 from accord.tls.credentials import SOCKET
@@ -59,7 +60,9 @@ def gateway(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Gateway
 
 @pytest.fixture
 def there() -> proxy.Front:
-    return proxy.Front(Settings(gateway=GatewaySettings(doors=("sandboxfusion",))))
+    return proxy.Front(
+        Settings(gateway=GatewaySettings(doors=("sandboxfusion",))), SANDBOXFUSION_PATHS
+    )
 
 
 def test_it_asks_again_until_there_is_a_whole_result(gateway: Gateway, there: proxy.Front) -> None:

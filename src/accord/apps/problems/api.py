@@ -24,6 +24,7 @@ from accord.apps.problems.model import (
     Version,
     judged_by,
 )
+from accord.apps.problems.policy import teaches_problem
 from accord.core.lifecycle.status import Query
 from accord.core.model.errors import AlreadyDone, Forbidden, Invalid, NotFound
 from accord.core.model.ids import ProblemName, UserName
@@ -225,7 +226,7 @@ def read(name: str, version: int = 0) -> Version:
 
 def teaches(version: Version) -> bool:
     """Return whether the caller sees all that is submitted to a problem."""
-    return caller().teaches(version.name, version.owner)
+    return teaches_problem(caller(), version.name, version.owner)
 
 
 def read_to_change(name: str) -> Version:

@@ -19,7 +19,7 @@ from accord.gateway.http.auth import caller
 from accord.gateway.http.errors import STATUS_BY_CODE
 from accord.gateway.http.fairness import apart
 
-blueprint = Blueprint("courses", __name__, url_prefix="/courses")
+blueprint = Blueprint("courses", __name__, url_prefix="/courses", template_folder="templates")
 
 
 @blueprint.get("")

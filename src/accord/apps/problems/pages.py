@@ -28,7 +28,13 @@ from accord.ports.store import ScoresQuery
 SHOWN = 25
 """Submissions on the page of a problem."""
 
-blueprint = Blueprint("problems", __name__, url_prefix="/problems")
+blueprint = Blueprint(
+    "problems",
+    __name__,
+    url_prefix="/problems",
+    template_folder="templates",
+    static_folder="static",
+)
 
 
 # -- the list --------------------------------------------------------------------------------

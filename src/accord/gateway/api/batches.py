@@ -16,7 +16,6 @@ from accord.core.lifecycle.status import Query
 from accord.core.model.errors import (
     AccordError,
     AlreadyDone,
-    Forbidden,
     Invalid,
     NotFound,
     NotYet,
@@ -24,7 +23,7 @@ from accord.core.model.errors import (
     TooLarge,
     Unavailable,
 )
-from accord.core.model.ids import BatchId, ProblemName, successor, task_id
+from accord.core.model.ids import BatchId, successor, task_id
 from accord.core.model.task import NewTask
 from accord.core.model.user import Role
 from accord.gateway.api.dead_letters import TICK, ReplayOut, ReplayQuery
@@ -399,7 +398,7 @@ def cancel(path: BatchPath, query: NoQuery) -> Response:  # noqa: ARG001  # refu
 @api.post("/<batch_id>/retry", responses={200: BatchOut})
 def retry(path: BatchPath, query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
     """Submit again what ended otherwise than with success; a cancelled batch goes on."""
-    return _shown(gateway().judicator.retry_batch(without_attempts(path.batch_id, "retry")))
+    return _shown(gateway().judicator.retry_batch(authorize_change(path.batch_id, "retry")))
 
 
 @api.post("/<batch_id>/replay", responses={200: ReplayOut}, openapi_extensions=EDIT)
@@ -434,20 +433,14 @@ def purge(path: BatchPath, query: NoQuery) -> Response:  # noqa: ARG001  # refus
 
 def purge_whole(text: str) -> None:
     """Remove a batch. Raises Forbidden."""
-    gateway().judicator.purge_batch(without_attempts(text, "purge"))
+    gateway().judicator.purge_batch(authorize_change(text, "purge"))
 
 
-def without_attempts(text: str, verb: str) -> BatchId:
-    """Return the id of a batch that the caller may change. Raises Forbidden if it has attempts at a problem.
-    It then has the name of the problem, and may have other tasks too.
-    """
+def authorize_change(text: str, verb: str) -> BatchId:
+    """Return the id of a batch that the caller may retry or purge. Raises NotFound, Forbidden."""
     batch = read_to_change(text).batch
-    try:
-        caller().check_attempt(batch.name, verb)
-    except Forbidden:
-        wanted = Query(batch=batch.id, problem=ProblemName(batch.name), limit=1)
-        if gateway().judicator.search(wanted).items:
-            raise
+    for policy in gateway().task_policies:
+        policy.check_batch_change(caller(), batch, verb)
     return batch.id
 
 

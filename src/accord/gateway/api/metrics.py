@@ -14,6 +14,7 @@ from accord.core.lifecycle.status import Status
 from accord.core.model.errors import AccordError
 from accord.core.scheduling.executor import ExecutorState
 from accord.gateway.api.cluster import needs_seen
+from accord.gateway.extension import current_extensions
 from accord.gateway.http.auth import caller, gateway
 from accord.gateway.http.middleware import answered
 from accord.metrics import catalog
@@ -38,7 +39,8 @@ def of_the_whole(judicator: Judicator) -> list[Sample]:
     """Return the figures of the platform. If no judicator answers, the only figure says so."""
     try:
         figures, judicators = judicator.figures(), judicator.judicators()
-        servers, pools = judicator.servers(), judicator.pools().all
+        servers = judicator.servers()
+        of_apps = [sample for app in current_extensions() for sample in app.metrics()]
     except AccordError:
         return [Sample(catalog.JUDICATOR_REACHABLE, 0)]
     return [
@@ -46,8 +48,7 @@ def of_the_whole(judicator: Judicator) -> list[Sample]:
         *_of_figures(figures),
         *_of_judicators(judicators),
         *(sample for server in servers for sample in _of_server(server)),
-        *(Sample(catalog.POOL_WANTED, known.wanted, (known.pool.name,)) for known in pools),
-        *(Sample(catalog.POOL_FAILING, bool(known.trouble), (known.pool.name,)) for known in pools),
+        *of_apps,
     ]
 
 

@@ -438,8 +438,9 @@ def purge(path: TaskPath, query: NoQuery) -> Response:  # noqa: ARG001  # refuse
 
 
 def purge_one(task: Task) -> None:
-    """Remove a done task and its files for good. Raises Forbidden for an attempt at a problem."""
-    caller().check_attempt(task.spec.tests.problem if task.spec.tests else None, "purge")
+    """Remove a done task and its files for good. Raises Forbidden if an app's policy objects."""
+    for policy in gateway().task_policies:
+        policy.check_purge(caller(), task)
     gateway().judicator.purge(task.id)
 
 

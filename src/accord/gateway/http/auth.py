@@ -8,22 +8,21 @@ from __future__ import annotations
 
 import threading
 from collections import Counter, defaultdict
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future
-from contextlib import ExitStack, nullcontext, suppress
-from typing import Generic, TypeVar
+from contextlib import ExitStack, nullcontext
+from typing import Generic, Protocol, TypeVar
 
 import msgspec
 from flask import Request, current_app, g, has_request_context, request
 from werkzeug.exceptions import TooManyRequests
 
-from accord.apps.problems.course_model import shares
 from accord.config import GatewaySettings, Settings, is_loopback
-from accord.core.grading.redaction import disclosed, is_secret
+from accord.core.grading.redaction import disclosed, is_secret, teaches
 from accord.core.lifecycle.batch import Batch, BatchView
 from accord.core.lifecycle.explain import unplaced
 from accord.core.model.errors import AccordError, Forbidden, NotFound, Unauthenticated, Unavailable
-from accord.core.model.ids import ProblemName, UserName
+from accord.core.model.ids import UserName
 from accord.core.model.task import Task
 from accord.core.model.user import LOCAL_USER, Role, Token, hash_of
 from accord.core.scheduling.activity import Backlog
@@ -69,6 +68,7 @@ class Services(msgspec.Struct, frozen=True, kw_only=True):
     """Returns what waits and why, perhaps a second old. The name is empty."""
     large: Mapping[UserName, threading.Semaphore]
     """For each user the turns of their large documents."""
+    task_policies: Sequence[TaskPolicy]
 
 
 def gateway() -> Services:
@@ -109,6 +109,11 @@ class Caller(msgspec.Struct, frozen=True, kw_only=True):
         """True where everything may be seen and done."""
         return self.role is Role.ADMIN
 
+    @property
+    def manages_cluster(self) -> bool:
+        """True for administrators who may also see the machines."""
+        return self.admin and self.sees_machines
+
     def need(self, role: Role) -> None:
         """Raise Forbidden unless the role includes ``role``."""
         if not self.role.may(role):
@@ -124,43 +129,42 @@ class Caller(msgspec.Struct, frozen=True, kw_only=True):
             raise Forbidden("This is for administrators only.")
 
     def check_owner(self, thing: Task | Batch) -> None:
-        """Raise NotFound for somebody else's thing: nobody learns whether it exists. What is submitted to a
-        problem is also for its teachers.
+        """Raise NotFound for somebody else's thing: nobody learns whether it exists. Who may see the
+        hidden test cases of a task may also see the task.
         """
         if self.admin or thing.user == self.user:
             return
-        if not isinstance(thing, Task) or not self._judges(thing):
+        if not isinstance(thing, Task) or not self.may_see_hidden_cases(thing):
             raise NotFound
 
-    def _judges(self, task: Task) -> bool:
-        tests = task.spec.tests
-        return tests is not None and self.teaches(ProblemName(tests.problem), tests.owner)
-
-    def teaches(self, problem: ProblemName, owner: str) -> bool:
-        """Return whether the caller sees all that is submitted to a problem: they made it, or teach a course
-        that has it together with who made it.
+    def may_see_hidden_cases(self, task: Task) -> bool:
+        """Return whether the caller is an administrator, owns the task's hidden test cases, or is granted
+        access to them by an app.
         """
-        if self.admin or (problem and owner == self.user):
+        if self.admin or teaches(self.user, task):
             return True
-        if not problem or not self.role.may(Role.TEACHER):
-            return False
-        courses = gateway().judicator.courses(self.user).items
-        return shares(courses, self.user, problem, UserName(owner))
-
-    def check_attempt(self, problem: str | None, verb: str) -> None:
-        """Raise Forbidden where the caller would get another attempt at a problem by doing that."""
-        with suppress(NotFound):  # it was deleted
-            version = gateway().judicator.problem(problem, 0, "") if problem else None
-            if version and version.attempts and not self.teaches(version.name, version.owner):
-                raise Forbidden(
-                    f"This counts as an attempt at the problem {problem}, so only its teachers can {verb} it."
-                )
+        return is_secret(task) and any(
+            policy.may_see_hidden_cases(self, task) for policy in gateway().task_policies
+        )
 
     def shown(self, view: TaskView) -> TaskView:
         """Return a task as the caller may see it."""
-        if not is_secret(view.task) or self._judges(view.task):
+        if not is_secret(view.task) or self.may_see_hidden_cases(view.task):
             return view
         return msgspec.structs.replace(view, task=unplaced(disclosed(view.task)))
+
+
+class TaskPolicy(Protocol):
+    """An app's rules for tasks with hidden test cases. They are called during a request."""
+
+    def may_see_hidden_cases(self, who: Caller, task: Task) -> bool:
+        """Return whether someone who does not own the test cases may see the task unredacted."""
+
+    def check_purge(self, who: Caller, task: Task) -> None:
+        """Raise Forbidden if the task must not be purged, even by its owner."""
+
+    def check_batch_change(self, who: Caller, batch: Batch, verb: str) -> None:
+        """Raise Forbidden if ``verb`` ("retry" or "purge") is not allowed, even to the batch's owner."""
 
 
 def caller() -> Caller:

@@ -1,6 +1,6 @@
 """The pages: home, submit, one task, the machines, and signing in; the others have modules of their own.
 
-Forms are posted only from this site: ``access`` refuses what comes from another one.
+Forms are posted only from this site: ``csrf`` refuses what comes from another one.
 """
 
 from __future__ import annotations
@@ -24,9 +24,6 @@ from werkzeug.datastructures import MultiDict
 from werkzeug.exceptions import BadRequest
 from werkzeug.wrappers import Response as BaseResponse
 
-from accord.apps.autoscale import api as scaling
-from accord.apps.problems import course_pages
-from accord.apps.problems import pages as problem_pages
 from accord.core.lifecycle.status import Query
 from accord.core.model.errors import AccordError, AlreadyDone, Invalid, Unauthenticated
 from accord.core.model.ids import ExecutorName
@@ -35,27 +32,25 @@ from accord.core.model.spec import Answer, Comparator, plain_types
 from accord.core.model.user import Role, hash_of
 from accord.core.scheduling.executor import Executor, ExecutorState
 from accord.core.scheduling.matching import takes_work
-from accord.gateway.api import dead_letters as letters
+from accord.gateway.api import dead_letters
 from accord.gateway.api.cluster import credit_seen, executors_seen, languages_of, storage_out
 from accord.gateway.api.responses import ServerOut, SummaryOut, executor_out, judicator_out
 from accord.gateway.api.tasks import add, read, read_to_change, send_input
+from accord.gateway.extension import MenuItem, current_extensions
 from accord.gateway.http.auth import COOKIE, Caller, caller, gateway, needs_tokens
 from accord.gateway.http.errors import STATUS_BY_CODE
 from accord.gateway.http.fairness import rendered
 from accord.gateway.http.parsing import parse_json
 from accord.gateway.web.filters import FILTERS
-from accord.gateway.web.pages import batches as batch_pages
-from accord.gateway.web.pages import forms, task_list
-from accord.gateway.web.pages import task as task_page
-from accord.gateway.web.pages import users as user_pages
-from accord.gateway.web.widgets import images as pictures
-from accord.gateway.web.widgets import slot_chart as home_page
+from accord.gateway.web.pages import batches, forms, task_list, users
+from accord.gateway.web.pages.task import values as task_values
+from accord.gateway.web.widgets import images, slot_chart
 from accord.gateway.web.widgets.progress_bar import DONE, PROGRESS
 
 blueprint = Blueprint("web", __name__)
 for _name, _filter in {**FILTERS, **PROGRESS}.items():
     blueprint.add_app_template_filter(_filter, _name)
-for _part in (batch_pages, course_pages, forms, pictures, problem_pages, task_list, user_pages):
+for _part in (batches, forms, images, task_list, users):
     blueprint.register_blueprint(_part.blueprint)
 
 Page = str | BaseResponse | tuple[str, int]
@@ -97,17 +92,22 @@ class Viewer(msgspec.Struct, frozen=True):
     signed_in: bool
     warning: str
     """Tells who has nearly no room left what to do."""
-    menu: Sequence[tuple[str, str]]
-    """Endpoints with the names of their pages."""
+    menu: Sequence[MenuItem]
     machines: bool
     """True if the reader may know of the machines that run the programs."""
     teaches: bool
-    """True if the reader makes problems and courses."""
+    """True if the reader has the role teacher, or a higher one."""
 
 
 @blueprint.app_context_processor
 def _frame() -> dict[str, Any]:
     return {"viewer": _viewer()}
+
+
+@blueprint.app_template_global()
+def app_includes(template: str) -> list[str]:
+    """Return the apps' templates that this template of the kernel includes."""
+    return [app.includes[template] for app in current_extensions() if template in app.includes]
 
 
 def _viewer() -> Viewer | None:
@@ -129,28 +129,23 @@ def _viewer() -> Viewer | None:
     )
 
 
-_RUN = ("web.submit", "Run")
-_TASKS = ("web.tasks.index", "Tasks")
-_PROBLEMS = ("web.problems.index", "Problems")
-_COURSES = ("web.courses.index", "Courses")
-_WORK = (_TASKS, ("web.batches.index", "Batches"), ("web.dead", "Dead letters"), _PROBLEMS)
-_ADMINISTRATION = (
-    _COURSES,
-    ("web.executors", "Executors"),
-    ("web.pools", "Pools"),
-    ("web.judicators", "Judicators"),
-    ("web.users.index", "Users"),
+_MENU = (
+    MenuItem(10, "web.submit", "Run", lambda who: who.role.may(Role.SUBMITTER)),
+    MenuItem(20, "web.tasks.index", "Tasks", lambda _: True),
+    MenuItem(30, "web.batches.index", "Batches", lambda who: who.sees_machines),
+    MenuItem(40, "web.dead", "Dead letters", lambda who: who.sees_machines),
+    MenuItem(50, "web.executors", "Executors", lambda who: who.manages_cluster),
+    MenuItem(60, "web.judicators", "Judicators", lambda who: who.manages_cluster),
+    MenuItem(70, "web.users.index", "Users", lambda who: who.manages_cluster),
+    MenuItem(80, "web.storage", "Storage", lambda who: who.sees_machines),
+    MenuItem(90, "web.api_start", "API", lambda who: who.sees_machines),
 )
 
 
-def _menu(who: Caller) -> Sequence[tuple[str, str]]:
-    """Return the pages that are for the caller. Only administrators look after machines and users."""
-    run = (_RUN,) if who.role.may(Role.SUBMITTER) else ()
-    if who.sees_machines:
-        more = _ADMINISTRATION if who.admin else ()
-        return (*run, *_WORK, *more, ("web.storage", "Storage"), ("web.api_start", "API"))
-    teaching = (_COURSES, ("web.courses.all_scores", "Scores"))
-    return (_PROBLEMS, *(teaching if who.role.may(Role.TEACHER) else ()), *run, _TASKS)
+def _menu(who: Caller) -> list[MenuItem]:
+    """Return the kernel's and the apps' pages that are for the caller, in order."""
+    items = [*_MENU, *(item for app in current_extensions() for item in app.menu)]
+    return sorted((item for item in items if item.is_for(who)), key=lambda item: item.position)
 
 
 @blueprint.errorhandler(Unauthenticated)
@@ -161,17 +156,17 @@ def _to_sign_in(error: Unauthenticated) -> BaseResponse:  # noqa: ARG001  # the 
 
 @blueprint.get("/")
 def home() -> Page:
-    """Show the cluster at work; to teachers and people of a course, their problems."""
+    """Show the cluster at work; to those who may not see it, the first page of their menu."""
     who = caller()
     if not who.sees_machines:
-        return redirect(url_for("web.problems.index"), 302)
+        return redirect(url_for(_menu(who)[0].endpoint), 302)
     seen = gateway().glance("")
     mine = Query(user=None if who.admin else who.user, status=DONE, limit=_LATEST)
     latest = [SummaryOut.of(one) for one in gateway().judicator.search(mine).items]
     return rendered(
         "home.html",
         seen=seen,
-        chart=home_page.chart(seen, who.user, admin=who.admin),
+        chart=slot_chart.chart(seen, who.user, admin=who.admin),
         latest=latest,
         waiting=gateway().backlog("").of(mine.user),
     )
@@ -270,7 +265,7 @@ def _redundancy(form: MultiDict[str, str]) -> dict[str, Any]:
 @blueprint.get("/tasks/<task_id>")
 def task(task_id: str) -> Page:
     """Show one task, live while it runs."""
-    return render_template("task.html", **task_page.values(read(task_id)))
+    return render_template("task.html", **task_values(read(task_id)))
 
 
 @blueprint.post("/tasks/<task_id>/cancel")
@@ -295,7 +290,7 @@ def send_line(task_id: str) -> Page:
 @blueprint.get("/dead")
 def dead() -> Page:
     """Show tasks that will not be tried again, grouped by their failure."""
-    return render_template("dead.html", groups=letters.groups(None, caller()))
+    return render_template("dead.html", groups=dead_letters.groups(None, caller()))
 
 
 @blueprint.post("/dead/<group>/replay")
@@ -303,7 +298,7 @@ def replay(group: str) -> Page:
     """Submit a portion of a group once more, with more of what the form names."""
     limits = forms.limits_of(request.form)
     edit = {"limits": limits} if limits else None
-    letters.replay(group, edit, caller())
+    dead_letters.replay(group, edit, caller())
     return redirect(url_for("web.dead"), 303)
 
 
@@ -325,9 +320,8 @@ def executors() -> Page:
         "executors.html",
         executors=found,
         owners=owners,
-        pools=scaling.pools(),
         now=judicator.ping().now,
-        busy=home_page.busy(judicator.activity(True), seen),
+        busy=slot_chart.busy(judicator.activity(True), seen),
     )
 
 
@@ -343,23 +337,6 @@ def steer(name: str, verb: str) -> Page:
     caller().need(Role.ADMIN)
     gateway().judicator.steer(ExecutorName(name), verb)
     return redirect(url_for("web.executors"), 303)
-
-
-@blueprint.get("/pools")
-def pools() -> Page:
-    """Show pools of executors, and the decisions about each."""
-    return render_template("pools.html", pools=scaling.pools())
-
-
-@blueprint.post("/pools/<name>")
-def fix_pool(name: str) -> Page:
-    """Keep a pool at a number of executors, or let it follow the work again."""
-    caller().need(Role.ADMIN)
-    number = None
-    if not request.form.get("follow"):
-        number = forms.whole_number(request.form.get("number", ""), "number")
-    scaling.fix(name, number)
-    return redirect(url_for("web.pools"), 303)
 
 
 # -- judicators ------------------------------------------------------------------------------

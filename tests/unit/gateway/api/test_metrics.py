@@ -13,6 +13,7 @@ from accord.apps.autoscale.planner import PoolRecord, Pools
 from accord.config import Pool
 from accord.core.model.errors import Unavailable
 from accord.core.model.user import Role
+from accord.entrypoints.gateway_apps import APPS
 from accord.gateway.app import make_app
 from accord.gateway.http.middleware import FILES, answered
 from accord.metrics.catalog import METRICS, MetricKind, MetricSource
@@ -64,7 +65,7 @@ class Cluster:
 
 def scraped(site: Site, judicator: Any) -> Found:
     """The second answer, so that there is a request to tell of."""
-    client = make_app(judicator, site.settings, FakeClock(), FakeIds()).test_client()
+    client = make_app(judicator, site.settings, FakeClock(), FakeIds(), APPS).test_client()
     client.get("/metrics", base_url=BASE)
     response = client.get("/metrics", base_url=BASE)
     assert response.status_code == 200

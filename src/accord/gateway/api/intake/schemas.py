@@ -7,7 +7,6 @@ from typing import Any
 
 import msgspec
 
-from accord.apps.problems.model import Problem, ProblemSubmission
 from accord.config import field_docs
 from accord.core.model.serialization import bounds_of
 from accord.core.model.spec import (
@@ -21,6 +20,7 @@ from accord.core.model.spec import (
 )
 from accord.gateway.api.intake.batch import BatchIn, TasksIn
 from accord.gateway.api.intake.task import EDITABLE, SHORT
+from accord.gateway.extension import GatewayExtension
 
 _REF = "#/components/schemas/"
 _Schema = dict[str, Any]
@@ -53,22 +53,22 @@ _ALSO: Mapping[str, _Schema] = {
 _PROGRAM = {"language": "python", "source": "print(6 * 7)"}
 _EXAMPLES: Mapping[str, _Schema] = {
     "Submission": _PROGRAM,
-    "ProblemSubmission": _PROGRAM,
     "Edit": {"limits": {"wall": 5}},
     "TasksIn": {"tasks": [_PROGRAM]},
     "BatchIn": {
         "template": {"execute": {"command": "echo {n}"}},
         "parameters": {"n": {"range": [0, 3]}},
     },
-    "Problem": {"title": "Product", "groups": [{"cases": [{"stdin": "6 7", "expected": "42"}]}]},
 }
 """By schema: what the page of all calls fills in."""
 
 
-def schemas() -> dict[str, _Schema]:
-    """Return the schemas of what is read by hand, by name."""
+def schemas(extensions: Iterable[GatewayExtension]) -> dict[str, _Schema]:
+    """Return the schemas of what the kernel and these apps parse by hand, by name."""
+    of_apps = {type_: example for app in extensions for type_, example in app.schemas.items()}
+    examples = {**_EXAMPLES, **{type_.__name__: example for type_, example in of_apps.items()}}
     _, found = msgspec.json.schema_components(
-        [Submission, BatchIn, TasksIn, Problem, ProblemSubmission], ref_template=_REF + "{name}"
+        [Submission, BatchIn, TasksIn, *of_apps], ref_template=_REF + "{name}"
     )
     types = {type_.__name__: type_ for type_ in _structs(msgspec.Struct)}
     shown = {name: _shown(schema, types[name]) for name, schema in found.items()}
@@ -94,7 +94,7 @@ def schemas() -> dict[str, _Schema]:
         "additionalProperties": False,
     }
     shown |= {"Content": _CONTENT, "Edit": edit}
-    return shown | {name: {**shown[name], "examples": [one]} for name, one in _EXAMPLES.items()}
+    return shown | {name: {**shown[name], "examples": [one]} for name, one in examples.items()}
 
 
 def _structs(type_: type[msgspec.Struct]) -> Iterable[type[msgspec.Struct]]:

@@ -16,11 +16,11 @@ from accord.core.model.ids import TaskId
 from accord.core.model.parameters import Axis, Range, Rows, Values, spelled
 from accord.gateway.api.batches import (
     BatchListQuery,
+    authorize_change,
     batches_query,
     purge_whole,
     read,
     read_to_change,
-    without_attempts,
 )
 from accord.gateway.api.responses import SummaryOut, TaskOut, batch_out, batch_page_out, task_out
 from accord.gateway.http.auth import caller, gateway
@@ -194,7 +194,7 @@ def cancel(batch_id: str) -> BaseResponse:
 @blueprint.post("/<batch_id>/retry")
 def retry(batch_id: str) -> BaseResponse:
     """Submit again what ended badly, and show it."""
-    id_ = without_attempts(batch_id, "retry")
+    id_ = authorize_change(batch_id, "retry")
     gateway().judicator.retry_batch(id_)
     return redirect(url_for(".show", batch_id=id_), 303)
 

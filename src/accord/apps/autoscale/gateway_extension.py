@@ -1,0 +1,25 @@
+"""What autoscaling adds to the gateway."""
+
+from __future__ import annotations
+
+from accord.apps.autoscale import api, pages
+from accord.gateway.extension import GatewayExtension, MenuItem
+from accord.gateway.http.auth import gateway
+from accord.metrics.catalog import POOL_FAILING, POOL_WANTED, Sample
+
+
+def _sample_pools() -> list[Sample]:
+    records = gateway().judicator.pools().all
+    return [
+        *(Sample(POOL_WANTED, record.wanted, (record.pool.name,)) for record in records),
+        *(Sample(POOL_FAILING, bool(record.trouble), (record.pool.name,)) for record in records),
+    ]
+
+
+AUTOSCALE = GatewayExtension(
+    apis=[api.api],
+    pages=[pages.blueprint],
+    menu=[MenuItem(55, "web.pools.index", "Pools", lambda who: who.manages_cluster)],
+    includes={"executors.html": "pool_summary.html"},
+    metrics=_sample_pools,
+)

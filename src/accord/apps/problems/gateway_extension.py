@@ -1,0 +1,34 @@
+"""What problems and courses add to the gateway."""
+
+from __future__ import annotations
+
+from accord.apps.problems import api, course_api, course_pages, pages
+from accord.apps.problems.model import Problem, ProblemSubmission
+from accord.apps.problems.policy import SubmissionPolicy
+from accord.core.model.user import Role
+from accord.gateway.extension import GatewayExtension, MenuItem
+from accord.gateway.http.auth import Caller
+
+
+def _is_teacher(who: Caller) -> bool:
+    return not who.sees_machines and who.role.may(Role.TEACHER)
+
+
+PROBLEMS = GatewayExtension(
+    apis=[api.api, course_api.api],
+    schemas={
+        Problem: {"title": "Product", "groups": [{"cases": [{"stdin": "6 7", "expected": "42"}]}]},
+        ProblemSubmission: {"language": "python", "source": "print(6 * 7)"},
+    },
+    pages=[pages.blueprint, course_pages.blueprint],
+    menu=[
+        # Teachers and students come for these pages, so their menu begins with them.
+        MenuItem(1, "web.problems.index", "Problems", lambda who: not who.sees_machines),
+        MenuItem(2, "web.courses.index", "Courses", _is_teacher),
+        MenuItem(3, "web.courses.all_scores", "Scores", _is_teacher),
+        MenuItem(41, "web.problems.index", "Problems", lambda who: who.sees_machines),
+        MenuItem(42, "web.courses.index", "Courses", lambda who: who.manages_cluster),
+    ],
+    includes={"task.html": "task_problem.html", "users.html": "student_tokens.html"},
+    task_policy=SubmissionPolicy(),
+)

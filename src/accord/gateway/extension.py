@@ -1,0 +1,51 @@
+"""What an app adds to the gateway. The apps are listed by hand in ``entrypoints/gateway_apps.py``."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import Any
+
+import msgspec
+from flask import Blueprint, current_app
+from flask_openapi3.blueprint import APIBlueprint
+
+from accord.gateway.http.auth import Caller, TaskPolicy
+from accord.metrics.catalog import Sample
+
+EXTENSIONS_KEY = "accord.extensions"
+"""The key of the apps' extensions in ``Flask.extensions``."""
+
+
+class MenuItem(msgspec.Struct, frozen=True):
+    """A link in the website's menu."""
+
+    position: int
+    """The menu is sorted by it. The kernel's items are at multiples of ten."""
+    endpoint: str
+    label: str
+    is_for: Callable[[Caller], bool]
+
+
+class GatewayExtension(msgspec.Struct, frozen=True, kw_only=True):
+    """The parts of one app that run in the gateway."""
+
+    apis: Sequence[APIBlueprint] = ()
+    """Served by the gateway and its debug service, and described in the OpenAPI document."""
+    compat_apis: Sequence[Blueprint] = ()
+    """Other services' APIs. Each is served only if the setting ``gateway.doors`` has its name."""
+    schemas: Mapping[type[msgspec.Struct], Mapping[str, Any]] = {}
+    """Request bodies that the app parses itself, each with an example for the OpenAPI document."""
+    pages: Sequence[Blueprint] = ()
+    """Parts of the website. Their endpoints are ``web.BLUEPRINT.VIEW``."""
+    menu: Sequence[MenuItem] = ()
+    includes: Mapping[str, str] = {}
+    """By the name of a template of the kernel: the app's template that it includes."""
+    metrics: Callable[[], Iterable[Sample]] = tuple
+    """Returns the app's samples during a request for ``/metrics``. May raise AccordError."""
+    task_policy: TaskPolicy | None = None
+
+
+def current_extensions() -> Sequence[GatewayExtension]:
+    """Return the extensions of the application that handles the current request."""
+    extensions: Sequence[GatewayExtension] = current_app.extensions[EXTENSIONS_KEY]
+    return extensions
