@@ -23,8 +23,9 @@ _GROUPS = {
     "faults/test_etcd_nodes.py": "servers",
     "faults/test_mongodb.py": "servers",
 }
-"""Files of a group run one after the other. The image is built once, and two cores never carry two of the
-large clusters, whose elections time out on a starved machine. All other files are the group "platforms".
+"""Files of a group run one after the other. So the image is built once, and the clusters that run
+on the host never compete for two cores, where their elections would time out.
+All other files are the group "platforms".
 """
 
 

@@ -66,6 +66,12 @@ class Engine:
         """What a command prints. Fails with what it says where it fails."""
         return self._said(["docker", *arguments], seconds, given)
 
+    def succeeds(self, *arguments: str) -> bool:
+        """Whether a command exits with 0; for polling until something is ready."""
+        argv = ["docker", *arguments]
+        done = subprocess.run(argv, env=self._env, capture_output=True, timeout=START, check=False)
+        return done.returncode == 0
+
     def compose(self, *arguments: str, seconds: float = 300.0) -> str:
         """The same for ``docker-compose`` and the file of ``deploy/``."""
         return self._said([str(self._compose), *arguments], seconds)
@@ -126,11 +132,7 @@ class Engine:
             self._daemon = launched(argv, self.folder / "log")
         finally:
             os.environ["PATH"] = path
-        until(self._answers, START, f"Docker answers; see {self.folder / 'log'}")
-
-    def _answers(self) -> bool:
-        argv = ["docker", "version"]
-        return subprocess.run(argv, env=self._env, capture_output=True, check=False).returncode == 0
+        until(lambda: self.succeeds("version"), START, f"Docker answers; see {self.folder / 'log'}")
 
     def stop(self) -> None:
         """End it, and the containers with it."""

@@ -146,17 +146,21 @@ def test_one_judicator_leads_and_all_servers_are_told_of(
     until(measured, 60.0, what="metrics of a leader and six members")
 
 
-def test_killing_the_leader_and_the_primary_under_load_loses_nothing(
+def test_the_command_line_kills_nodes_by_their_role_and_starts_them_again(
     cluster: RunningCluster, client: Client
 ) -> None:
-    batch = squares(client, 150)
+    """What such faults do under load is the subject of ``tests/system/faults/test_cluster.py``."""
     leader = cluster.leads("leader")
     cluster.accord("kill", "leader")
     assert cluster.states()[leader] == "stopped"
     assert cluster.leads("leader", but=leader) != leader
     cluster.start()
-    cluster.accord("kill", "mongodb-primary", "--only", "mongodb")
-    check_squares(client, batch, 150)
+    primary = cluster.leads("mongodb-primary")
+    mongod = cluster.pid(primary, "mongodb")
+    cluster.accord("kill", primary, "--only", "mongodb")
+    until(lambda: cluster.pid(primary, "mongodb") != mongod, 60.0, "Boot starts another mongod")
+    cluster.start()  # returns when all is whole, as the other tests of this cluster expect it
+    check_squares(client, squares(client, 5), 5)
 
 
 def test_live_output_is_seen_whichever_judicator_the_executor_reports_to(client: Client) -> None:

@@ -9,7 +9,6 @@ import sys
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import suppress
-from functools import partial
 from pathlib import Path
 
 import psutil
@@ -191,16 +190,12 @@ class Mover:
                 self.nodes.append(subprocess.Popen(argv, env=env, cwd=self._folder))
                 until((Path(argv[-1]) / "run" / "url").exists, 240, what=f"{kind} works")
                 return
-        ran = until(partial(self._ran, argv), 240, what=command)
-        if command.startswith("token"):
-            self._words["TOKEN"] = ran.strip()
-
-    def _ran(self, argv: list[str]) -> str | None:
-        """Return what a command says; None where the cluster is not ready for it."""
         done = subprocess.run(
             argv, env=self._env, cwd=self._folder, capture_output=True, text=True, check=False
         )
-        return done.stdout or "done" if done.returncode == 0 else None
+        assert done.returncode == 0, f"accord {command}: {done.stderr}"
+        if command.startswith("token"):
+            self._words["TOKEN"] = done.stdout.strip()
 
     def stop(self) -> None:
         for node in reversed(self.nodes):

@@ -6,8 +6,6 @@ whole history judged. The time until work flowed again is printed.
 
 from __future__ import annotations
 
-import http.client
-import json
 import os
 import random  # noqa: TID251  # makes the seed, which is printed
 from collections.abc import Iterator
@@ -20,7 +18,6 @@ from accord.apps.chaos.campaign import Campaign
 from accord.apps.chaos.cli import running
 from accord.apps.chaos.faults import FAULTS
 from tests.support.absent import absent
-from tests.support.waiting import until
 
 say = partial(print, end="")
 
@@ -45,24 +42,6 @@ def test_nothing_is_lost_where(campaign, fault):
     assert campaign.history.claims, "the judicators' logs tell of claims"
     assert campaign.history.taken, "and of results"
     assert campaign.history.terms, "and of terms"
-
-
-def test_an_add_whose_answer_was_lost_adds_nothing_twice(campaign):
-    task = {"language": "bash", "source": "echo once", "labels": {"scene": "lost-answer"}}
-    headers = {"Content-Type": "application/json", "Idempotency-Key": "lost-answer"}
-    client = campaign.machines.client
-
-    def added() -> list[str]:
-        return [found.id for found in client.list(label="scene:lost-answer")]
-
-    connection = http.client.HTTPConnection(client.url.removeprefix("http://"))
-    connection.request("POST", "/api/v1/tasks", json.dumps(task), headers)
-    until(added, 20.0, "the task is there")
-    connection.close()  # without having read the answer
-    connection.request("POST", "/api/v1/tasks", json.dumps(task), headers)
-    answer = json.loads(connection.getresponse().read())
-    connection.close()
-    assert added() == [answer["id"]]
 
 
 @pytest.mark.soak

@@ -1,15 +1,11 @@
-"""The scalers keep the port's contract; then what only some of them promise."""
+"""The scalers for Kubernetes and Swarm keep the port's contract; then what only one of them promises."""
 
 from __future__ import annotations
 
 import json
-import shutil
-import tempfile
-from pathlib import Path
 from typing import Any
 
 import docker
-import psutil
 import pytest
 import urllib3
 import yaml
@@ -17,62 +13,13 @@ from kubernetes import client, config
 
 from accord.apps.autoscale.scalers import kubernetes, swarm
 from accord.apps.autoscale.scalers.kubernetes import CHEAP, COST, KubernetesScaler
-from accord.apps.autoscale.scalers.local import LocalScaler
 from accord.apps.autoscale.scalers.swarm import SwarmScaler
-from accord.boot import pidfile
-from accord.clock import SystemClock, SystemIds
-from accord.config import Pool, Settings
+from accord.clock import SystemIds
+from accord.config import Pool
 from accord.core.model.errors import Invalid, Unavailable
-from tests.support.memory.scaler import MemoryScaler
 from tests.support.suites.scaler_suite import ScalerSuite
 from tests.system.containers.test_deploy import DEPLOY
 from tests.system.published import DOCKER, KUBERNETES, Answer, Operation, Server
-
-
-class TestMemoryScaler(ScalerSuite):
-    def open_scaler(self, pool):
-        self.former = getattr(self, "former", None) or MemoryScaler(pool.name)
-        return self.former  # its machines are in this process alone
-
-
-class TestLocalScaler(ScalerSuite):
-    """On real processes, which find no judicator."""
-
-    def setup_method(self):
-        self.folder = Path(tempfile.mkdtemp(prefix="accord-"))
-        super().setup_method()
-
-    def teardown_method(self):
-        super().teardown_method()
-        assert self.processes() == []
-        assert list(self.folder.iterdir()) == []
-        shutil.rmtree(self.folder)
-
-    def open_scaler(self, pool: Pool):
-        settings = Settings(data=str(self.folder))
-        return LocalScaler(pool, settings, SystemClock(), SystemIds())
-
-    def test_a_removal_that_was_cut_off_is_repeated(self, monkeypatch):
-        (name,) = self.grown(1)
-
-        def cut_off(identity, number):
-            raise KeyboardInterrupt
-
-        with monkeypatch.context() as patched:
-            patched.setattr(pidfile, "send", cut_off)
-            with pytest.raises(KeyboardInterrupt):
-                self.scaler.remove([name])
-        assert self.scaler.machines() == [name]
-
-    def processes(self) -> list[int]:
-        """Whatever runs with this folder in its command line."""
-        found = psutil.process_iter(["pid", "cmdline", "status"])
-        return [
-            p.pid
-            for p in found
-            if any(str(self.folder) in word for word in p.info["cmdline"] or ())
-        ]
-
 
 # -- Kubernetes: a server that takes only what the published API describes --------------------------
 

@@ -58,8 +58,9 @@ def stack(engine: Engine) -> Iterator[Client]:
         file = engine.folder / "stack.yml"
         file.write_text(yaml.safe_dump(on_one_machine(made, engine.socket)), "utf-8")
         engine.docker("stack", "deploy", f"--compose-file={file}", "accord")
-        until(lambda: tried(engine, ["accord", "health"]), PATIENCE, "a judicator works")
-        token = tried(engine, ["accord", "token", "create", "--user", "me", "--role", "admin"])
+        until(lambda: succeeds(engine, "accord", "health"), PATIENCE, "a judicator works")
+        create = ["accord", "token", "create", "--user", "me", "--role", "admin"]
+        token = engine.docker("exec", judicators(engine)[0], *create)
         with Client(f"http://{engine.host}:7000", token, timeout=70) as client:
             until(lambda: answers(client), PATIENCE, "the site answers")
             yield client
@@ -74,12 +75,9 @@ def judicators(engine: Engine) -> list[str]:
     return engine.docker("ps", "--quiet", label).split()
 
 
-def tried(engine: Engine, command: list[str]) -> str:
-    """What it prints in a judicator's container, once it works there."""
-    try:
-        return engine.docker("exec", judicators(engine)[0], *command)
-    except (AssertionError, IndexError):
-        return ""
+def succeeds(engine: Engine, *command: str) -> bool:
+    """Whether a judicator's container is there, and the command succeeds in it."""
+    return any(engine.succeeds("exec", one, *command) for one in judicators(engine)[:1])
 
 
 def answers(client: Client, number: int = 3) -> bool:
@@ -107,7 +105,8 @@ def test_judicators_go_on_with_other_addresses_all_at_once_and_one_alone_by_reco
     engine.docker("service", "scale", "--detach", f"{JUDICATOR}=1")
     until(lambda: len(judicators(engine)) == 1, PATIENCE, "the others are gone for good")
     move(engine)
-    until(lambda: tried(engine, ["accord", "recover", "--yes"]), PATIENCE, "it goes on alone")
+    # Without a majority the node never becomes healthy, so nothing else tells that its servers are up.
+    until(lambda: succeeds(engine, "accord", "recover", "--yes"), PATIENCE, "it goes on alone")
     until(lambda: answers(stack, 1), PATIENCE, "the site reaches it")
     assert stack.get(before.id).stdout == "1\n"
 
