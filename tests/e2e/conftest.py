@@ -9,8 +9,10 @@ from typing import TYPE_CHECKING
 import pytest
 
 from accord.cli.admin.launcher import free_ports
+from accord.client import Client
 from tests.support.absent import absent
 from tests.support.platforms import RunningPlatform
+from tests.support.uids import SHARED_PLATFORM_UID
 
 if TYPE_CHECKING:
     from playwright.sync_api import Browser, ConsoleMessage, Page
@@ -32,27 +34,32 @@ FLAGS = [
 PATIENCE = 40_000  # milliseconds
 
 
-def pytest_itemcollected(item: pytest.Item) -> None:
-    """The sandboxes of all platforms have the same host uids."""
-    item.add_marker(pytest.mark.xdist_group("platforms"))
-
-
 @pytest.fixture(scope="package")
-def shared_platform(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningPlatform]:
-    """``accord up`` in a directory of its own."""
+def platform(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningPlatform]:
+    """``accord up``, shared by the tests of a worker. A test that stops or kills it needs its own."""
     ports = zip(("judicator", "executor"), free_ports(2), strict=True)
     options = [f"--{service}-metrics-port={port}" for service, port in ports]
-    running = RunningPlatform(tmp_path_factory.mktemp("platform") / "data", options)
+    data = tmp_path_factory.mktemp("platform") / "data"
+    running = RunningPlatform(data, options, ACCORD_EXECUTOR_FIRST_UID=str(SHARED_PLATFORM_UID))
     running.start()
+    running.restore()
     yield running
     running.stop()
 
 
-@pytest.fixture(scope="module")
-def platform(shared_platform: RunningPlatform) -> RunningPlatform:
-    """The platform that a worker's tests share. Each module finds it whole, and with nothing to do."""
-    shared_platform.restore()
-    return shared_platform
+@pytest.fixture(autouse=True)
+def _idle_platform(request: pytest.FixtureRequest) -> Iterator[None]:
+    """No test leaves a task behind that would hold a slot of the next."""
+    used = request.getfixturevalue("platform") if "platform" in request.fixturenames else None
+    yield
+    if used:
+        used.cancel_open_tasks()
+
+
+@pytest.fixture
+def client(platform: RunningPlatform) -> Iterator[Client]:
+    with Client(platform.url) as opened:
+        yield opened
 
 
 @pytest.fixture(scope="module")

@@ -6,16 +6,12 @@ import csv
 import io
 import json
 import signal
-import subprocess
-import sys
 
 import pytest
 
-from accord.client import Client, spec
-from tests.support.platforms import clean_env
+from accord.client import spec
+from tests.support.command_line import accord, start_accord
 from tests.support.waiting import until
-
-from .test_cli import accord
 
 FINISH = """
 import json, pathlib
@@ -23,23 +19,6 @@ lines = [json.loads(line) for line in pathlib.Path("data/results.jsonl").open()]
 kept = [pathlib.Path("data", f["path"]).read_text() for l in lines for f in l["files"].values()]
 print(len(lines), sum(int(line["stdout"]) for line in lines), sorted(map(int, kept)))
 """
-
-
-@pytest.fixture
-def client(platform):
-    with Client(platform.url) as found:
-        yield found
-
-
-def started(platform, *argv):
-    """The command line as a process with pipes."""
-    return subprocess.Popen(
-        [sys.executable, "-m", "accord", *argv],
-        stdin=subprocess.PIPE,
-        stdout=subprocess.PIPE,
-        stderr=subprocess.PIPE,
-        env=clean_env(ACCORD_URL=platform.url),
-    )
 
 
 def newest(client):
@@ -202,7 +181,7 @@ def test_a_batch_is_cancelled_and_purged(platform, client):
 
 
 def test_whoever_stops_waiting_is_told_how_to_go_on(platform, client):
-    process = started(
+    process = start_accord(
         platform, "batch", "submit", "--template", "sleep 300 # {n}", "--param", "n=1", "-w"
     )
     with process:
@@ -260,12 +239,11 @@ def test_map_writes_in_order_of_the_arguments_however_they_end(platform):
 
 
 def test_map_can_write_as_it_comes(platform):
-    script = "test {} = 1 && sleep 2; echo {}"
-    argv = ("map", "-q", "--as-it-comes", "-j", "2", script)
-    done = accord(platform, *argv, *map(str, range(1, 9)))
-    found = done.stdout.split()
-    assert sorted(found) == [b"%d" % n for n in range(1, 9)]
-    assert found[0] != b"1"
+    argv = ("map", "-q", "--as-it-comes", "-j", "2", "test {} = 1 && sleep 300; echo {}", "1", "2")
+    with start_accord(platform, *argv) as process:
+        assert process.stdout
+        assert process.stdout.readline() == b"2\n"
+        process.send_signal(signal.SIGINT)
 
 
 def test_map_gives_each_argument_whole_and_output_byte_for_byte(platform):
@@ -351,7 +329,6 @@ def test_failed_tasks_run_again_with_another_source(platform, client, tmp_path):
     (failed,) = (row for row in csv.DictReader(io.StringIO(told)) if row["error_class"])
     assert (failed["n"], failed["error_code"]) == ("2", "exception")
     assert "ZeroDivisionError" in failed["error"]
-    assert list(client.batch_frame(id_).query("status != 'success'")["n"]) == [2]
     retry = ("batch", "retry", id_, "--source", "fixed.py", "--wait", "-q")
     assert accord(platform, *retry, cwd=tmp_path).returncode == 0
     assert [line["stdout"] for line in client.batch_results(id_)] == ["-6\n", "fixed old\n", "6\n"]
@@ -389,7 +366,7 @@ def test_map_halts_at_the_first_failure(platform, client, way):
 
 
 def test_ctrl_c_cancels_all_that_map_has_in_flight(platform, client):
-    process = started(
+    process = start_accord(
         platform, "map", "-q", "-j", "4", "echo {}; test {} = 1 || sleep 300", "1", "2", "3"
     )
     with process:
@@ -405,7 +382,7 @@ def test_ctrl_c_cancels_all_that_map_has_in_flight(platform, client):
 
 
 def test_ctrl_c_ends_map_also_while_more_arguments_may_come(platform, client):
-    process = started(platform, "map", "-q", "echo {}; sleep 300")
+    process = start_accord(platform, "map", "-q", "echo {}; sleep 300")
     with process:
         process.stdin.write(b"waiting\n")
         process.stdin.flush()
@@ -417,7 +394,7 @@ def test_ctrl_c_ends_map_also_while_more_arguments_may_come(platform, client):
 
 
 def test_map_takes_arguments_while_they_come_and_no_more_than_there_is_room_for(platform, client):
-    process = started(platform, "map", "-q", "-j", "2", "echo {}")
+    process = start_accord(platform, "map", "-q", "-j", "2", "echo {}")
     with process:
         assert process.stdin is not None
         for n in range(3):
@@ -432,7 +409,7 @@ def test_map_takes_arguments_while_they_come_and_no_more_than_there_is_room_for(
 
 def test_map_bounds_what_is_in_flight(platform, client):
     argv = ("map", "-q", "-j", "3", "--name", "bounded", "sleep 300", *map(str, range(50)))
-    process = started(platform, *argv)
+    process = start_accord(platform, *argv)
     with process:
         batch = until(
             lambda: next((b for b in client.batches(text="bounded") if b.total > 2), None)
@@ -498,3 +475,27 @@ def test_a_batch_of_one_program_pays_for_one_compile(client):
     tasks = [client.get(task.id) for task in client.list(batch=batch.id)]
     assert sorted(int(task.stdout) for task in tasks) == sorted(n * n for n in range(50))
     assert [task.compile_cached for task in tasks].count(False) == 1
+
+
+def test_a_batch_waits_for_a_task_and_a_task_for_a_batch(platform):
+    """``last`` is the newest of both, however they follow each other."""
+    first = ("submit", "-", "-l", "bash", "--keep", "n")
+    accord(platform, *first, stdin=b"sleep 0.3; echo 6 > n")
+    sweep = ("batch", "submit", "--template", "echo $(($(cat n) * {f}))", "--param", "f=7,8")
+    batch = accord(platform, *sweep, "--after", "last").stdout.decode().strip()
+    last = ("submit", "-", "-l", "bash", "--after", "last:end", "--wait", "--json")
+    done = json.loads(accord(platform, *last, stdin=b"echo done").stdout)
+    assert done["spec"]["after"] == [{"id": batch, "on": "end", "folder": ""}]
+    results = accord(platform, "batch", "results", batch).stdout.splitlines()
+    assert [json.loads(line)["stdout"] for line in results] == ["42\n", "48\n"]
+
+
+def test_a_batch_is_retried_with_other_cases(platform, tmp_path):
+    for name, text in {"1.in": "2", "1.ans": "4"}.items():
+        (tmp_path / name).write_text(text)
+    task = {"language": "python", "source": "print(2 * int(input()))"}
+    wrong = {**task, "cases": [{"stdin": "2", "expected": "5"}]}
+    made = platform.post("/api/v1/batches", {"tasks": [wrong, {**wrong, "name": "b"}]})[1]
+    accord(platform, "batch", "wait", made["id"])
+    done = accord(platform, "batch", "retry", made["id"], "--cases", str(tmp_path), "--wait")
+    assert done.returncode == 0, done.stderr

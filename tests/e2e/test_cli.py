@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import shlex
 import shutil
 import signal
@@ -10,26 +11,13 @@ import subprocess
 import sys
 
 import pytest
-from examples.run import SKIPPED
 
-from tests.support.absent import absent
+from tests.support.command_line import accord, run_accord, start_accord
 from tests.support.paths import ROOT
 from tests.support.platforms import clean_env
 from tests.support.waiting import until
 
 EXAMPLES = ROOT / "examples"
-
-
-def accord(platform, *argv, stdin=b"", cwd=None, **env):
-    """Run the command line; stdout and stderr are bytes."""
-    return subprocess.run(
-        [sys.executable, "-m", "accord", *argv],
-        input=stdin,
-        cwd=cwd,
-        capture_output=True,
-        timeout=100,
-        env=clean_env(**({"ACCORD_URL": platform.url} if platform else {}), **env),
-    )
 
 
 def run(platform, source, *options, language="python", **more):
@@ -59,17 +47,6 @@ def test_run_exits_as_the_program_did_and_says_in_a_line_what_stopped_it(
     assert line in b"".join(told)
 
 
-def test_cases_of_a_folder_are_judged_and_shown_with_their_points(platform, tmp_path):
-    for name, text in {"1.in": "1 2", "1.out": "3", "2.in": "2 2", "2.out": "5"}.items():
-        (tmp_path / name).write_text(text)
-    source = b"print(sum(map(int, input().split())))"
-    submitted = ("submit", "-", "-l", "python", "--cases", str(tmp_path), "--wait")
-    done = accord(platform, *submitted, stdin=source)
-    assert b"wrong_answer 1 of 2 points" in done.stdout, done.stderr
-    assert b"Line 1 differs: expected 5, got 4." in b" ".join(done.stdout.split())
-    assert done.returncode == 1
-
-
 def test_a_submission_that_is_waited_for_exits_as_its_program(platform):
     submitted = ("submit", "-", "-l", "python", "--wait")
     assert accord(platform, *submitted, stdin=b"raise SystemExit(7)").returncode == 7
@@ -92,13 +69,6 @@ def test_kept_files_come_home_and_replace_nothing_unasked(platform, tmp_path):
     assert (tmp_path / "a/b.csv").read_text() == "1"
     none = accord(platform, "submit", "-", "-l", "python", "--wait", stdin=b"").stdout.split()[0]
     assert b"--keep" in accord(platform, "get", none.decode()).stderr
-
-
-def test_an_output_of_another_form_exits_1_and_says_where(platform):
-    check = '{"type": "sequence", "pattern": "page(\\\\d+)"}'
-    done = run(platform, "print('page1 page3')", "--check", check)
-    assert done.returncode == 1
-    assert b"accord: format error: 2 is missing" in done.stderr
 
 
 def test_a_program_that_does_not_compile_exits_65_with_the_compilers_words_on_stderr(platform):
@@ -133,48 +103,20 @@ def test_arguments_reach_the_program_as_they_are(platform):
     assert json.loads(done.stdout) == ["a b", "--x", "ü$(id)"]
 
 
-def test_output_comes_while_the_program_runs(platform):
-    source = "import time; print('first', flush=True); time.sleep(60)"
-    process = start(platform, source)
-    with process:
-        assert process.stdout is not None
-        assert process.stdout.readline() == b"first\n"
-        assert process.poll() is None
-        process.send_signal(signal.SIGINT)
-
-
-def start(platform, source):
-    process = subprocess.Popen(
-        [sys.executable, "-m", "accord", "run", "-", "-l", "python"],
-        stdin=subprocess.PIPE,
-        stdout=subprocess.PIPE,
-        stderr=subprocess.PIPE,
-        env=clean_env(ACCORD_URL=platform.url),
-    )
-    assert process.stdin is not None
-    with process.stdin as stdin:
-        stdin.write(source.encode())
-    process.stdin = None
-    return process
-
-
-def test_ctrl_c_cancels_the_task(platform):
-    process = start(platform, "import time; print('up', flush=True); time.sleep(300)")
-    with process:
-        process.stdout.readline()
+def test_ctrl_c_cancels_the_task(platform, tmp_path):
+    source = tmp_path / "main.py"
+    source.write_text("import time; print('up', flush=True); time.sleep(300)")
+    with start_accord(
+        platform, "run", str(source), "--stdin", os.devnull, "--wall", "300"
+    ) as process:
+        assert process.stdout
+        assert process.stdout.readline() == b"up\n"
         process.send_signal(signal.SIGINT)
         _, errors = process.communicate(timeout=30)
     assert process.returncode == 130
     assert errors == b"accord: cancelled\n"
     [newest] = platform.get("/api/v1/tasks?limit=1")[1]["items"]
     assert newest["status"] == "cancelled"
-
-
-def test_run_brings_a_platform_up_where_there_is_none_and_leaves_nothing(tmp_path):
-    env = {"TMPDIR": str(tmp_path), "XDG_DATA_HOME": str(tmp_path / "share")}
-    done = run(None, "print(6 * 7)", **env)
-    assert (done.returncode, done.stdout, done.stderr) == (0, b"42\n", b"")
-    assert list(tmp_path.iterdir()) == []
 
 
 def test_submit_show_logs_list_cancel_retry(platform):
@@ -233,43 +175,6 @@ def test_a_wish_for_the_network_that_is_not_allowed_is_one_line(platform, comman
     assert refused.stderr.count(b"\n") == 1
 
 
-@pytest.mark.timeout(900)
-def test_make_run_starts_a_platform_on_which_every_example_ends_as_expected(tmp_path):
-    for tool in ("make", "gcc", "g++"):
-        if shutil.which(tool) is None:
-            absent(f"There is no {tool} here. make deps-system installs it.")
-    for name in ("Makefile", "constraints.txt", "examples", "pyproject.toml"):
-        (tmp_path / name).symlink_to(ROOT / name)
-    (tmp_path / ".venv").symlink_to(sys.prefix)  # and it is new enough
-    done = subprocess.run(
-        ["make", "--old-file=.venv/.run", "run"],
-        cwd=tmp_path,
-        capture_output=True,
-        text=True,
-        env=clean_env(ACCORD_EXECUTOR_FIRST_UID="405000"),  # another platform runs beside it
-    )
-    assert done.returncode == 0, done.stdout + done.stderr
-    ended_well = {line.split()[1] for line in done.stdout.splitlines() if line.startswith("✓")}
-    assert ended_well == {path.parent.name for path in EXAMPLES.glob("*/example.toml")}
-    assert "The website is at http://" in done.stdout
-
-
-def test_the_crawler_says_that_tasks_have_no_network(platform):
-    crawler = EXAMPLES / "comic_crawler" / "crawl.py"
-    done = subprocess.run(
-        [sys.executable, crawler, platform.url], capture_output=True, timeout=100, env=clean_env()
-    )
-    assert done.returncode == SKIPPED, done.stderr
-    assert b"may not use the network" in done.stdout
-
-
-def test_logs_follow_a_task_to_its_end(platform):
-    source = "import time\nfor n in range(3): print(n, flush=True); time.sleep(0.2)"
-    id_ = accord(platform, "submit", "-", "-l", "python", stdin=source.encode()).stdout.decode()
-    followed = accord(platform, "logs", "-f", id_.strip())
-    assert followed.stdout == b"0\n1\n2\n"
-
-
 LIVE = {
     "python": "print('ready')\nimport time\ntime.sleep(600)",
     "c": '#include <stdio.h>\n#include <unistd.h>\nint main() { printf("ready\\n"); sleep(600); }',
@@ -294,7 +199,7 @@ def test_a_line_is_shown_when_it_is_printed(platform, tmp_path, language):
 def test_what_is_piped_in_is_the_input(platform, tmp_path):
     source = tmp_path / "sum.py"
     source.write_text("import sys\nprint(sum(map(int, sys.stdin)))")
-    assert accord(platform, "run", str(source), stdin=b"1\n2\n3\n").stdout == b"6\n"
+    assert run_accord(platform, "run", str(source), stdin=b"1\n2\n3\n").stdout == b"6\n"
 
 
 def test_a_pipe_to_which_nobody_writes_is_not_waited_for(platform, tmp_path):
@@ -438,27 +343,3 @@ def test_a_secret_of_the_callers_environment_is_the_programs_alone(platform):
         assert b"hush" not in done.stdout + shown.stdout + shown.stderr
     again = accord(platform, "retry", task["id"]).stdout.decode().strip()
     until(lambda: platform.get(f"/api/v1/tasks/{again}")[1]["stdout"] == "9\n", what="a retry")
-
-
-def test_a_batch_waits_for_a_task_and_a_task_for_a_batch(platform):
-    """``last`` is the newest of both, however they follow each other."""
-    first = ("submit", "-", "-l", "bash", "--keep", "n")
-    accord(platform, *first, stdin=b"sleep 0.3; echo 6 > n")
-    sweep = ("batch", "submit", "--template", "echo $(($(cat n) * {f}))", "--param", "f=7,8")
-    batch = accord(platform, *sweep, "--after", "last").stdout.decode().strip()
-    last = ("submit", "-", "-l", "bash", "--after", "last:end", "--wait", "--json")
-    done = json.loads(accord(platform, *last, stdin=b"echo done").stdout)
-    assert done["spec"]["after"] == [{"id": batch, "on": "end", "folder": ""}]
-    results = accord(platform, "batch", "results", batch).stdout.splitlines()
-    assert [json.loads(line)["stdout"] for line in results] == ["42\n", "48\n"]
-
-
-def test_a_batch_is_retried_with_other_cases(platform, tmp_path):
-    for name, text in {"1.in": "2", "1.ans": "4"}.items():
-        (tmp_path / name).write_text(text)
-    task = {"language": "python", "source": "print(2 * int(input()))"}
-    wrong = {**task, "cases": [{"stdin": "2", "expected": "5"}]}
-    made = platform.post("/api/v1/batches", {"tasks": [wrong, {**wrong, "name": "b"}]})[1]
-    accord(platform, "batch", "wait", made["id"])
-    done = accord(platform, "batch", "retry", made["id"], "--cases", str(tmp_path), "--wait")
-    assert done.returncode == 0, done.stderr

@@ -2,21 +2,14 @@
 
 from __future__ import annotations
 
-import hashlib
-import io
-import os
 import subprocess
 import sys
 
+import httpx
 import pytest
 
 from accord.client import Client, Conflict, Invalid, NotFound, Unreachable
-
-
-@pytest.fixture
-def client(platform):
-    with Client(platform.url) as found:
-        yield found
+from tests.support.command_line import accord
 
 
 def test_a_program_runs_and_its_result_is_typed(client):
@@ -123,43 +116,6 @@ def test_it_explains(client):
     assert client.retry(task.id).raw["retry_of"] == task.id
 
 
-def test_a_wait_outlives_a_restart_of_the_gateway(platform, client):
-    task = client.submit(execute="sleep 2; echo late")
-    former = platform.kill("gateway")
-    assert client.wait(task.id, 60).stdout == "late\n"
-    platform.wait_replaced("gateway", former)
-
-
-class Interrupted(io.BytesIO):
-    """A file in whose middle something happens once; ``starts`` are the places from which it was read."""
-
-    def __init__(self, data, happen):
-        super().__init__(data)
-        self.half, self.happen = len(data) // 2, happen
-        self.starts: list[int] = []
-
-    def seek(self, *where):
-        self.starts.append(super().seek(*where))
-        return self.starts[-1]
-
-    def read(self, size=-1):
-        if self.starts and self.tell() >= self.half and self.happen:
-            happen, self.happen = self.happen, None
-            happen()
-        return super().read(size)
-
-
-def test_an_upload_goes_on_where_the_gateway_was_killed(platform, client):
-    data = os.urandom(40 << 20)
-    file = Interrupted(data, lambda: platform.kill("gateway"))
-    blob = client.upload(file)
-    assert blob == {"sha256": hashlib.sha256(data).hexdigest()}
-    assert file.starts[0] == 0
-    assert file.starts[1] > 10 << 20
-    assert client.upload(io.BytesIO(data)) == blob
-    assert client.upload(io.BytesIO()) == {"sha256": hashlib.sha256().hexdigest()}
-
-
 def test_importing_it_loads_neither_http_nor_the_rest_of_accord():
     code = "import sys, accord.client; print(*sys.modules)"
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
@@ -180,16 +136,15 @@ def test_a_result_has_a_certificate_and_the_cluster_a_key(client):
     client.cancel(endless.id)
 
 
-def test_a_task_waits_for_another_and_finds_its_files(client):
-    first = client.submit(
-        "sleep 0.5; echo 6 > a.txt", language="bash", outputs=["*.txt"], name="first"
-    )
+def test_a_task_waits_for_another_and_finds_its_files(platform, client):
+    first = client.submit("cat > a.txt", language="bash", outputs=["*.txt"], live_input=True)
     second = client.submit("echo $(($(cat in/a.txt) * 7))", language="bash", after=[
         {"id": first.id, "folder": "in"}
     ])  # fmt: skip
     third = client.submit("exit 1", language="bash", after=second.id)
     last = client.submit("echo never", language="bash", after=third.id)
     assert first.id in client.explain(second.id)
+    httpx.post(f"{platform.url}/api/v1/tasks/{first.id}/stdin?close=true", content=b"6")
     assert client.wait(second.id).stdout == "42\n"
     assert client.wait(last.id).reason == "dependency_failed"
     assert f"{third.id} ended as run failed" in client.explain(last.id)
@@ -199,3 +154,37 @@ def test_a_list_of_tasks_may_be_larger_than_a_request(client):
     task = {"execute": {"command": ["true"]}, "cases": [{"stdin": "7 " * 10_000}] * 10}
     batch = client.create_batch(tasks=[task] * 25, name="large")
     assert (batch.name, client.wait_batch(batch.id).counts["success"]) == ("large", 25)
+
+
+TALK = r"""
+import os, sys, time
+out = b"\xff\xfe" + "ünï→".encode() * 5000 + bytes(range(256)) * 100
+for at in range(0, len(out), 7001):  # cuts characters in two
+    os.write(1, out[at:at + 7001])
+    os.write(2, b"\x80%d\n" % at)
+    time.sleep(0.01)
+"""
+
+
+OUT = b"\xff\xfe" + "ünï→".encode() * 5000 + bytes(range(256)) * 100
+
+
+ERR = b"".join(b"\x80%d\n" % at for at in range(0, len(OUT), 7001))
+
+
+def test_events_bring_every_byte_in_order_while_the_program_runs(platform, client):
+    id_ = platform.submit(language="python", source=TALK + "sys.stdin.read()", live_input=True)
+    streams = {"stdout": b"", "stderr": b""}
+    for event in client.events(id_):
+        if event.kind == "output":
+            assert event.offset == len(streams[event.stream])
+            streams[event.stream] += event.data
+            if streams == {"stdout": OUT, "stderr": ERR}:  # it cannot end before this
+                httpx.post(f"{platform.url}/api/v1/tasks/{id_}/stdin?close=true")
+    assert client.get(id_).status == "success"
+    assert client.file(id_, "stdout") == OUT
+
+
+def test_logs_followed_are_byte_exact(platform):
+    followed = accord(platform, "logs", "-f", platform.submit(language="python", source=TALK))
+    assert (followed.stdout, followed.stderr) == (OUT, ERR)

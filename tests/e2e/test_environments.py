@@ -8,7 +8,6 @@ import os
 import shutil
 import tarfile
 import zipfile
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -16,17 +15,11 @@ import pytest
 from accord.client import AccordClientError, Client, NotFound
 from accord.client.environments import OWN_VERSION, create, target_of
 from accord.futures import Executor
-from tests.e2e.test_cli import accord
 from tests.support.absent import absent
+from tests.support.command_line import accord
 from tests.support.platforms import RunningPlatform
 
 TELLS = "import tiny; print(tiny.version, tiny.__file__)"
-
-
-@pytest.fixture
-def client(platform: RunningPlatform) -> Iterator[Client]:
-    with Client(platform.url) as opened:
-        yield opened
 
 
 def put(client: Client, version: str) -> None:

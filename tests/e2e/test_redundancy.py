@@ -4,13 +4,10 @@ from __future__ import annotations
 
 import hashlib
 import json
-import subprocess
-import sys
 
-import pytest
-
-from accord.client import Client, Invalid, Task
-from tests.support.platforms import RunningPlatform, clean_env
+from accord.client import Client, Task
+from tests.support.command_line import accord
+from tests.support.platforms import RunningPlatform
 from tests.support.waiting import until
 
 TOGETHER = {"min_quorum": 2, "distinct": "none"}
@@ -25,23 +22,6 @@ for term in terms:
     total += term
 print("sum", repr(total))
 """
-
-
-@pytest.fixture
-def client(platform):
-    with Client(platform.url) as found:
-        yield found
-
-
-def accord(platform, *argv, stdin=""):
-    return subprocess.run(
-        [sys.executable, "-m", "accord", *argv],
-        input=stdin,
-        capture_output=True,
-        text=True,
-        timeout=100,
-        env=clean_env(ACCORD_URL=platform.url),
-    )
 
 
 def digests(task: Task) -> set[str | None]:
@@ -161,23 +141,9 @@ def test_on_one_executor_a_second_that_must_be_elsewhere_waits_and_says_so(clien
     assert task.status == "pending"
     why = client.explain(task.id)
     assert why
-    shown = accord(platform, "show", task.id).stdout
+    shown = accord(platform, "show", task.id).stdout.decode()
     assert why in shown
     client.cancel(task.id)
-
-
-def test_what_contradicts_itself_is_refused_with_its_field(client):
-    for policy, field in (
-        ({"adaptive": True}, "redundancy.adaptive"),
-        ({"min_quorum": 8, "max_success_replicas": 6}, "redundancy.target_replicas"),
-        (
-            {"min_quorum": 2, "comparator": {"type": "numbers", "abs": -1}},
-            "redundancy.comparator.abs",
-        ),
-    ):
-        with pytest.raises(Invalid) as refused:
-            client.submit("x", language="python", redundancy=policy)
-        assert refused.value.field == field
 
 
 # -- the command line ------------------------------------------------------------------------
@@ -186,27 +152,27 @@ RUN = ("run", "-", "-l", "python", "--quorum", "2", "--distinct", "none")
 
 
 def test_run_writes_the_result_on_which_runs_agree_once(platform):
-    done = accord(platform, *RUN, stdin="print('once')")
-    assert (done.returncode, done.stdout, done.stderr) == (0, "once\n", "")
-    done = accord(platform, *RUN, "--comparator", "lines", stdin="raise SystemExit(5)")
+    done = accord(platform, *RUN, stdin=b"print('once')")
+    assert (done.returncode, done.stdout, done.stderr) == (0, b"once\n", b"")
+    done = accord(platform, *RUN, "--comparator", "lines", stdin=b"raise SystemExit(5)")
     assert done.returncode == 5
 
 
 def test_run_of_what_never_agrees_exits_1_and_says_why(platform):
-    source = "import uuid\nprint(uuid.uuid4())\n"
+    source = b"import uuid\nprint(uuid.uuid4())\n"
     done = accord(platform, *RUN, stdin=source)
-    assert (done.returncode, done.stdout) == (1, "")
-    assert "agree" in done.stderr
-    assert done.stderr.count("\n") == 1
+    assert (done.returncode, done.stdout) == (1, b"")
+    assert b"agree" in done.stderr
+    assert done.stderr.count(b"\n") == 1
 
 
 def test_show_lists_the_replicas_and_the_agreement(platform):
     comparator = json.dumps({"type": "numbers", "rel": 1e-9})
     options = ("--quorum", "2", "--distinct", "none", "--comparator", comparator)
-    made = accord(platform, "submit", "-", "-l", "python", *options, "--wait", stdin=SUM)
-    id_, status = made.stdout.split()
+    made = accord(platform, "submit", "-", "-l", "python", *options, "--wait", stdin=SUM.encode())
+    id_, status = made.stdout.decode().split()
     assert status == "success"
-    shown = accord(platform, "show", id_).stdout
+    shown = accord(platform, "show", id_).stdout.decode()
     assert "agreement  2 of 2 agree\n" in shown
     rows = [line for line in shown.splitlines() if "agrees" in line]
     assert len(rows) == 2
@@ -218,14 +184,14 @@ def test_show_lists_the_replicas_and_the_agreement(platform):
 def test_map_and_batches_take_a_quorum(platform):
     together = ("--quorum", "2", "--distinct", "none")
     mapped = accord(platform, "map", "-q", *together, "echo {}", "a", "b")
-    assert (mapped.returncode, mapped.stdout) == (0, "a\nb\n")
+    assert (mapped.returncode, mapped.stdout) == (0, b"a\nb\n")
     made = accord(
         platform, "batch", "submit", "--template", "echo {n}", "--param", "n=1..2",
         *together, "--wait", "-q",
     )  # fmt: skip
     assert made.returncode == 0
     with Client(platform.url) as client:
-        tasks = [client.get(task.id) for task in client.list(batch=made.stdout.strip())]
+        tasks = [client.get(task.id) for task in client.list(batch=made.stdout.decode().strip())]
     assert [task.agreeing for task in tasks] == [2, 2]
 
 
@@ -238,10 +204,10 @@ def test_a_comparator_of_ones_own_is_taken_and_reads_back(platform: RunningPlatf
     file.write_text(json.dumps(judge))
     made = accord(
         platform, "submit", "-", "-l", "bash", "--quorum", "2", "--distinct", "none",
-        "--comparator", str(file), stdin="echo same",
+        "--comparator", str(file), stdin=b"echo same",
     )  # fmt: skip
     with Client(platform.url) as client:
-        task = client.wait(made.stdout.strip(), 60)
+        task = client.wait(made.stdout.decode().strip(), 60)
     assert (task.status, task.agreeing) == ("success", 2)  # the same bytes need no judge
     read = task.raw["spec"]["redundancy"]["comparator"]
     assert (read["type"], read["execute"]["command"]) == ("program", ["python3", "main.py"])

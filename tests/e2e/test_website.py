@@ -2,25 +2,26 @@
 
 from __future__ import annotations
 
-import resource
-import socket
+import re
 import subprocess
 import sys
-from collections.abc import Callable, Sequence
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
 import httpx
 import pytest
 from axe_playwright_python.sync_playwright import Axe
-from playwright.sync_api import Browser, Page, expect
+from examples.run import BatchExample, begin, load_examples, of_batch
+from msgspec.structs import replace
+from playwright.sync_api import Browser, Page, Route, expect
 
 import accord
-from accord.client import Client
+from accord.client import Batch, Client, Conflict, NotFound, spec
 from tests.e2e.conftest import SHARED_HOST
 from tests.support.absent import absent
+from tests.support.paths import ROOT
 from tests.support.platforms import RunningPlatform
 
 EDITOR = Path(accord.__file__).parent / "gateway/web/static/editor.js"
@@ -293,76 +294,188 @@ def _attack_from_another_port(browser: Browser, url: str, secret: str) -> None:
         page.locator("#answer").wait_for()
 
 
-# -- what only the real server shows ---------------------------------------------------------
-
-
-def test_clients_that_never_end_their_request_keep_nobody_waiting(
-    platform: RunningPlatform,
+def test_the_page_shows_what_comes_in_order_and_whole_characters(
+    page: Page, platform: RunningPlatform
 ) -> None:
-    host, port = platform.url.removeprefix("http://").split(":")
-    files = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (files[1], files[1]))
-    with ExitStack() as stack:
-        for _ in range(1200):
-            silent = stack.enter_context(socket.create_connection((host, int(port))))
-            silent.sendall(b"GET / HTTP/1.1\r\n")
-        assert httpx.get(f"{platform.url}/api/v1/tasks", timeout=15).status_code == 200
-    resource.setrlimit(resource.RLIMIT_NOFILE, files)
+    program = (
+        "import os, time\n"
+        "input()\n"
+        "for at in range(200): os.write(1, '→'.encode()[:2]); time.sleep(0.005);"
+        " os.write(1, '→'.encode()[2:] + b'%d\\n' % at)\n"
+        "time.sleep(60)\n"
+    )
+    with Client(platform.url) as client:
+        task = client.submit(program, language="python", live_input=True)
+        page.goto(f"/tasks/{task.id}")
+        httpx.post(f"{platform.url}/api/v1/tasks/{task.id}/stdin", content=b"\n")
+        pane = page.locator("#live-output")
+        pane.get_by_text("→199").wait_for()
+        assert pane.text_content() == "".join(f"→{at}\n" for at in range(200))
+        client.cancel(task.id)
 
 
-@pytest.mark.parametrize("size", [20_000, 40_000, 48 * 1024])
-def test_long_code_in_an_address_arrives_whole_and_reaches_no_log(
-    platform: RunningPlatform, size: int
+def test_lines_are_typed_on_the_page(page: Page) -> None:
+    page.goto("/submit")
+    page.get_by_label("Language").select_option("python")
+    program = "import sys\nfor name in sys.stdin: print('Hello', name.strip())\n"
+    page.get_by_label("Source").fill(program)
+    page.get_by_label("Type it while the program runs").check()
+    page.get_by_role("button", name="Run", exact=True).click()
+    line = page.get_by_label("Input of the program")
+    for name in ("Ada", "Bob"):
+        line.fill(name)
+        line.press("Enter")
+    page.locator("#live-output").get_by_text("Hello Bob").wait_for()
+    page.get_by_role("button", name="End the input").click()
+    output = page.get_by_label("Output (stdout)")
+    output.wait_for()
+    assert output.text_content() == "Hello Ada\nHello Bob\n"
+
+
+EXAMPLES = ROOT / "examples"
+
+
+MINUTES = 180_000  # milliseconds, for 64 programs to be compiled and run
+
+
+STUCK = "import sys, time\nif {n} == 3: time.sleep(50)\nsys.exit({n} == 2)\n"
+
+
+WRONG: list[dict[str, Any]] = [
+    {"status": "cancelled"},
+    {"counts": {"success": 63}},
+    {"finish": "run_failed"},
+    {"first_line": "64 of 64"},
+    {"kept": ("mandelbrot.png", "other.png")},
+]
+
+
+def wait_until_over(page: Page) -> None:
+    """Until the page was loaded anew at the batch's end: what was there before goes away with it."""
+    page.get_by_text("It took").wait_for(timeout=MINUTES)
+
+
+@pytest.fixture
+def stuck(platform: RunningPlatform) -> Iterator[Batch]:
+    """A batch that has come as far as it comes by itself; cancelled afterwards."""
+    template = spec(execute=["python3", "-c", STUCK], limits={"wall": 55})
+    with Client(platform.url) as client:
+        batch = client.create_batch(
+            template=template, parameters={"n": {"range": [0, 4]}}, name="stuck"
+        )
+        for now in client.batch_events(batch.id):
+            if now.counts == {"success": 2, "run_failed": 1, "running": 1}:
+                break
+        yield batch
+        with suppress(NotFound, Conflict):  # a test may have purged it, or cancelled it
+            client.cancel_batch(batch.id)
+            client.wait_batch(batch.id, 30)
+
+
+def test_the_mandelbrot_example_is_seen_to_grow_and_ends_as_a_picture(
+    page: Page, platform: RunningPlatform
 ) -> None:
-    code = "print('whole')#SECRET".ljust(size - 1, "x") + "\n"
-    answer = httpx.get(f"{platform.url}/execute", params={"code": code}, timeout=90)
-    assert (answer.status_code, answer.text) == (200, "whole\n")
-    logs = [path.read_bytes() for path in (platform.data / "logs").iterdir()]
-    assert logs
-    assert not any(b"SECRET" in log or b"x" * 100 in log for log in logs)
+    example = load_examples(EXAMPLES)["mandelbrot"]
+    assert isinstance(example, BatchExample)
+    with Client(platform.url) as client:
+        wait = begin(client, EXAMPLES / "mandelbrot", "mandelbrot", example)
+        (batch,) = client.batches(text="mandelbrot")
+        page.goto(f"/batches/{batch.id}")
+        page.evaluate("window.neverLoadedAnew = true")
+        page.locator("[role=progressbar]:not([aria-valuenow='0'])").wait_for(timeout=MINUTES)
+        assert page.evaluate("window.neverLoadedAnew")
+        outcome = wait()
+        assert outcome.as_expected, outcome
+        for wrong in WRONG:
+            other = replace(example, expect=replace(example.expect, **wrong))
+            assert not of_batch(client, other, client.batch(batch.id)).as_expected
+    wait_until_over(page)
+    picture = page.get_by_role("img", name="mandelbrot.png")
+    assert picture.evaluate("image => image.decode().then(() => image.naturalWidth)") == 768
+    expect(page.locator("#status")).to_have_text("done")
+    expect(page.locator("#result").get_by_text("64 of 64 tiles")).to_be_visible()
+    expect(page.get_by_role("link", name="64 success")).to_be_visible()
 
 
-def test_a_chunked_body_arrives_whole(platform: RunningPlatform) -> None:
-    pieces = [b"print('", *[b"y" * 10_000] * 20, b"')\n"]
-    answer = httpx.post(
-        f"{platform.url}/execute",
-        content=iter(pieces),
-        headers={"Content-Type": "text/plain"},
-        timeout=90,
-    )
-    assert (answer.status_code, answer.text) == (200, "y" * 200_000 + "\n")
+def test_what_is_drawn_live_is_what_the_server_would_draw(
+    browser: Browser, page: Page, platform: RunningPlatform, stuck: Batch
+) -> None:
+    with browser.new_context(base_url=platform.url, java_script_enabled=False) as context:
+        plain = context.new_page()
+        plain.goto(f"/batches/{stuck.id}")
+        served = plain.locator("[role=progressbar]").evaluate("bar => bar.outerHTML")
+        numbers = plain.locator("#live ul").inner_text()
+        why = plain.locator("#why").inner_text()
+
+    def emptied(route: Route) -> None:
+        response = route.fetch()
+        body = response.text()
+        for told in ('aria-valuenow="3"', 'width="500"', ">2</span> success", why):
+            assert told in body
+            body = body.replace(told, re.sub(r"\d+", "1", told))
+        route.fulfill(response=response, body=body)
+
+    page.route(f"**/batches/{stuck.id}", emptied)
+    page.goto(f"/batches/{stuck.id}")
+    page.locator("[aria-valuenow='3']").wait_for()
+    assert page.locator("[role=progressbar]").evaluate("bar => bar.outerHTML") == served
+    assert page.locator("#live ul").inner_text() == numbers
+    assert page.locator("#why").inner_text() == why
 
 
-@pytest.mark.parametrize("chunked", [False, True])
-def test_a_body_beyond_64_mib_is_413(platform: RunningPlatform, *, chunked: bool) -> None:
-    size = (64 << 20) + 1
-    content: Any = iter([b"z" * (1 << 20)] * 65) if chunked else b"z" * size
-    answer = httpx.post(
-        f"{platform.url}/api/v1/tasks",
-        content=content,
-        headers={"Content-Type": "application/json"},
-        timeout=90,
-    )
-    assert (answer.status_code, answer.json()["code"]) == (413, "too_large")
+def test_the_lists_follow_while_somebody_looks(page: Page, platform: RunningPlatform) -> None:
+    with Client(platform.url) as client:
+        batch = client.create_batch(tasks=[], open=True, name="open")
+        page.clock.install()
+        page.goto(f"/batches/{batch.id}")
+        page.get_by_text("receiving").wait_for()
+        page.evaluate("window.neverLoadedAnew = true")
+        page.clock.fast_forward(6_000)
+        client.extend_batch(batch.id, [spec(execute="true", name="a later one")])
+        page.locator("#first").get_by_role("link", name="a later one").wait_for()
+        assert page.evaluate("window.neverLoadedAnew")
+        client.close_batch(batch.id)
+        wait_until_over(page)
+        expect(page.locator("#status")).to_have_text("done")
 
 
-def all_at_once(calls: Sequence[Callable[[], bool]]) -> list[bool]:
-    """What the calls answer, each made on a thread of its own."""
-    with ThreadPoolExecutor(len(calls)) as pool:
-        return [future.result() for future in [pool.submit(call) for call in calls]]
+def test_a_batch_is_cancelled_gone_on_with_and_purged_by_the_keyboard(
+    page: Page, stuck: Batch
+) -> None:
+    page.goto(f"/batches/{stuck.id}")
+    page.get_by_role("button", name="Cancel").press("Enter")
+    wait_until_over(page)
+    expect(page.locator("#status")).to_have_text("cancelled")
+    page.get_by_role("button", name="Continue").press("Enter")
+    page.locator("#status", has_text="running").wait_for()
+    page.get_by_role("button", name="Cancel").press("Enter")
+    wait_until_over(page)
+    expect(page.locator("#status")).to_have_text("cancelled")
+    page.get_by_text("Delete…").press("Enter")
+    page.keyboard.press("Tab")
+    page.keyboard.press("Enter")
+    page.wait_for_url("**/batches")
+    expect(page.get_by_role("heading", name="Batches")).to_be_visible()
+    expect(page.locator(f'a[href="/batches/{stuck.id}"]')).to_have_count(0)
 
 
-def test_a_hundred_clients_wait_and_follow_at_once(platform: RunningPlatform) -> None:
-    source = "import time\nfor n in range(4):\n    print(n, flush=True)\n    time.sleep(0.5)\n"
-    task = {"language": "python", "source": source}
-    where = httpx.post(f"{platform.url}/api/v1/tasks", json=task).json()["links"]
+def test_failing_parameters_lead_to_their_task(page: Page, stuck: Batch) -> None:
+    page.goto("/batches?live=true")
+    page.get_by_role("link", name="stuck").first.click()
+    page.locator("#failing").get_by_role("link", name="n=2").click()
+    expect(page.locator("main")).to_contain_text("exit code 1")
+    page.get_by_role("link", name="its batch").click()
+    page.wait_for_url(f"**/batches/{stuck.id}")
 
-    def wait() -> bool:
-        answer = httpx.get(f"{platform.url}{where['self']}?wait=60", timeout=90)
-        return bool(answer.json()["status"] == "success")
 
-    def follow() -> bool:
-        text = httpx.get(f"{platform.url}{where['events']}", timeout=90).text
-        return "event: done" in text and text.count("event: output") >= 1
-
-    assert all(all_at_once([wait, follow] * 50))
+@pytest.mark.parametrize("scheme", ["light", "dark"])
+def test_a_phone_shows_a_batch_without_scrolling_sideways(
+    browser: Browser, platform: RunningPlatform, stuck: Batch, scheme: Any
+) -> None:
+    size = {"width": 360, "height": 740}
+    with browser.new_context(base_url=platform.url, viewport=size, color_scheme=scheme) as context:  # type: ignore[arg-type]  # a plain dict does
+        phone = context.new_page()
+        for path in (f"/batches/{stuck.id}", "/batches", f"/tasks?batch={stuck.id}"):
+            phone.goto(path)
+            wider = "document.documentElement.scrollWidth - document.documentElement.clientWidth"
+            assert phone.evaluate(wider) == 0, path

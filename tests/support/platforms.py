@@ -18,20 +18,17 @@ import psutil
 from accord.boot.data_dir import Layout
 from accord.client import Client, Conflict
 from accord.client.model import OPEN
+from tests.support.uids import OWN_PLATFORM_UID
 from tests.support.waiting import until
 
 SERVICES = ("judicator", "executor", "gateway")
 STOP = 60.0
 
 
-UIDS = {"ACCORD_EXECUTOR_FIRST_UID": "400000"}
-"""Boxes of tests that run beside these, in another process, have the usual ones."""
-
-
 def clean_env(**more: str) -> dict[str, str]:
     """Our environment without what would steer the command line."""
     kept = {k: v for k, v in os.environ.items() if not k.startswith("ACCORD_")}
-    return {**kept, **UIDS, **more}
+    return {**kept, "ACCORD_EXECUTOR_FIRST_UID": str(OWN_PLATFORM_UID), **more}
 
 
 class Site:
@@ -50,6 +47,21 @@ class Site:
     def post(self, path: str, document: Mapping[str, Any]) -> tuple[int, Any]:
         """Status and JSON of a POST; status 0 where nothing answers."""
         return self._call("POST", path, json.dumps(document).encode())
+
+    def submit(self, **task: Any) -> str:
+        """Submit a task and return its id."""
+        status, document = self.post("/api/v1/tasks", task)
+        assert status == 201, document
+        return str(document["id"])
+
+    def wait_done(self, id_: str) -> Any:
+        """Return the JSON of a task once it has ended; the gateway may be down meanwhile."""
+
+        def fetch_if_done() -> Any:
+            status, document = self.get(f"/api/v1/tasks/{id_}?wait=30")
+            return document if status == 200 and document["done"] else None
+
+        return until(fetch_if_done, 90, what=f"task {id_} ends")
 
     def _call(self, method: str, path: str, body: bytes | None) -> tuple[int, Any]:
         headers = {"Content-Type": "application/json"} if body else {}
@@ -105,13 +117,18 @@ class RunningPlatform(Site):
         if "boot" not in self.pids():
             self.start()
         until(self._is_online, 60, what="the platform and its executor work")
+        self.cancel_open_tasks()
+        with Client(self.url) as client:
+            # An executor that was just killed is listed as online for some seconds. Only a result is proof.
+            proof = client.wait(client.submit(execute=["true"]).id, timeout=90)
+            client.purge(proof.id)
+
+    def cancel_open_tasks(self) -> None:
+        """Cancel every task that has not ended, so that it holds no slot."""
         with Client(self.url) as client:
             for task in client.list(status=[*OPEN]):
                 with suppress(Conflict):  # it has just ended
                     client.cancel(task.id)
-            # An executor that was just killed is listed as online for some seconds. Only a result is proof.
-            proof = client.wait(client.submit(execute=["true"]).id, timeout=90)
-            client.purge(proof.id)
 
     def _is_online(self) -> bool:
         status, found = self.get("/api/v1/executors")

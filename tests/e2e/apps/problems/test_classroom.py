@@ -6,6 +6,7 @@ import csv
 import io
 import json
 import re
+import shlex
 import ssl
 import subprocess
 import sys
@@ -17,7 +18,10 @@ import httpx
 import pytest
 from playwright.sync_api import Browser, Page, expect
 
+from accord.cli.admin.launcher import free_ports
 from tests.e2e.conftest import PATIENCE
+from tests.support.command_line import accord
+from tests.support.paths import ROOT
 from tests.support.platforms import RunningPlatform, clean_env
 
 pytestmark = pytest.mark.timeout(600)
@@ -53,16 +57,9 @@ class School:
     def accord(self, *argv: str, env: Mapping[str, str] | None = None) -> str:
         """Run a command; what it printed."""
         more = self.teacher if env is None else env
-        done = subprocess.run(
-            [sys.executable, "-m", "accord", *argv],
-            capture_output=True,
-            text=True,
-            env=clean_env(**more),
-            cwd=self.folder,
-            check=False,
-        )
+        done = accord(None, *argv, stdin=b"", cwd=self.folder, **more)
         assert done.returncode == 0, done.stderr
-        return done.stdout
+        return done.stdout.decode()
 
     def put(self, name: str, document: Mapping[str, Any]) -> None:
         """Store a problem."""
@@ -147,3 +144,50 @@ def test_programs_of_this_machine_need_no_certificate_and_others_get_https(schoo
         httpx.get(f"{school.site}/api/v1/health")
     trusted = ssl.create_default_context(cafile=school.platform.data / "website.pem")
     assert httpx.get(f"{school.site}/api/v1/health", verify=trusted).json()["status"] == "ok"
+
+
+PAGE = ROOT / "docs" / "howto" / "homework.md"
+
+
+FAIL = ["accord problem push sum --course algorithms", "accord problem submit sum grace.py"]
+"""Commands that fail on purpose: the page has a wrong answer at first, and Grace a wrong program."""
+
+
+@pytest.mark.timeout(400)
+def test_a_class_is_graded_as_the_page_says(tmp_path: Path) -> None:
+    blocks = re.findall(r"```sh\n(.*?)```", PAGE.read_text(encoding="utf-8"), flags=re.DOTALL)
+    begin, up = blocks[0].strip().rsplit("\n", 1)
+    data = tmp_path / "data"
+    path = f"{Path(sys.executable).parent}:/usr/bin:/bin"
+    env = clean_env(ACCORD_DATA=str(data), PATH=path)
+    folder = tmp_path / "home"
+    folder.mkdir()
+    subprocess.run(["bash", "-ec", begin], cwd=folder, env=env, check=True)
+    ports = zip(("judicator", "executor"), free_ports(2), strict=True)
+    options = [f"--{service}-metrics-port={port}" for service, port in ports]
+    platform = RunningPlatform(data, [*shlex.split(up)[2:], *options])
+    try:
+        platform.start()
+        script = "\n".join(["trap 'echo \"failed: $BASH_COMMAND\"' ERR", *blocks[1:]])
+        done = subprocess.run(
+            ["bash", "-c", script],
+            cwd=folder,
+            env={**env, "ACCORD_URL": platform.url},
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            text=True,
+            check=False,
+        )
+    finally:
+        platform.stop()
+    said = done.stdout
+    assert re.findall(r"^failed: .*(accord problem .*)", said, flags=re.MULTILINE) == FAIL, said
+    assert "expected -1, got -2." in " ".join(said.split())
+    assert "wrong_answer 1 of 2 points" in said
+    scores = list(csv.DictReader((folder / "scores.csv").read_text().splitlines()))
+    assert {row["user"]: row["sum"] for row in scores} == {
+        "grace@uni.example": "1",
+        "alan@uni.example": "",
+    }
+    corrected = re.search(r"^grace@uni.example +2/3 .* 1 +2 *$", said, flags=re.MULTILINE)
+    assert corrected, said

@@ -13,6 +13,7 @@ from examples.run import begin, load_examples
 
 from accord.client import Client
 from tests.support.absent import absent
+from tests.support.command_line import accord
 from tests.support.paths import ROOT
 from tests.support.platforms import RunningPlatform, clean_env
 
@@ -33,13 +34,11 @@ sys.exit(42)
 """
 
 
-def accord(platform: RunningPlatform, *args: str) -> subprocess.CompletedProcess[str]:
-    return subprocess.run(
-        [sys.executable, "-m", "accord", "problem", *args],
-        capture_output=True,
-        text=True,
-        check=False,
-        env=clean_env(ACCORD_URL=platform.url, COLUMNS="200"),
+def problem(platform: RunningPlatform, *args: str) -> subprocess.CompletedProcess[str]:
+    """Run ``accord problem``; its output is text."""
+    done = accord(platform, "problem", *args, COLUMNS="200")
+    return subprocess.CompletedProcess(
+        args, done.returncode, done.stdout.decode(), done.stderr.decode()
     )
 
 
@@ -65,7 +64,7 @@ def folder(tmp_path: Path) -> Path:
 
 
 def test_a_folder_becomes_a_problem_whose_programs_are_judged_as_they_must_be(platform, folder):
-    done = accord(platform, "push", str(folder))
+    done = problem(platform, "push", str(folder))
     assert done.returncode == 0, done.stderr
     assert "sum version 1: 3 tests, 2 points" in done.stdout
     assert "accepted/sum.py      accepted      accepted" in done.stdout
@@ -81,19 +80,19 @@ def test_a_folder_becomes_a_problem_whose_programs_are_judged_as_they_must_be(pl
 
 def test_a_version_whose_accepted_program_fails_is_not_used_unless_it_is_wanted(platform, folder):
     (folder / "secret/2.ans").write_text("2\n")
-    done = accord(platform, "push", str(folder), "--name", "broken")
+    done = problem(platform, "push", str(folder), "--name", "broken")
     assert done.returncode == 1
     assert "accepted/sum.py did not end as it must" in done.stderr
-    assert "There is no problem broken" in accord(platform, "show", "broken").stderr
-    assert accord(platform, "push", str(folder), "--name", "broken", "--anyway").returncode == 0
-    assert accord(platform, "delete", "broken").returncode == 0
+    assert "There is no problem broken" in problem(platform, "show", "broken").stderr
+    assert problem(platform, "push", str(folder), "--name", "broken", "--anyway").returncode == 0
+    assert problem(platform, "delete", "broken").returncode == 0
 
 
 def test_a_checker_that_refuses_a_model_answer_is_found(platform, folder):
     (folder / "checker.py").write_text(
         "import sys\nif open(sys.argv[2]).read() == '4\\n':\n    print('no')\n    sys.exit(1)\n"
     )
-    done = accord(platform, "push", str(folder), "--name", "strict")
+    done = problem(platform, "push", str(folder), "--name", "strict")
     assert done.returncode == 1
     assert "the model answers did not end as it must" in done.stderr
     assert "wrong answer in test 1: no" in done.stdout
@@ -110,7 +109,7 @@ def test_a_validator_with_several_passes_is_not_proved_by_answers(platform, tmp_
     for name, text in files.items():
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_text(text)
-    done = accord(platform, "push", str(tmp_path), "--name", "twice")
+    done = problem(platform, "push", str(tmp_path), "--name", "twice")
     assert done.returncode == 0, done.stdout + done.stderr
     assert "accepted/double.py  accepted  accepted" in done.stdout
 
@@ -130,7 +129,7 @@ def test_a_validator_gets_the_constants_and_the_arguments_of_each_group(platform
         path = tmp_path / name
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_text(text)
-    done = accord(platform, "push", str(tmp_path), "--name", "groups")
+    done = problem(platform, "push", str(tmp_path), "--name", "groups")
     assert done.returncode == 0, done.stdout + done.stderr
     assert "accepted/same.py   accepted  accepted" in done.stdout
 
@@ -163,27 +162,27 @@ def test_the_interactor_of_a_package_talks_with_a_submission_twice(platform, tmp
         path = tmp_path / "talk" / name
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_text(text)
-    done = accord(platform, "push", str(tmp_path / "talk"))
+    done = problem(platform, "push", str(tmp_path / "talk"))
     assert done.returncode == 0, done.stderr + done.stdout
     assert "accepted/double.py" in done.stdout
 
 
 def test_a_correction_is_judged_anew_and_can_be_taken_back(platform, folder, tmp_path):
-    assert accord(platform, "push", str(folder), "--name", "again").returncode == 0
+    assert problem(platform, "push", str(folder), "--name", "again").returncode == 0
     (tmp_path / "mine.py").write_text("print(sum(abs(int(n)) for n in input().split()))")
-    done = accord(platform, "submit", "again", str(tmp_path / "mine.py"))
+    done = problem(platform, "submit", "again", str(tmp_path / "mine.py"))
     assert "wrong_answer 1 of 2 points" in done.stdout
     assert done.returncode == 1
     (folder / "secret/2.in").write_text("5 7\n")
     (folder / "secret/2.ans").write_text("12\n")
     (folder / "submissions/wrong_answer/abs.py").unlink()
-    pushed = accord(platform, "push", str(folder), "--name", "again")
+    pushed = problem(platform, "push", str(folder), "--name", "again")
     assert "accord problem rejudge again" in pushed.stderr
-    assert accord(platform, "rejudge", "again", "--wait").returncode == 0
-    (row,) = json.loads(accord(platform, "scores", "again", "--json").stdout)
+    assert problem(platform, "rejudge", "again", "--wait").returncode == 0
+    (row,) = json.loads(problem(platform, "scores", "again", "--json").stdout)
     assert (row["score"], row["versions"]) == (2, {"1": 1, "2": 2})
-    assert accord(platform, "use", "again", "1").returncode == 0
-    (row,) = json.loads(accord(platform, "scores", "again", "--json").stdout)
+    assert problem(platform, "use", "again", "1").returncode == 0
+    (row,) = json.loads(problem(platform, "scores", "again", "--json").stdout)
     assert row["score"] == 1
 
 
@@ -212,3 +211,52 @@ def test_the_example_is_judged_as_its_folders_say_and_as_problemtools_does(platf
         ("time_limit_exceeded", "TLE"),
         ("wrong_answer", "WA"),
     ], done.stdout + done.stderr
+
+
+SECRET = "SECRET-4711"  # what a test hides
+
+
+SUM = "print(sum(map(int, input().split())))"
+
+
+SPY = """
+import os, sys
+text = input()
+open("seen.txt", "w").write(text)
+print(text)
+print(text, file=sys.stderr)
+raise ValueError(text)
+"""
+
+
+def test_programs_get_the_points_of_the_tests_that_they_pass(client):
+    groups = [
+        {"sample": True, "cases": [{"stdin": "1 2", "expected": "3", "points": 0}]},
+        {"cases": [{"stdin": "3 4", "expected": "7"}, {"stdin": "-1 1", "expected": "0"}]},
+        {"points": 10, "cases": [{"stdin": f"{n} 1", "expected": f"{n + 1}"} for n in range(9)]},
+    ]
+    client.put_problem("adding", {"groups": groups, "limits": {"wall": 10}})
+    programs = {SUM: 12, "print(7)": 1, "syntax error": 0}
+    tasks = [client.submit_to("adding", source, language="python") for source in programs]
+    done = [client.wait(task.id, 60) for task in tasks]
+    assert [task.score for task in done] == list(programs.values())
+    assert [task.most_score for task in done] == [12] * 3
+    assert done[0].status == "success"
+    batch = client.submit_all_to("adding", [{"language": "python", "source": SUM}] * 3)
+    assert client.wait_batch(batch.id, 60).ok
+    (score,) = client.scores("adding")
+    assert (score.score, score.attempts) == (12, 6)
+
+
+def test_a_program_carries_nothing_of_a_hidden_test_out_of_its_box(client):
+    """Also who made the problem, who sees everything that is kept, finds none of it."""
+    sample = {"sample": True, "cases": [{"stdin": "shown", "expected": "shown"}]}
+    hidden = {"cases": [{"stdin": SECRET, "expected": SECRET}]}
+    client.put_problem("spied", {"groups": [hidden, sample]})
+    task = client.wait(client.submit_to("spied", SPY, language="python").id, 60)
+    assert task.score == 0
+    assert "shown" in task.stdout
+    assert SECRET not in str(task.raw)
+    assert SECRET not in str(list(client.events(task.id)))
+    for name in ("stdout", "stderr"):
+        assert SECRET.encode() not in client.file(task.id, name)

@@ -9,7 +9,7 @@ import psutil
 import pytest
 
 from accord.boot.data_dir import Layout
-from tests.e2e.test_platform import accord, done, submit
+from tests.support.command_line import accord
 from tests.support.platforms import RunningPlatform
 from tests.support.waiting import until
 
@@ -48,29 +48,29 @@ def pool(platform):
 
 def test_executors_come_with_the_work_outlive_their_judicator_and_go(own):
     """The platform's one slot is taken for as long as the test wants."""
-    long = submit(
-        own, language="python", source="import time\ntime.sleep(600)\n", limits={"wall": 600}
+    long = own.submit(
+        language="python", source="import time\ntime.sleep(600)\n", limits={"wall": 600}
     )
     until(lambda: own.get(f"/api/v1/tasks/{long}")[1]["status"] == "running", 60)
-    id_ = submit(own, language="python", source="print(1)\n")
+    id_ = own.submit(language="python", source="print(1)\n")
     (name,) = until(lambda: machines(own), what="an executor is started")
     pid = machines(own)[name]
     own.wait_replaced("judicator", own.kill("judicator"))
-    task = done(own, id_)
+    task = own.wait_done(id_)
     assert task["status"] == "success"
     assert (task["replicas"][0]["executor"], machines(own)) == (name, {name: pid})
 
     until(lambda: not machines(own), 60, what="the idle one ends")
     until(lambda: len(own.get("/api/v1/executors")[1]["items"]) == 1, what="it is forgotten")
     assert own.get("/api/v1/pools/lab")[1]["wanted"] == 0
-    said = accord("scaling", "show", "lab", "--url", own.url).stdout
+    said = accord(own, "scaling", "show", "lab").stdout.decode()
     assert re.search(r"start 1", said)
     assert re.search(rf"remove {name}", said)
-    accord("cancel", long, "--url", own.url)  # else the platform would wait for it as it stops
+    accord(own, "cancel", long)  # else the platform would wait for it as it stops
 
 
 def test_nothing_is_left_of_a_pool_where_the_platform_stops_or_is_killed(own):
-    assert accord("scaling", "fix", "lab", "2", "--url", own.url).returncode == 0
+    assert accord(own, "scaling", "fix", "lab", "2").returncode == 0
     until(lambda: len(machines(own)) == 2, what="two are started")
     seen = [psutil.Process(pid) for pid in machines(own).values()]
     own.kill("boot")

@@ -102,14 +102,18 @@ def lasts(seconds: float) -> None:
     threading.Event().wait(seconds)
 
 
-def test_calls_are_completed_as_they_end(executor: Executor) -> None:
-    slow = executor.submit(lasts, 5)
-    quick = executor.submit(halved, 2)
-    both: list[RemoteFuture[Any]] = [slow, quick]
-    ended, left = wait(both, PATIENCE, FIRST_COMPLETED)
-    assert (ended, left) == ({quick}, {slow})
-    with pytest.raises(TimeoutError):
-        slow.result(0)
+def test_calls_are_completed_as_they_end(platform: RunningPlatform) -> None:
+    executor = Executor(platform.url)
+    try:
+        slow = executor.submit(lasts, 600)
+        quick = executor.submit(halved, 2)
+        both: list[RemoteFuture[Any]] = [slow, quick]
+        ended, left = wait(both, PATIENCE, FIRST_COMPLETED)
+        assert (ended, left) == ({quick}, {slow})
+        with pytest.raises(TimeoutError):
+            slow.result(0)
+    finally:
+        executor.abort()
 
 
 def test_a_cancelled_call_ends_on_the_platform_too(platform: RunningPlatform) -> None:

@@ -167,7 +167,7 @@ from accord.boot.service_monitor import HEALTH_EVERY, HEALTH_STRIKES, READY_POLL
 from accord.boot.data_dir import Layout
 from accord.boot.process import RotatingLog
 from accord.boot.supervisor import Supervisor
-from tests.e2e.toys import toy
+from tests.integration.boot.toys import toy
 folder = pathlib.Path(sys.argv[1])
 Supervisor([toy("first", folder)], Layout(folder / "data"), SystemClock()).start()
 print("started", flush=True)

@@ -1,4 +1,4 @@
-"""The programs on the page of checks, run as they stand there."""
+"""Grading a program by test cases, and by the checkers on the page of checks as they stand there."""
 
 from __future__ import annotations
 
@@ -7,7 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.e2e.test_cli import accord
+from accord.client import Client
+from tests.support.command_line import accord
 from tests.support.paths import ROOT
 
 PAGE = ROOT / "docs/reference/checks.md"
@@ -91,3 +92,46 @@ def test_a_program_and_an_interactor_talk(platform, tmp_path):
     said = judged(platform, tmp_path, asking, *how, **cases)
     assert "wrong_answer 0 of 1" in said
     assert "the number was not found in 7 attempts" in said
+
+
+def test_cases_of_a_folder_are_judged_and_shown_with_their_points(platform, tmp_path):
+    for name, text in {"1.in": "1 2", "1.out": "3", "2.in": "2 2", "2.out": "5"}.items():
+        (tmp_path / name).write_text(text)
+    source = b"print(sum(map(int, input().split())))"
+    submitted = ("submit", "-", "-l", "python", "--cases", str(tmp_path), "--wait")
+    done = accord(platform, *submitted, stdin=source)
+    assert b"wrong_answer 1 of 2 points" in done.stdout, done.stderr
+    assert b"Line 1 differs: expected 5, got 4." in b" ".join(done.stdout.split())
+    assert done.returncode == 1
+
+
+def test_an_output_of_another_form_exits_1_and_says_where(platform):
+    check = '{"type": "sequence", "pattern": "page(\\\\d+)"}'
+    done = accord(platform, "run", "-", "-l", "bash", "--check", check, stdin=b"echo page1 page3")
+    assert done.returncode == 1
+    assert b"accord: format error: 2 is missing" in done.stderr
+
+
+NUMBER = 120
+
+
+WRONG = 115
+
+
+def test_a_folder_with_many_tests_is_judged_and_the_failed_ones_come_first(
+    platform, tmp_path: Path
+) -> None:
+    for number in range(NUMBER):
+        (tmp_path / f"{number}.in").write_text(f"{number}\n")
+        (tmp_path / f"{number}.ans").write_text("?" if number == WRONG else f"{number}\n")
+    submitted = ("submit", "-", "-l", "bash", "--cases", str(tmp_path), "--wait")
+    done = accord(platform, *submitted, stdin=b"cat", COLUMNS="200")
+    said = done.stdout.decode()
+    assert f"wrong_answer {NUMBER - 1} of {NUMBER} points" in said, done.stderr
+    assert f"100 of {NUMBER} cases" in said
+    with Client(platform.url) as client:
+        task = client.get(said.split()[0])
+        assert task.cases[0].name == str(WRONG)
+        assert [case.name for case in client.cases(task.id)] == [str(n) for n in range(NUMBER)]
+        assert [case.name for case in client.cases(task.id, failed=True)] == [str(WRONG)]
+        assert client.file(task.id, f"cases/{NUMBER}/stdin") == b"%d\n" % (NUMBER - 1)

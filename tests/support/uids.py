@@ -1,0 +1,20 @@
+"""Host uids for the sandboxes of tests that run as root.
+
+The kernel counts processes, pipes and queued signals by uid, so sandboxes that exist at the same time must
+not share one. Each test worker has its own ranges.
+"""
+
+from __future__ import annotations
+
+import os
+
+from accord.boot.services import UIDS
+
+_WORKER = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
+
+FIRST_UID = 600_000 + _WORKER * 20 * UIDS
+"""For sandboxes that the test process creates itself."""
+SHARED_PLATFORM_UID = FIRST_UID + UIDS
+"""For the platform that the worker's e2e tests share."""
+OWN_PLATFORM_UID = FIRST_UID + 2 * UIDS
+"""For a platform that a test or a module starts. Executors that it adds take the ranges above."""
