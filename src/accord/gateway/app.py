@@ -202,6 +202,7 @@ def _bare(kind: type[T], settings: Settings) -> T:
     app.url_map.converters["path"] = _AnyPath
     app.url_map.merge_slashes = False  # an id of dots and slashes is unknown, not elsewhere
     Bootstrap5(app)
+    app.jinja_env.globals["viewer"] = None  # the debug service shows /api/ without the website
     return app
 
 

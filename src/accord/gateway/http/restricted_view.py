@@ -1,6 +1,6 @@
 """The judicator as teachers and the people of a course see it: without the machines.
 
-Every view gets it from ``access.gateway``, so that no page, document or stream can forget to leave something
+Every view gets it from ``auth.gateway``, so that no page, document or stream can forget to leave something
 out.
 """
 

@@ -70,7 +70,7 @@ def index() -> tuple[str, int]:
     onward = None
     if page.next:
         onward = f"{url_for('.index')}?{urlencode({**given, 'cursor': page.next}, doseq=True)}"
-    return render_template("batches.html", page=page, query=query, next=onward), 200
+    return render_template("batches.html", page=page, query=query, next=onward, error=None), 200
 
 
 @blueprint.get("/<batch_id>")
