@@ -1,10 +1,7 @@
-"""The store: tasks, executors, tokens, progress and live output.
+"""The store: one Protocol for each subject, and ``Store``, which composes them.
 
-It speaks meaning, not queries. An implementation keeps beside each task document the answer of
-``core.view.index_of`` and nothing else that it works out by itself, so that policy lives in the
-core alone. What a submitter decided (user, key, name, labels, add_time) never changes, so it may be
-indexed once, when the task is added. Every method may be called from any thread. Nothing is
-acknowledged before it is durable, save what is named as best effort.
+Take the narrowest one that will do. Every method may be called from any thread, and may raise Unavailable
+or Corrupt. A write is durable when it returns, unless its docstring says "best effort".
 """
 
 from __future__ import annotations
@@ -69,7 +66,7 @@ class Notice(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class RecordKind(StrEnum):
-    """The kind of a record; its document is the struct of that name, as ``core.documents`` spells it."""
+    """The kind of a record; its document is the struct of that name, as ``serialization`` spells it."""
 
     TASK = "task"
     BATCH = "batch"
@@ -82,7 +79,7 @@ class RecordKind(StrEnum):
 
 
 class KeptValue(msgspec.Struct, frozen=True, kw_only=True):
-    """A value that is kept for good (``Store.keep``)."""
+    """A value that is kept for good (``KeyValueStore``)."""
 
     name: str
     value: bytes
@@ -95,6 +92,30 @@ class Record(NamedTuple):
     document: bytes
 
 
+class Attempt(NamedTuple):
+    """A task that was submitted to a problem, as scores need it."""
+
+    task: TaskId
+    problem: ProblemName
+    user: UserName
+    version: int
+    """The version of the problem that judges it."""
+    status: str
+    points: float | None
+    """None where there is no verdict."""
+    retry_of: TaskId | None
+
+
+class ScoresQuery(msgspec.Struct, frozen=True, kw_only=True):
+    """Whose scores, and in what."""
+
+    problems: tuple[ProblemName, ...]
+    user: UserName | None = None
+    """None: everybody's."""
+    versions: bool = False
+    """Add the scores by each version alone."""
+
+
 class Feed(Protocol):
     """A subscription to the writes of all judicators."""
 
@@ -105,13 +126,13 @@ class Feed(Protocol):
         """End the subscription; may be called twice. A waiting ``next`` returns at once."""
 
 
-class Store(Protocol):
-    """See the module's docstring."""
+class TaskStore(Protocol):
+    """Tasks by id. Every change is a compare-and-swap on the task's version.
 
-    def now(self) -> float:
-        """Return the store's time, in seconds since the epoch; never runs backwards."""
-
-    # -- tasks ---------------------------------------------------------------------------
+    Beside each task a store keeps the result of ``core.lifecycle.status.index_of`` and derives nothing
+    itself, so that policy lives in the core alone. What a submitter decided (user, key, name, labels,
+    add_time) never changes, so it may be indexed once, when the task is added.
+    """
 
     def add(self, tasks: Sequence[Task]) -> list[Task]:
         """Store new tasks, all or none; returns them in order.
@@ -133,6 +154,10 @@ class Store(Protocol):
     def purge(self, ids: Sequence[TaskId]) -> int:
         """Remove tasks with their progress and output; returns how many there were."""
 
+
+class SearchStore(Protocol):
+    """Lists and totals of tasks, read from indexes and counters rather than from whole documents."""
+
     def search(self, query: Query) -> Page:
         """Return a page of summaries, newest first unless asked otherwise; keyset by id."""
 
@@ -145,25 +170,19 @@ class Store(Protocol):
         """
 
     def dead(self, user: UserName | None, limit: int) -> list[Group]:
-        """Return the groups of dead letters (``core.view``), of one user or of all, the largest first."""
+        """Return the groups of dead letters (``Summary.dead``), of one user or of all, the largest first."""
 
     def counts(self, user: UserName | None = None) -> dict[Status, int]:
         """Return the number of tasks by status (compiling counts as running). Statuses without any are left
         out.
         """
 
-    def stored(self) -> dict[UserName, int]:
-        """Return the bytes of the documents of tasks and batches, by user. The cost grows with the number
-        of users alone.
-        """
 
-    def space(self) -> Space:
-        """Return the disk to which documents are written."""
-
-    # -- what there is to do -------------------------------------------------------------
+class QueueStore(Protocol):
+    """Tasks that need work from the scheduler, the transitioner or the assimilator. Read-only."""
 
     def queues(self) -> dict[str, TaskId]:
-        """Return the queues (``core.view.Index.ready``) in which a task has a replica ready to be sent,
+        """Return the queues (``Index.ready``) in which a task has a replica ready to be sent,
         each with its first: of the highest priority, then the oldest. The cost grows with their number
         alone.
         """
@@ -191,16 +210,18 @@ class Store(Protocol):
         """Tasks whose assimilate_state is READY, by id, those after ``after``."""
 
     def held_by(self, holder: ExecutorName, limit: int = 0) -> list[Task]:
-        """Tasks that are held so (``core.view.Index.held_by``): those of which a replica is in progress on
-        an executor of that name, or which wait for what ``core.dependencies.holder`` names. At most
+        """Tasks that are held so (``Index.held_by``): those of which a replica is in progress on
+        an executor of that name, or which wait for what ``core.model.dependencies.holder`` names. At most
         ``limit`` of them; 0: all.
         """
 
-    # -- batches -------------------------------------------------------------------------
-    #
-    # The counters of a batch change in the very commits that change its tasks (``add_to_batch``,
-    # ``apply``, ``purge``): by ``core.view.Index.batch`` and ``status``. Reading them costs the same
-    # however many tasks there are.
+
+class BatchStore(Protocol):
+    """Batches and their counters.
+
+    The counters change in the same commits as the batch's tasks (``add_to_batch``, ``apply``, ``purge``),
+    by ``Index.batch`` and ``Index.status``. Reading them costs the same however many tasks there are.
+    """
 
     def put_batch(self, batch: Batch) -> Batch:
         """Store a new batch; where its (user, key) or its id is taken, the one that holds it is
@@ -225,7 +246,7 @@ class Store(Protocol):
         """At most ``query.limit`` batches, newest first; keyset by id."""
 
     def due_batches(self, limit: int, after: BatchId | None = None) -> list[tuple[Batch, Counters]]:
-        """Batches that are due by ``core.batch.marks_of``, be they done or not, by id, those after
+        """Batches that are due by ``core.lifecycle.batch.marks_of``, be they done or not, by id, those after
         ``after``.
         """
 
@@ -253,44 +274,9 @@ class Store(Protocol):
         nothing happens.
         """
 
-    def feed(self) -> Feed:
-        """Return a new subscription; it tells of every write that is durable after this call."""
 
-    # -- executors -----------------------------------------------------------------------
-
-    def executors(self) -> list[Executor]:
-        """Return all that are known, by name."""
-
-    def put_executor(self, executor: Executor, expected: Executor | None) -> bool:
-        """Store it if what is stored equals ``expected`` but for ``last_report`` (None: if there
-        is none of the name).
-        """
-
-    def forget_executor(self, name: ExecutorName) -> bool:
-        """Remove it, and what is known of its reliability; whether it was there."""
-
-    def touch(self, seen: Mapping[ExecutorName, float]) -> None:
-        """Raise ``last_report`` of these; never lowers it. Unknown names are passed over."""
-
-    # -- reliability and credit ----------------------------------------------------------
-
-    def reliability(self) -> list[Reliability]:
-        """Return what is known of executors, by name and class of tasks."""
-
-    def put_reliability(
-        self, records: Sequence[tuple[Reliability, Reliability | None]]
-    ) -> list[bool]:
-        """Store each record if what is stored of its executor and class equals the second of the
-        pair (None: if there is nothing). Each stands for itself; False where it lost. One commit.
-        """
-
-    def add_credit(self, earned: Credit) -> None:
-        """Add to what users and owners were granted. One commit."""
-
-    def credit(self) -> Credit:
-        """Return the total credit of users and owners."""
-
-    # -- progress and live output: beside the task, never in its version -----------------
+class OutputStore(Protocol):
+    """Progress and live output of replicas. Writing them never changes a task's version."""
 
     def put_running(self, running: Sequence[Running]) -> None:
         """Note what replicas are at. Best effort: may be lost in a crash."""
@@ -315,7 +301,43 @@ class Store(Protocol):
         bring it back.
         """
 
-    # -- users, tokens, blobs ------------------------------------------------------------
+
+class ExecutorStore(Protocol):
+    """Executors, their reliability, and the credit granted for their work."""
+
+    def executors(self) -> list[Executor]:
+        """Return all that are known, by name."""
+
+    def put_executor(self, executor: Executor, expected: Executor | None) -> bool:
+        """Store it if what is stored equals ``expected`` but for ``last_report`` (None: if there
+        is none of the name).
+        """
+
+    def forget_executor(self, name: ExecutorName) -> bool:
+        """Remove it, and what is known of its reliability; whether it was there."""
+
+    def touch(self, seen: Mapping[ExecutorName, float]) -> None:
+        """Raise ``last_report`` of these; never lowers it. Unknown names are passed over."""
+
+    def reliability(self) -> list[Reliability]:
+        """Return what is known of executors, by name and class of tasks."""
+
+    def put_reliability(
+        self, records: Sequence[tuple[Reliability, Reliability | None]]
+    ) -> list[bool]:
+        """Store each record if what is stored of its executor and class equals the second of the
+        pair (None: if there is nothing). Each stands for itself; False where it lost. One commit.
+        """
+
+    def add_credit(self, earned: Credit) -> None:
+        """Add to what users and owners were granted. One commit."""
+
+    def credit(self) -> Credit:
+        """Return the total credit of users and owners."""
+
+
+class AccountStore(Protocol):
+    """Users and their tokens. A token's secret is stored only as a hash."""
 
     def put_token(self, token: Token, user: User) -> None:
         """Store a token, new or changed, and its user where new."""
@@ -335,6 +357,10 @@ class Store(Protocol):
     def token_by_id(self, id_: TokenId) -> Token | None:
         """Return the token of that id."""
 
+
+class KeyValueStore(Protocol):
+    """Opaque values by name, for state that has no table of its own. Each call is atomic."""
+
     def keep(self, name: str, value: bytes) -> bytes:
         """Keep a value for good, unless there is one of that name; returns what is kept, which is
         the same for all who ask. Values are secret: no log or error tells them.
@@ -353,6 +379,34 @@ class Store(Protocol):
         names come after ``after``.
         """
 
+
+class Store(
+    TaskStore,
+    SearchStore,
+    QueueStore,
+    BatchStore,
+    OutputStore,
+    ExecutorStore,
+    AccountStore,
+    KeyValueStore,
+    Protocol,
+):
+    """All subjects, and what spans them: time, the change feed, disk usage and backups."""
+
+    def now(self) -> float:
+        """Return the store's time, in seconds since the epoch; never runs backwards."""
+
+    def stored(self) -> dict[UserName, int]:
+        """Return the bytes of the documents of tasks and batches, by user. The cost grows with the number
+        of users alone.
+        """
+
+    def space(self) -> Space:
+        """Return the disk to which documents are written."""
+
+    def feed(self) -> Feed:
+        """Return a new subscription; it tells of every write that is durable after this call."""
+
     def blob_digests(self) -> Iterator[Digest]:
         """Every digest that some task or batch refers to as a blob (the mark of mark and sweep).
         One that is added before the iteration ends is among them or younger than it.
@@ -367,30 +421,3 @@ class Store(Protocol):
 
     def close(self) -> None:
         """Finish what was accepted and release files; may be called twice."""
-
-
-# -- scores ----------------------------------------------------------------------------------
-
-
-class Attempt(NamedTuple):
-    """A task that was submitted to a problem, as scores need it."""
-
-    task: TaskId
-    problem: ProblemName
-    user: UserName
-    version: int
-    """The version of the problem that judges it."""
-    status: str
-    points: float | None
-    """None where there is no verdict."""
-    retry_of: TaskId | None
-
-
-class ScoresQuery(msgspec.Struct, frozen=True, kw_only=True):
-    """Whose scores, and in what."""
-
-    problems: tuple[ProblemName, ...]
-    user: UserName | None = None
-    """None: everybody's."""
-    versions: bool = False
-    """Add the scores by each version alone."""

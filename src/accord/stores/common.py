@@ -2,40 +2,32 @@
 
 from __future__ import annotations
 
+import hashlib
 import threading
 from collections import defaultdict, deque
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import TypeVar
 
 import msgspec
 
+from accord.core.lifecycle.batch import Batch
 from accord.core.lifecycle.status import (
     OPEN,
-    TOTAL_CEILING,
     Index,
-    Page,
-    Query,
-    Summary,
-    index_of,
-    summary_of,
 )
 from accord.core.lifecycle.transitioner import given_up
-from accord.core.model.ids import TaskId
+from accord.core.model.ids import Digest, TaskId
 from accord.core.model.replica import Phase
-from accord.core.model.serialization import Reader
 from accord.core.model.task import Task
-from accord.core.scheduling.executor import Credit, Executor
 from accord.ports.clock import Clock
 from accord.ports.store import Feed, Notice
 
 T = TypeVar("T")
+Versioned = TypeVar("Versioned", Task, Batch)
 
 CAPACITY = 10_000
 """Notices that a subscriber may leave unread; beyond it they are dropped and it is told so."""
 
-
-LAST = "\U0010ffff"
-"""Sorts after all that names are made of."""
 
 PLAIN = (Phase.FETCHING, Phase.RUNNING)
 """Phases that say the same status as the document alone."""
@@ -43,28 +35,25 @@ PLAIN = (Phase.FETCHING, Phase.RUNNING)
 Dropped = tuple[TaskId, int | None]
 """A replica of a task, or all of them."""
 
-Shown = Mapping[TaskId, Summary]
-"""Tasks whose phase says another status than their document, as they are to be shown."""
+
+def next_version(record: Versioned) -> Versioned:
+    """Return the task or batch as it is to be stored: its version one more."""
+    return msgspec.structs.replace(record, version=record.version + 1)
 
 
-def shown_of(tasks: Iterable[Task], phases: Mapping[TaskId, Mapping[int, Phase]]) -> Shown:
-    found = [(task, summary_of(task, phases[task.id])) for task in tasks]
-    return {t.id: summary for t, summary in found if summary.status is not index_of(t).status}
+def silent_since(batch: Batch) -> float | None:
+    """Return the time by which ``stale_batches`` finds a batch, or None if it cannot go stale."""
+    return batch.changed if batch.closed is None and not batch.stays_open else None
 
 
-def to_page(query: Query, items: tuple[Summary, ...], total: int, *, more: bool) -> Page:
-    """Return a page of a list. ``more``: others follow."""
-    return Page(
-        items=items,
-        total=min(total, TOTAL_CEILING),
-        more_than_total=total > TOTAL_CEILING,
-        next=items[-1].id if more and not query.slowest_first else None,
-    )
-
-
-def next_version(task: Task) -> Task:
-    """Return the task as it is to be stored: its version one more."""
-    return msgspec.structs.replace(task, version=task.version + 1)
+def copy_blob(chunks: Iterable[bytes], write: Callable[[bytes], None]) -> tuple[Digest, int]:
+    """Pass each chunk to ``write``. Return the digest of the whole and its size in bytes."""
+    hasher, size = hashlib.sha256(), 0
+    for chunk in chunks:
+        hasher.update(chunk)
+        size += len(chunk)
+        write(chunk)
+    return Digest(hasher.hexdigest()), size
 
 
 def portions(items: Iterable[T], size: Callable[[T], int], most: int) -> Iterator[list[T]]:
@@ -79,18 +68,6 @@ def portions(items: Iterable[T], size: Callable[[T], int], most: int) -> Iterato
             portion, room = [], most
     if portion:
         yield portion
-
-
-def credit_entries(credit: Credit) -> list[tuple[str, str, float]]:
-    parts = (("user", credit.users), ("owner", credit.owners))
-    return [(kind, name, amount) for kind, part in parts for name, amount in part.items()]
-
-
-def credit_of(entries: Iterable[tuple[str, str, float]]) -> Credit:
-    sums: dict[str, dict[str, float]] = {"user": {}, "owner": {}}
-    for kind, name, amount in entries:
-        sums[kind][name] = amount
-    return Credit(users=sums["user"], owners=sums["owner"])
 
 
 def notices_of(task: Task, index: Index) -> tuple[Notice, ...]:
@@ -224,39 +201,3 @@ class CounterChanges:
         """A task of a batch that is done now, and perhaps was not before."""
         if batch is not None and status not in _OPEN and (former is None or former in _OPEN):
             self.ended[batch] += 1
-
-
-_read_executor = Reader(Executor)
-
-
-def executor_of(document: bytes, last_report: float) -> Executor:
-    return msgspec.structs.replace(_read_executor(document), last_report=last_report)
-
-
-class ExecutorReader:
-    """The executors as they were read last. A judicator reads them all each second, and of thousands
-    hardly one has changed but for its last report: what has the same document is not read anew. Any
-    thread may call it.
-    """
-
-    def __init__(self) -> None:
-        self._read: dict[bytes, Executor] = {}
-
-    def executors(self, rows: Iterable[tuple[bytes, float]]) -> list[Executor]:
-        before = self._read
-        found = []
-        for document, last_report in rows:
-            known = before.get(document)
-            if known is None:
-                known = executor_of(document, last_report)
-            elif known.last_report != last_report:
-                known = msgspec.structs.replace(known, last_report=last_report)
-            found.append((document, known))
-        self._read = dict(found)
-        return [executor for _, executor in found]
-
-
-def same_executor(stored: Executor | None, expected: Executor | None) -> bool:
-    if stored is None or expected is None:
-        return stored is expected
-    return msgspec.structs.replace(stored, last_report=expected.last_report) == expected

@@ -12,10 +12,12 @@ from accord.core.lifecycle.batch import BatchQuery
 from accord.core.lifecycle.status import Page, Query, Status, index_of
 from accord.core.model.ids import UserName, member
 from accord.ports.store import ScoresQuery
+from accord.stores import records
 from accord.stores.common import CounterChanges, next_version
-from accord.stores.sqlite import accounts, batches, output, queues, rows, search
+from accord.stores.sqlite import batches, output, queues, rows, search
 from accord.stores.sqlite.database import connect, migrate, migrations
 from accord.stores.sqlite.queues import CLEAR, queue_number
+from accord.stores.sqlite.records import KEPT_BELOW, select_sql
 from tests.support.clock import FakeClock
 from tests.support.samples import START, batch, batch_id, running, succeeded, task, task_id
 
@@ -77,18 +79,18 @@ QUEUES: dict[str, tuple[str, list[object]]] = {
     "next due": (queues.NEXT_DUE, []),
     "to assimilate": (queues.TO_ASSIMILATE, ["", 5]),
     "held": (queues.HELD, ["e1", 5]),
-    "kept below": (accounts.KEPT_BELOW, ["a/", "", "a0", 5]),
+    "kept below": (KEPT_BELOW, ["a/", "", "a0", 5]),
     "blobs": (queues.BLOBS, [0]),
-    "executor": (accounts.EXECUTOR, ["e1"]),
-    "executors": (accounts.EXECUTORS, []),
-    "records": (accounts.RECORDS, []),
-    "record": (accounts.RECORD, ["e1", "c"]),
-    "credit": (accounts.CREDIT, []),
-    "tokens": (accounts.TOKENS, []),
-    "users": (accounts.USERS, []),
-    "kept": (accounts.KEPT, ["x"]),
-    "token by hash": (accounts.TOKEN_BY_HASH, ["x"]),
-    "token by id": (accounts.TOKEN_BY_ID, ["x"]),
+    "executor": (select_sql(records.EXECUTORS, "name"), ["e1"]),
+    "executors": (select_sql(records.EXECUTORS), []),
+    "records": (select_sql(records.RELIABILITY), []),
+    "record": (select_sql(records.RELIABILITY, *records.RELIABILITY.key), ["e1", "c"]),
+    "credit": (select_sql(records.CREDIT), []),
+    "tokens": (select_sql(records.TOKENS), []),
+    "users": (select_sql(records.USERS), []),
+    "kept": (select_sql(records.KEPT, "name"), ["x"]),
+    "token by hash": (select_sql(records.TOKENS, "hash"), ["x"]),
+    "token by id": (select_sql(records.TOKENS, "id"), ["x"]),
     "output pieces": (output.PIECES, ["t", 0, "stdout", "t", 0, "stdout", 5, 9]),
     "output sizes": (output.SIZES, ["t", 0]),
     "counts of a user": (search.COUNTS_OF_USER, ["alice"]),

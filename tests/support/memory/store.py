@@ -15,7 +15,7 @@ import heapq
 import itertools
 import threading
 from collections import Counter
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any, Protocol, TypeVar
 
@@ -39,28 +39,25 @@ from accord.core.model.ids import (
     ExecutorName,
     ProblemName,
     TaskId,
-    TokenId,
     UserName,
 )
 from accord.core.model.serialization import encode
 from accord.core.model.task import NEVER, Task, blobs
-from accord.core.model.user import Space, Token, User
-from accord.core.scheduling.executor import Credit, Executor
-from accord.core.scheduling.reputation import Reliability
+from accord.core.model.user import Space
 from accord.ports.clock import Clock
 from accord.ports.store import (
     Attempt,
-    Chunk,
     Feed,
     KeptValue,
     Notice,
     Record,
     RecordKind,
-    Running,
     ScoresQuery,
+    Store,
 )
 from accord.stores.common import CAPACITY, Feeds, StoreTime, notices_of
 from tests.support.memory.batches import Batches, Folding
+from tests.support.memory.records import MemoryAccounts, MemoryExecutors, MemoryOutput, MemoryValues
 
 
 class _Ordered(Protocol):
@@ -184,7 +181,7 @@ class _Commit:
         self.notices.append(Notice(task=id_))
 
 
-class MemoryStore:
+class MemoryStore(MemoryExecutors, MemoryAccounts, MemoryValues, MemoryOutput, Store):
     """See the module's docstring."""
 
     def __init__(self, clock: Clock, feed_capacity: int = CAPACITY) -> None:
@@ -193,25 +190,19 @@ class MemoryStore:
         self._lock = threading.RLock()
         self._tasks = _Tasks()
         self._batches = Batches()
-        self._executors: dict[ExecutorName, Executor] = {}
-        self._reliability: dict[tuple[ExecutorName, str], Reliability] = {}
-        self._credit = Credit()
-        self._running: dict[TaskId, dict[int, Running]] = {}
-        self._output: dict[tuple[TaskId, int], dict[str, bytearray]] = {}
-        self._kept: dict[str, bytes] = {}
-        self._tokens: dict[TokenId, Token] = {}
-        self._users: dict[UserName, User] = {}
+        MemoryExecutors.__init__(self, self._lock)
+        MemoryAccounts.__init__(self, self._lock)
+        MemoryValues.__init__(self, self._lock)
+        MemoryOutput.__init__(self, self._lock)
         self.disk = Space(free=1 << 40, size=1 << 40)
         """What ``space`` answers."""
 
     def now(self) -> float:
-        """The store's time."""
         return self._time.now()
 
     # -- tasks ---------------------------------------------------------------------------
 
     def add(self, tasks: Sequence[Task]) -> list[Task]:
-        """Store new tasks, all or none; those that are there already are answered instead."""
         indexed = [(task, index_of(task)) for task in tasks]
         with self._lock, self._commit() as commit:
             kept = []
@@ -237,12 +228,10 @@ class MemoryStore:
         return self._tasks.by_id[holder][0] if holder is not None else None
 
     def get(self, ids: Sequence[TaskId]) -> dict[TaskId, Task]:
-        """The tasks of those ids that exist."""
         with self._lock:
             return {i: self._tasks.by_id[i][0] for i in ids if i in self._tasks.by_id}
 
     def apply(self, changed: Sequence[Task]) -> list[bool]:
-        """Replace each task whose stored version equals its version."""
         indexed = [(task, index_of(task)) for task in changed]
         with self._lock, self._commit() as commit:
             won = []
@@ -254,7 +243,6 @@ class MemoryStore:
             return won
 
     def purge(self, ids: Sequence[TaskId]) -> int:
-        """Remove tasks with their progress and output."""
         with self._lock, self._commit() as commit:
             found = [i for i in dict.fromkeys(ids) if i in self._tasks.by_id]
             for id_ in found:
@@ -263,7 +251,6 @@ class MemoryStore:
             return len(found)
 
     def search(self, query: Query) -> Page:
-        """A page of summaries."""
         with self._lock:
             ids = self._among(query)
             matching = [s for s in map(self._summary, ids) if _matches(s, query)]
@@ -293,7 +280,6 @@ class MemoryStore:
         return index.summary if shown.status is index.status else shown
 
     def attempts(self, query: ScoresQuery) -> list[Attempt]:
-        """The tasks that were submitted to problems."""
         with self._lock:
             found = [(task, index.summary) for task, index in self._tasks.by_id.values()]
         return [
@@ -311,7 +297,6 @@ class MemoryStore:
         return found
 
     def dead(self, user: UserName | None, limit: int) -> list[Group]:
-        """The groups of dead letters."""
         with self._lock:
             summaries = [self._summary(id_) for id_ in self._tasks.ids]
         found: dict[str, list[Summary]] = {}
@@ -322,7 +307,6 @@ class MemoryStore:
         return sorted(groups, key=lambda group: (-group.number, group.name))[:limit]
 
     def counts(self, user: UserName | None = None) -> dict[Status, int]:
-        """How many tasks there are by status."""
         found: Counter[Status] = Counter()
         with self._lock:
             for (owner, status), number in self._tasks.counts.items():
@@ -331,7 +315,6 @@ class MemoryStore:
         return dict(found)
 
     def stored(self) -> dict[UserName, int]:
-        """The bytes of the documents of tasks and batches, by user."""
         with self._lock:
             found = Counter(self._tasks.stored)
             for batch in self._batches.all():
@@ -345,14 +328,12 @@ class MemoryStore:
     # -- what there is to do -------------------------------------------------------------
 
     def queues(self) -> dict[str, TaskId]:
-        """The queues in which something is ready to be sent, each with its first task."""
         with self._lock:
             return {key: queue[0][1] for key, queue in self._tasks.ready.items()}
 
     def claimable(
         self, keys: Collection[str], limit: int, skip: Sequence[TaskId] = ()
     ) -> list[Task]:
-        """Ready tasks of these queues: highest priority first, then oldest."""
         passed = frozenset(skip)
         with self._lock:
             found = [self._tasks.ready.get(key, ()) for key in dict.fromkeys(keys)]
@@ -360,31 +341,26 @@ class MemoryStore:
             return self._tasks.documents(list(itertools.islice(ids, limit)))
 
     def queued(self, queue: str, before: TaskId | None = None, most: int | None = None) -> int:
-        """How many ready tasks there are in a queue, or how many that are older than ``before``."""
         with self._lock:
             ids = [id_ for _, id_ in self._tasks.ready.get(queue, ())]
             return len([id_ for id_ in ids if before is None or id_ < before][:most])
 
     def due(self, now: float, limit: int) -> list[Task]:
-        """Tasks whose transition_time has come, earliest first."""
         with self._lock:
             upcoming = itertools.islice(self._tasks.due, limit)
             return self._tasks.documents([i for time, i in upcoming if time <= now])
 
     def next_due(self) -> float | None:
-        """The earliest transition_time of all."""
         with self._lock:
             return self._tasks.due[0][0] if self._tasks.due else None
 
     def to_assimilate(self, limit: int, after: TaskId | None = None) -> list[Task]:
-        """Tasks whose assimilate_state is READY, by id."""
         with self._lock:
             ids = self._tasks.assimilate
             first = bisect.bisect_right(ids, after) if after else 0
             return self._tasks.documents(ids[first : first + limit])
 
     def held_by(self, holder: ExecutorName, limit: int = 0) -> list[Task]:
-        """Tasks that are held by an executor or by what they wait for, oldest first."""
         with self._lock:
             found = self._tasks.held.get(holder, _Sorted())
             return self._tasks.documents(found[:limit] if limit else found)
@@ -392,7 +368,6 @@ class MemoryStore:
     # -- batches -------------------------------------------------------------------------
 
     def put_batch(self, batch: Batch) -> Batch:
-        """Store a new batch, or answer with the one that holds its id or key."""
         with self._lock:
             there = self._batches.put(batch, self._counted(batch.id))
             if there is batch:
@@ -400,7 +375,6 @@ class MemoryStore:
             return there
 
     def add_to_batch(self, batch: Batch, tasks: Sequence[Task]) -> bool:
-        """Replace the batch and store these tasks, or neither."""
         indexed = [(task, index_of(task)) for task in tasks]
         with self._lock:
             if not self._batches.replace(batch):
@@ -413,7 +387,6 @@ class MemoryStore:
             return True
 
     def apply_batches(self, changed: Sequence[Batch]) -> list[bool]:
-        """Replace each batch whose stored version equals its version."""
         with self._lock:
             won = [self._batches.replace(batch) for batch in changed]
             told = [Notice(batch=b.id) for b, w in zip(changed, won, strict=True) if w]
@@ -421,23 +394,19 @@ class MemoryStore:
             return won
 
     def batches(self, ids: Sequence[BatchId]) -> dict[BatchId, tuple[Batch, Counters]]:
-        """The batches of those ids that exist, with their counters."""
         with self._lock:
             return self._batches.get(ids)
 
     def search_batches(self, query: BatchQuery) -> list[tuple[Batch, Counters]]:
-        """Batches, newest first."""
         with self._lock:
             ids = list(itertools.islice(self._batches.search(query), query.limit))
             return list(self._batches.get(ids).values())
 
     def due_batches(self, limit: int, after: BatchId | None = None) -> list[tuple[Batch, Counters]]:
-        """Batches that are due, by id."""
         with self._lock:
             return list(self._batches.get(self._batches.due(after)[:limit]).values())
 
     def stale_batches(self, before: float, limit: int) -> list[Batch]:
-        """Batches whose submission is silent."""
         with self._lock:
             return self._batches.stale(before)[:limit]
 
@@ -448,7 +417,6 @@ class MemoryStore:
         after: TaskId | None = None,
         limit: int = 100,
     ) -> list[Task]:
-        """Tasks that count in the batch, by id."""
         with self._lock:
             ids = self._tasks.members.get(batch, _Sorted())
             rest = ids[bisect.bisect_right(ids, after) :] if after else ids
@@ -456,7 +424,6 @@ class MemoryStore:
             return self._tasks.documents(list(itertools.islice(found, limit)))
 
     def recount(self, batch: BatchId) -> bool:
-        """Count the batch's tasks anew; whether its counters were wrong."""
         with self._lock:
             corrected = self._batches.correct(batch, self._counted(batch))
             if corrected:
@@ -469,7 +436,6 @@ class MemoryStore:
         return dict(Counter(self._tasks.by_id[i][1].status for i in ids))
 
     def purge_batch(self, id_: BatchId) -> bool:
-        """Remove a batch that no task counts in; whether it was there."""
         with self._lock:
             gone = id_ not in self._tasks.members and self._batches.remove(id_)
             if gone:
@@ -477,182 +443,9 @@ class MemoryStore:
             return gone
 
     def feed(self) -> Feed:
-        """A new subscription."""
         return self._feeds.subscribe()
 
-    # -- executors -----------------------------------------------------------------------
-
-    def executors(self) -> list[Executor]:
-        """All that are known, by name."""
-        with self._lock:
-            return [self._executors[name] for name in sorted(self._executors)]
-
-    def put_executor(self, executor: Executor, expected: Executor | None) -> bool:
-        """Store it if what is stored equals ``expected`` but for ``last_report``."""
-        with self._lock:
-            there = self._executors.get(executor.name)
-            if not _same(there, expected):
-                return False
-            seen = max(executor.last_report, there.last_report if there else 0.0)
-            self._executors[executor.name] = msgspec.structs.replace(executor, last_report=seen)
-            return True
-
-    def forget_executor(self, name: ExecutorName) -> bool:
-        """Remove it; whether it was there."""
-        with self._lock:
-            for key in [k for k in self._reliability if k[0] == name]:
-                del self._reliability[key]
-            return self._executors.pop(name, None) is not None
-
-    def touch(self, seen: Mapping[ExecutorName, float]) -> None:
-        """Raise ``last_report`` of these."""
-        with self._lock:
-            for name, time in seen.items():
-                there = self._executors.get(name)
-                if there is not None and time > there.last_report:
-                    self._executors[name] = msgspec.structs.replace(there, last_report=time)
-
-    # -- reliability and credit ----------------------------------------------------------
-
-    def reliability(self) -> list[Reliability]:
-        """What is known of executors, by name and task class."""
-        with self._lock:
-            return [record for _, record in sorted(self._reliability.items())]
-
-    def put_reliability(
-        self, records: Sequence[tuple[Reliability, Reliability | None]]
-    ) -> list[bool]:
-        """Store each record if what is stored equals what was expected."""
-        with self._lock:
-            return [self._put_reliability(*pair) for pair in records]
-
-    def _put_reliability(self, record: Reliability, expected: Reliability | None) -> bool:
-        key = (record.executor, record.task_class)
-        if self._reliability.get(key) != expected:
-            return False
-        self._reliability[key] = record
-        return True
-
-    def add_credit(self, earned: Credit) -> None:
-        """Add to what users and owners were granted."""
-        with self._lock:
-            self._credit = Credit(
-                users=_sums(self._credit.users, earned.users),
-                owners=_sums(self._credit.owners, earned.owners),
-            )
-
-    def credit(self) -> Credit:
-        """What users and owners were granted in all."""
-        with self._lock:
-            return self._credit
-
-    # -- progress and live output --------------------------------------------------------
-
-    def put_running(self, running: Sequence[Running]) -> None:
-        """Note what replicas are at."""
-        with self._lock:
-            for note in running:
-                self._running.setdefault(note.task, {})[note.number] = note
-
-    def running(self, task: TaskId) -> dict[int, Running]:
-        """What the replicas of a task were last known to do, by number."""
-        with self._lock:
-            return dict(self._running.get(task, {}))
-
-    def append_output(self, chunks: Sequence[Chunk]) -> None:
-        """Keep live output; overlaps add only what is new, gaps are refused silently."""
-        with self._lock:
-            for chunk in chunks:
-                streams = self._output.setdefault((chunk.task, chunk.number), {})
-                kept = streams.setdefault(chunk.stream, bytearray())
-                if chunk.offset <= len(kept):
-                    kept += chunk.data[len(kept) - chunk.offset :]
-
-    def output(self, task: TaskId, number: int, stream: str, offset: int, size: int) -> bytes:
-        """At most ``size`` bytes of live output from ``offset``."""
-        with self._lock:
-            kept = self._output.get((task, number), {}).get(stream, b"")
-            return bytes(kept[offset : offset + size])
-
-    def output_sizes(self, task: TaskId, number: int) -> dict[str, int]:
-        """How much of each stream is kept."""
-        with self._lock:
-            streams = self._output.get((task, number), {})
-            return {name: len(kept) for name, kept in streams.items() if kept}
-
-    def drop_output(self, task: TaskId, number: int | None = None) -> None:
-        """Forget progress and live output of a task, or of one replica."""
-        with self._lock:
-            notes = self._running.get(task, {})
-            for n in [n for n in notes if number in (None, n)]:
-                del notes[n]
-            if not notes:
-                self._running.pop(task, None)
-            for key in [k for k in self._output if k[0] == task and number in (None, k[1])]:
-                del self._output[key]
-
-    # -- users, tokens, blobs ------------------------------------------------------------
-
-    def put_token(self, token: Token, user: User) -> None:
-        """Store a token, new or changed, and its user where new."""
-        with self._lock:
-            self._tokens[token.id] = token
-            self._users.setdefault(user.name, user)
-
-    def put_user(self, user: User) -> None:
-        """Store a user, new or changed."""
-        with self._lock:
-            self._users[user.name] = user
-
-    def users(self) -> list[User]:
-        """All users that are stored, by name."""
-        with self._lock:
-            return [self._users[name] for name in sorted(self._users)]
-
-    def tokens(self) -> list[Token]:
-        """All tokens, oldest first."""
-        with self._lock:
-            return sorted(self._tokens.values(), key=lambda t: (t.created, t.id))
-
-    def token_by_hash(self, hash_: str) -> Token | None:
-        """The token with that hash."""
-        with self._lock:
-            return next((t for t in self._tokens.values() if t.hash == hash_), None)
-
-    def token_by_id(self, id_: TokenId) -> Token | None:
-        """The token of that id."""
-        with self._lock:
-            return self._tokens.get(id_)
-
-    def keep(self, name: str, value: bytes) -> bytes:
-        """Keep a value unless there is one of that name; returns what is kept."""
-        with self._lock:
-            return self._kept.setdefault(name, value)
-
-    def kept(self, name: str) -> bytes | None:
-        """The value of that name."""
-        with self._lock:
-            return self._kept.get(name)
-
-    def exchange(self, name: str, value: bytes | None, expected: bytes | None) -> bool:
-        """Keep a value in place of the one that is expected; False where it is another."""
-        with self._lock:
-            if self._kept.get(name) != expected:
-                return False
-            if value is None:
-                self._kept.pop(name, None)
-            else:
-                self._kept[name] = value
-            return True
-
-    def kept_below(self, prefix: str, after: str = "", limit: int = 1000) -> list[KeptValue]:
-        """Kept values by the beginning of their names."""
-        with self._lock:
-            names = sorted(n for n in self._kept if n.startswith(prefix) and n > after)
-            return [KeptValue(name=name, value=self._kept[name]) for name in names[:limit]]
-
     def blob_digests(self) -> Iterator[Digest]:
-        """Every digest that some task refers to as a blob; may repeat one."""
         with self._lock:
             tasks = [task for task, _ in self._tasks.by_id.values()]
             batches = self._batches.all()
@@ -660,7 +453,6 @@ class MemoryStore:
         return itertools.chain.from_iterable(named)
 
     def dump(self) -> Iterator[Record]:
-        """All that is kept, as of one moment."""
         with self._lock:
             found: list[tuple[RecordKind, Iterable[object]]] = [
                 (RecordKind.TASK, [task for task, _ in self._tasks.by_id.values()]),
@@ -677,16 +469,6 @@ class MemoryStore:
     def close(self) -> None:
         """End all subscriptions; may be called twice. What is stored can still be read."""
         self._feeds.close()
-
-
-def _sums(one: Mapping[str, float], other: Mapping[str, float]) -> dict[str, float]:
-    return {name: one.get(name, 0.0) + other.get(name, 0.0) for name in sorted({*one, *other})}
-
-
-def _same(stored: Executor | None, expected: Executor | None) -> bool:
-    if stored is None or expected is None:
-        return stored is expected
-    return msgspec.structs.replace(stored, last_report=expected.last_report) == expected
 
 
 def _matches(found: Summary, query: Query) -> bool:

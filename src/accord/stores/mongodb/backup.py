@@ -10,12 +10,12 @@ from pymongo.errors import OperationFailure
 
 from accord.clock import SystemIds
 from accord.core.model.errors import Unavailable
-from accord.core.model.serialization import encode
-from accord.ports.store import KeptValue, Record, RecordKind
-from accord.stores.mongodb.accounts import MongoAccounts
+from accord.ports.store import Record, RecordKind
 from accord.stores.mongodb.client import Client
 from accord.stores.mongodb.database import NAME, Database, Document
+from accord.stores.mongodb.records import to_row
 from accord.stores.mongodb.schema import COLLECTIONS, RESTORE, SCHEMA, is_restored
+from accord.stores.records import dump_records
 
 PAGE = 200
 """Documents that are read at once."""
@@ -26,24 +26,15 @@ USUAL_HISTORY = 300
 _TOO_OLD = 239
 
 
-def dump(database: Database, accounts: MongoAccounts) -> Iterator[Record]:
+def dump(database: Database) -> Iterator[Record]:
     """All of it, in the order of ``RecordKind``; page by page, so that it outlasts a fail-over."""
     with _moment(database) as session:
         for kind, name in ((RecordKind.TASK, "tasks"), (RecordKind.BATCH, "batches")):
             for document in _all(database, name, session):
                 yield Record(kind, document["document"])
-        for executor in accounts.executors(session):
-            yield Record(RecordKind.EXECUTOR, encode(executor))
-        for document in _all(database, "reliability", session):
-            yield Record(RecordKind.RELIABILITY, document["document"])
-        yield Record(RecordKind.CREDIT, encode(accounts.credit(session)))
-        for kind, name in ((RecordKind.USER, "users"), (RecordKind.TOKEN, "tokens")):
-            for document in _all(database, name, session):
-                yield Record(kind, document["document"])
-        for document in _all(database, "kept", session):
-            yield Record(
-                RecordKind.KEPT, encode(KeptValue(name=document["_id"], value=document["value"]))
-            )
+        yield from dump_records(
+            lambda table: (to_row(table, d) for d in _all(database, table.name, session))
+        )
 
 
 @contextmanager

@@ -6,17 +6,17 @@ from collections.abc import Sequence
 from functools import partial
 from typing import TypeAlias
 
-import msgspec
 from pymongo import DESCENDING, UpdateOne
 from pymongo.client_session import ClientSession
 
 from accord.core.lifecycle.batch import Batch, BatchQuery, Counters, batch_blobs, marks_of
 from accord.core.lifecycle.status import Status
 from accord.core.model.errors import TooLarge
-from accord.core.model.ids import BatchId
+from accord.core.model.ids import BatchId, TaskId
 from accord.core.model.serialization import Reader, carry, encode, shape_of
 from accord.core.model.task import Task
-from accord.ports.store import Notice
+from accord.ports.store import BatchStore, Notice
+from accord.stores.common import next_version, silent_since
 from accord.stores.mongodb.commits import (
     BATCHES,
     CommitEntry,
@@ -27,6 +27,7 @@ from accord.stores.mongodb.commits import (
     sums,
 )
 from accord.stores.mongodb.database import Change, Database, Document, Taken, insert, write
+from accord.stores.mongodb.queues import of_batch
 from accord.stores.mongodb.search import speaking_of
 from accord.stores.mongodb.server_time import ServerTime
 from accord.stores.mongodb.tasks import TaskCollection, key_of, label, looking
@@ -44,8 +45,8 @@ PAGE = 200
 Found: TypeAlias = tuple[Batch, Counters]
 
 
-class MongoBatches:
-    """The part of the store that keeps them."""
+class MongoBatches(BatchStore):
+    """The batches of one database."""
 
     def __init__(
         self, database: Database, tasks: TaskCollection, commits: Commits, time: ServerTime
@@ -122,7 +123,7 @@ class MongoBatches:
             version = there.version if there else stored.get(batch.id, {}).get("version")
             if batch.version != version:
                 return False
-            winners[batch.id] = msgspec.structs.replace(batch, version=version + 1)
+            winners[batch.id] = next_version(batch)
             return True
 
         won = [wins(batch) for batch in changed]
@@ -215,6 +216,15 @@ class MongoBatches:
         condition, index = search(query)
         return self._batches_with(condition, query.limit, index)
 
+    def batch_tasks(
+        self,
+        batch: BatchId,
+        statuses: Sequence[Status] = (),
+        after: TaskId | None = None,
+        limit: int = 100,
+    ) -> list[Task]:
+        return of_batch(batch, statuses, after, limit).read_tasks(self._database)
+
     def stale_batches(self, before: float, limit: int) -> list[Batch]:
         batches = self._database["batches"]
         found = self._database.read(
@@ -296,12 +306,11 @@ def _changing(batch: Batch, document: bytes, shape: str = SHAPE) -> Document:
             f"The batch would take {len(document):,} bytes in the store; at most {LARGEST:,} can "
             "be kept of one. Send its parameters as a table, and large content as files."
         )
-    is_silent = batch.closed is None and not batch.stays_open
     return {
         "version": batch.version,
         "shape": shape,
         "live": batch.done is None,
-        "silent": batch.changed if is_silent else None,
+        "silent": silent_since(batch),
         "blobs": sorted(batch_blobs(batch)) or None,
         "size": len(document),
         "document": document,

@@ -7,10 +7,10 @@ old, takes the announcement away, so no sweep removes the chunks of a put under 
 
 from __future__ import annotations
 
-import hashlib
 import tempfile
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from datetime import UTC, datetime
+from functools import partial
 from itertools import islice
 from typing import IO
 
@@ -23,7 +23,7 @@ from accord.core.model.ids import Digest, UserName
 from accord.core.model.user import LEAST_FILE
 from accord.ports.blobs import RENEWED, Blobs
 from accord.ports.clock import Clock
-from accord.stores.common import portions
+from accord.stores.common import copy_blob, portions
 from accord.stores.mongodb.client import Client
 from accord.stores.mongodb.database import NAME, Database, Document, Documents, Taken, insert
 from accord.stores.mongodb.server_time import time_of
@@ -63,7 +63,7 @@ class GridBlobs(Blobs):
         self, chunks: Iterable[bytes], user: UserName | None = None, expected: Digest | None = None
     ) -> tuple[Digest, int]:
         with tempfile.SpooledTemporaryFile(max_size=CHUNK) as spool:
-            digest, size = _spooled(chunks, spool)
+            digest, size = copy_blob(chunks, partial(_write_chunk, spool))
             ids.check_digest(digest, expected)
             self._time.compare()
             while not (self._renewed(digest, user) or self._stored(digest, size, spool, user)):
@@ -225,16 +225,11 @@ class GridBlobs(Blobs):
         return self._database.transact(work)
 
 
-def _spooled(chunks: Iterable[bytes], spool: IO[bytes]) -> tuple[Digest, int]:
-    hasher, size = hashlib.sha256(), 0
-    for chunk in chunks:
-        hasher.update(chunk)
-        size += len(chunk)
-        try:
-            spool.write(chunk)
-        except OSError as error:
-            raise Unavailable(f"This machine cannot hold the blob: {error.strerror}.") from error
-    return Digest(hasher.hexdigest()), size
+def _write_chunk(spool: IO[bytes], chunk: bytes) -> None:
+    try:
+        spool.write(chunk)
+    except OSError as error:
+        raise Unavailable(f"This machine cannot hold the blob: {error.strerror}.") from error
 
 
 def _chunks(digest: Digest, spool: IO[bytes]) -> Iterator[Document]:

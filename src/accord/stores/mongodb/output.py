@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 import threading
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 
 from bson import Regex
 from pymongo import DeleteMany, UpdateOne
@@ -16,7 +16,7 @@ from pymongo import DeleteMany, UpdateOne
 from accord.core.model.ids import TaskId
 from accord.core.model.replica import Phase
 from accord.core.model.serialization import Reader, encode
-from accord.ports.store import Chunk, Running
+from accord.ports.store import Chunk, OutputStore, Running
 from accord.stores.common import PLAIN, Dropped, portions
 from accord.stores.mongodb.database import Database, Document
 
@@ -37,15 +37,33 @@ def _place(task: TaskId, number: int, stream: str, start: int) -> str:
     return f"{task}/{number}/{stream}/{start:015d}"
 
 
-class LiveOutput:
-    """Live output of replicas."""
+class MongoOutput(OutputStore):
+    """Progress and live output in one database. ``flush_soon`` has ``progress`` written a moment later."""
 
-    def __init__(self, database: Database) -> None:
+    def __init__(
+        self, database: Database, progress: Progress, flush_soon: Callable[[], None]
+    ) -> None:
         self._database = database
         self._pieces = database["output"]
+        self._progress = progress
+        self._flush_soon = flush_soon
 
-    def append(self, chunks: Sequence[Chunk]) -> None:
-        """Keep what is new in the chunks; one that would leave a gap is left out."""
+    def put_running(self, running: Sequence[Running]) -> None:
+        """Note what replicas are at; seen here at once, by other judicators a moment later."""
+        if running:
+            self._progress.put(running)
+            self._flush_soon()
+
+    def running(self, task: TaskId) -> dict[int, Running]:
+        return self._progress.of(task)
+
+    def drop_output(self, task: TaskId, number: int | None = None) -> None:
+        self._progress.drop([(task, number)])
+        self._flush_soon()
+
+    def append_output(self, chunks: Sequence[Chunk]) -> None:
+        if any(self._progress.is_dropped(chunk.task, chunk.number) for chunk in chunks):
+            self._progress.write()  # else it would take the new along with the old
         kept: dict[tuple[TaskId, int, str], int] = {}
         for chunk in chunks:
             stream = (chunk.task, chunk.number, chunk.stream)
@@ -74,7 +92,9 @@ class LiveOutput:
             lambda: self._pieces.find_one({"_id": names}, {"stop": 1}, sort=[("_id", -1)])
         )
 
-    def read(self, task: TaskId, number: int, stream: str, offset: int, size: int) -> bytes:
+    def output(self, task: TaskId, number: int, stream: str, offset: int, size: int) -> bytes:
+        if self._progress.is_dropped(task, number):
+            return b""
         begin, stop = (_place(task, number, stream, at) for at in (offset, offset + size))
         first = self._last({"$gte": _place(task, number, stream, 0), "$lte": begin})
         if first is None or size <= 0:
@@ -84,7 +104,9 @@ class LiveOutput:
         skipped = offset - int(first["_id"].rpartition("/")[2])
         return b"".join(piece["data"] for piece in pieces)[skipped : skipped + size]
 
-    def sizes(self, task: TaskId, number: int) -> dict[str, int]:
+    def output_sizes(self, task: TaskId, number: int) -> dict[str, int]:
+        if self._progress.is_dropped(task, number):
+            return {}
         names, found = _below(task, number), {}
         while last := self._last(names):
             stream = last["_id"].split("/")[2]

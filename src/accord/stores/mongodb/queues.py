@@ -8,6 +8,7 @@ from __future__ import annotations
 import threading
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from functools import partial
 from typing import TypeVar
 
 import msgspec
@@ -16,8 +17,11 @@ from pymongo.errors import OperationFailure
 from accord.clock import SystemIds
 from accord.core.lifecycle.status import Status
 from accord.core.model.ids import BatchId, Digest, ExecutorName, TaskId
+from accord.core.model.task import Task
 from accord.ports.clock import Clock
+from accord.ports.store import QueueStore
 from accord.stores.mongodb.database import LONGEST, WHOLE, Database, Document
+from accord.stores.mongodb.tasks import task_of
 
 Ids = TypeVar("Ids", bound=Collection[TaskId])
 
@@ -50,6 +54,51 @@ class Find(msgspec.Struct, frozen=True, kw_only=True):
             max_time_ms=LONGEST,
         )
         return list(found)
+
+    def read_tasks(self, database: Database) -> list[Task]:
+        """Run it, again if a failover breaks it off, and decode the tasks."""
+        return [task_of(document) for document in database.read(lambda: self.run(database))]
+
+
+class MongoQueues(QueueStore):
+    """The queues of one database. Whoever loses a claim tells ``_head``."""
+
+    def __init__(self, database: Database, clock: Clock) -> None:
+        self._database = database
+        self._head = ClaimOffset(clock)
+
+    def queues(self) -> dict[str, TaskId]:
+        return self._database.read(lambda: heads(self._database))
+
+    def claimable(
+        self, keys: Collection[str], limit: int, skip: Sequence[TaskId] = ()
+    ) -> list[Task]:
+        if not keys or limit <= 0:
+            return []
+        find = partial(claimable, self._database, keys, limit, skip)
+        found = self._database.read(lambda: self._head.taken(find, limit))
+        return [task_of(document) for document in found.values()]
+
+    def queued(self, queue: str, before: TaskId | None = None, most: int | None = None) -> int:
+        return self._database.read(lambda: queued(self._database, queue, before, most))
+
+    def due(self, now: float, limit: int) -> list[Task]:
+        return due(now, limit).read_tasks(self._database)
+
+    def next_due(self) -> float | None:
+        found = self._database.read(lambda: next_due().run(self._database))
+        return found[0]["due"] if found else None
+
+    def to_assimilate(self, limit: int, after: TaskId | None = None) -> list[Task]:
+        return to_assimilate(after, limit).read_tasks(self._database)
+
+    def held_by(self, holder: ExecutorName, limit: int = 0) -> list[Task]:
+        return sorted(held(holder, limit).read_tasks(self._database), key=lambda task: task.id)
+
+
+def get_tasks(database: Database, ids: Collection[TaskId]) -> list[Task]:
+    """Return the tasks of those ids that exist."""
+    return Find(where={"_id": {"$in": list(ids)}}, index="_id_").read_tasks(database) if ids else []
 
 
 def due(now: float, limit: int) -> Find:

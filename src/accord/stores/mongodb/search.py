@@ -11,17 +11,15 @@ from collections.abc import Iterator, Sequence
 
 import msgspec
 
-from accord.core.lifecycle.status import TOTAL_CEILING, Group, Page, Query, Summary
+from accord.core.lifecycle.status import TOTAL_CEILING, Group, Page, Query, Status
 from accord.core.model.ids import ProblemName, UserName
-from accord.core.model.serialization import Reader
-from accord.ports.store import Attempt, ScoresQuery
-from accord.stores.common import Shown, to_page
+from accord.ports.store import Attempt, ScoresQuery, SearchStore
 from accord.stores.mongodb import commits
 from accord.stores.mongodb.database import LONGEST, Database, Document
-from accord.stores.mongodb.queues import Find, values_of
+from accord.stores.mongodb.output import Progress
+from accord.stores.mongodb.queues import Find, get_tasks, values_of
 from accord.stores.mongodb.tasks import label
-
-_read_summary = Reader(Summary)
+from accord.stores.paging import Shown, build_page, read_summary, shown_of
 
 _BY_ID = ("labels", "problem")
 _BEGINS_AN_ID = re.compile(r"[0-7][0-9A-HJKMNP-TV-Z]{0,25}")
@@ -37,30 +35,78 @@ class IndexWalk(msgspec.Struct, frozen=True, kw_only=True):
         return IndexWalk(index=self.index, where=(*self.where, *conditions))
 
 
+class MongoSearch(SearchStore):
+    """Lists and totals from one database."""
+
+    def __init__(self, database: Database, progress: Progress) -> None:
+        self._database = database
+        self._progress = progress
+
+    def search(self, query: Query) -> Page:
+        phases = self._progress.unusual()
+        shown = shown_of(get_tasks(self._database, phases), phases)
+        return self._database.read(lambda: page(self._database, query, shown))
+
+    def attempts(self, query: ScoresQuery) -> list[Attempt]:
+        wanted: Document = {"is_submission": True, "problem": {"$in": list(query.problems)}}
+        if query.user is not None:
+            wanted["user"] = query.user
+        fields = ("_id", "problem", "user", "problem_version", "status", "points", "retry_of")
+        find = Find(where=wanted, index="problem", fields=fields)
+        documents = self._database.read(lambda: find.run(self._database))
+        return [Attempt._make(map(document.get, fields)) for document in documents]
+
+    def attempt_marks(self, problems: Sequence[ProblemName]) -> dict[ProblemName, object]:
+        marks = {
+            "_id": "$problem",
+            "number": {"$sum": 1},
+            "last": {"$max": "$_id"},
+            "judged": {"$sum": {"$cond": [{"$gte": ["$points", 0]}, 1, 0]}},
+            "points": {"$sum": "$points"},
+            "failed": {"$sum": {"$cond": [{"$in": ["$status", ["failed", "cancelled"]]}, 1, 0]}},
+        }
+        wanted = {"is_submission": True, "problem": {"$in": list(problems)}}
+        groups = self._aggregate("problem", {"$match": wanted}, {"$group": marks})
+        return {group.pop("_id"): tuple(group.values()) for group in groups}
+
+    def dead(self, user: UserName | None, limit: int) -> list[Group]:
+        groups = self._aggregate(
+            "dead",
+            {"$match": {"is_dead": True} | ({} if user is None else {"user": user})},
+            {"$group": {"_id": "$dead", "number": {"$sum": 1}, "latest": {"$max": "$_id"}}},
+            {"$sort": {"number": -1, "_id": 1}},
+            {"$limit": limit},
+        )
+        ids = [group["latest"] for group in groups]
+        find = Find(where={"_id": {"$in": ids}}, index="_id_", fields=("summary",))
+        documents = self._database.read(lambda: find.run(self._database))
+        latest = {document["_id"]: read_summary(document["summary"]) for document in documents}
+        return [
+            Group(name=group["_id"], number=group["number"], latest=latest[group["latest"]])
+            for group in groups
+            if group["latest"] in latest  # it may just have been purged
+        ]
+
+    def _aggregate(self, index: str, *stages: Document) -> list[Document]:
+        tasks = self._database["tasks"]
+        return self._database.read(
+            lambda: list(tasks.aggregate([*stages], hint=index, maxTimeMS=LONGEST))
+        )
+
+    def counts(self, user: UserName | None = None) -> dict[Status, int]:
+        return self._database.read(lambda: commits.counts(self._database, user))
+
+
 def page(database: Database, query: Query, shown: Shown) -> Page:
     walks = slowest(query) if query.slowest_first else walks_of(query, shown)
-    found = [d for walk in walks for d in page_of(walk, query).run(database)]
-    found.sort(key=lambda d: (d.get("wall", 0.0), d["_id"]), reverse=not query.oldest_first)
-    items = tuple(shown.get(d["_id"]) or _summary(d) for d in found[: query.limit])
-    total = None if shown else _total_by_counters(database, query)
-    if total is None:
-        total = sum(total_of(database, walk) for walk in walks)
-    return to_page(query, items, total, more=len(found) > query.limit)
-
-
-def _summary(document: Document) -> Summary:
-    return _read_summary(document["summary"])
-
-
-def _total_by_counters(database: Database, query: Query) -> int | None:
-    """Return the total if the query names only a user or a batch, and statuses; else None."""
-    rest = msgspec.structs.replace(
-        query, batch=None, user=None, status=(), limit=0, cursor=None, oldest_first=False
+    documents = (d for walk in walks for d in page_of(walk, query).run(database))
+    return build_page(
+        query,
+        shown,
+        ((d.get("wall", 0.0), d["_id"], d["summary"]) for d in documents),
+        read_counters=lambda: commits.counts(database, query.user, query.batch),
+        count_rows=lambda: sum(total_of(database, walk) for walk in walks),
     )
-    if rest != Query(limit=0) or (query.batch is not None and query.user is not None):
-        return None
-    counts = commits.counts(database, query.user, query.batch)
-    return sum(n for status, n in counts.items() if not query.status or status in query.status)
 
 
 def page_of(walk: IndexWalk, query: Query) -> Find:
@@ -105,65 +151,6 @@ def walks_of(query: Query, shown: Shown) -> list[IndexWalk]:
             others = [id_ for id_, summary in shown.items() if summary.status in query.status]
             walks.append(IndexWalk(index="_id_", where=({"_id": {"$in": others}}, *_owned(query))))
     return [one for walk in walks for one in _filtered(walk, query)]
-
-
-def dead_groups(database: Database, user: UserName | None, limit: int) -> list[Group]:
-    """Return the groups of dead letters, by their index alone, and the latest of each."""
-    tasks = database["tasks"]
-    found = list(
-        tasks.aggregate(
-            [
-                {"$match": {"is_dead": True} | ({} if user is None else {"user": user})},
-                {"$group": {"_id": "$dead", "number": {"$sum": 1}, "latest": {"$max": "$_id"}}},
-                {"$sort": {"number": -1, "_id": 1}},
-                {"$limit": limit},
-            ],
-            hint="dead",
-            maxTimeMS=LONGEST,
-        )
-    )
-    ids = [group["latest"] for group in found]
-    latest = {d["_id"]: _summary(d) for d in tasks.find({"_id": {"$in": ids}}, {"summary": 1})}
-    return [
-        Group(name=group["_id"], number=group["number"], latest=latest[group["latest"]])
-        for group in found
-        if group["latest"] in latest  # it may just have been purged
-    ]
-
-
-def attempts(database: Database, query: ScoresQuery) -> list[Attempt]:
-    """Return the submissions to problems, from their index alone."""
-    wanted: Document = {"is_submission": True, "problem": {"$in": list(query.problems)}}
-    if query.user is not None:
-        wanted["user"] = query.user
-    fields = ("_id", "problem", "user", "problem_version", "status", "points", "retry_of")
-    found = database["tasks"].find(
-        wanted, dict.fromkeys(fields, 1), hint="problem", max_time_ms=LONGEST
-    )
-    return [Attempt._make(map(one.get, fields)) for one in found]
-
-
-def attempt_marks(database: Database, problems: Sequence[ProblemName]) -> dict[ProblemName, object]:
-    """Return what changes with the submissions to each problem, from their index alone."""
-    failed = {"$in": ["$status", ["failed", "cancelled"]]}
-    found = database["tasks"].aggregate(
-        [
-            {"$match": {"is_submission": True, "problem": {"$in": list(problems)}}},
-            {
-                "$group": {
-                    "_id": "$problem",
-                    "number": {"$sum": 1},
-                    "last": {"$max": "$_id"},
-                    "judged": {"$sum": {"$cond": [{"$gte": ["$points", 0]}, 1, 0]}},
-                    "points": {"$sum": "$points"},
-                    "failed": {"$sum": {"$cond": [failed, 1, 0]}},
-                }
-            },
-        ],
-        hint="problem",
-        maxTimeMS=LONGEST,
-    )
-    return {one.pop("_id"): tuple(one.values()) for one in found}
 
 
 def slowest(query: Query) -> list[IndexWalk]:

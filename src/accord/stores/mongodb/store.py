@@ -7,31 +7,30 @@ transaction (``GroupCommit``). While another primary is being elected, calls wai
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable, Collection, Iterator, Sequence
-from functools import partial
+from collections.abc import Callable, Iterator, Sequence
 
 from bson import ObjectId
 
 from accord import logs
-from accord.core.lifecycle.status import Group, Page, Query, Status
 from accord.core.model.errors import AccordError
-from accord.core.model.ids import BatchId, Digest, ExecutorName, ProblemName, TaskId, UserName
+from accord.core.model.ids import Digest, TaskId, UserName
 from accord.core.model.task import Task
 from accord.core.model.user import Space
 from accord.ports.clock import Clock
-from accord.ports.store import Attempt, Chunk, Feed, Record, Running, ScoresQuery, Store
-from accord.stores.common import CAPACITY, Feeds, Shown, next_version, shown_of
-from accord.stores.mongodb import backup, commits, queues, search
-from accord.stores.mongodb.accounts import MongoAccounts
+from accord.ports.store import Feed, Record, Store
+from accord.stores.common import CAPACITY, Feeds, next_version
+from accord.stores.mongodb import backup, commits, queues
 from accord.stores.mongodb.batches import MongoBatches
 from accord.stores.mongodb.client import Client
 from accord.stores.mongodb.commits import Commits, RemoteFeed
 from accord.stores.mongodb.database import NAME, Database, GroupCommit
-from accord.stores.mongodb.output import LiveOutput, Progress
-from accord.stores.mongodb.queues import ClaimOffset, Find
+from accord.stores.mongodb.output import MongoOutput, Progress
+from accord.stores.mongodb.queues import MongoQueues
+from accord.stores.mongodb.records import MongoRecords
 from accord.stores.mongodb.schema import prepare
+from accord.stores.mongodb.search import MongoSearch
 from accord.stores.mongodb.server_time import ServerTime, time_of
-from accord.stores.mongodb.tasks import HEAVIEST, LARGEST, Call, TaskCollection, row_of, task_of
+from accord.stores.mongodb.tasks import HEAVIEST, LARGEST, Call, TaskCollection, row_of
 
 MOST = 500
 """Tasks of one commit, so that the first caller does not wait long."""
@@ -43,8 +42,8 @@ OFTEN = 10.0
 _log = logs.get("store")
 
 
-class MongoStore(MongoAccounts, MongoBatches, Store):
-    """See the module's docstring. ``client`` stays the caller's, who closes it after the store.
+class MongoStore(MongoSearch, MongoQueues, MongoBatches, MongoOutput, MongoRecords, Store):
+    """Writes tasks, and inherits the other subjects. The caller closes ``client`` after the store.
 
     ``server_time`` reads the clock that the store goes by; by default the primary's. Raises Corrupt
     where a newer Accord wrote what this one cannot work with, Unavailable where no primary is found,
@@ -69,15 +68,16 @@ class MongoStore(MongoAccounts, MongoBatches, Store):
         name = ObjectId()
         committing = Commits(found, self._feeds, name)
         tasks = TaskCollection(found, committing, largest)
-        MongoAccounts.__init__(self, found)
+        MongoRecords.__init__(self, found)
         MongoBatches.__init__(self, found, tasks, committing, time_of(found, clock, server_time))
         self._others = RemoteFeed(self._database, self._feeds, name)
-        self._output = LiveOutput(self._database)
-        self._progress = Progress(self._database)
         self._adds = GroupCommit(tasks.add, _size, MOST)
         self._changes = GroupCommit(tasks.apply, _size, MOST)
-        self._head = ClaimOffset(clock)
-        self._upkeep = _Upkeep(self._database, self._progress, self._time)
+        progress = Progress(found)
+        self._upkeep = _Upkeep(found, progress, self._time)
+        MongoOutput.__init__(self, found, progress, self._upkeep.wake)
+        MongoSearch.__init__(self, found, progress)
+        MongoQueues.__init__(self, found, clock)
 
     def now(self) -> float:
         return self._time.now()
@@ -87,14 +87,7 @@ class MongoStore(MongoAccounts, MongoBatches, Store):
         return self._adds.do((rows, self.now())) if rows else []
 
     def get(self, ids: Sequence[TaskId]) -> dict[TaskId, Task]:
-        if not ids:
-            return {}
-        found = self._found(Find(where={"_id": {"$in": list(ids)}}, index="_id_"))
-        return {task.id: task for task in found}
-
-    def _found(self, query: Find) -> list[Task]:
-        documents = self._database.read(lambda: query.run(self._database))
-        return [task_of(document) for document in documents]
+        return {task.id: task for task in queues.get_tasks(self._database, ids)}
 
     def apply(self, changed: Sequence[Task]) -> list[bool]:
         if not changed:
@@ -111,26 +104,6 @@ class MongoStore(MongoAccounts, MongoBatches, Store):
             self._upkeep.wake()
         return len(gone)
 
-    def search(self, query: Query) -> Page:
-        shown = self._shown()
-        return self._database.read(lambda: search.page(self._database, query, shown))
-
-    def attempts(self, query: ScoresQuery) -> list[Attempt]:
-        return self._database.read(lambda: search.attempts(self._database, query))
-
-    def attempt_marks(self, problems: Sequence[ProblemName]) -> dict[ProblemName, object]:
-        return self._database.read(lambda: search.attempt_marks(self._database, problems))
-
-    def dead(self, user: UserName | None, limit: int) -> list[Group]:
-        return self._database.read(lambda: search.dead_groups(self._database, user, limit))
-
-    def _shown(self) -> Shown:
-        phases = self._progress.unusual()
-        return shown_of(self.get([*phases]).values(), phases)
-
-    def counts(self, user: UserName | None = None) -> dict[Status, int]:
-        return self._database.read(lambda: commits.counts(self._database, user))
-
     def stored(self) -> dict[UserName, int]:
         return self._database.read(lambda: commits.stored(self._database))
 
@@ -142,81 +115,16 @@ class MongoStore(MongoAccounts, MongoBatches, Store):
         free = size - int(found["fsUsedSize"])
         return Space(free=free + min(free, reusable), size=size)
 
-    def queues(self) -> dict[str, TaskId]:
-        return self._database.read(lambda: queues.heads(self._database))
-
-    def claimable(
-        self, keys: Collection[str], limit: int, skip: Sequence[TaskId] = ()
-    ) -> list[Task]:
-        if not keys or limit <= 0:
-            return []
-        find = partial(queues.claimable, self._database, keys, limit, skip)
-        found = self._database.read(lambda: self._head.taken(find, limit))
-        return [task_of(document) for document in found.values()]
-
-    def queued(self, queue: str, before: TaskId | None = None, most: int | None = None) -> int:
-        return self._database.read(lambda: queues.queued(self._database, queue, before, most))
-
-    def due(self, now: float, limit: int) -> list[Task]:
-        return self._found(queues.due(now, limit))
-
-    def next_due(self) -> float | None:
-        found = self._database.read(lambda: queues.next_due().run(self._database))
-        return found[0]["due"] if found else None
-
-    def to_assimilate(self, limit: int, after: TaskId | None = None) -> list[Task]:
-        return self._found(queues.to_assimilate(after, limit))
-
-    def held_by(self, holder: ExecutorName, limit: int = 0) -> list[Task]:
-        return sorted(self._found(queues.held(holder, limit)), key=lambda task: task.id)
-
-    def batch_tasks(
-        self,
-        batch: BatchId,
-        statuses: Sequence[Status] = (),
-        after: TaskId | None = None,
-        limit: int = 100,
-    ) -> list[Task]:
-        return self._found(queues.of_batch(batch, statuses, after, limit))
-
     def feed(self) -> Feed:
         self._others.begin()
         return self._feeds.subscribe()
-
-    def put_running(self, running: Sequence[Running]) -> None:
-        """Note what replicas are at; seen here at once, by other judicators a moment later."""
-        if running:
-            self._progress.put(running)
-            self._upkeep.wake()
-
-    def running(self, task: TaskId) -> dict[int, Running]:
-        return self._progress.of(task)
-
-    def append_output(self, chunks: Sequence[Chunk]) -> None:
-        if any(self._progress.is_dropped(chunk.task, chunk.number) for chunk in chunks):
-            self._progress.write()  # else it would take the new along with the old
-        self._output.append(chunks)
-
-    def output(self, task: TaskId, number: int, stream: str, offset: int, size: int) -> bytes:
-        if self._progress.is_dropped(task, number):
-            return b""
-        return self._output.read(task, number, stream, offset, size)
-
-    def output_sizes(self, task: TaskId, number: int) -> dict[str, int]:
-        if self._progress.is_dropped(task, number):
-            return {}
-        return self._output.sizes(task, number)
-
-    def drop_output(self, task: TaskId, number: int | None = None) -> None:
-        self._progress.drop([(task, number)])
-        self._upkeep.wake()
 
     def blob_digests(self) -> Iterator[Digest]:
         for collection in ("tasks", "batches"):
             yield from queues.digests(self._database, collection)
 
     def dump(self) -> Iterator[Record]:
-        return backup.dump(self._database, self)
+        return backup.dump(self._database)
 
     def close(self) -> None:
         self._feeds.close()

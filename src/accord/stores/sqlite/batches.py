@@ -12,7 +12,8 @@ from accord.core.lifecycle.batch import Batch, BatchQuery, Counters, batch_blobs
 from accord.core.lifecycle.status import Status
 from accord.core.model.ids import BatchId, TaskId
 from accord.core.model.serialization import Reader, encode
-from accord.stores.common import CounterChanges
+from accord.stores.common import CounterChanges, next_version, silent_since
+from accord.stores.sqlite.database import json_or_null
 
 _read_counters = Reader(Counters)
 _read_batch = Reader(Batch)
@@ -113,7 +114,7 @@ def put(db: sqlite3.Connection, batch: Batch) -> Batch:
             batch.user,
             batch.key,
             batch.name.casefold(),
-            _json(batch.labels),
+            json_or_null(batch.labels),
             batch.created,
             *_changing(batch),
         ),
@@ -138,23 +139,18 @@ def _begin_counting(db: sqlite3.Connection, batch: Batch) -> None:
 
 
 def _changing(batch: Batch) -> tuple[object, ...]:
-    silent = batch.changed if batch.closed is None and not batch.stays_open else None
     return (
         batch.version,
         batch.done is None,
-        silent,
-        _json(sorted(batch_blobs(batch))),
+        silent_since(batch),
+        json_or_null(sorted(batch_blobs(batch))),
         encode(batch),
     )
 
 
-def _json(items: object) -> str | None:
-    return msgspec.json.encode(items).decode() if items else None
-
-
 def replace(db: sqlite3.Connection, batch: Batch) -> bool:
     """Compare and set."""
-    after = msgspec.structs.replace(batch, version=batch.version + 1)
+    after = next_version(batch)
     cursor = db.execute(
         "UPDATE batches SET version = ?, live = ?, silent_since = ?, blobs = ?, document = ? "
         "WHERE id = ? AND version = ?",

@@ -8,12 +8,12 @@ can tell it from a dead one's; whoever moves, renews or removes a blob holds the
 from __future__ import annotations
 
 import fcntl
-import hashlib
 import os
 import tempfile
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
+from functools import partial
 from pathlib import Path
 
 from accord.core.model import ids
@@ -22,6 +22,7 @@ from accord.core.model.ids import Digest, UserName
 from accord.core.model.user import LEAST_FILE
 from accord.ports.blobs import RENEWED, Blobs
 from accord.ports.clock import Clock
+from accord.stores.common import copy_blob
 
 CHUNK = 1 << 20
 
@@ -44,7 +45,7 @@ class FileBlobs(Blobs):
         temporary = Path(name)
         try:
             fcntl.flock(descriptor, fcntl.LOCK_EX)
-            digest, size = _write(descriptor, chunks)
+            digest, size = copy_blob(chunks, partial(_write_all, descriptor))
             ids.check_digest(digest, expected)
             with _no_os_errors():
                 self._keep(temporary, descriptor, self._path(digest), user)
@@ -221,20 +222,11 @@ class _Chunks(Iterator[bytes]):
         self.close()
 
 
-def _write(descriptor: int, chunks: Iterable[bytes]) -> tuple[Digest, int]:
-    hasher, size = hashlib.sha256(), 0
-    for chunk in chunks:
-        hasher.update(chunk)
-        size += len(chunk)
-        with _no_os_errors():
-            _write_all(descriptor, chunk)
-    return Digest(hasher.hexdigest()), size
-
-
 def _write_all(descriptor: int, data: bytes) -> None:
     left = memoryview(data)
-    while left:
-        left = left[os.write(descriptor, left) :]
+    with _no_os_errors():
+        while left:
+            left = left[os.write(descriptor, left) :]
 
 
 def _nanoseconds(time: float) -> int:

@@ -12,12 +12,14 @@ import re
 import shutil
 import sqlite3
 import threading
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from importlib import resources
 from importlib.resources.abc import Traversable
 from pathlib import Path
 from typing import Any
+
+import msgspec
 
 from accord.core.model.errors import AccordError, Corrupt, Unavailable
 from accord.ports.clock import Clock
@@ -202,3 +204,12 @@ class Readers:
             idle, self._idle = self._idle, []
         for db in idle:
             db.close()
+
+
+def listed(items: Sequence[object]) -> str:
+    """As json_each reads them; msgspec's takes a tenth of the time of json's."""
+    return msgspec.json.encode(items).decode()
+
+
+def json_or_null(items: object) -> str | None:
+    return msgspec.json.encode(items).decode() if items else None

@@ -13,7 +13,7 @@ import msgspec
 from accord.core.model.ids import TaskId
 from accord.core.model.replica import Phase
 from accord.core.model.serialization import Reader, encode
-from accord.ports.store import Chunk, Running
+from accord.ports.store import Chunk, OutputStore, Running
 from accord.stores.common import PLAIN, Dropped
 from accord.stores.sqlite.database import Readers
 from accord.stores.sqlite.writer import WritingConnection
@@ -46,8 +46,8 @@ SIZES = (
 )
 
 
-class SqliteOutput:
-    """The part of the store that keeps them."""
+class SqliteOutput(OutputStore):
+    """Progress is read from memory, output from the file."""
 
     def __init__(self, writer: WritingConnection, readers: Readers) -> None:
         self._writer = writer

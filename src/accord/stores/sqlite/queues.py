@@ -14,11 +14,13 @@ from collections import deque
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import ExitStack, closing
 
-import msgspec
-
-from accord.core.model.ids import TaskId
+from accord.core.model.ids import ExecutorName, TaskId
+from accord.core.model.task import Task
 from accord.ports.clock import Clock
-from accord.stores.sqlite.database import Readers
+from accord.ports.store import QueueStore
+from accord.stores.common import StoreTime
+from accord.stores.sqlite.database import Readers, listed
+from accord.stores.sqlite.rows import read_tasks, task_of
 from accord.stores.sqlite.writer import WritingConnection
 
 AGAIN = 10.0
@@ -78,13 +80,41 @@ BLOBS = (
 )
 
 
-def listed(items: Sequence[object]) -> str:
-    """As json_each reads them; msgspec's takes a tenth of the time of json's."""
-    return msgspec.json.encode(items).decode()
+class SqliteQueues(QueueStore):
+    """The queues of one file. Whoever commits tasks tells ``_heads`` which queues changed."""
 
+    def __init__(self, readers: Readers, time: StoreTime) -> None:
+        self._readers = readers
+        self._time = time
+        self._heads = FirstTasks(readers)
 
-def documents(db: sqlite3.Connection, query: str, *values: object) -> list[bytes]:
-    return [document for (document,) in db.execute(query, values)]
+    def queues(self) -> dict[str, TaskId]:
+        return self._heads.read(self._time.now())
+
+    def claimable(
+        self, keys: Collection[str], limit: int, skip: Sequence[TaskId] = ()
+    ) -> list[Task]:
+        with self._readers.one() as db:
+            found = claimable(db, keys, limit, skip)
+        return [task_of(document) for document in found]
+
+    def queued(self, queue: str, before: TaskId | None = None, most: int | None = None) -> int:
+        values = (queue, before or LAST, -1 if most is None else most)
+        number: int = self._readers.rows(QUEUED, *values)[0][0]
+        return number
+
+    def due(self, now: float, limit: int) -> list[Task]:
+        return read_tasks(self._readers.rows(DUE, now, limit))
+
+    def next_due(self) -> float | None:
+        earliest: float | None = self._readers.rows(NEXT_DUE)[0][0]
+        return earliest
+
+    def to_assimilate(self, limit: int, after: TaskId | None = None) -> list[Task]:
+        return read_tasks(self._readers.rows(TO_ASSIMILATE, after or "", limit))
+
+    def held_by(self, holder: ExecutorName, limit: int = 0) -> list[Task]:
+        return read_tasks(self._readers.rows(HELD, holder, limit or -1))
 
 
 class FirstTasks:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import functools
 import itertools
 import sqlite3
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, NamedTuple
 
 import msgspec
@@ -16,7 +16,7 @@ from accord.core.model.serialization import Reader, encode
 from accord.core.model.task import NEVER, Task, blobs
 from accord.stores.common import CounterChanges
 from accord.stores.sqlite.batches import write
-from accord.stores.sqlite.queues import listed
+from accord.stores.sqlite.database import json_or_null, listed
 
 _read_task = Reader(Task)
 
@@ -66,8 +66,8 @@ def values_of(task: Task, index: Index, class_: int | None) -> Values:
         index.transition_time if index.transition_time < NEVER else None,
         index.assimilate,
         index.summary.wall_time if index.batch is not None and index.status.done else None,
-        _json(index.held_by),
-        _json(sorted(blobs(task))),
+        json_or_null(index.held_by),
+        json_or_null(sorted(blobs(task))),
         index.summary.dead,
         index.summary.score,
         encode(index.summary),
@@ -76,16 +76,12 @@ def values_of(task: Task, index: Index, class_: int | None) -> Values:
         task.key,
         task.name.casefold(),
         task.add_time,
-        _json(task.labels),
+        json_or_null(task.labels),
         index.summary.problem,
         index.summary.problem_version,
         task.retry_of if index.summary.problem else None,
         index.batch,
     )
-
-
-def _json(items: object) -> str | None:
-    return msgspec.json.encode(items).decode() if items else None
 
 
 # Each step of a statement lets other threads in, and waits to be let in again. So the rows of all
@@ -125,7 +121,9 @@ def _insert_all(
     if len(fresh) == len(all_rows):
         return [[None] * len(rows) for rows in calls]
     # Something was there already. That is rare, so begin again and look at each row.
-    db.execute("DELETE FROM tasks WHERE seq IN (SELECT value FROM json_each(?))", [_json(fresh)])
+    db.execute(
+        "DELETE FROM tasks WHERE seq IN (SELECT value FROM json_each(?))", [json_or_null(fresh)]
+    )
     return [[None if _insert(db, [row]) else _holder(db, row) for row in rows] for rows in calls]
 
 
@@ -274,3 +272,8 @@ def indexed(
         class_ = None if index.ready is None else class_of(index.ready)
         found.append((task, index, values_of(task, index, class_)))
     return found
+
+
+def read_tasks(rows: Iterable[tuple[bytes]]) -> list[Task]:
+    """Decode the rows of a query for documents."""
+    return [_read_task(document) for (document,) in rows]

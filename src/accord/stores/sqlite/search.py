@@ -9,18 +9,19 @@ from __future__ import annotations
 import itertools
 import json
 import sqlite3
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
 import msgspec
 
-from accord.core.lifecycle.status import TOTAL_CEILING, Group, Page, Query, Status, Summary
-from accord.core.model.ids import BatchId, UserName
-from accord.core.model.serialization import Reader
-from accord.ports.store import Attempt, ScoresQuery
-from accord.stores.common import Shown, to_page
+from accord.core.lifecycle.status import TOTAL_CEILING, Group, Page, Query, Status
+from accord.core.model.ids import BatchId, ProblemName, UserName
+from accord.ports.store import Attempt, ScoresQuery, SearchStore
+from accord.stores.paging import Shown, build_page, read_summary, shown_of
 from accord.stores.sqlite import batches
-
-_read_summary = Reader(Summary)
+from accord.stores.sqlite.database import Readers, listed
+from accord.stores.sqlite.output import RunningReplicas
+from accord.stores.sqlite.queues import GET
+from accord.stores.sqlite.rows import read_tasks
 
 COUNTS = "SELECT status, sum(number) FROM counts GROUP BY status"
 COUNTS_OF_USER = "SELECT status, number FROM counts WHERE user = ?"
@@ -46,29 +47,48 @@ class SqlWalk(msgspec.Struct, frozen=True, kw_only=True):
         return " AND ".join(self.where) or "1"
 
 
+class SqliteSearch(SearchStore):
+    """Lists and totals from one file."""
+
+    def __init__(self, readers: Readers, progress: RunningReplicas) -> None:
+        self._readers = readers
+        self._progress = progress
+
+    def search(self, query: Query) -> Page:
+        with self._readers.one() as db:
+            phases = self._progress.unusual()
+            tasks = read_tasks(db.execute(GET, (listed(list(phases)),)))
+            return page(db, query, shown_of(tasks, phases))
+
+    def attempts(self, query: ScoresQuery) -> list[Attempt]:
+        values = [listed(query.problems)] + ([] if query.user is None else [query.user])
+        return [*map(Attempt._make, self._readers.rows(attempts_of(query), *values))]
+
+    def attempt_marks(self, problems: Sequence[ProblemName]) -> dict[ProblemName, object]:
+        rows = self._readers.rows(ATTEMPT_MARKS, listed(problems))
+        return {ProblemName(name): tuple(mark) for name, *mark in rows}
+
+    def dead(self, user: UserName | None, limit: int) -> list[Group]:
+        query, values = groups_of(user, limit)
+        rows = self._readers.rows(query, *values)
+        return [Group(name=n, number=c, latest=read_summary(data)) for n, c, data in rows]
+
+    def counts(self, user: UserName | None = None) -> dict[Status, int]:
+        query = (COUNTS,) if user is None else (COUNTS_OF_USER, user)
+        return {Status(status): number for status, number in self._readers.rows(*query) if number}
+
+
 def page(db: sqlite3.Connection, query: Query, shown: Shown) -> Page:
+    def read_counters() -> Mapping[Status, int] | None:
+        counters = None if query.batch is None else batches.counters_of(db, query.batch)
+        return None if counters is None else counters.counts
+
+    def count_rows() -> int:
+        return sum(db.execute(*total_of(walk)).fetchone()[0] for walk in walks)
+
     walks = [slowest(query)] if query.slowest_first else walks_of(query, shown)
-    rows = itertools.chain.from_iterable(db.execute(*page_of(w, query)) for w in walks)
-    found = sorted(rows, reverse=not query.oldest_first)[: query.limit + 1]
-    items = tuple(shown.get(id_) or _read_summary(data) for *_, id_, data in found[: query.limit])
-    total = None if shown else _total_by_counters(db, query)
-    if total is None:
-        total = sum(db.execute(*total_of(walk)).fetchone()[0] for walk in walks)
-    return to_page(query, items, total, more=len(found) > query.limit)
-
-
-def _total_by_counters(db: sqlite3.Connection, query: Query) -> int | None:
-    """Return the number of tasks of a batch that match, if the query names only its statuses; else None."""
-    rest = msgspec.structs.replace(query, batch=None, status=(), limit=0, cursor=None)
-    if query.batch is None or rest not in _UNFILTERED:
-        return None
-    counters = batches.counters_of(db, query.batch)
-    if counters is None:
-        return None
-    return sum(n for s, n in counters.counts.items() if not query.status or s in query.status)
-
-
-_UNFILTERED = (Query(limit=0), Query(limit=0, oldest_first=True))
+    rows = itertools.chain.from_iterable(db.execute(*page_of(walk, query)) for walk in walks)
+    return build_page(query, shown, rows, read_counters, count_rows)
 
 
 def page_of(walk: SqlWalk, query: Query) -> tuple[str, tuple[object, ...]]:
@@ -129,11 +149,6 @@ def _walk(condition: str, index: str, *values: object) -> SqlWalk:
 
 def _dead(group: str) -> SqlWalk:
     return _walk("t.dead = ? AND t.dead IS NOT NULL", "tasks_dead", group)
-
-
-def dead_groups(db: sqlite3.Connection, user: UserName | None, limit: int) -> list[Group]:
-    found = db.execute(*groups_of(user, limit))
-    return [Group(name=n, number=c, latest=_read_summary(data)) for n, c, data in found]
 
 
 def groups_of(user: UserName | None, limit: int) -> tuple[str, tuple[object, ...]]:
@@ -232,12 +247,6 @@ def _speaking_of(walk: SqlWalk, text: str) -> SqlWalk:
     )
 
 
-def attempts(db: sqlite3.Connection, query: ScoresQuery) -> list[Attempt]:
-    """Return the submissions to problems, from their index alone."""
-    values = [json.dumps(query.problems)] + ([] if query.user is None else [query.user])
-    return [*map(Attempt._make, db.execute(attempts_of(query), values))]
-
-
 ATTEMPT_MARKS = (
     "SELECT t.problem, count(*), max(t.id), count(t.points), total(t.points), "
     "sum(t.status IN ('failed', 'cancelled')) "
@@ -254,12 +263,3 @@ def attempts_of(query: ScoresQuery) -> str:
         "FROM json_each(?) AS wanted CROSS JOIN tasks AS t INDEXED BY tasks_problem "
         f"ON t.problem = wanted.value WHERE t.problem IS NOT NULL{whose}"
     )
-
-
-def counts(db: sqlite3.Connection, user: UserName | None) -> dict[Status, int]:
-    rows: Sequence[tuple[str, int]] = (
-        db.execute(COUNTS).fetchall()
-        if user is None
-        else db.execute(COUNTS_OF_USER, (user,)).fetchall()
-    )
-    return {Status(status): number for status, number in rows if number}

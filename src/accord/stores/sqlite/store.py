@@ -9,52 +9,48 @@ from __future__ import annotations
 
 import shutil
 import sqlite3
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack
 from pathlib import Path
 
 from accord.core.lifecycle.batch import Batch, BatchQuery, Counters
-from accord.core.lifecycle.status import Group, Page, Query, Status
-from accord.core.model.ids import BatchId, Digest, ExecutorName, ProblemName, TaskId, UserName
-from accord.core.model.serialization import Reader, encode
+from accord.core.lifecycle.status import Status
+from accord.core.model.ids import BatchId, Digest, TaskId, UserName
+from accord.core.model.serialization import Reader
 from accord.core.model.task import Task
 from accord.core.model.user import Space
 from accord.ports.clock import Clock
 from accord.ports.store import (
-    Attempt,
     Feed,
-    KeptValue,
     Notice,
     Record,
     RecordKind,
-    ScoresQuery,
     Store,
 )
 from accord.stores.common import (
     CAPACITY,
     Feeds,
-    Shown,
     StoreTime,
-    credit_of,
-    executor_of,
     next_version,
     notices_of,
-    shown_of,
 )
-from accord.stores.sqlite import accounts, batches, queues, rows, search
-from accord.stores.sqlite.accounts import SqliteAccounts
+from accord.stores.records import dump_records
+from accord.stores.sqlite import batches, queues, rows
 from accord.stores.sqlite.blobs import sync_directory
 from accord.stores.sqlite.database import (
     Ballast,
     Readers,
     alone,
     connect,
+    listed,
     migrate,
     migrations,
     translate,
 )
 from accord.stores.sqlite.output import SqliteOutput
-from accord.stores.sqlite.queues import QueueNumbers
+from accord.stores.sqlite.queues import QueueNumbers, SqliteQueues
+from accord.stores.sqlite.records import SqliteRecords, select_sql
+from accord.stores.sqlite.search import SqliteSearch
 from accord.stores.sqlite.writer import WritingConnection
 
 _read_batch = Reader(Batch)
@@ -63,11 +59,12 @@ _PAGES = ("freelist_count", "page_size")
 TASKS = "SELECT document FROM tasks ORDER BY seq"
 BATCHES = "SELECT document FROM batches ORDER BY seq"
 STORED = "SELECT user, bytes FROM stored WHERE bytes"
-KEPT = "SELECT name, value FROM kept ORDER BY name"
 
 
-class SqliteStore(SqliteAccounts, SqliteOutput, Store):
-    """See the module's docstring. Raises Corrupt where the file is of a newer version or no
+class SqliteStore(SqliteSearch, SqliteQueues, SqliteOutput, SqliteRecords, Store):
+    """Writes tasks and batches, which share commits, and inherits the other subjects.
+
+    Raises Corrupt where the file is of a newer version or no
     database, Unavailable where it cannot be opened.
     """
 
@@ -78,10 +75,11 @@ class SqliteStore(SqliteAccounts, SqliteOutput, Store):
         self._folder = path.parent
         self._ballast = Ballast(path.parent)
         writer, readers = WritingConnection(db, self._ballast), Readers(path)
-        SqliteAccounts.__init__(self, writer, readers)
+        SqliteRecords.__init__(self, writer, readers)
         SqliteOutput.__init__(self, writer, readers)
+        SqliteSearch.__init__(self, readers, self._progress)
+        SqliteQueues.__init__(self, readers, self._time)
         self._classes = QueueNumbers(self._writer, clock)
-        self._heads = queues.FirstTasks(readers)
 
     def now(self) -> float:
         return self._time.now()
@@ -109,7 +107,8 @@ class SqliteStore(SqliteAccounts, SqliteOutput, Store):
         self._feeds.tell([*notices, *(Notice(batch=id_) for id_ in written.due)])
 
     def get(self, ids: Sequence[TaskId]) -> dict[TaskId, Task]:
-        return {task.id: task for task in self._found(queues.GET, queues.listed(ids))}
+        tasks = rows.read_tasks(self._readers.rows(queues.GET, listed(ids)))
+        return {task.id: task for task in tasks}
 
     def apply(self, changed: Sequence[Task]) -> list[bool]:
         found = rows.indexed([next_version(task) for task in changed], self._classes.number)
@@ -132,33 +131,6 @@ class SqliteStore(SqliteAccounts, SqliteOutput, Store):
 
         return len(self._writer.do(lambda db: rows.delete(db, ids, now), after).rows)
 
-    def search(self, query: Query) -> Page:
-        with self._readers.one() as db:
-            return search.page(db, query, self._shown(db))
-
-    def attempts(self, query: ScoresQuery) -> list[Attempt]:
-        with self._readers.one() as db:
-            return search.attempts(db, query)
-
-    def attempt_marks(self, problems: Sequence[ProblemName]) -> dict[ProblemName, object]:
-        with self._readers.one() as db:
-            found = db.execute(search.ATTEMPT_MARKS, (queues.listed(problems),))
-            return {ProblemName(name): tuple(mark) for name, *mark in found}
-
-    def dead(self, user: UserName | None, limit: int) -> list[Group]:
-        with self._readers.one() as db:
-            return search.dead_groups(db, user, limit)
-
-    def _shown(self, db: sqlite3.Connection) -> Shown:
-        phases = self._progress.unusual()
-        found = queues.documents(db, queues.GET, queues.listed(list(phases)))
-        tasks = [rows.task_of(document) for document in found]
-        return shown_of(tasks, phases)
-
-    def counts(self, user: UserName | None = None) -> dict[Status, int]:
-        with self._readers.one() as db:
-            return search.counts(db, user)
-
     def stored(self) -> dict[UserName, int]:
         return dict(self._readers.rows(STORED))
 
@@ -169,36 +141,6 @@ class SqliteStore(SqliteAccounts, SqliteOutput, Store):
         with self._readers.one() as db:
             pages, each = (db.execute(f"PRAGMA {n}").fetchone()[0] for n in _PAGES)
         return Space(free=free + min(free, pages * each), size=size)
-
-    # -- what there is to do -------------------------------------------------------------
-
-    def queues(self) -> dict[str, TaskId]:
-        return self._heads.read(self.now())
-
-    def claimable(
-        self, keys: Collection[str], limit: int, skip: Sequence[TaskId] = ()
-    ) -> list[Task]:
-        with self._readers.one() as db:
-            found = queues.claimable(db, keys, limit, skip)
-        return [rows.task_of(document) for document in found]
-
-    def queued(self, queue: str, before: TaskId | None = None, most: int | None = None) -> int:
-        values = (queue, before or queues.LAST, -1 if most is None else most)
-        number: int = self._readers.rows(queues.QUEUED, *values)[0][0]
-        return number
-
-    def due(self, now: float, limit: int) -> list[Task]:
-        return self._found(queues.DUE, now, limit)
-
-    def next_due(self) -> float | None:
-        earliest: float | None = self._readers.rows(queues.NEXT_DUE)[0][0]
-        return earliest
-
-    def to_assimilate(self, limit: int, after: TaskId | None = None) -> list[Task]:
-        return self._found(queues.TO_ASSIMILATE, after or "", limit)
-
-    def held_by(self, holder: ExecutorName, limit: int = 0) -> list[Task]:
-        return self._found(queues.HELD, holder, limit or -1)
 
     # -- batches -------------------------------------------------------------------------
 
@@ -234,7 +176,7 @@ class SqliteStore(SqliteAccounts, SqliteOutput, Store):
         return self._writer.do(lambda db: [batches.replace(db, b) for b in changed], after)
 
     def batches(self, ids: Sequence[BatchId]) -> dict[BatchId, tuple[Batch, Counters]]:
-        return {row[0].id: row for row in self._batch_rows(batches.GET, queues.listed(ids))}
+        return {row[0].id: row for row in self._batch_rows(batches.GET, listed(ids))}
 
     def search_batches(self, query: BatchQuery) -> list[tuple[Batch, Counters]]:
         text, values = batches.search(query)
@@ -248,8 +190,8 @@ class SqliteStore(SqliteAccounts, SqliteOutput, Store):
             return batches.rows(db, query, *values)
 
     def stale_batches(self, before: float, limit: int) -> list[Batch]:
-        found = self._documents(batches.STALE, before, limit)
-        return [_read_batch(document) for document in found]
+        found = self._readers.rows(batches.STALE, before, limit)
+        return [_read_batch(document) for (document,) in found]
 
     def batch_tasks(
         self,
@@ -278,9 +220,6 @@ class SqliteStore(SqliteAccounts, SqliteOutput, Store):
     def feed(self) -> Feed:
         return self._feeds.subscribe()
 
-    def _found(self, query: str, *values: object) -> list[Task]:
-        return [rows.task_of(document) for document in self._documents(query, *values)]
-
     # -- the whole -----------------------------------------------------------------------
 
     def blob_digests(self) -> Iterator[Digest]:
@@ -303,15 +242,7 @@ class SqliteStore(SqliteAccounts, SqliteOutput, Store):
         with self._readers.one() as db:
             yield from (Record(RecordKind.TASK, document) for (document,) in db.execute(TASKS))
             yield from (Record(RecordKind.BATCH, document) for (document,) in db.execute(BATCHES))
-            for row in db.execute(accounts.EXECUTORS):
-                yield Record(RecordKind.EXECUTOR, encode(executor_of(*row)))
-            for (document,) in db.execute(accounts.RECORDS):
-                yield Record(RecordKind.RELIABILITY, document)
-            yield Record(RecordKind.CREDIT, encode(credit_of(db.execute(accounts.CREDIT))))
-            yield from (Record(RecordKind.USER, user) for (user,) in db.execute(accounts.USERS))
-            yield from (Record(RecordKind.TOKEN, token) for (token,) in db.execute(accounts.TOKENS))
-            for name, value in db.execute(KEPT):
-                yield Record(RecordKind.KEPT, encode(KeptValue(name=name, value=value)))
+            yield from dump_records(lambda table: db.execute(select_sql(table)))
 
     def close(self) -> None:
         self._feeds.close()

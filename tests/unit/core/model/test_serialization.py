@@ -78,11 +78,12 @@ from accord.rpc import methods  # and with it all that travels
 from accord.core.model.serialization import encode
 from accord.core.lifecycle.status import summary_of
 from tests.support.samples import succeeded
-from accord.stores.sqlite import listing, rows
+from accord.stores import paging
+from accord.stores.sqlite import rows
 sys.setswitchinterval(1e-6)
 together = threading.Barrier(8)
 task = succeeded(1)
-kinds = [(rows._read_task, encode(task)), (listing._read_summary, encode(summary_of(task, {})))]
+kinds = [(rows._read_task, encode(task)), (paging.read_summary, encode(summary_of(task, {})))]
 def read(reader, document):
     together.wait()
     reader(document)

@@ -1,0 +1,258 @@
+"""Executors, reliability, credit, users, tokens and key-value pairs, for both databases.
+
+These are small records that are read and written whole. ``Records`` encodes them and decides every
+compare-and-swap; a database supplies a few operations on rows.
+"""
+
+from __future__ import annotations
+
+from abc import abstractmethod
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from typing import Any, Generic, NamedTuple, TypeVar
+
+import msgspec
+
+from accord.core.model.ids import ExecutorName, TokenId
+from accord.core.model.serialization import Reader, carry, encode
+from accord.core.model.user import Token, User
+from accord.core.scheduling.executor import Credit, Executor
+from accord.core.scheduling.reputation import Reliability
+from accord.ports.store import (
+    AccountStore,
+    ExecutorStore,
+    KeptValue,
+    KeyValueStore,
+    Record,
+    RecordKind,
+)
+
+T = TypeVar("T")
+Transaction = TypeVar("Transaction")
+Key = tuple[str, ...]
+Row = tuple[Any, ...]
+"""Values in the order of ``Table.columns``."""
+
+_MAX_CHARACTER = "\U0010ffff"
+
+_read_executor = Reader(Executor)
+_read_reliability = Reader(Reliability)
+_read_user = Reader(User)
+_read_token = Reader(Token)
+
+
+class Table(NamedTuple):
+    """A table of SQLite, or a collection of MongoDB."""
+
+    name: str
+    key: Key
+    values: tuple[str, ...]
+    order: tuple[str, ...] = ()
+    """The columns by which a scan sorts before it sorts by the key."""
+
+    @property
+    def columns(self) -> tuple[str, ...]:
+        return self.key + self.values
+
+
+EXECUTORS = Table("executors", ("name",), ("last_report", "document"))
+RELIABILITY = Table("reliability", ("executor", "class"), ("document",))
+CREDIT = Table("credit", ("kind", "name"), ("amount",))
+USERS = Table("users", ("name",), ("document",))
+TOKENS = Table("tokens", ("id",), ("hash", "created", "document"), order=("created",))
+KEPT = Table("kept", ("name",), ("value",))
+
+
+class Records(ExecutorStore, AccountStore, KeyValueStore, Generic[Transaction]):
+    """A subclass supplies the abstract methods, and ``touch`` and ``add_credit``, which update in place.
+
+    ``carry_unknown`` preserves the fields that another version of Accord wrote into executors and their
+    reliability, where several versions share the database.
+    """
+
+    def __init__(self, *, carry_unknown: bool) -> None:
+        self._carry_unknown = carry_unknown
+        self._decoded: dict[bytes, Executor] = {}
+
+    @abstractmethod
+    def _scan(self, table: Table) -> Iterable[Row]:
+        """Return all rows, in the table's order."""
+
+    @abstractmethod
+    def _scan_values(self, start: str, skip: str, stop: str, limit: int) -> Iterable[Row]:
+        """Return the first rows of ``KEPT`` with ``start <= name < stop``, except the name ``skip``."""
+
+    @abstractmethod
+    def _find(self, table: Table, column: str, value: str) -> Row | None:
+        """Return a row by an indexed column."""
+
+    @abstractmethod
+    def _transact(self, work: Callable[[Transaction], T]) -> T:
+        """Run ``work`` atomically and durably. It may be run again after a rollback."""
+
+    @abstractmethod
+    def _get_rows(self, tx: Transaction, table: Table, keys: Collection[Key]) -> dict[Key, Row]:
+        """Return the rows of those keys that exist."""
+
+    @abstractmethod
+    def _put_rows(
+        self, tx: Transaction, table: Table, rows: Sequence[Row], *, replace: bool = True
+    ) -> None:
+        """Insert rows. One whose key is taken replaces the stored row, or is skipped."""
+
+    @abstractmethod
+    def _delete_rows(self, tx: Transaction, table: Table, first_key: str) -> int:
+        """Delete the rows whose first key column has this value. Return how many there were."""
+
+    def _merge_document(self, document: bytes, stored: bytes, read: Reader[Any]) -> bytes:
+        return carry(document, stored, read)[0] if self._carry_unknown else document
+
+    def _get_row(self, tx: Transaction, table: Table, name: str) -> Row | None:
+        return self._get_rows(tx, table, [(name,)]).get((name,))
+
+    def executors(self) -> list[Executor]:
+        # A judicator reads thousands each second, and hardly any has changed but for its last report.
+        before, decoded = self._decoded, {}
+        for _, last_report, document in self._scan(EXECUTORS):
+            executor = before.get(document) or _read_executor(document)
+            if executor.last_report != last_report:
+                executor = msgspec.structs.replace(executor, last_report=last_report)
+            decoded[document] = executor
+        self._decoded = decoded
+        return list(decoded.values())
+
+    def put_executor(self, executor: Executor, expected: Executor | None) -> bool:
+        def work(tx: Transaction) -> bool:
+            row = self._get_row(tx, EXECUTORS, executor.name)
+            if not is_same_executor(_read_executor(row[-1]) if row else None, expected):
+                return False
+            last_report, document = executor.last_report, encode(executor)
+            if row:
+                last_report = max(last_report, row[1])
+                document = self._merge_document(document, row[-1], _read_executor)
+            self._put_rows(tx, EXECUTORS, [(executor.name, last_report, document)])
+            return True
+
+        return self._transact(work)
+
+    def forget_executor(self, name: ExecutorName) -> bool:
+        def work(tx: Transaction) -> bool:
+            self._delete_rows(tx, RELIABILITY, name)
+            return self._delete_rows(tx, EXECUTORS, name) == 1
+
+        return self._transact(work)
+
+    def reliability(self) -> list[Reliability]:
+        return sorted((_read_reliability(row[-1]) for row in self._scan(RELIABILITY)), key=_key_of)
+
+    def put_reliability(
+        self, records: Sequence[tuple[Reliability, Reliability | None]]
+    ) -> list[bool]:
+        def work(tx: Transaction) -> list[bool]:
+            stored = self._get_rows(tx, RELIABILITY, {_key_of(record) for record, _ in records})
+            current = {key: _read_reliability(row[-1]) for key, row in stored.items()}
+            won, changed = [], {}
+            for record, expected in records:
+                key = _key_of(record)
+                won.append(current.get(key) == expected)
+                if won[-1]:
+                    current[key], changed[key] = record, encode(record)
+            for key in changed.keys() & stored.keys():
+                changed[key] = self._merge_document(
+                    changed[key], stored[key][-1], _read_reliability
+                )
+            self._put_rows(tx, RELIABILITY, [(*key, document) for key, document in changed.items()])
+            return won
+
+        return self._transact(work) if records else []
+
+    def credit(self) -> Credit:
+        return _sum_credit(self._scan(CREDIT))
+
+    def put_token(self, token: Token, user: User) -> None:
+        def work(tx: Transaction) -> None:
+            self._put_rows(tx, USERS, [(user.name, encode(user))], replace=False)
+            self._put_rows(tx, TOKENS, [(token.id, token.hash, token.created, encode(token))])
+
+        self._transact(work)
+
+    def put_user(self, user: User) -> None:
+        self._transact(lambda tx: self._put_rows(tx, USERS, [(user.name, encode(user))]))
+
+    def users(self) -> list[User]:
+        return [_read_user(row[-1]) for row in self._scan(USERS)]
+
+    def tokens(self) -> list[Token]:
+        return [_read_token(row[-1]) for row in self._scan(TOKENS)]
+
+    def token_by_hash(self, hash_: str) -> Token | None:
+        row = self._find(TOKENS, "hash", hash_)
+        return _read_token(row[-1]) if row else None
+
+    def token_by_id(self, id_: TokenId) -> Token | None:
+        row = self._find(TOKENS, "id", id_)
+        return _read_token(row[-1]) if row else None
+
+    def keep(self, name: str, value: bytes) -> bytes:
+        def work(tx: Transaction) -> bytes:
+            self._put_rows(tx, KEPT, [(name, value)], replace=False)
+            return bytes(self._get_rows(tx, KEPT, [(name,)])[name,][-1])
+
+        return self._transact(work)
+
+    def kept(self, name: str) -> bytes | None:
+        row = self._find(KEPT, "name", name)
+        return row[-1] if row else None
+
+    def exchange(self, name: str, value: bytes | None, expected: bytes | None) -> bool:
+        def work(tx: Transaction) -> bool:
+            row = self._get_row(tx, KEPT, name)
+            if (row[-1] if row else None) != expected:
+                return False
+            if value is None:
+                self._delete_rows(tx, KEPT, name)
+            else:
+                self._put_rows(tx, KEPT, [(name, value)])
+            return True
+
+        return self._transact(work)
+
+    def kept_below(self, prefix: str, after: str = "", limit: int = 1000) -> list[KeptValue]:
+        rows = self._scan_values(max(prefix, after), after, prefix + _MAX_CHARACTER, limit)
+        return [KeptValue(name=name, value=value) for name, value in rows]
+
+
+def dump_records(scan: Callable[[Table], Iterable[Row]]) -> Iterator[Record]:
+    """Yield these records for ``Store.dump``. ``scan`` reads a table from the dump's snapshot."""
+    for _, last_report, document in scan(EXECUTORS):
+        executor = msgspec.structs.replace(_read_executor(document), last_report=last_report)
+        yield Record(RecordKind.EXECUTOR, encode(executor))
+    yield from (Record(RecordKind.RELIABILITY, row[-1]) for row in scan(RELIABILITY))
+    yield Record(RecordKind.CREDIT, encode(_sum_credit(scan(CREDIT))))
+    yield from (Record(RecordKind.USER, row[-1]) for row in scan(USERS))
+    yield from (Record(RecordKind.TOKEN, row[-1]) for row in scan(TOKENS))
+    for name, value in scan(KEPT):
+        yield Record(RecordKind.KEPT, encode(KeptValue(name=name, value=value)))
+
+
+def credit_rows(credit: Credit) -> list[Row]:
+    """Return credit as rows of ``CREDIT``."""
+    parts = (("user", credit.users), ("owner", credit.owners))
+    return [(kind, name, amount) for kind, part in parts for name, amount in part.items()]
+
+
+def _sum_credit(rows: Iterable[Row]) -> Credit:
+    sums: dict[str, dict[str, float]] = {"user": {}, "owner": {}}
+    for kind, name, amount in rows:
+        sums[kind][name] = amount
+    return Credit(users=sums["user"], owners=sums["owner"])
+
+
+def is_same_executor(stored: Executor | None, expected: Executor | None) -> bool:
+    """Return whether both are absent, or equal but for ``last_report``."""
+    if stored is None or expected is None:
+        return stored is expected
+    return msgspec.structs.replace(stored, last_report=expected.last_report) == expected
+
+
+def _key_of(record: Reliability) -> Key:
+    return record.executor, record.task_class

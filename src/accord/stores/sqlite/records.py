@@ -1,0 +1,84 @@
+"""The row operations of ``stores.records`` in SQL."""
+
+from __future__ import annotations
+
+import functools
+import sqlite3
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from typing import TypeVar
+
+from accord.core.model.ids import ExecutorName
+from accord.core.scheduling.executor import Credit
+from accord.stores.records import Key, Records, Row, Table, credit_rows
+from accord.stores.sqlite.database import Readers
+from accord.stores.sqlite.writer import WritingConnection
+
+T = TypeVar("T")
+
+KEPT_BELOW = (
+    "SELECT name, value FROM kept WHERE name >= ? AND name != ? AND name < ? ORDER BY name LIMIT ?"
+)
+
+
+@functools.cache
+def select_sql(table: Table, *where: str) -> str:
+    """Return the query for the rows with given values in these columns, or for all rows in order."""
+    select = f"SELECT {', '.join(table.columns)} FROM {table.name}"
+    if where:
+        return f"{select} WHERE {' AND '.join(f'{column} = ?' for column in where)}"
+    return f"{select} ORDER BY {', '.join(table.order + table.key)}"
+
+
+class SqliteRecords(Records[sqlite3.Connection]):
+    """Each ``Table`` is a table of that name."""
+
+    def __init__(self, writer: WritingConnection, readers: Readers) -> None:
+        Records.__init__(self, carry_unknown=False)
+        self._writer = writer
+        self._readers = readers
+
+    def touch(self, seen: Mapping[ExecutorName, float]) -> None:
+        if seen:
+            change = "UPDATE executors SET last_report = ?1 WHERE name = ?2 AND last_report < ?1"
+            values = [(time, name) for name, time in seen.items()]
+            self._writer.do(lambda db: db.executemany(change, values))
+
+    def add_credit(self, earned: Credit) -> None:
+        change = (
+            "INSERT INTO credit (kind, name, amount) VALUES (?, ?, ?) "
+            "ON CONFLICT DO UPDATE SET amount = amount + excluded.amount"
+        )
+        self._writer.do(lambda db: db.executemany(change, credit_rows(earned)))
+
+    def _scan(self, table: Table) -> Iterable[Row]:
+        return self._readers.rows(select_sql(table))
+
+    def _scan_values(self, start: str, skip: str, stop: str, limit: int) -> Iterable[Row]:
+        return self._readers.rows(KEPT_BELOW, start, skip, stop, limit)
+
+    def _find(self, table: Table, column: str, value: str) -> Row | None:
+        return next(iter(self._readers.rows(select_sql(table, column), value)), None)
+
+    def _transact(self, work: Callable[[sqlite3.Connection], T]) -> T:
+        return self._writer.do(work)
+
+    def _get_rows(
+        self, tx: sqlite3.Connection, table: Table, keys: Collection[Key]
+    ) -> dict[Key, Row]:
+        query = select_sql(table, *table.key)
+        return {key: row for key in keys for row in tx.execute(query, key)}
+
+    def _put_rows(
+        self, tx: sqlite3.Connection, table: Table, rows: Sequence[Row], *, replace: bool = True
+    ) -> None:
+        columns = table.columns
+        tx.executemany(
+            f"INSERT OR {'REPLACE' if replace else 'IGNORE'} INTO {table.name} "
+            f"({', '.join(columns)}) VALUES ({', '.join('?' * len(columns))})",
+            rows,
+        )
+
+    def _delete_rows(self, tx: sqlite3.Connection, table: Table, first_key: str) -> int:
+        return tx.execute(
+            f"DELETE FROM {table.name} WHERE {table.key[0]} = ?", [first_key]
+        ).rowcount

@@ -1,0 +1,194 @@
+"""The subjects of the in-memory store that do not touch tasks. They share the store's lock."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Mapping, Sequence
+
+import msgspec
+
+from accord.core.model.ids import ExecutorName, TaskId, TokenId, UserName
+from accord.core.model.user import Token, User
+from accord.core.scheduling.executor import Credit, Executor
+from accord.core.scheduling.reputation import Reliability
+from accord.ports.store import (
+    AccountStore,
+    Chunk,
+    ExecutorStore,
+    KeptValue,
+    KeyValueStore,
+    OutputStore,
+    Running,
+)
+from accord.stores.records import is_same_executor
+
+
+class MemoryExecutors(ExecutorStore):
+    def __init__(self, lock: threading.RLock) -> None:
+        self._lock = lock
+        self._executors: dict[ExecutorName, Executor] = {}
+        self._reliability: dict[tuple[ExecutorName, str], Reliability] = {}
+        self._credit = Credit()
+
+    def executors(self) -> list[Executor]:
+        with self._lock:
+            return [self._executors[name] for name in sorted(self._executors)]
+
+    def put_executor(self, executor: Executor, expected: Executor | None) -> bool:
+        with self._lock:
+            there = self._executors.get(executor.name)
+            if not is_same_executor(there, expected):
+                return False
+            seen = max(executor.last_report, there.last_report if there else 0.0)
+            self._executors[executor.name] = msgspec.structs.replace(executor, last_report=seen)
+            return True
+
+    def forget_executor(self, name: ExecutorName) -> bool:
+        with self._lock:
+            for key in [k for k in self._reliability if k[0] == name]:
+                del self._reliability[key]
+            return self._executors.pop(name, None) is not None
+
+    def touch(self, seen: Mapping[ExecutorName, float]) -> None:
+        with self._lock:
+            for name, time in seen.items():
+                there = self._executors.get(name)
+                if there is not None and time > there.last_report:
+                    self._executors[name] = msgspec.structs.replace(there, last_report=time)
+
+    def reliability(self) -> list[Reliability]:
+        with self._lock:
+            return [record for _, record in sorted(self._reliability.items())]
+
+    def put_reliability(
+        self, records: Sequence[tuple[Reliability, Reliability | None]]
+    ) -> list[bool]:
+        with self._lock:
+            return [self._put_reliability(*pair) for pair in records]
+
+    def add_credit(self, earned: Credit) -> None:
+        with self._lock:
+            self._credit = Credit(
+                users=_sums(self._credit.users, earned.users),
+                owners=_sums(self._credit.owners, earned.owners),
+            )
+
+    def credit(self) -> Credit:
+        with self._lock:
+            return self._credit
+
+    def _put_reliability(self, record: Reliability, expected: Reliability | None) -> bool:
+        key = (record.executor, record.task_class)
+        if self._reliability.get(key) != expected:
+            return False
+        self._reliability[key] = record
+        return True
+
+
+class MemoryAccounts(AccountStore):
+    def __init__(self, lock: threading.RLock) -> None:
+        self._lock = lock
+        self._tokens: dict[TokenId, Token] = {}
+        self._users: dict[UserName, User] = {}
+
+    def put_token(self, token: Token, user: User) -> None:
+        with self._lock:
+            self._tokens[token.id] = token
+            self._users.setdefault(user.name, user)
+
+    def put_user(self, user: User) -> None:
+        with self._lock:
+            self._users[user.name] = user
+
+    def users(self) -> list[User]:
+        with self._lock:
+            return [self._users[name] for name in sorted(self._users)]
+
+    def tokens(self) -> list[Token]:
+        with self._lock:
+            return sorted(self._tokens.values(), key=lambda t: (t.created, t.id))
+
+    def token_by_hash(self, hash_: str) -> Token | None:
+        with self._lock:
+            return next((t for t in self._tokens.values() if t.hash == hash_), None)
+
+    def token_by_id(self, id_: TokenId) -> Token | None:
+        with self._lock:
+            return self._tokens.get(id_)
+
+
+class MemoryValues(KeyValueStore):
+    def __init__(self, lock: threading.RLock) -> None:
+        self._lock = lock
+        self._kept: dict[str, bytes] = {}
+
+    def keep(self, name: str, value: bytes) -> bytes:
+        with self._lock:
+            return self._kept.setdefault(name, value)
+
+    def kept(self, name: str) -> bytes | None:
+        with self._lock:
+            return self._kept.get(name)
+
+    def exchange(self, name: str, value: bytes | None, expected: bytes | None) -> bool:
+        with self._lock:
+            if self._kept.get(name) != expected:
+                return False
+            if value is None:
+                self._kept.pop(name, None)
+            else:
+                self._kept[name] = value
+            return True
+
+    def kept_below(self, prefix: str, after: str = "", limit: int = 1000) -> list[KeptValue]:
+        with self._lock:
+            names = sorted(n for n in self._kept if n.startswith(prefix) and n > after)
+            return [KeptValue(name=name, value=self._kept[name]) for name in names[:limit]]
+
+
+class MemoryOutput(OutputStore):
+    def __init__(self, lock: threading.RLock) -> None:
+        self._lock = lock
+        self._running: dict[TaskId, dict[int, Running]] = {}
+        self._output: dict[tuple[TaskId, int], dict[str, bytearray]] = {}
+
+    def put_running(self, running: Sequence[Running]) -> None:
+        with self._lock:
+            for note in running:
+                self._running.setdefault(note.task, {})[note.number] = note
+
+    def running(self, task: TaskId) -> dict[int, Running]:
+        with self._lock:
+            return dict(self._running.get(task, {}))
+
+    def append_output(self, chunks: Sequence[Chunk]) -> None:
+        with self._lock:
+            for chunk in chunks:
+                streams = self._output.setdefault((chunk.task, chunk.number), {})
+                kept = streams.setdefault(chunk.stream, bytearray())
+                if chunk.offset <= len(kept):
+                    kept += chunk.data[len(kept) - chunk.offset :]
+
+    def output(self, task: TaskId, number: int, stream: str, offset: int, size: int) -> bytes:
+        with self._lock:
+            kept = self._output.get((task, number), {}).get(stream, b"")
+            return bytes(kept[offset : offset + size])
+
+    def output_sizes(self, task: TaskId, number: int) -> dict[str, int]:
+        with self._lock:
+            streams = self._output.get((task, number), {})
+            return {name: len(kept) for name, kept in streams.items() if kept}
+
+    def drop_output(self, task: TaskId, number: int | None = None) -> None:
+        with self._lock:
+            notes = self._running.get(task, {})
+            for n in [n for n in notes if number in (None, n)]:
+                del notes[n]
+            if not notes:
+                self._running.pop(task, None)
+            for key in [k for k in self._output if k[0] == task and number in (None, k[1])]:
+                del self._output[key]
+
+
+def _sums(one: Mapping[str, float], other: Mapping[str, float]) -> dict[str, float]:
+    return {name: one.get(name, 0.0) + other.get(name, 0.0) for name in sorted({*one, *other})}
