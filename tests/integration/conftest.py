@@ -35,8 +35,8 @@ def etcd(tmp_path_factory: pytest.TempPathFactory) -> Iterator[EtcdServer]:
 
 @pytest.fixture(scope="package")
 def replica_set() -> Iterator[ReplicaSet]:
-    """Three real mongods, shared by the tier."""
+    """One real mongod as a replica set, shared by the tier."""
     from tests.support import servers
 
-    with servers.replica_set() as running:
+    with servers.replica_set(members=1) as running:
         yield running

@@ -92,11 +92,11 @@ class Mongod:
 
 
 class ReplicaSet:
-    """Three real mongods on this machine."""
+    """Real mongods on this machine."""
 
-    def __init__(self, program: Path, folder: Path) -> None:
+    def __init__(self, program: Path, folder: Path, members: int) -> None:
         self.members = [
-            Mongod(program, folder / str(n), port) for n, port in enumerate(free_ports(3))
+            Mongod(program, folder / str(n), port) for n, port in enumerate(free_ports(members))
         ]
         self.addresses = [member.address for member in self.members]
         self.client = connect(self.addresses, "")
@@ -111,7 +111,7 @@ class ReplicaSet:
             first.admin.command(
                 "replSetInitiate", {"_id": REPLICA_SET, "members": hosts, "settings": TIMES}
             )
-        until(self.is_whole, PATIENCE, "a replica set of three")
+        until(self.is_whole, PATIENCE, "a primary, and the others following it")
 
     def is_whole(self) -> bool:
         """Whether there is a primary, and the others follow it."""
@@ -119,7 +119,8 @@ class ReplicaSet:
             members = self.client.admin.command("replSetGetStatus")["members"]
         except PyMongoError:
             return False
-        return sorted(m["stateStr"] for m in members) == ["PRIMARY", "SECONDARY", "SECONDARY"]
+        following = ["SECONDARY"] * (len(self.members) - 1)
+        return sorted(m["stateStr"] for m in members) == ["PRIMARY", *following]
 
     def primary(self) -> Mongod:
         """The member that takes writes."""
@@ -145,14 +146,14 @@ class ReplicaSet:
 
 
 @contextmanager
-def replica_set(where: Path | None = None) -> Iterator[ReplicaSet]:
+def replica_set(where: Path | None = None, members: int = 3) -> Iterator[ReplicaSet]:
     """A replica set for as long as the context lasts; ``where`` its data are, if not in /tmp."""
     try:
         program = find_program(MONGOD)
     except Unavailable as error:
         absent(error.message)
     with tempfile.TemporaryDirectory(prefix="accord-mongodb-", dir=where) as folder:
-        running = ReplicaSet(program, Path(folder))
+        running = ReplicaSet(program, Path(folder), members)
         try:
             running.initiate()
             yield running

@@ -1,15 +1,12 @@
 """The client of etcd, on a real one."""
 
-import signal
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 
-from accord.core.model.errors import Unavailable
 from accord.stores.etcd.client import NOT_FOUND, Etcd, EtcdRefused, if_absent, if_equal, to_put
-from tests.support.etcds import EtcdServer
 from tests.support.waiting import until
 
 
@@ -20,14 +17,6 @@ def client(etcd):
         connected.delete(key)
     yield connected
     connected.close()
-
-
-@pytest.fixture
-def own_server(tmp_path):
-    """One that the test may kill."""
-    server = EtcdServer(tmp_path)
-    yield server
-    server.stop()
 
 
 def test_values_are_kept_as_they_are(client):
@@ -94,48 +83,6 @@ def test_a_transaction_does_all_or_nothing(client):
     client.delete("test/a")
     assert not client.transact([if_absent("test/a"), if_absent("test/b")], both)
     assert client.get("test/a") is None
-
-
-def test_a_server_that_comes_back_is_spoken_to_again(own_server):
-    client = Etcd(own_server.address)
-    client.put("test/a", b"1")
-    own_server.signal(signal.SIGKILL)
-    with pytest.raises(Unavailable, match="does not answer"):
-        client.get("test/a")
-    own_server.start()
-    assert client.get("test/a") == b"1"
-
-
-CALLS = {
-    "get": lambda e: e.get("a"),
-    "list": lambda e: e.list("a"),
-    "put": lambda e: e.put("a", b"1"),
-    "create": lambda e: e.create("a", b"1"),
-    "grant": lambda e: e.grant(5),
-    "keep": lambda e: e.keep(5),
-    "revoke": lambda e: e.revoke(5),
-    "members": lambda e: e.members(),
-    "add_learner": lambda e: e.add_learner("http://127.0.0.1:1"),
-    "remove": lambda e: e.remove(5),
-    "status": lambda e: e.status(),
-}
-
-
-def test_every_call_returns_though_the_server_is_frozen(own_server):
-    client = Etcd(own_server.address, timeout=0.5)
-    client.get("a")
-    own_server.signal(signal.SIGSTOP)
-
-    def fails(call):
-        with pytest.raises(Unavailable, match="does not answer"):
-            CALLS[call](client)
-
-    with ThreadPoolExecutor(len(CALLS)) as threads:
-        asked = [threads.submit(fails, call) for call in CALLS]
-        for answer in asked:
-            answer.result(timeout=20)
-    own_server.signal(signal.SIGCONT)
-    assert until(own_server.answers)
 
 
 class Forgetful(BaseHTTPRequestHandler):

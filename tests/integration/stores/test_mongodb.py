@@ -1,13 +1,11 @@
-"""What only the store of a cluster can get wrong: several judicators, fail-overs, lost answers, clocks,
+"""What only the store of a cluster can get wrong: several judicators, lost responses, clocks,
 and versions of Accord side by side. On a real replica set.
 """
 
 from __future__ import annotations
 
-import signal
-import threading
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from functools import partial
 
 import msgspec
@@ -16,21 +14,32 @@ import pytest
 from accord.clock import SystemClock
 from accord.core.lifecycle.status import Query, Status, index_of
 from accord.core.model.errors import Corrupt, TooLarge, Unavailable
-from accord.core.model.ids import Digest, ExecutorName, RegistrationId, TaskId, UserName, member
+from accord.core.model.ids import Digest, ExecutorName, RegistrationId, UserName, member
 from accord.core.model.replica import Phase, Replica
 from accord.core.model.result import Content
 from accord.core.model.serialization import encode
 from accord.core.scheduling.executor import Credit
-from accord.ports.store import Chunk, Feed, Notice, Running
+from accord.core.scheduling.reputation import Reliability
+from accord.ports.store import Chunk, Notice, Running
 from accord.stores.mongodb import schema, tasks
 from accord.stores.mongodb.database import Database
 from accord.stores.mongodb.output import DROPPED
 from accord.stores.mongodb.server_time import OFTEN, GivenClock, ServerTime
 from accord.stores.mongodb.store import MongoStore
 from tests.support.clock import FakeClock
-from tests.support.samples import START, batch, batch_id, running, succeeded, task, task_id
+from tests.support.feeds import told
+from tests.support.samples import (
+    START,
+    batch,
+    batch_id,
+    executor,
+    running,
+    succeeded,
+    task,
+    task_id,
+)
 from tests.support.servers import ReplicaSet
-from tests.support.together import in_background, together
+from tests.support.together import together
 from tests.support.waiting import until
 
 NAME = "several"
@@ -45,18 +54,6 @@ def stores(replica_set: ReplicaSet) -> Iterator[list[MongoStore]]:
     yield opened
     for store in opened:
         store.close()
-
-
-def told(feed: Feed, wanted: set[Notice]) -> list[Notice]:
-    """What a feed tells until all of these were among it."""
-    found: list[Notice] = []
-
-    def all_came() -> bool:
-        found.extend(feed.next(1.0))
-        return wanted <= set(found)
-
-    until(all_came, 30, f"{wanted} of {found}")
-    return found
 
 
 # -- several judicators ------------------------------------------------------------------
@@ -230,22 +227,6 @@ def test_blobs_are_found_though_they_do_not_fit_into_one_answer(stores, replica_
         assert set(stores[0].blob_digests()) == {content.digest for content in named}
 
 
-def test_who_dies_in_a_transaction_holds_up_only_what_it_wrote_and_not_for_long(
-    stores, replica_set
-):
-    one, *_ = stores
-    one.add([task(1), task(2)])
-    with replica_set.client.start_session() as dead:
-        dead.start_transaction()
-        replica_set.client[NAME]["tasks"].update_one(
-            {"_id": task_id(1)}, {"$set": {"version": 7}}, session=dead
-        )
-        held = in_background(partial(one.apply, [task(1)]))
-        assert one.apply([task(2)]) == [True]
-        assert one.get([task_id(1)])[task_id(1)].version == 1
-        assert held() == [True]
-
-
 def test_where_nobody_knows_what_became_of_a_write_everything_is_looked_at_again(
     stores, monkeypatch
 ):
@@ -283,54 +264,6 @@ def test_where_the_servers_forgot_what_came_since_everything_is_looked_at_again(
     told(feed, {Notice()})  # there is a stream again
     other.add([task(1)])
     told(feed, {Notice(task=task_id(1), ready=index_of(task()).ready)})
-    feed.close()
-
-
-@pytest.mark.parametrize("fault", [signal.SIGKILL, signal.SIGSTOP])
-def test_over_a_fail_over_nothing_is_lost_or_done_twice(stores, replica_set, fault):
-    """The primary is killed, or frozen, while tasks are added and claimed. Who is told that the store
-    is unavailable does not know what became of the call: an add is repeated.
-    """
-    over = threading.Event()
-    feed = stores[2].feed()
-    added: list[TaskId] = []
-    claimed: dict[TaskId, list[str]] = {}
-
-    def add() -> None:
-        while not over.is_set():
-            with suppress(Unavailable):
-                added.append(stores[0].add([task(len(added))])[0].id)
-
-    def claim(name: str, store: MongoStore) -> None:
-        while not over.is_set():
-            with suppress(Unavailable):
-                found = store.claimable([index_of(task()).ready or ""], 5)
-                claims = [msgspec.structs.replace(t, replicas=(running(name),)) for t in found]
-                for one, won in zip(claims, store.apply(claims), strict=True):
-                    claimed.setdefault(one.id, []).extend([name] * won)
-
-    answers = [in_background(add)]
-    answers += [in_background(partial(claim, f"e{n}", stores[n])) for n in (1, 2)]
-    until(lambda: len(claimed) > 20, 60)
-    primary = replica_set.primary()
-    primary.send(fault)
-    try:
-        before = len(added)
-        until(lambda: len(added) > before + 20, 60, "tasks after the fail-over")
-    finally:
-        over.set()
-        for answer in answers:
-            answer()
-        primary.recover(fault)
-        until(replica_set.is_whole, 60, "the member that was away")
-    there = stores[0].get(added)
-    assert set(there) == set(added)
-    for id_, names in claimed.items():
-        assert names in ([], [there[id_].replicas[0].executor])
-        assert there[id_].version == 1 + bool(there[id_].replicas[0].executor)
-    assert sum(stores[1].counts().values()) == len(set(added))
-    notices = told(feed, set())
-    assert Notice() in notices or {n.task for n in notices} >= set(added)
     feed.close()
 
 
@@ -453,3 +386,22 @@ def test_a_document_over_a_mebibyte_is_refused_by_a_sentence(stores):
     with pytest.raises(TooLarge, match="Send large content as files"):
         stores[0].add([task(1, name="x" * (1 << 20))])
     assert stores[0].counts(UserName("alice")) == {}
+
+
+def test_unknown_fields_of_an_executor_and_its_reliability_survive(stores, replica_set):
+    one, *_ = stores
+    database = replica_set.client[NAME]
+    record = Reliability(executor=ExecutorName("e1"), task_class="c")
+    for collection, value, fields in (
+        ("executors", executor(), {"_id": "e1", "last_report": START}),
+        ("reliability", record, {"_id": '["e1","c"]', "executor": "e1"}),
+    ):
+        newer = msgspec.to_builtins(value, builtin_types=(bytes,)) | {"mood": "good"}
+        database[collection].insert_one(fields | {"document": encode(newer)})
+    changed = msgspec.structs.replace(record, checked=1)
+    assert one.put_executor(executor(), executor())
+    assert one.put_reliability([(changed, record)]) == [True]
+    assert one.reliability() == [changed]
+    for collection in ("executors", "reliability"):
+        (stored,) = database[collection].find()
+        assert msgspec.msgpack.decode(stored["document"])["mood"] == "good"

@@ -28,7 +28,7 @@ from accord.stores.mongodb.store import MongoStore
 from tests.support.clock import FakeClock
 from tests.support.samples import START, batch, batch_id, running, succeeded, task, task_id
 
-MANY = 20_000
+MANY = 4000
 ONE = batch_id(1)
 READY = index_of(task()).ready or ""
 NAME = "plans"

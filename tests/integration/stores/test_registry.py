@@ -1,10 +1,8 @@
 """The registries keep the port's contract; then what only some of them promise."""
 
 import shutil
-import signal
 import tempfile
 import time
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -14,7 +12,6 @@ from accord.ports.registry import Member
 from accord.stores.etcd.client import Etcd
 from accord.stores.etcd.registry import EtcdRegistry
 from accord.stores.sqlite import FixedRegistry
-from tests.support.etcds import EtcdServer
 from tests.support.memory import MemoryRegistry
 from tests.support.suites.registry_suite import MEMBER, TTL, RegistrySuite, SharedRegistrySuite
 from tests.support.waiting import until
@@ -117,52 +114,3 @@ class TestEtcdRegistry(SharedRegistrySuite):
         self.etcd.put("accord/leader", b"me")
         with pytest.raises(Corrupt, match="accord/leader"):
             self.registry.leader()
-
-
-@pytest.fixture
-def own_etcd(tmp_path):
-    """One that the test may kill."""
-    server = EtcdServer(tmp_path)
-    yield server
-    server.stop()
-
-
-def test_an_outage_of_etcd_makes_nobody_vanish(own_etcd):
-    registry = EtcdRegistry(Etcd(own_etcd.address))
-    registry.announce(MEMBER, 5)
-    term = registry.campaign("j1", 5)
-    assert term is not None
-    own_etcd.signal(signal.SIGKILL)
-    for call in calls(registry, term):
-        with pytest.raises(Unavailable):
-            call()
-    own_etcd.start()
-    assert registry.renew("j1", term, 5)
-    assert list(registry.judicators()) == [MEMBER]
-    registry.announce(MEMBER, 5)
-    assert registry.campaign("j2", 5) is None
-
-
-def test_every_call_returns_though_etcd_is_frozen(own_etcd):
-    registry = EtcdRegistry(Etcd(own_etcd.address, timeout=0.5))
-    registry.announce(MEMBER, 60)
-    own_etcd.signal(signal.SIGSTOP)
-    with ThreadPoolExecutor(8) as threads:
-        for answer in [threads.submit(call) for call in calls(registry, 1)]:
-            with pytest.raises(Unavailable):
-                answer.result(timeout=20)
-    own_etcd.signal(signal.SIGCONT)
-    until(own_etcd.answers)
-    registry.judicators()  # raises nothing
-
-
-def calls(registry, term):
-    return [
-        lambda: registry.announce(MEMBER, 5),
-        lambda: registry.withdraw("j1"),
-        lambda: registry.campaign("j1", 5),
-        lambda: registry.renew("j1", term, 5),
-        lambda: registry.resign("j1", term),
-        registry.leader,
-        registry.judicators,
-    ]

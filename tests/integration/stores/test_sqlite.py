@@ -14,7 +14,7 @@ import pytest
 from accord.core.lifecycle.batch import Counters
 from accord.core.lifecycle.status import Query, Status, index_of
 from accord.core.model.errors import AccordError, Corrupt, NotDone, Unavailable
-from accord.core.model.ids import ExecutorName, TaskId, UserName, place
+from accord.core.model.ids import TaskId, place
 from accord.core.model.serialization import encode
 from accord.ports.store import Chunk
 from accord.stores.sqlite import SqliteStore, database
@@ -563,24 +563,6 @@ def test_a_migration_that_fails_changes_nothing(tmp_path):
     migrate(db, FakeClock(), {1: one, 2: two})
     migrate(db, FakeClock(), {1: one, 2: two})
     assert db.execute("SELECT version, applied FROM schema").fetchall() == [(1, START), (2, START)]
-    db.close()
-
-
-BOB, E1 = UserName("bob"), ExecutorName("e1")
-
-
-def numbers(page):
-    return [int(item.id[3:]) for item in page.items]
-
-
-def assert_sound_columns(path):
-    """Each row says of its task what a new one would."""
-    db = connect(path, writes=False)
-    assert db.execute("PRAGMA integrity_check").fetchone() == ("ok",)
-    assert db.execute("SELECT count(*) FROM tasks WHERE batch IS NOT NULL").fetchone() == (0,)
-    assert db.execute("SELECT id FROM tasks ORDER BY seq").fetchall() == [
-        (task_id(n),) for n in (6, 5, 3, 2, 1)
-    ]
     db.close()
 
 

@@ -14,7 +14,7 @@ from typing import Any
 import msgspec
 
 from accord.core.lifecycle.batch import BUCKET, Batch, BatchQuery, BatchSource, Counters
-from accord.core.lifecycle.status import TOTAL_CEILING, Page, Query, Status
+from accord.core.lifecycle.status import Query, Status
 from accord.core.model.ids import BatchId, Digest, ExecutorName, UserName, member, place
 from accord.core.model.parameters import Rows, Values
 from accord.core.model.replica import Phase, Replica
@@ -609,21 +609,6 @@ class BatchStoreSuite:
         assert self.members(until=START + 2, status=(Status.SUCCESS,)) == [1]
         both = Query(batch=ONE, status=(Status.SUCCESS, Status.PENDING), limit=1)
         assert self.store.search(both).total == 3
-
-    def test_the_total_of_a_batch_says_more_beyond_the_ceiling(self) -> None:
-        self.store.put_batch(batch())
-        for first in range(0, TOTAL_CEILING, 1000):
-            self.store.add([task(n, batch=ONE) for n in range(first, first + 1000)])
-        queries = Query(batch=ONE), Query(batch=ONE, status=(Status.PENDING, Status.SUCCESS))
-        assert [self.total(q) for q in queries] == [(TOTAL_CEILING, False)] * 2
-        self.store.add([succeeded(TOTAL_CEILING, batch=ONE)])
-        assert [self.total(q) for q in queries] == [(TOTAL_CEILING, True)] * 2
-        assert self.total(Query(batch=ONE, status=(Status.SUCCESS,))) == (1, False)
-
-    def total(self, query: Query) -> tuple[int, bool]:
-        """How many a query finds, and whether counting stopped."""
-        page: Page = self.store.search(query)
-        return page.total, page.more_than_total
 
     def test_a_task_of_a_batch_that_compiles_is_listed_as_compiling(self) -> None:
         self.filled(*(task(n, batch=ONE, replicas=RUNNING) for n in range(3)))

@@ -377,15 +377,25 @@ class StoreSuite(BatchStoreSuite):
         assert (page.total, len(page.items)) == (7, 2)
 
     def test_the_total_is_exact_up_to_the_ceiling_and_beyond_it_says_more(self) -> None:
+        one, statuses = batch_id(1), (Status.PENDING, Status.SUCCESS)
+        self.store.put_batch(batch())
         for first in range(0, TOTAL_CEILING, 1000):
-            self.store.add([task(n) for n in range(first, first + 1000)])
-        for query in (Query(), Query(user=UserName("alice"), status=(Status.PENDING,))):
-            page = self.store.search(query)
-            assert (page.total, page.more_than_total) == (TOTAL_CEILING, False)
-        self.store.add([task(TOTAL_CEILING, labels={"a": "b"})])
-        for query in (Query(), Query(status=(Status.PENDING, Status.SUCCESS))):
-            page = self.store.search(query)
-            assert (page.total, page.more_than_total) == (TOTAL_CEILING, True)
+            self.store.add([task(n, batch=one) for n in range(first, first + 1000)])
+        queries = (
+            Query(),
+            Query(since=START),  # no counter has this total
+            Query(user=UserName("alice"), status=statuses),
+            Query(batch=one),
+            Query(batch=one, status=statuses),
+        )
+
+        def totals() -> set[tuple[int, bool]]:
+            return {(page.total, page.more_than_total) for page in map(self.store.search, queries)}
+
+        assert totals() == {(TOTAL_CEILING, False)}
+        self.store.add([succeeded(TOTAL_CEILING, batch=one, labels={"a": "b"})])
+        assert totals() == {(TOTAL_CEILING, True)}
+        assert self.store.search(Query(batch=one, status=(Status.SUCCESS,))).total == 1
         assert self.store.search(Query(labels={"a": "b"})).total == 1
 
     def test_pages_show_each_task_once_while_others_are_added_and_purged(self) -> None:
