@@ -67,7 +67,7 @@ from accord.ports.judicator import Server
 from accord.ports.nodes import Nodes, Signer
 from accord.ports.registry import Member, Registry
 from accord.ports.reports import Connections
-from accord.ports.store import Store
+from accord.ports.store import AccountStore, Store
 
 
 class Presence:
@@ -98,7 +98,7 @@ class Weights:
     name = "weights"
     every = 5.0
 
-    def __init__(self, store: Store, shares: Shares) -> None:
+    def __init__(self, store: AccountStore, shares: Shares) -> None:
         self._store = store
         self._shares = shares
 

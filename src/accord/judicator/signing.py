@@ -6,7 +6,7 @@ from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
 
 from accord.core.model.errors import Corrupt
-from accord.ports.store import Store
+from accord.ports.store import KeyValueStore
 
 NAME = "cluster-key"
 """Under which the store keeps the seed."""
@@ -15,7 +15,7 @@ NAME = "cluster-key"
 class StoreSigner:
     """Signs with the key whose seed the store keeps. The first that is stored is everybody's."""
 
-    def __init__(self, store: Store) -> None:
+    def __init__(self, store: KeyValueStore) -> None:
         self._store = store
         self._key: Ed25519PrivateKey | None = None
 

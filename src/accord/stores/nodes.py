@@ -16,7 +16,7 @@ from accord.core.cluster.node_identity import EXECUTOR, JUDICATOR, PUBLIC, Peer,
 from accord.core.model.errors import Forbidden, NameTaken, NotFound
 from accord.ports.clock import Clock
 from accord.ports.nodes import Admission, Application, Nodes, Renewal
-from accord.ports.store import Store
+from accord.ports.store import KeyValueStore
 from accord.tls.authority import (
     Authority,
     fingerprint,
@@ -91,7 +91,7 @@ class Entries(Protocol):
 class KeptEntries:
     """Entries in the store of one machine. Their time stands before the value."""
 
-    def __init__(self, store: Store, clock: Clock) -> None:
+    def __init__(self, store: KeyValueStore, clock: Clock) -> None:
         self._store = store
         self._clock = clock
 

@@ -11,7 +11,7 @@ from accord.core.model.errors import Invalid, NotFound
 from accord.core.model.serialization import Reader, encode
 from accord.core.scheduling.matching import RequirementClass
 from accord.judicator.state.versioned import update_value
-from accord.ports.store import Store
+from accord.ports.store import KeyValueStore
 
 KEPT = "scaling"
 _read = Reader(Pools)
@@ -28,7 +28,7 @@ def _encode(records: Mapping[str, PoolRecord]) -> bytes:
 class PoolRecords:
     """One document, changed by compare-and-set. ``names`` are the configured pools; others are kept."""
 
-    def __init__(self, store: Store, names: Sequence[str]) -> None:
+    def __init__(self, store: KeyValueStore, names: Sequence[str]) -> None:
         self._store = store
         self._names = names
 

@@ -43,7 +43,7 @@ from accord.judicator.context import Shared
 from accord.judicator.handlers.batches import BatchService
 from accord.judicator.handlers.tasks import MOST_TASKS, retried
 from accord.judicator.state.versioned import update_value
-from accord.ports.store import KeptValue, ScoresQuery, Store
+from accord.ports.store import KeptValue, KeyValueStore, ScoresQuery
 
 ENTRIES, VERSIONS = "problem/", "problem-version/"
 """Where the store keeps them."""
@@ -285,18 +285,18 @@ def _unknown(name: str) -> NotFound:
     return NotFound(f"There is no problem {name}, or you may not see it.", name=name)
 
 
-def _below(store: Store, prefix: str, after: str = "") -> Iterator[KeptValue]:
+def _below(store: KeyValueStore, prefix: str, after: str = "") -> Iterator[KeptValue]:
     while found := store.kept_below(prefix, after, PORTION):
         yield from found
         after = found[-1].name
 
 
-def _listed(store: Store, after: str = "") -> Iterator[tuple[str, ProblemEntry]]:
+def _listed(store: KeyValueStore, after: str = "") -> Iterator[tuple[str, ProblemEntry]]:
     """Yield all problems by name, those after ``after``, each with its words."""
     return (_read_listed(kept.value) for kept in _below(store, ENTRIES, ENTRIES + after))
 
 
-def problem_bytes(store: Store) -> Counter[UserName]:
+def problem_bytes(store: KeyValueStore) -> Counter[UserName]:
     """Return the bytes of the documents of problems, by owner."""
     found: Counter[UserName] = Counter()
     for kept in _below(store, ENTRIES):
@@ -305,7 +305,7 @@ def problem_bytes(store: Store) -> Counter[UserName]:
     return found
 
 
-def problem_blobs(store: Store) -> Iterator[Digest]:
+def problem_blobs(store: KeyValueStore) -> Iterator[Digest]:
     """Yield the blobs that versions of problems name, which must not be swept."""
     for _, entry in _listed(store):
         yield from entry.blobs

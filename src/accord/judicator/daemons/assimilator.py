@@ -27,7 +27,7 @@ from accord.judicator.handlers.result_export import line_of, read
 from accord.judicator.state.task_updater import Changes
 from accord.ports.assimilator import KEEP, Assimilator, Ending
 from accord.ports.blobs import Blobs
-from accord.ports.store import Store
+from accord.ports.store import QueueStore
 
 GROUP = "accord.assimilators"
 
@@ -117,7 +117,7 @@ class Assimilate:
     every = 0.0
 
     def __init__(
-        self, store: Store, blobs: Blobs, changes: Changes, handlers: Mapping[str, Assimilator]
+        self, store: QueueStore, blobs: Blobs, changes: Changes, handlers: Mapping[str, Assimilator]
     ) -> None:
         self._store = store
         self._changes = changes

@@ -14,7 +14,7 @@ from accord.core.model.task import Task
 from accord.core.scheduling.reputation import DAY
 from accord.judicator.context import Shared
 from accord.judicator.handlers.executors import ExecutorControl
-from accord.ports.store import Store
+from accord.ports.store import BatchStore, Store
 
 TASKS = 500
 """Old tasks that one pass looks at."""
@@ -82,7 +82,7 @@ class Recount:
     name = "recount"
     every = 30.0
 
-    def __init__(self, store: Store) -> None:
+    def __init__(self, store: BatchStore) -> None:
         self._store = store
         self._cursor: str | None = None
 

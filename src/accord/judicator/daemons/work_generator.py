@@ -39,7 +39,7 @@ from accord.judicator.handlers.tasks import Adding, retried
 from accord.judicator.state.dependencies import Dependencies
 from accord.ports.assimilator import Assimilator
 from accord.ports.blobs import Blobs
-from accord.ports.store import Store
+from accord.ports.store import TaskStore
 
 PORTION = 500
 """Tasks of one batch in one step, so that none keeps the others waiting."""
@@ -226,7 +226,7 @@ def complain(batch: Batch, error: Exception, pause: float) -> None:
     _log.warning("A batch cannot go on and is tried again", extra=extra, exc_info=error)
 
 
-def finished(store: Store, batch: Batch) -> bool:
+def finished(store: TaskStore, batch: Batch) -> bool:
     """Return whether its finishing task, if there is one, is done or was purged."""
     if batch.finish_task is None:
         return False

@@ -15,7 +15,7 @@ from accord.core.model.serialization import Reader, encode
 from accord.core.model.spec import Environment, Environments
 from accord.judicator.context import Shared
 from accord.judicator.state.versioned import update_value
-from accord.ports.store import Store
+from accord.ports.store import KeyValueStore
 
 ENVIRONMENTS = "env/"
 """Where the store keeps them: below it by user, then by name."""
@@ -59,7 +59,7 @@ class EnvironmentService:
         update_value(self._store, key, lambda _: (value, None), subject="environment")
 
 
-def environment_blobs(store: Store) -> Iterator[Digest]:
+def environment_blobs(store: KeyValueStore) -> Iterator[Digest]:
     """Yield the blobs that environments name, which must not be swept."""
     after = ""
     while found := store.kept_below(ENVIRONMENTS, after, _PAGE):

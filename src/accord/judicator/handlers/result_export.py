@@ -29,7 +29,7 @@ from accord.core.model.ids import TaskId, place
 from accord.core.model.result import Content, Result
 from accord.core.model.task import Task
 from accord.ports.blobs import Blobs
-from accord.ports.store import Store
+from accord.ports.store import BatchStore
 
 STDOUT = 64 * 1024
 """Bytes of a task's stdout in its line."""
@@ -132,7 +132,7 @@ class _Drain(io.RawIOBase):
 class Archive:
     """The archive of one batch; ``chunks`` is iterated once, ``omitted`` is right after that."""
 
-    def __init__(self, store: Store, blobs: Blobs, batch: Batch, room: int) -> None:
+    def __init__(self, store: BatchStore, blobs: Blobs, batch: Batch, room: int) -> None:
         self._store = store
         self._blobs = blobs
         self._batch = batch

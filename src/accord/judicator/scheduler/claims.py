@@ -46,7 +46,7 @@ from accord.judicator.state.long_poll import ANY
 from accord.judicator.state.reputation import Reputation
 from accord.judicator.state.task_updater import task_bytes
 from accord.ports.reports import Assignment
-from accord.ports.store import Store
+from accord.ports.store import QueueStore
 
 MOST = 256
 """Replicas that one poll is given at most, and an executor without a valid result may hold."""
@@ -368,7 +368,7 @@ class Quotas:
     """Those of one claim. Most claims are of one class, so each is worked out once."""
 
     def __init__(
-        self, store: Store, reputation: Reputation, executor: Executor, vacant: int, now: float
+        self, store: QueueStore, reputation: Reputation, executor: Executor, vacant: int, now: float
     ) -> None:
         self._store = store
         self._reputation = reputation

@@ -36,7 +36,7 @@ from accord.core.scheduling.matching import (
     turns,
 )
 from accord.judicator.state.executor_sessions import Key
-from accord.ports.store import Store
+from accord.ports.store import QueueStore
 
 SELDOM = 20
 """One task in so many is sent out of turn, if any."""
@@ -130,7 +130,7 @@ class Evaluator:
 
     def __init__(
         self,
-        store: Store,
+        store: QueueStore,
         policy: Policy,
         weakest: str,
         sendable: Callable[[Mapping[str, TaskId]], Mapping[str, TaskId]] = lambda queues: queues,

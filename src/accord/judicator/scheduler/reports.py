@@ -58,7 +58,7 @@ from accord.ports.reports import (
     Report,
     ServedPoll,
 )
-from accord.ports.store import Chunk, Running, Store
+from accord.ports.store import Chunk, OutputStore, Running
 
 LONGEST_WAIT = 60.0
 """Seconds for which a poll is held at most, whatever it asks for."""
@@ -426,7 +426,7 @@ class DropOutput:
     name = "drop_output"
     every = 5.0
 
-    def __init__(self, store: Store) -> None:
+    def __init__(self, store: OutputStore) -> None:
         self._store = store
         self._lock = threading.Lock()
         self._noted: deque[tuple[float, TaskId, int]] = deque()

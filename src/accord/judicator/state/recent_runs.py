@@ -18,7 +18,7 @@ from accord.core.model.task import Task
 from accord.core.scheduling.activity import WINDOW, Activity, Ended, Run, summed
 from accord.core.scheduling.executor import Executor
 from accord.judicator.state.executor_sessions import Key
-from accord.ports.store import Store
+from accord.ports.store import TaskStore
 
 replace = msgspec.structs.replace
 _END = attrgetter("end")
@@ -109,7 +109,7 @@ class RecentRuns:
                 self._open.pop(key, None)
                 self._add(run)
 
-    def check(self, store: Store, now: float) -> None:
+    def check(self, store: TaskStore, now: float) -> None:
         """Forget runs whose ends another judicator saw. The store is asked only every few seconds."""
         with self._lock:
             if now - self._checked < _CHECKED:

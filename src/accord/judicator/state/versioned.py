@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator
 from typing import TypeVar
 
 from accord.core.model.errors import Unavailable
-from accord.ports.store import Store
+from accord.ports.store import KeyValueStore
 
 MAX_ATTEMPTS = 50
 """Each conflict means that another writer succeeded, so this many concurrent writers all get through."""
@@ -18,7 +18,7 @@ T = TypeVar("T")
 
 
 def update_value(
-    store: Store,
+    store: KeyValueStore,
     key: str,
     change: Callable[[bytes | None], tuple[bytes | None, T]],
     *,
