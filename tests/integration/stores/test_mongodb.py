@@ -24,9 +24,7 @@ from accord.ports.store import Chunk, Notice, Running
 from accord.stores.mongodb import schema, tasks
 from accord.stores.mongodb.database import Database
 from accord.stores.mongodb.output import DROPPED
-from accord.stores.mongodb.server_time import OFTEN, GivenClock, ServerTime
 from accord.stores.mongodb.store import MongoStore
-from tests.support.clock import FakeClock
 from tests.support.feeds import told
 from tests.support.samples import (
     START,
@@ -185,16 +183,16 @@ def failing(replica_set: ReplicaSet, times: int, **how: object) -> Iterator[None
 
 
 LOST = {"writeConcernError": {"code": 91, "errmsg": "the answer was lost"}}
-"""The command is done, and answered by an error."""
+"""The command is done, and answered by an error. The driver repeats it once, so it takes two to reach us."""
 
 
 def test_where_the_answers_to_commits_are_lost_each_is_done_once(stores, replica_set):
     one, *_ = stores
-    with failing(replica_set, 3, failCommands=["commitTransaction"], **LOST):
+    with failing(replica_set, 2, failCommands=["commitTransaction"], **LOST):
         assert one.add([task(1, key="k")]) == [task(1, key="k")]
-    with failing(replica_set, 3, failCommands=["commitTransaction"], **LOST):
+    with failing(replica_set, 2, failCommands=["commitTransaction"], **LOST):
         assert one.apply([task(1, key="k", replicas=(running(),))]) == [True]
-    with failing(replica_set, 3, failCommands=["commitTransaction"], **LOST):
+    with failing(replica_set, 2, failCommands=["commitTransaction"], **LOST):
         one.add_credit(Credit(users={"alice": 1.5}))
     assert one.get([task_id(1)])[task_id(1)].version == 2
     assert one.counts() == {Status.RUNNING: 1}
@@ -285,18 +283,6 @@ def test_the_time_is_the_servers_whatever_a_judicators_clock_says(stores, replic
     wrong = MongoStore(replica_set.client, Wrong(error), database=NAME)
     assert abs(wrong.now() - stores[0].now()) < 5
     wrong.close()
-
-
-def test_time_follows_another_server_and_never_runs_backwards():
-    clock, server = FakeClock(), FakeClock(START + 50)
-    time = ServerTime(clock, GivenClock(server.now))
-    assert time.now() == START + 50
-    for passed, ahead, expected in ((OFTEN, 7.0, 67.0), (OFTEN, -90.0, 77.0), (5.0, 0.0, 82.0)):
-        clock.advance(passed)
-        server.advance(passed)
-        server.set_now(server.now() + ahead)
-        time.compare()
-        assert time.now() == START + expected
 
 
 # -- versions ----------------------------------------------------------------------------

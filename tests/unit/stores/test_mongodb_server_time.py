@@ -2,8 +2,15 @@
 
 from __future__ import annotations
 
-from accord.stores.mongodb.server_time import OFTEN, AgreedTime, ClockReading, ServerTime
+from accord.stores.mongodb.server_time import (
+    OFTEN,
+    AgreedTime,
+    ClockReading,
+    GivenClock,
+    ServerTime,
+)
 from tests.support.clock import FakeClock
+from tests.support.samples import START
 
 HOUR = 3600.0
 
@@ -101,3 +108,15 @@ def test_after_the_machine_slept_the_time_is_the_servers():
         one.set_now(one.now() + 8 * HOUR)  # the monotonic clock stood still
     time.compare()
     assert near(time, servers_clock)
+
+
+def test_time_follows_another_server_and_never_runs_backwards():
+    clock, server = FakeClock(), FakeClock(START + 50)
+    time = ServerTime(clock, GivenClock(server.now))
+    assert time.now() == START + 50
+    for passed, ahead, expected in ((OFTEN, 7.0, 67.0), (OFTEN, -90.0, 77.0), (5.0, 0.0, 82.0)):
+        clock.advance(passed)
+        server.advance(passed)
+        server.set_now(server.now() + ahead)
+        time.compare()
+        assert time.now() == START + expected
