@@ -12,15 +12,12 @@ if TYPE_CHECKING:
     from tests.support.servers import ReplicaSet
 
 _SHARED_SERVERS = {"etcd", "replica_set"}
-_SANDBOX_FOLDERS = {"sandbox", "executor"}
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:
     """One worker gets all tests of the shared servers, so that only one set of them is started."""
     if _SHARED_SERVERS & set(getattr(item, "fixturenames", ())):
         item.add_marker(pytest.mark.xdist_group("servers"))
-    elif item.path.parent.name in _SANDBOX_FOLDERS:  # their sandboxes have the same host uids
-        item.add_marker(pytest.mark.xdist_group("sandboxes"))
 
 
 @pytest.fixture(scope="package")

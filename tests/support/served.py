@@ -118,7 +118,8 @@ def exactly(sock: socket.socket, size: int) -> bytes:
     data = b""
     while len(data) < size:
         piece = sock.recv(size - len(data))
-        assert piece, "the connection was closed"
+        if not piece:
+            raise ConnectionResetError("the connection was closed")
         data += piece
     return data
 

@@ -12,6 +12,7 @@ import pytest
 
 from accord.client import Client
 from tests.support.platforms import RunningPlatform, clean_env
+from tests.support.served import PONG, remote, serving
 from tests.support.strangers import needs_root, open_folder, stranger
 
 
@@ -72,3 +73,14 @@ def test_a_port_for_the_judicator_is_refused_with_what_to_do(tmp_path: Path) -> 
     done = subprocess.run(asked, capture_output=True, text=True, env=clean_env(), timeout=60)
     assert done.returncode == 1
     assert "Add --join" in done.stderr
+
+
+@needs_root
+def test_only_its_owner_reaches_it_also_in_a_folder_of_all():
+    with open_folder() as folder, serving(address=str(folder / "socket")) as server:
+        path = Path(server.address)
+        assert stranger("connect", path) == "PermissionError"
+        with remote(server.address) as owner:
+            assert owner.ping() == PONG
+        path.chmod(0o666)
+        assert stranger("connect", path) == ""  # so it was the mode that kept it out

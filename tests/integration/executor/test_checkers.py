@@ -29,6 +29,7 @@ from accord.core.model.spec import (
 from accord.core.model.task import Task
 from accord.sandbox.linux import LinuxSandbox
 from tests.support.builders import a_compile_step, a_spec, a_step
+from tests.support.uids import FIRST_UID
 from tests.support.virtual_platform import Platform
 
 
@@ -36,7 +37,9 @@ from tests.support.virtual_platform import Platform
 def platform(tmp_path_factory) -> Iterator[Platform]:
     made = Platform(tmp_path_factory.mktemp("judged"))
     presets = {name: PRESETS[name] for name in ("c", "python")}
-    made.executor(LinuxSandbox(SandboxSettings(), SystemClock()), slots=2, presets=presets)
+    made.executor(
+        LinuxSandbox(SandboxSettings(), SystemClock(), FIRST_UID), slots=2, presets=presets
+    )
     yield made
     made.close()
 

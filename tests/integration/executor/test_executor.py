@@ -23,6 +23,7 @@ from accord.core.model.task import Task
 from accord.sandbox.linux import LinuxSandbox
 from tests.support.archives import zipped
 from tests.support.builders import a_compile_step, a_spec, a_step, fill
+from tests.support.uids import FIRST_UID
 from tests.support.virtual_platform import PATIENCE, Platform
 
 OTHER_PYTHON = """#!/bin/sh
@@ -36,7 +37,7 @@ def platform(tmp_path_factory) -> Iterator[Platform]:
     root = tmp_path_factory.mktemp("platform")
     made = Platform(root)
     presets = {name: PRESETS[name] for name in ("c", "python", "bash")}
-    sandbox = LinuxSandbox(SandboxSettings(), SystemClock())
+    sandbox = LinuxSandbox(SandboxSettings(), SystemClock(), FIRST_UID)
     other = root / "python9" / "bin" / "python3"
     other.parent.mkdir(parents=True)
     other.write_text(OTHER_PYTHON)

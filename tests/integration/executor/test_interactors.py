@@ -17,6 +17,7 @@ from accord.core.model.spec import Case, Interactor, LinesAnswer, ProgramAnswer,
 from accord.core.model.task import Task
 from accord.sandbox.linux import LinuxSandbox
 from tests.support.builders import a_spec, a_step
+from tests.support.uids import FIRST_UID
 from tests.support.virtual_platform import Platform
 
 GUESSING = """
@@ -41,7 +42,7 @@ done
 @pytest.fixture(scope="module")
 def platform(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Platform]:
     made = Platform(tmp_path_factory.mktemp("talks"))
-    made.executor(LinuxSandbox(SandboxSettings(), SystemClock()), slots=2)
+    made.executor(LinuxSandbox(SandboxSettings(), SystemClock(), FIRST_UID), slots=2)
     yield made
     made.close()
 

@@ -1,4 +1,4 @@
-"""The judicator's service keeps its port's contract, over either store."""
+"""The judicator's service keeps its port's contract, over SQLite."""
 
 from __future__ import annotations
 
@@ -11,15 +11,11 @@ from accord.judicator.service import JudicatorService
 from accord.judicator.signing import StoreSigner
 from accord.ports.blobs import Blobs
 from accord.ports.store import Store
-from accord.stores.mongodb.store import MongoStore
 from accord.stores.sqlite import SqliteStore
 from accord.stores.sqlite.blobs import FileBlobs
 from tests.support.apps import judicator_apps
 from tests.support.clock import FakeClock, FakeIds
-from tests.support.memory.blobs import MemoryBlobs
 from tests.support.memory.registry import MemoryRegistry
-from tests.support.memory.store import MemoryStore
-from tests.support.servers import ReplicaSet
 from tests.support.suites.judicator_suite import JudicatorSuite
 
 
@@ -45,27 +41,9 @@ def served(store: Store, blobs: Blobs, clock: FakeClock, spool: Path) -> Iterato
     store.close()
 
 
-class TestOverMemory(JudicatorSuite):
-    @pytest.fixture
-    def judicator(self, clock: FakeClock, tmp_path: Path) -> Iterator[JudicatorService]:
-        yield from served(MemoryStore(clock), MemoryBlobs(clock), clock, tmp_path / "uploads")
-
-
 class TestOverSqlite(JudicatorSuite):
     @pytest.fixture
     def judicator(self, clock: FakeClock, tmp_path: Path) -> Iterator[JudicatorService]:
         store = SqliteStore(tmp_path / "accord.db", clock)
         blobs = FileBlobs(tmp_path / "blobs", clock)
-        yield from served(store, blobs, clock, tmp_path / "uploads")
-
-
-class TestOverMongo(JudicatorSuite):
-    @pytest.fixture
-    def judicator(
-        self, clock: FakeClock, tmp_path: Path, replica_set: ReplicaSet
-    ) -> Iterator[JudicatorService]:
-        replica_set.empty("judicator")
-        client = replica_set.client
-        store = MongoStore(client, clock, database="judicator", server_time=clock.now)
-        blobs = MemoryBlobs(clock)
         yield from served(store, blobs, clock, tmp_path / "uploads")

@@ -67,7 +67,7 @@ class Peer:
                 threading.Thread(target=self._serve, args=(sock,), daemon=True).start()
 
     def _serve(self, sock: socket.socket) -> None:
-        with sock, contextlib.suppress(AssertionError, OSError):
+        with sock, contextlib.suppress(OSError):
             while True:
                 header = ThriftReader(receive(sock)).header
                 self.requests.append(header.name)

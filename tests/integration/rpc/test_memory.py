@@ -83,7 +83,7 @@ def storm(process: Process, data: bytes, count: int) -> None:
     def one() -> None:
         with raw(process.address) as sock:
             send(sock, data)
-            with contextlib.suppress(AssertionError, ConnectionError):
+            with contextlib.suppress(ConnectionError):
                 receive(sock)
 
     threads = [threading.Thread(target=one) for _ in range(count)]

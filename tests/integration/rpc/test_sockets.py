@@ -10,18 +10,6 @@ import pytest
 
 from accord.core.model.errors import Unavailable
 from tests.support.served import PONG, Scripted, a_report, remote, serving
-from tests.support.strangers import needs_root, open_folder, stranger
-
-
-@needs_root
-def test_only_its_owner_reaches_it_also_in_a_folder_of_all():
-    with open_folder() as folder, serving(address=str(folder / "socket")) as server:
-        path = Path(server.address)
-        assert stranger("connect", path) == "PermissionError"
-        with remote(server.address) as owner:
-            assert owner.ping() == PONG
-        path.chmod(0o666)
-        assert stranger("connect", path) == ""  # so it was the mode that kept it out
 
 
 def test_it_may_lie_as_deep_as_a_file(tmp_path: Path) -> None:

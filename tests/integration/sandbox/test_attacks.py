@@ -1,4 +1,5 @@
-"""What strangers' programs try, and what becomes of it, at every level of isolation that this machine offers.
+"""What strangers' programs try, and what becomes of it, in both backends. tests/system/sandbox repeats it
+at every level of isolation.
 
 To add an attack, write a function in ``accord.sandbox.guest.attacks``. The self-test at each executor's
 start tries it, with its control outside, and the first test here does in every kind of box. What needs more
@@ -27,22 +28,19 @@ from accord.sandbox import selftest
 from accord.sandbox.guest.attacks import ATTACKS, ROOTS
 from accord.sandbox.launch import code_bundle, mounts, seccomp
 from accord.sandbox.linux import LinuxSandbox
-from tests.support import ordinary
 from tests.support.paths import ROOT
 from tests.support.suites.sandbox_suite import (
     LIMITS,
     PATH,
-    Reused,
     bash,
     contents,
     execute,
     opened,
     python,
 )
+from tests.support.uids import FIRST_UID
 
 pytestmark = pytest.mark.timeout(300)
-
-FIRST_UID = 220_000
 
 
 LEVELS = {
@@ -66,20 +64,25 @@ def make(**settings):
     return LinuxSandbox(SandboxSettings(**settings), SystemClock(), FIRST_UID)
 
 
-@pytest.fixture(scope="module", params=LEVELS)
-def sandbox(request):
+def open_level(level):
+    """Yield a sandbox of one of ``LEVELS``, or skip where this machine has none."""
     made = None
     try:
-        made = make(**LEVELS[request.param])
+        made = make(**LEVELS[level])
         made.isolation()
     except SandboxError as error:
         if made is not None:
             made.close()
-        if request.param in ("bwrap", "bwrap, polling") or "not safe" in error.message:
+        if level in ("bwrap", "bwrap, polling") or "not safe" in error.message:
             raise
         pytest.skip(error.message)
     yield made
     made.close()
+
+
+@pytest.fixture(scope="module", params=["bwrap", "landlock"])
+def sandbox(request):
+    yield from open_level(request.param)
 
 
 @pytest.fixture(autouse=True)
@@ -91,12 +94,8 @@ def _only_what_is_so(request):
             pytest.skip(why)
 
 
-@pytest.fixture(params=["fresh", "reused"])
-def box(sandbox, request):
-    if request.param == "reused":
-        sandbox = Reused(sandbox)
-        with opened(sandbox) as before:
-            bash(before, "echo x > x")
+@pytest.fixture
+def box(sandbox):
     with opened(sandbox) as box:
         yield box
 
@@ -330,32 +329,6 @@ except OSError: pass
     assert kept.read_bytes() == b"precious"
 
 
-STDIN_AS_A_USER = """
-import json, os, tempfile, threading
-from accord.sandbox.linux import LinuxSandbox
-from accord.clock import SystemClock
-from accord.config import SandboxSettings
-from accord.core.model.limits import Limits
-from accord.ports.sandbox import Command
-made = LinuxSandbox(SandboxSettings(), SystemClock())
-box = made.open(0, 1 << 20)
-with tempfile.TemporaryFile() as file:
-    file.write(b"precious"); file.flush(); file.seek(0)
-    argv = ("bash", "-c", "echo spoilt 1<> /proc/self/fd/0; echo spoilt >> /dev/stdin")
-    command = Command(argv=argv, env={"PATH": "/usr/bin:/bin"}, limits=Limits(), stdin=file.fileno())
-    box.run(command, lambda _: None, lambda _: None, threading.Event())
-    file.seek(0)
-    print(json.dumps(file.read().decode()))
-box.close()
-made.close()
-"""
-
-
-def test_a_file_of_the_same_user_given_as_stdin_cannot_be_changed():
-    with ordinary.installed() as folder:
-        assert ordinary.run(folder, STDIN_AS_A_USER) == "precious"
-
-
 def test_programs_with_the_setuid_bit_give_nothing(box):
     script = "find / -xdev -perm -4000 2>/dev/null | head -1; mount -t tmpfs x /mnt; su -c id"
     assert b"uid=0" not in bash(box, script).out
@@ -549,28 +522,3 @@ def test_a_victim_of_the_self_test_ends_with_its_executor():
     assert victim.poll() is None
     victim.stderr.close()  # as the kernel does for an executor that was killed
     assert victim.wait(30) == 0
-
-
-# -- as an ordinary account ------------------------------------------------------------------
-
-
-@pytest.fixture(scope="module")
-def as_a_user():
-    """The outcome of the tests above, run by an account without any rights. Boxes that come back differ
-    in nothing there, and each account has its own tests for what only root can prepare.
-    """
-    with ordinary.installed() as folder:
-        file = folder / Path(__file__).relative_to(ROOT)
-        yield ordinary.tests(
-            folder, str(file), "-k", "(bwrap or landlock) and not reused and not user"
-        )
-
-
-@pytest.mark.skipif(os.geteuid() != 0, reason="the tests above have shown it")
-@pytest.mark.parametrize("kind", ["bwrap", "landlock"])
-def test_all_of_it_holds_for_an_ordinary_account_too(kind, as_a_user):
-    mine = {name: found for name, found in as_a_user.items() if f"[{kind}" in name}
-    failed = {name: why for name, (outcome, why) in mine.items() if outcome == "failed"}
-    assert not failed, "\n\n".join(failed.values())
-    held = [name for name, (outcome, _) in mine.items() if outcome == "passed"]
-    assert len(held) >= 20, mine

@@ -22,10 +22,10 @@ from accord.sandbox.selftest import SelfTest
 from tests.integration.sandbox.test_sandbox import SETTINGS
 from tests.support.absent import absent
 from tests.support.suites.sandbox_suite import DISK, LIMITS, _readable, opened
+from tests.support.uids import FIRST_UID
 
 pytestmark = pytest.mark.timeout(300)
 
-FIRST_UID = 240_000
 PROGRAMS = dict(
     part.split("\n", 1)
     for part in Path(__file__).with_name("python_programs.txt").read_text().split("=== ")[1:]

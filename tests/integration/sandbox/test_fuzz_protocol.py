@@ -34,8 +34,8 @@ from tests.integration.sandbox.test_sandbox_parts import Liar
 from tests.support.absent import absent
 from tests.support.archives import zipped
 from tests.support.suites.sandbox_suite import DISK, PATH, bash, execute, opened, python
+from tests.support.uids import FIRST_UID
 
-FIRST_UID = 250_000
 PATIENCE = 60.0
 """Seconds after which something hangs, however busy the machine is."""
 WORDS = (

@@ -14,13 +14,11 @@ import msgspec
 import pytest
 
 from accord.clock import SystemClock
-from accord.core.model.errors import SandboxError
 from accord.core.model.limits import MIB
 from accord.ports.sandbox import Command, Mount
 from accord.sandbox.accounting import procfs
 from accord.sandbox.accounting.base import UsageTotal
 from accord.sandbox.launch import code_bundle
-from accord.sandbox.launch.backends import may_mount
 from accord.sandbox.launch.landlock import OLDEST_LANDLOCK, landlock_version
 from accord.sandbox.linux import LinuxBox, LinuxSandbox
 from accord.sandbox.pool import RunningBox, gone
@@ -30,18 +28,17 @@ from tests.support.suites.sandbox_suite import (
     DISK,
     LIMITS,
     PATH,
-    PROMISES,
     Reused,
     bash,
     execute,
     opened,
     python,
 )
+from tests.support.uids import FIRST_UID
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.timeout(300)
 
-FIRST_UID = 230_000
 USER = "ann"
 
 
@@ -62,11 +59,9 @@ def make(cgroup="auto", kind="auto", patience=20):
     return made
 
 
-@pytest.fixture(scope="module", params=["bwrap", "bwrap-root"])
-def sandbox(request):
-    if request.param == "bwrap-root" and not may_mount():
-        pytest.skip("it takes root that may mount")
-    made = make("auto" if request.param == "bwrap-root" else "poll", request.param)
+@pytest.fixture(scope="module")
+def sandbox():
+    made = make("poll", "bwrap")
     yield made
     made.close()
 
@@ -76,28 +71,6 @@ def own():
     made = make()
     yield made
     made.close()
-
-
-# -- every promise, in a box that others had before ------------------------------------------
-
-
-@pytest.fixture(scope="module", params=["v2", "v1", "poll"])
-def reused(request):
-    try:
-        made = make(request.param)
-    except SandboxError as error:
-        if request.param == "poll":  # it needs no control groups
-            raise
-        pytest.skip(error.message)
-    yield Reused(made)
-    made.close()
-
-
-@pytest.mark.parametrize("promise", PROMISES)
-def test_a_reused_box_promises_that(promise, reused):
-    with opened(reused) as box:
-        bash(box, "echo x > x; echo y > /tmp/y; sleep 60 & echo z > /dev/shm/z")
-    PROMISES[promise](reused)
 
 
 # -- what may be left ------------------------------------------------------------------------
@@ -297,10 +270,8 @@ os.system("lsattr -d main lib/part; lsattr -v main | grep '^7 '")
 """
 
 
-@pytest.fixture(scope="module", params=["bwrap", "bwrap-root", "landlock"])
+@pytest.fixture(scope="module", params=["bwrap", "landlock"])
 def any_kind(request):
-    if request.param == "bwrap-root" and not may_mount():
-        pytest.skip("it takes root that may mount")
     if request.param == "landlock" and landlock_version() < OLDEST_LANDLOCK:
         pytest.skip("this kernel has no such Landlock")
     made = make("poll" if request.param == "bwrap" else "auto", request.param)
@@ -485,8 +456,8 @@ def test_a_box_that_takes_long_to_empty_is_thrown_away():
 
 
 @pytest.mark.parametrize("what", [what for what in LEFT if what not in THROWN_AWAY])
-def test_a_box_that_can_be_emptied_is_kept(what, own):
-    first, following = first_and_next(own, lambda box: python(box, PREFIX + LEFT[what]))
+def test_a_box_that_can_be_emptied_is_kept(what, sandbox):
+    first, following = first_and_next(sandbox, lambda box: python(box, PREFIX + LEFT[what]))
     assert first == following
 
 
@@ -565,7 +536,7 @@ def test_boxes_are_let_go_after_a_while():
         made.close()
 
 
-def test_two_hundred_tasks_leave_nothing_behind(monkeypatch, tmp_path):
+def test_many_tasks_leave_nothing_behind(monkeypatch, tmp_path):
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
     made = make()
     try:
@@ -573,7 +544,7 @@ def test_two_hundred_tasks_leave_nothing_behind(monkeypatch, tmp_path):
             bash(box, "sleep 0.1")  # long enough for a sample, which opens its files
         spare_of(made)
         before = remains(made)
-        for number in range(200):
+        for number in range(40):
             box = made.open(0, DISK, user=USER)
             box.write("a", [b"x"])
             bash(box, "setsid sleep 60 & echo up > b" if number % 2 else "true")

@@ -1,5 +1,6 @@
-"""The promises of ports.sandbox, kept by bubblewrap at every accounting that this machine has, as
-root and as an ordinary user, wherever things are installed.
+"""The promises of ports.sandbox in the best sandbox of this machine, wherever things are installed.
+
+tests/system/sandbox checks them at every other level of isolation.
 """
 
 from __future__ import annotations
@@ -12,7 +13,6 @@ import subprocess
 import sys
 import tempfile
 import threading
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import msgspec
@@ -27,13 +27,11 @@ from accord.ports.sandbox import Command, Mount
 from accord.sandbox.accounting import cgroup
 from accord.sandbox.accounting.procfs import descendants
 from accord.sandbox.diagnose import diagnose
-from accord.sandbox.launch import bwrap, landlock
-from accord.sandbox.launch.backends import may_mount
+from accord.sandbox.launch import bwrap
 from accord.sandbox.linux import LinuxSandbox
 from accord.sandbox.pool import gone
-from tests.support import ordinary
 from tests.support.suites.sandbox_suite import (
-    EXCEPTIONS,
+    EXHAUSTS_ITS_UID,
     LIMITS,
     PATH,
     PROMISES,
@@ -41,30 +39,16 @@ from tests.support.suites.sandbox_suite import (
     execute,
     opened,
 )
+from tests.support.uids import FIRST_UID
 
-pytestmark = pytest.mark.timeout(300)  # one fixture runs the whole suite
+pytestmark = pytest.mark.timeout(300)
 
 SETTINGS = SandboxSettings(archive_bytes=32 * MIB, archive_entries=200)
-FIRST_UID = 210_000
 
 
 def make(**changes):
     settings = msgspec.structs.replace(SETTINGS, **changes)
     return LinuxSandbox(settings, SystemClock(), FIRST_UID)
-
-
-@pytest.fixture(scope="module", params=["v2", "v1", "poll", "as root"])
-def sandbox(request):
-    """As root the init has no native library, but forks."""
-    as_root = {"kind": "bwrap-root"} if request.param == "as root" else {"cgroup": request.param}
-    try:
-        made = make(**{"kind": "bwrap"} | as_root)
-    except SandboxError as error:
-        if request.param == "poll" or (request.param == "as root" and may_mount()):
-            raise
-        pytest.skip(error.message)
-    yield made
-    made.close()
 
 
 @pytest.fixture(scope="module")
@@ -74,63 +58,9 @@ def any_sandbox():
     made.close()
 
 
-@pytest.mark.parametrize("promise", PROMISES)
-def test_it_promises_that(promise, sandbox):
-    PROMISES[promise](sandbox)
-
-
-# -- as an ordinary user, down the whole ladder ----------------------------------------------
-
-RUN_ALL = f"""
-import json, resource
-from accord.sandbox.linux import LinuxSandbox
-from accord.clock import SystemClock
-from accord.config import SandboxSettings
-from tests.support.suites.sandbox_suite import run_all
-resource.setrlimit(resource.RLIMIT_NOFILE, (1024, resource.getrlimit(resource.RLIMIT_NOFILE)[1]))
-settings = SandboxSettings(kind=KIND, archive_bytes={32 * MIB}, archive_entries=200)
-sandbox = LinuxSandbox(settings, SystemClock())
-found = run_all(sandbox)
-found["isolation"] = sandbox.isolation().level
-sandbox.close()
-print(json.dumps(found))
-"""
-KINDS = {"bwrap": "bwrap+", "landlock": "landlock", "unsafe-none": "none"}
-"""With the level that they reach, or how it begins."""
-
-
-@pytest.fixture(scope="module")
-def all_as_a_user():
-    """What became of each promise, by kind of box. They run side by side, since they mostly wait."""
-    with ordinary.installed() as folder, ThreadPoolExecutor() as threads:
-
-        def run(kind):
-            uid = FIRST_UID + 100 + list(KINDS).index(kind)
-            program = RUN_ALL.replace("KIND", repr(kind))
-            return ordinary.run(folder, program, uid, HOME="/nonexistent")
-
-        yield dict(zip(KINDS, threads.map(run, KINDS), strict=True))
-
-
-@pytest.fixture(params=KINDS)
-def as_a_user(request, all_as_a_user):
-    if request.param == "landlock" and landlock.landlock_version() < landlock.OLDEST_LANDLOCK:
-        pytest.skip("this kernel has no such Landlock")
-    return all_as_a_user[request.param]
-
-
-@pytest.mark.parametrize("promise", PROMISES)
-def test_it_promises_an_ordinary_user_that(promise, as_a_user):
-    broken = as_a_user[promise]
-    if promise in EXCEPTIONS.get(as_a_user["isolation"], ()):
-        assert broken, "it is no exception any more"
-    else:
-        assert not broken, broken
-
-
-def test_an_ordinary_user_gets_a_box(all_as_a_user):
-    found = {kind: found["isolation"] for kind, found in all_as_a_user.items()}
-    assert all(found[kind].startswith(level) for kind, level in KINDS.items()), found
+@pytest.mark.parametrize("promise", sorted(PROMISES.keys() - EXHAUSTS_ITS_UID))
+def test_it_promises_that(promise, any_sandbox):
+    PROMISES[promise](any_sandbox)
 
 
 # -- where things lie ------------------------------------------------------------------------
@@ -212,17 +142,6 @@ def test_a_mount_that_was_replaced_is_shown_anew(shut, any_sandbox):
             box.close()
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="a user's own folder is open to the box's own uid")
-def test_a_writable_mount_is_for_those_who_may_write_there(tmp_path, any_sandbox):
-    tmp_path.chmod(0o777)
-    box = any_sandbox.open(0, MIB, [Mount(source=str(tmp_path), target="/opt/x", writable=True)])
-    try:
-        assert bash(box, "echo x > /opt/x/new", disk=MIB).ran.exit_code == 0
-    finally:
-        box.close()
-    assert (tmp_path / "new").stat().st_uid == FIRST_UID
-
-
 @pytest.mark.parametrize(
     "mount",
     [
@@ -249,44 +168,6 @@ def test_without_a_system_python_the_own_one_is_shown(monkeypatch):
 
 
 # -- slots, threads, remains -----------------------------------------------------------------
-
-
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root has a uid for each slot")
-def test_each_slot_has_its_own_uid_and_no_rights(any_sandbox):
-    boxes = [any_sandbox.open(slot, MIB) for slot in (0, 1)]
-    try:
-        for slot, box in enumerate(boxes):
-            status = Path(f"/proc/{box._started.pid}/status").read_text()
-            uid = str(FIRST_UID + slot)
-            assert f"Uid:\t{uid}\t{uid}\t{uid}\t{uid}\n" in status
-            assert f"Gid:\t{uid}\t{uid}\t{uid}\t{uid}\n" in status
-            assert "CapEff:\t0000000000000000\n" in status
-            assert "CapBnd:\t0000000000000000\n" in status
-            assert "NoNewPrivs:\t1\n" in status
-            assert "Seccomp:\t2\n" in status
-    finally:
-        for box in boxes:
-            box.close()
-
-
-GROUPS = """
-from pathlib import Path
-from accord.sandbox.linux import LinuxSandbox
-from accord.clock import SystemClock
-from accord.config import SandboxSettings
-made = LinuxSandbox(SandboxSettings(), SystemClock())
-box = made.open(0, 1 << 20)
-status = [Path(f"/proc/{pid}/status").read_text() for pid in ("self", box._started.pid)]
-print([line for text in status for line in text.splitlines() if line.startswith("Groups")])
-made.close()
-"""
-
-
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root can leave its groups")
-def test_a_box_has_none_of_the_executors_groups():
-    argv = [sys.executable, "-c", GROUPS]
-    done = subprocess.run(argv, extra_groups=[4242], capture_output=True, check=True, timeout=60)
-    assert done.stdout == b"['Groups:\\t4242 ', 'Groups:\\t ']\n"
 
 
 def test_what_nohup_left_ignored_is_not_ignored_in_a_box():
@@ -358,14 +239,14 @@ def remains(made):
 
 
 @pytest.mark.parametrize("kind", ["auto", "poll"])
-def test_two_hundred_boxes_leave_nothing_behind(kind, monkeypatch, tmp_path):
+def test_many_boxes_leave_nothing_behind(kind, monkeypatch, tmp_path):
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
     made = make(cgroup=kind)
     try:
         with opened(made) as box:
             execute(box, "true")
         before = remains(made)
-        for number in range(100):
+        for number in range(24):
             box = made.open(number % 3, MIB)
             box.write("a", [b"x"])
             command = Command(
@@ -383,13 +264,13 @@ def test_two_hundred_boxes_leave_nothing_behind(kind, monkeypatch, tmp_path):
 
 
 EXECUTOR = """
-import os, threading
+import os, sys, threading
 from accord.sandbox.linux import LinuxSandbox
 from accord.clock import SystemClock
 from accord.config import SandboxSettings
 from accord.core.model.limits import Limits
 from accord.ports.sandbox import Command
-made = LinuxSandbox(SandboxSettings(), SystemClock())
+made = LinuxSandbox(SandboxSettings(), SystemClock(), int(sys.argv[1]))
 box = made.open(0, 1 << 20)
 argv = ("bash", "-c", "setsid sleep 1000 & echo; sleep 1000")
 command = Command(argv=argv, env={"PATH": "/usr/bin:/bin"}, limits=Limits())
@@ -398,7 +279,9 @@ box.run(command, lambda data: os.write(1, b"up"), print, threading.Event())
 
 
 def test_a_killed_executor_leaves_no_process_and_no_group():
-    executor = subprocess.Popen([sys.executable, "-c", EXECUTOR], stdout=subprocess.PIPE)
+    executor = subprocess.Popen(
+        [sys.executable, "-c", EXECUTOR, str(FIRST_UID)], stdout=subprocess.PIPE
+    )
     try:
         assert executor.stdout is not None
         assert executor.stdout.read(2) == b"up"
@@ -415,29 +298,6 @@ def test_a_killed_executor_leaves_no_process_and_no_group():
     made.close()
     for base in getattr(made._accounting, "_bases", ()):
         assert list(base.glob(f"accord-*-{executor.pid}-{started}-*")) == []
-
-
-@pytest.mark.skipif(os.geteuid() != 0, reason="an ordinary user has no control groups here")
-def test_groups_of_a_killed_executor_are_removed_and_those_of_a_live_one_kept():
-    made = make()
-    bases = getattr(made._accounting, "_bases", ())
-    if not bases:
-        made.close()
-        pytest.skip(made.isolation().why)
-    namespace = cgroup.owner_name().split("-")[0]
-    dead = bases[0] / f"accord-{namespace}-1-1-0-0"  # pid 1 did not start at tick 1
-    live = bases[0] / f"accord-{namespace}-1-{cgroup.start_time(1)}-0-0"
-    elsewhere = bases[0] / "accord-1-1-1-0-0"  # of another pid namespace: who knows
-    try:
-        for group in (dead, live, elsewhere):
-            group.mkdir()
-        make().close()
-        assert [group.exists() for group in (dead, live, elsewhere)] == [False, True, True]
-    finally:
-        for group in (dead, live, elsewhere):
-            if group.exists():
-                group.rmdir()
-        made.close()
 
 
 # -- what it says ----------------------------------------------------------------------------

@@ -35,6 +35,8 @@ EXCEPTIONS = {
     "none": {"a full disk is named": "as by landlock"},
 }
 """What is not promised at an isolation level, and why."""
+EXHAUSTS_ITS_UID = {"whoever uses up what a user may have keeps nobody from a box"}
+"""Promises that would disturb other tests of the same uid, as all tests of an ordinary user are."""
 
 PATH = "/usr/local/bin:/usr/bin:/bin"
 DISK = 16 * MIB

@@ -18,6 +18,7 @@ from accord.executor.toolchains import Toolchain, environment
 from accord.ports.sandbox import Command, Kept
 from accord.sandbox.linux import LinuxSandbox
 from tests.support.absent import absent
+from tests.support.uids import FIRST_UID
 
 pytestmark = pytest.mark.timeout(600)
 
@@ -41,7 +42,7 @@ def test_a_compiler_makes_the_same_with_what_was_compiled_ahead(language, tmp_pa
     waiting = msgspec.structs.replace(preset.library, waits=True)
     preset = msgspec.structs.replace(preset, library=waiting)
     tmp_path.chmod(0o755)
-    sandbox = LinuxSandbox(SandboxSettings(), SystemClock())
+    sandbox = LinuxSandbox(SandboxSettings(), SystemClock(), FIRST_UID)
     try:
         libraries = Libraries(tmp_path / "libraries", sandbox, SystemClock())
         place = libraries.of(preset, preset.compile, Toolchain(), "1", threading.Event())

@@ -1,0 +1,98 @@
+"""What only an executor that runs as root can do, and what only root can prepare."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from accord.core.model.limits import MIB
+from accord.ports.sandbox import Mount
+from accord.sandbox.accounting import cgroup
+from tests.integration.sandbox.test_sandbox import make
+from tests.support.suites.sandbox_suite import (
+    bash,
+)
+from tests.support.uids import FIRST_UID
+
+
+@pytest.fixture(scope="module")
+def any_sandbox():
+    made = make()
+    yield made
+    made.close()
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="a user's own folder is open to the box's own uid")
+def test_a_writable_mount_is_for_those_who_may_write_there(tmp_path, any_sandbox):
+    tmp_path.chmod(0o777)
+    box = any_sandbox.open(0, MIB, [Mount(source=str(tmp_path), target="/opt/x", writable=True)])
+    try:
+        assert bash(box, "echo x > /opt/x/new", disk=MIB).ran.exit_code == 0
+    finally:
+        box.close()
+    assert (tmp_path / "new").stat().st_uid == FIRST_UID
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root has a uid for each slot")
+def test_each_slot_has_its_own_uid_and_no_rights(any_sandbox):
+    boxes = [any_sandbox.open(slot, MIB) for slot in (0, 1)]
+    try:
+        for slot, box in enumerate(boxes):
+            status = Path(f"/proc/{box._started.pid}/status").read_text()
+            uid = str(FIRST_UID + slot)
+            assert f"Uid:\t{uid}\t{uid}\t{uid}\t{uid}\n" in status
+            assert f"Gid:\t{uid}\t{uid}\t{uid}\t{uid}\n" in status
+            assert "CapEff:\t0000000000000000\n" in status
+            assert "CapBnd:\t0000000000000000\n" in status
+            assert "NoNewPrivs:\t1\n" in status
+            assert "Seccomp:\t2\n" in status
+    finally:
+        for box in boxes:
+            box.close()
+
+
+GROUPS = """
+from pathlib import Path
+from accord.sandbox.linux import LinuxSandbox
+from accord.clock import SystemClock
+from accord.config import SandboxSettings
+made = LinuxSandbox(SandboxSettings(), SystemClock())
+box = made.open(0, 1 << 20)
+status = [Path(f"/proc/{pid}/status").read_text() for pid in ("self", box._started.pid)]
+print([line for text in status for line in text.splitlines() if line.startswith("Groups")])
+made.close()
+"""
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can leave its groups")
+def test_a_box_has_none_of_the_executors_groups():
+    argv = [sys.executable, "-c", GROUPS]
+    done = subprocess.run(argv, extra_groups=[4242], capture_output=True, check=True, timeout=60)
+    assert done.stdout == b"['Groups:\\t4242 ', 'Groups:\\t ']\n"
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="an ordinary user has no control groups here")
+def test_groups_of_a_killed_executor_are_removed_and_those_of_a_live_one_kept():
+    made = make()
+    bases = getattr(made._accounting, "_bases", ())
+    if not bases:
+        made.close()
+        pytest.skip(made.isolation().why)
+    namespace = cgroup.owner_name().split("-")[0]
+    dead = bases[0] / f"accord-{namespace}-1-1-0-0"  # pid 1 did not start at tick 1
+    live = bases[0] / f"accord-{namespace}-1-{cgroup.start_time(1)}-0-0"
+    elsewhere = bases[0] / "accord-1-1-1-0-0"  # of another pid namespace: who knows
+    try:
+        for group in (dead, live, elsewhere):
+            group.mkdir()
+        make().close()
+        assert [group.exists() for group in (dead, live, elsewhere)] == [False, True, True]
+    finally:
+        for group in (dead, live, elsewhere):
+            if group.exists():
+                group.rmdir()
+        made.close()
