@@ -16,21 +16,11 @@ from accord.core.model.errors import SandboxError
 from accord.core.model.limits import MIB, Limits
 from accord.executor.toolchains import environment
 from accord.ports.sandbox import Command, Sandbox
+from accord.sandbox.launch.code_bundle import read_source
 
 PATIENCE = 3.0
 """Seconds for a connection: a firewall may just drop what it does not let through."""
 _LIMITS = Limits(wall=120.0, memory=512 * MIB)
-_PROGRAM = """
-import socket, sys
-for address in sys.argv[2:]:
-    host, _, port = address.rpartition(":")
-    try:
-        socket.create_connection((host.strip("[]"), int(port)), float(sys.argv[1])).close()
-    except OSError:
-        continue
-    print(address)
-print("tried")
-"""
 
 
 def check_guarded(sandbox: Sandbox, judicators: Sequence[str], uids: range) -> None:
@@ -73,7 +63,8 @@ def _check_there(address: str) -> None:
 def _reached(sandbox: Sandbox, addresses: Sequence[str]) -> list[str]:
     """Return which of these addresses a box with network reaches."""
     said = bytearray()
-    argv = ("python3", "-c", _PROGRAM, str(PATIENCE), *addresses)
+    probe = read_source("accord.sandbox.guest.network_probe")
+    argv = ("python3", "-c", probe, str(PATIENCE), *addresses)
     command = Command(argv=argv, env=environment(), limits=_LIMITS)
     box = sandbox.open(0, 16 * MIB, network=True)
     try:

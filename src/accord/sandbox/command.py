@@ -26,9 +26,9 @@ from accord.ports.sandbox import Command, Ran, Sink
 from accord.sandbox.accounting.base import Meter, UsageTotal
 from accord.sandbox.accounting.disk import INODE, DiskUsage
 from accord.sandbox.guest.frames import BoxFrame, ConnectionBroken
-from accord.sandbox.guest.spawner import LARGEST_STACK
 from accord.sandbox.launch.bwrap import StartedBox
 from accord.sandbox.launch.mounts import PYTHON_ENV, RECORDER
+from accord.sandbox.launch.spawner import LARGEST_STACK
 
 _TICK = 0.02
 """Seconds between two looks at ``stop`` and the clock."""

@@ -7,7 +7,6 @@ run".
 from __future__ import annotations
 
 import contextlib
-import importlib.resources
 import json
 import os
 import select
@@ -26,7 +25,7 @@ from accord.core.model.limits import MIB, Limits
 from accord.ports.sandbox import Box, Command
 from accord.sandbox.guest.attacks import ATTACKS, KILLING, ROOTS, Bait
 from accord.sandbox.launch.bwrap import Child, Spawner
-from accord.sandbox.launch.code_bundle import PACKAGE
+from accord.sandbox.launch.code_bundle import read_source
 
 _TIMEOUT = 10.0
 """Seconds for the whole of one side; it takes a twentieth of one."""
@@ -49,7 +48,7 @@ class SelfTest:
         self._spawner = spawner
         self._interpreter = interpreter
         self.uid = uid
-        self._source = importlib.resources.files(PACKAGE).joinpath("attacks.py").read_text()
+        self._source = read_source("accord.sandbox.guest.attacks")
 
     def run(self, box: Box) -> dict[str, str]:
         """Return what became of each attack. Raises SandboxError where one succeeded."""

@@ -129,7 +129,7 @@ def shared_memory_of_the_host(disk):
 
 
 layout_isolation, layout_scratch = mounts.isolation, mounts.scratch
-shipping_source = code_bundle._source
+shipping_source = code_bundle.read_source
 
 
 @pytest.mark.parametrize(
@@ -137,7 +137,7 @@ shipping_source = code_bundle._source
     [
         (mounts, "isolation", with_network, ["connect to a port", "an abstract local socket"]),
         (seccomp, "program", nothing_filtered, ["by netlink", "change the limits"]),
-        (code_bundle, "_source", not_hidden, ["read the environment"]),
+        (code_bundle, "read_source", not_hidden, ["read the environment"]),
         (mounts, "scratch", shared_memory_of_the_host, ["read a file of the machine"]),
         (
             selftest,

@@ -47,11 +47,11 @@ def make(cgroup="auto", kind="auto", patience=20):
     what takes 50 ms at most takes longer on a busy machine.
     """
     settings = msgspec.structs.replace(SETTINGS, cgroup=cgroup, kind=kind)
-    whole = code_bundle._source
+    whole = code_bundle.read_source
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(
             code_bundle,
-            "_source",
+            "read_source",
             lambda name: whole(name).replace("_PATIENCE = 0.05", f"_PATIENCE = {patience}"),
         )
         made = LinuxSandbox(settings, SystemClock(), FIRST_UID)

@@ -27,6 +27,7 @@ from accord.executor.cache.disk import SingleFlight
 from accord.executor.toolchains import Toolchain, environment
 from accord.ports.clock import Clock
 from accord.ports.sandbox import Box, Command, Kept, Mount, Sandbox
+from accord.sandbox import guest
 from accord.sandbox.guest.unzip import can_run
 
 SHOWN = "/libraries"
@@ -186,9 +187,7 @@ def mount_of(sandbox: Sandbox, folder: Path, place: str) -> Mount | None:
 @functools.cache
 def aid(name: str) -> bytes:
     """Return a file of Accord that a compile step needs."""
-    return (
-        importlib.resources.files("accord.executor").joinpath("language_support", name).read_bytes()
-    )
+    return importlib.resources.files(guest).joinpath("language_support", name).read_bytes()
 
 
 def _is_current(place: Path) -> bool:

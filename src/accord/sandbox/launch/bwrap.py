@@ -24,8 +24,7 @@ from accord.core.model.errors import SandboxError
 from accord.ports.sandbox import Mount
 from accord.sandbox.accounting.disk import Disk
 from accord.sandbox.guest.frames import BoxFrame, ConnectionBroken, FrameSocket
-from accord.sandbox.launch import code_bundle, seccomp
-from accord.sandbox.launch import mounts as layout
+from accord.sandbox.launch import code_bundle, mounts, seccomp
 from accord.sandbox.launch.code_bundle import native_library
 
 SYSTEM_PYTHON = "/usr/bin/python3"
@@ -54,7 +53,7 @@ class Spawner:
         self._lock = threading.Lock()
         self._connection: FrameSocket | None = None
         self._process: subprocess.Popen[bytes] | None = None
-        self._code = code_bundle.compiled(sys.executable, code_bundle.SPAWNER)
+        self._code = code_bundle.compiled(sys.executable, "accord.sandbox.launch.spawner")
         self._places = 0
         self._staged: dict[str, tuple[tuple[int, int], str]] = {}
 
@@ -118,7 +117,7 @@ class Spawner:
         self._drop()
         ours, theirs = socket.socketpair()
         code = code_bundle.reopened(self._code)
-        argv = [sys.executable, "-I", "-S", "-c", code_bundle.BOOT, str(code), str(theirs.fileno())]
+        argv = [*code_bundle.loader_command(sys.executable), str(code), str(theirs.fileno())]
         try:
             self._process = subprocess.Popen(
                 argv,
@@ -182,7 +181,7 @@ class StartedBox(msgspec.Struct, frozen=True, kw_only=True):
 class BwrapLauncher:
     """Starts boxes."""
 
-    recorder = layout.RECORDER
+    recorder = mounts.RECORDER
 
     def __init__(
         self, bwrap: str, spawner: Spawner, *, uncounted_memory: bool, warm: bool = False
@@ -190,24 +189,24 @@ class BwrapLauncher:
         self._spawner = spawner
         self._bwrap = bwrap
         self.interpreter, self._shown = find_interpreter()
-        self._code = code_bundle.compiled(self.interpreter, code_bundle.INIT)
-        self._recorder = code_bundle.cached(self.interpreter, layout.recorder())
+        self._code = code_bundle.compiled(self.interpreter, "accord.sandbox.guest.fork_server")
+        self._recorder = code_bundle.cached(self.interpreter, mounts.recorder())
         program = seccomp.program(machine(), uncounted_memory=uncounted_memory)
         self._filter = code_bundle.file_of(program)
         self._library = native_library()
-        usual = shutil.which("python3", path=layout.PYTHON_ENV["PATH"])
+        usual = shutil.which("python3", path=mounts.PYTHON_ENV["PATH"])
         same = usual is not None and Path(usual).samefile(self.interpreter)
         self.warm = warm and same and self._library is not None
         self._files = [self._code, self._filter]
         if self._library is not None:
             self._files.append(self._library)
-        self.features = layout.Features()
+        self.features = mounts.Features()
 
     def start(
         self,
         uid: int,
         disk: int,
-        mounts: Sequence[Mount],
+        extra_mounts: Sequence[Mount],
         *,
         network: bool = False,
         preloads: str = "",
@@ -219,24 +218,24 @@ class BwrapLauncher:
         mine = [err_out, *passed[2:]]
         at = "-1"
         try:
-            argv = self._argv(disk, mounts)
+            argv = self._argv(disk, extra_mounts)
             rooted = not self.features.user_namespace
             if self._library is not None and not rooted:
                 passed.append(code_bundle.reopened(self._library))
                 mine.append(passed[-1])
                 at = f"@{len(passed) - 1}"
-            files = (layout.files(uid) if rooted else layout.files()) | layout.recorder()
+            files = (mounts.files(uid) if rooted else mounts.files()) | mounts.recorder()
             if network:
-                argv, files = [*argv, "--share-net"], files | layout.resolver()
+                argv, files = [*argv, "--share-net"], files | mounts.resolver()
             data = {target: text.encode() for target, text in files.items()} | self._recorder
             for target, content in data.items():
                 passed.append(code_bundle.file_of(content))
                 mine.append(passed[-1])
                 argv += ["--file", f"@{len(passed) - 1}", target]
             warm = self.warm and not rooted
-            argv += ["--remount-ro", "/", "--chdir", layout.WORK]
+            argv += ["--remount-ro", "/", "--chdir", mounts.WORK]
             argv += (
-                layout.warm_init("@2", "@1", at, preloads) if warm else ["--", *self._init(), at]
+                mounts.warm_init("@2", "@1", at, preloads) if warm else ["--", *self._init(), at]
             )
             if rooted:
                 argv.append(str(uid))
@@ -252,20 +251,20 @@ class BwrapLauncher:
                 os.close(fd)
         return msgspec.structs.replace(greeted(ours, child, err_in, uid), warm=warm)
 
-    def _argv(self, disk: int, mounts: Sequence[Mount]) -> list[str]:
+    def _argv(self, disk: int, extra_mounts: Sequence[Mount]) -> list[str]:
         reached = self._spawner.reached
         return [
             self._spawner.program(self._bwrap),
-            *layout.isolation(self.features),
-            *layout.system(),
-            *layout.scratch(disk),
-            *layout.guarded(),
-            *layout.more((*self._shown, *mounts), reached),
+            *mounts.isolation(self.features),
+            *mounts.system(),
+            *mounts.scratch(disk),
+            *mounts.guarded(),
+            *mounts.more((*self._shown, *extra_mounts), reached),
             *("--seccomp", "@3"),
         ]
 
     def _init(self) -> list[str]:
-        return [self.interpreter, "-I", "-S", "-c", code_bundle.BOOT, "@2", "@1"]
+        return [*code_bundle.loader_command(self.interpreter), "@2", "@1"]
 
     def close(self) -> None:
         """Release its files; may be called twice."""

@@ -1,7 +1,8 @@
 """Bring code into processes that have no accord: the init of a box, and the spawner.
 
-The modules travel as code that the interpreter there has compiled. Where there is a C compiler,
-``native_init.c`` travels too: a library that runs programs and wipes for the init, and saves it a fork.
+A bundle is an entry module with everything of ours that it imports, compiled by the interpreter that will
+run it. ``guest.loader`` loads it. Where there is a C compiler, ``native_init.c`` travels too: a library that
+runs programs and wipes for the init, and saves it a fork.
 """
 
 from __future__ import annotations
@@ -11,6 +12,7 @@ import functools
 import importlib.resources
 import marshal
 import os
+import re
 import shutil
 import subprocess
 import tempfile
@@ -20,23 +22,10 @@ from typing import Any
 
 from accord import logs
 from accord.core.model.errors import SandboxError
+from accord.sandbox import guest
 
-PACKAGE = "accord.sandbox.guest"
-_BASE = ("frames", "safe_paths", "unzip", "snapshot", "wipe", "privileges", "init")
-INIT = (*_BASE, "fork_server")
-ALONE = (*_BASE, "seccomp_supervisor", "landlock_init")
-SPAWNER = ("frames", "spawner")
-
-BOOT = """
-import marshal, sys
-with open(int(sys.argv[1]), "rb") as file:
-    parts = marshal.load(file)
-for name, code in parts:
-    module = sys.modules[name] = type(sys)(name)
-    exec(code, module.__dict__)
-module.main(int(sys.argv[2]), *[item.encode() for item in sys.argv[3:]])
-"""
-"""The program of such a process. Its arguments: code and connection as descriptors, then others."""
+_OWN_IMPORT = re.compile(r"^from (accord\.[\w.]+) import ", re.MULTILINE)
+"""The only way in which bundled modules may import each other. Parsing them would slow every start."""
 
 _COMPILE = """
 import marshal, sys
@@ -58,9 +47,36 @@ marshal.dump(told, sys.stdout.buffer)
 """The head says that nobody need look whether the source has changed (PEP 552)."""
 
 
-def compiled(interpreter: str, modules: tuple[str, ...]) -> int:
-    """Return a descriptor of the modules' code for that interpreter. Raises SandboxError."""
-    parts = [(f"{PACKAGE}.{name}", _source(name)) for name in modules]
+def collect_sources(entry: str) -> dict[str, str]:
+    """Return the sources of a module and of ours that it needs, by name, each after those it imports."""
+    sources: dict[str, str] = {}
+
+    def add(module: str) -> None:
+        source = read_source(module)
+        for imported in _OWN_IMPORT.findall(source):
+            if imported not in sources:
+                add(imported)
+        sources[module] = source
+
+    add(entry)
+    return sources
+
+
+def read_source(module: str) -> str:
+    """Return the source of a module, given its full name, without importing it."""
+    package, _, name = module.rpartition(".")
+    return importlib.resources.files(package).joinpath(f"{name}.py").read_text(encoding="utf-8")
+
+
+@functools.cache
+def loader_command(interpreter: str) -> tuple[str, ...]:
+    """Return the command that runs a bundle. Append the descriptors of the bundle and of a socket."""
+    return (interpreter, "-I", "-S", "-c", read_source("accord.sandbox.guest.loader"))
+
+
+def compiled(interpreter: str, entry: str) -> int:
+    """Return a descriptor of the bundle of that module for that interpreter. Raises SandboxError."""
+    parts = list(collect_sources(entry).items())
     fd = os.memfd_create("code", os.MFD_CLOEXEC)
     os.write(fd, _answer(interpreter, _COMPILE, parts))
     return fd
@@ -104,10 +120,6 @@ def reopened(fd: int) -> int:
     return os.open(f"/proc/self/fd/{fd}", os.O_RDONLY | os.O_CLOEXEC)
 
 
-def _source(module: str) -> str:
-    return importlib.resources.files(PACKAGE).joinpath(f"{module}.py").read_text(encoding="utf-8")
-
-
 _TIMEOUT = 60.0
 _FLAGS = ("-O2", "-shared", "-fPIC", "-s", "-x", "c", "-")
 _SEALS = fcntl.F_SEAL_SEAL | fcntl.F_SEAL_SHRINK | fcntl.F_SEAL_GROW | fcntl.F_SEAL_WRITE
@@ -144,7 +156,7 @@ def _compiled(compiler: str | None) -> bytes | None:
 
 
 def _compiled_in(compiler: str, target: Path) -> bytes:
-    source = importlib.resources.files(PACKAGE).joinpath("native_init.c").read_bytes()
+    source = importlib.resources.files(guest).joinpath("native_init.c").read_bytes()
     argv = [compiler, "-o", str(target), *_FLAGS]
     subprocess.run(argv, input=source, capture_output=True, check=True, timeout=_TIMEOUT)
     return target.read_bytes()

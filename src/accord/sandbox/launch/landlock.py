@@ -65,7 +65,7 @@ class LandlockLauncher:
         self._uncounted_memory = uncounted_memory
         self.interpreter, shown = find_interpreter()
         self._shown = [mount.source for mount in shown]
-        self._code = code_bundle.compiled(self.interpreter, code_bundle.ALONE)
+        self._code = code_bundle.compiled(self.interpreter, "accord.sandbox.guest.landlock_init")
         there = str(PYTHON)
         reached = os.geteuid() != 0 or open_to_all(there)
         self.recorder = there if reached and not there.startswith(_OWN) else ""
@@ -88,7 +88,7 @@ class LandlockLauncher:
         ours.setsockopt(socket.SOL_SOCKET, socket.SO_PASSCRED, 1)
         err_in, err_out = os.pipe()
         mine = [err_out, code_bundle.reopened(self._code)]
-        argv = [self.interpreter, "-I", "-S", "-c", code_bundle.BOOT, "@2", "@1", top]
+        argv = [*code_bundle.loader_command(self.interpreter), "@2", "@1", top]
         try:
             passed = [err_out, theirs.fileno(), mine[1]]
             if self._bare:

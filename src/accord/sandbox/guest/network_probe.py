@@ -1,0 +1,14 @@
+"""Print the reachable addresses, then ``tried``: ``python3 -c SOURCE TIMEOUT HOST:PORT...``."""
+
+import socket
+import sys
+
+if __name__ == "__main__":
+    for address in sys.argv[2:]:
+        host, _, port = address.rpartition(":")
+        try:
+            socket.create_connection((host.strip("[]"), int(port)), float(sys.argv[1])).close()
+        except OSError:
+            continue
+        sys.stdout.write(f"{address}\n")
+    sys.stdout.write("tried\n")
