@@ -28,12 +28,12 @@ from accord.cli.admin.launcher import Platform, free_ports, private_platform
 from accord.cli.connection import load_settings, tell
 from accord.cli.errors import CliError, guarded
 from accord.cli.options import Data
-from accord.cli.output import duration, print_table
+from accord.cli.output import print_table
 from accord.cli.user.run import score
 from accord.cli.user.tasks import agreement
 from accord.client import Batch, Client, Task, read_package, spec
 from accord.clock import SystemClock
-from accord.core.model.limits import amount
+from accord.core.model.units import format_seconds, format_size
 
 
 class Expect(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -445,8 +445,8 @@ def _print(url: str, outcomes: Sequence[ExampleResult]) -> None:
             outcome.name,
             outcome.status,
             outcome.verdict,
-            duration(outcome.seconds),
-            amount(outcome.memory),
+            format_seconds(outcome.seconds),
+            format_size(outcome.memory),
             outcome.first_line[:60],
         )
         for outcome in outcomes

@@ -7,6 +7,7 @@ import threading
 import time
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor, wait
+from datetime import UTC, datetime
 from typing import TypeVar
 
 from accord import logs
@@ -158,6 +159,15 @@ class Loop:
             if seconds > 0 and not self._kicked and not self._stopped:
                 self._clock.wait(self._changed, seconds)
             self._kicked = False
+
+
+def format_timestamp(seconds: float) -> str:
+    """Format seconds since the epoch as ISO 8601 in UTC, to the second.
+
+    >>> format_timestamp(1_700_000_000.25)
+    '2023-11-14T22:13:20+00:00'
+    """
+    return datetime.fromtimestamp(seconds, UTC).isoformat(timespec="seconds")
 
 
 def until(

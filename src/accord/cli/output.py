@@ -116,14 +116,3 @@ def printable(text: str) -> str:
     True
     """
     return "".join(c if c.isprintable() else c.encode("unicode_escape").decode() for c in text)
-
-
-def duration(value: float | None) -> str:
-    """Return seconds for a person.
-
-    >>> duration(0.0123), duration(2.5), duration(None)
-    ('12 ms', '2.50 s', '')
-    """
-    if value is None:
-        return ""
-    return f"{value * 1000:.0f} ms" if value < 1 else f"{value:.2f} s"

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, TextIO
 import msgspec
 
 from accord.client import Batch
+from accord.core.model.units import format_duration
 from accord.ports.clock import Clock
 
 if TYPE_CHECKING:
@@ -117,7 +118,7 @@ def line(state: ProgressState) -> str:
     if state.rate:
         parts.append(speed(state.rate))
     if state.eta is not None and state.ended < state.total:
-        parts.append(f"{lasting(state.eta)} left")
+        parts.append(f"{format_duration(state.eta)} left")
     return f"{state.word}: {', '.join(parts)}" if state.word else ", ".join(parts)
 
 
@@ -130,20 +131,6 @@ def speed(rate: float) -> str:
     if rate < 1:
         return f"{rate * 60:.3g} a minute"
     return f"{rate:.0f} a second" if rate >= 10 else f"{rate:.1f} a second"
-
-
-def lasting(seconds: float) -> str:
-    """A time that is still to come.
-
-    >>> lasting(24.2), lasting(200), lasting(8000)
-    ('24 s', '3 min 20 s', '2 h 13 min')
-    """
-    whole = round(seconds)
-    if whole < 60:
-        return f"{whole} s"
-    if whole < 3600:
-        return f"{whole // 60} min {whole % 60} s"
-    return f"{whole // 3600} h {whole % 3600 // 60} min"
 
 
 class LiveBar(Display):

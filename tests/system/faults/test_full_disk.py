@@ -68,7 +68,7 @@ def test_who_has_filled_the_own_storage_keeps_nobody_else_and_purges_to_go_on(tm
             ids = fill(client, 3 * MIB)
             assert len(ids) == 2
             assert works(other)
-            assert "6.0 MiB" in accord("storage", **env)
+            assert "6 MiB" in accord("storage", **env)
             for id_ in ids:
                 client.cancel(id_)
             assert accord("purge", "--done", **env) == "2 tasks and 0 batches deleted"

@@ -356,7 +356,7 @@ def test_users_are_given_weights_without_a_platform(accord):
         {"user": "ada", "weight": 2.5, "storage": None},
         {"user": "local", "weight": 0.5, "storage": None},
     ]
-    assert accord("user", "storage", "ada", "50G")[1] == "ada can store 50.0 GiB\n"
+    assert accord("user", "storage", "ada", "50G")[1] == "ada can store 50 GiB\n"
     assert json.loads(accord("user", "list", "--json")[1])[0]["storage"] == 50 << 30
     assert accord("user", "storage", "ada", "default")[1] == "ada can store as much as others\n"
     code, _, err = accord("user", "weight", "ada", "0")
@@ -410,8 +410,8 @@ def test_storage_tells_what_is_used_and_what_to_do(accord, monkeypatch):
     monkeypatch.setattr(Client, "storage", lambda _: found)
     code, out, _ = accord("storage", "--url", "http://127.0.0.1:9")
     assert code == 0
-    assert "900.0 MiB  1.0 GiB" in out
-    assert "3.0 GiB of 4.0 GiB are free on the disk. New tasks need more than 200.0 MiB." in out
+    assert "900 MiB  1 GiB" in out
+    assert "3 GiB of 4 GiB are free on the disk. New tasks need more than 200 MiB." in out
     assert out.endswith("You have stored too much.\n")
 
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Callable, Sequence
-from datetime import UTC, datetime
 from pathlib import Path
 
 import msgspec
@@ -15,7 +14,7 @@ from accord.apps.chaos.judged_workload import Programs
 from accord.apps.chaos.nodes import PATIENCE, Machines
 from accord.apps.chaos.workload import Load
 from accord.client import AccordClientError
-from accord.clock import SystemClock, until
+from accord.clock import SystemClock, format_timestamp, until
 from accord.ports.clock import Clock
 
 INSIDE = Path("/ledger")
@@ -81,7 +80,7 @@ class Campaign:
         self._say = say
         self._clock = clock
         self._began = clock.monotonic()
-        self.began = datetime.fromtimestamp(clock.now(), UTC).isoformat(timespec="seconds")
+        self.began = format_timestamp(clock.now())
         """ISO 8601 in UTC."""
 
     @property

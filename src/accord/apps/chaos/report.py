@@ -14,6 +14,7 @@ from jinja2 import Environment, PackageLoader, StrictUndefined
 from accord import __version__
 from accord.apps.chaos.campaign import Played, minutes
 from accord.apps.chaos.faults import KINDS
+from accord.core.model.units import format_size
 
 
 class CampaignReport(msgspec.Struct, frozen=True, kw_only=True):
@@ -79,7 +80,7 @@ def this_machine() -> dict[str, str]:
     return {
         "system": f"{system}, kernel {platform.release()}, {platform.machine()}",
         "processors": str(len(os.sched_getaffinity(0))),
-        "memory": f"{psutil.virtual_memory().total / (1 << 30):.1f} GiB",
+        "memory": format_size(psutil.virtual_memory().total),
     }
 
 

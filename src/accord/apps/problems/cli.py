@@ -12,10 +12,11 @@ from accord.apps.problems.push import Trial, pushed
 from accord.cli.connection import connect, tell
 from accord.cli.errors import FAILED, CliError
 from accord.cli.options import Json, Language, Text, Token, Url, User, Wait
-from accord.cli.output import duration, print_facts, print_found, print_json, print_table, printable
+from accord.cli.output import print_facts, print_found, print_json, print_table, printable
 from accord.cli.user.run import exit_code_of, program, score
 from accord.cli.user.tasks import await_, show_cases
 from accord.client import Client, Problem, Task, read_package
+from accord.core.model.units import format_seconds
 
 app = Typer(help="Problems with hidden tests, and what is submitted to them.", no_args_is_help=True)
 
@@ -82,7 +83,7 @@ def push(
 def _show_trials(trials: Sequence[Trial]) -> None:
     columns = ("", "program", "must be", "is", "slowest test")
     rows = [
-        ("✓" if one.passed else "✗", one.name, one.wanted, one.found, duration(one.slowest))
+        ("✓" if one.passed else "✗", one.name, one.wanted, one.found, format_seconds(one.slowest))
         for one in trials
     ]
     print_table(columns, rows, yielding="is", overflow="fold")

@@ -15,8 +15,8 @@ from accord.apps.problems.course_model import Course, CourseChange, Courses, Enr
 from accord.core.model import ids
 from accord.core.model.errors import Invalid, NotFound
 from accord.core.model.ids import ProblemName, UserName
-from accord.core.model.limits import amount
 from accord.core.model.serialization import Reader, encode
+from accord.core.model.units import format_size
 from accord.core.model.user import AUDITOR, LOCAL_USER, SHARE, Role, Token, User, hash_of
 from accord.judicator.state.versioned import update_value
 from accord.ports.clock import Ids
@@ -90,7 +90,7 @@ class CourseBook:
         for who, found, part in ((owner, own, SHARE), ("The platform", others, 1)):
             if len(found) >= MOST // part or size + sum(map(len, found)) > LARGEST // part:
                 raise Invalid(
-                    f"{who} can have {MOST // part} courses, with {amount(LARGEST // part)} of names "
+                    f"{who} can have {MOST // part} courses, with {format_size(LARGEST // part)} of names "
                     "in them. Delete a course first.",
                     field="name",
                 )

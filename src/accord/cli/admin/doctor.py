@@ -19,7 +19,7 @@ from accord.cli.options import Config, Data, Json
 from accord.cli.output import print_json, printable
 from accord.clock import SystemClock
 from accord.core.model.errors import Unavailable
-from accord.core.model.limits import amount
+from accord.core.model.units import format_size
 
 if TYPE_CHECKING:
     from accord.config import Settings
@@ -101,9 +101,9 @@ def _disk(data: Path) -> MachineCheck:
         return MachineCheck("disk", "bad", f"{there} cannot be written", remedy)
     free = shutil.disk_usage(there).free
     if free < LITTLE_SPACE:
-        detail = f"only {amount(free)} free for {data}"
+        detail = f"only {format_size(free)} free for {data}"
         return MachineCheck("disk", "missing", detail, f"Make room. {remedy}")
-    return MachineCheck("disk", "ok", f"{amount(free)} free for {data}")
+    return MachineCheck("disk", "ok", f"{format_size(free)} free for {data}")
 
 
 def _port(host: str, port: int, what: str) -> MachineCheck:

@@ -12,7 +12,7 @@ from accord.cli.errors import USAGE, CliError
 from accord.cli.options import Json, Token, Url
 from accord.cli.output import print_json, print_table, printable
 from accord.client import Executor, Judicator, Server
-from accord.core.model.limits import amount
+from accord.core.model.units import format_size
 
 
 def executors(
@@ -74,7 +74,7 @@ def _row(executor: Executor) -> tuple[object, ...]:
         executor.name,
         executor.state,
         executor.slots,
-        amount(executor.memory),
+        format_size(executor.memory),
         executor.isolation,
         f"{executor.credit:.1f}",
         " ".join(sorted(executor.languages)),
@@ -110,7 +110,7 @@ def _standing(judicator: Judicator) -> str:
 def _disk(judicator: Judicator) -> str:
     if judicator.disk_free is None:
         return ""
-    return f"{amount(judicator.disk_free)} free{', nearly full' if judicator.disk_low else ''}"
+    return f"{format_size(judicator.disk_free)} free{', nearly full' if judicator.disk_low else ''}"
 
 
 def _server(server: Server) -> tuple[object, ...]:

@@ -21,7 +21,7 @@ from accord.clock import SystemIds
 from accord.core.cluster.join_token import is_join_token
 from accord.core.cluster.node_identity import EXECUTOR
 from accord.core.model import ids
-from accord.core.model.limits import amount
+from accord.core.model.units import format_size
 from accord.core.model.user import Role, Token, User, hash_of
 from accord.ports.store import Store
 
@@ -171,7 +171,7 @@ def list_users(json: Json = False, data: Data = None, config: Config = None) -> 
     """
     with opened_store(config, data) as store:
         found = store.users()
-    rows = [(user.name, f"{user.weight:g}", amount(user.storage)) for user in found]
+    rows = [(user.name, f"{user.weight:g}", format_size(user.storage)) for user in found]
     raw = [{"user": u.name, "weight": u.weight, "storage": u.storage} for u in found]
     print_found(raw, ("user", "weight", "storage"), rows, json=json)
 
@@ -208,7 +208,7 @@ def storage(
     """
     value = None if limit == "default" else size(limit)
     name = _change(user, config, data, storage=value)
-    print(f"{name} can store {'as much as others' if value is None else amount(value)}")
+    print(f"{name} can store {'as much as others' if value is None else format_size(value)}")
 
 
 def _change(user: str, config: Path | None, data: Path | None, **changes: object) -> str:

@@ -50,13 +50,14 @@ from accord.cli.options import (
     takes,
 )
 from accord.cli.output import print_facts, print_json, print_json_lines, print_status, print_table
-from accord.cli.progress import display, lasting, speed, state_of
+from accord.cli.progress import display, speed, state_of
 from accord.cli.user import batch_params
 from accord.cli.user.download import get_batch
 from accord.cli.user.run import changes
 from accord.client import AccordClientError, Batch, Client, Unreachable, fresh_key
 from accord.client.batches import row_of
 from accord.clock import SystemClock
+from accord.core.model.units import format_duration
 
 _STREAMS = frozenset({".ndjson", ".jsonl"})
 _LONGEST_NAME = 200
@@ -327,7 +328,7 @@ def _facts(batch: Batch) -> list[tuple[str, object]]:
         ("why", batch.explanation),
         ("tasks", f"{batch.total}{' so far' if batch.open else ''}: {', '.join(counts)}"),
         ("speed", speed(batch.rate) if batch.rate else ""),
-        ("left", lasting(batch.eta) if batch.eta is not None else ""),
+        ("left", format_duration(batch.eta) if batch.eta is not None else ""),
         ("finish", f"{batch.finish_task} {batch.finish_status}".strip()),
         ("created", batch.created),
         ("done", batch.done_time),

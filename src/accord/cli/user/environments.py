@@ -12,7 +12,7 @@ from accord.cli.errors import USAGE, CliError
 from accord.cli.options import Json, Token, Url
 from accord.cli.output import print_found
 from accord.client import environments
-from accord.core.model.limits import amount
+from accord.core.model.units import format_size
 
 app = Typer(help="Keep Python packages for your programs.", no_args_is_help=True)
 
@@ -66,7 +66,9 @@ def list_(json: Json = False, url: Url = None, token: Token = None) -> None:
     """List your environments."""
     with connect(url, token) as client:
         found = client.environments()
-    rows = [(one["name"], one["python"], amount(one["size"]), one["sha256"][:12]) for one in found]
+    rows = [
+        (one["name"], one["python"], format_size(one["size"]), one["sha256"][:12]) for one in found
+    ]
     print_found(found, ("name", "python", "size", "digest"), rows, json=json)
 
 

@@ -14,7 +14,7 @@ from accord.cli.output import print_json, print_table, printable
 from accord.client import Client
 from accord.clock import SystemClock
 from accord.core.lifecycle.status import Status
-from accord.core.model.limits import amount
+from accord.core.model.units import format_size
 
 DONE = [status.value for status in Status if status.done]
 
@@ -30,9 +30,11 @@ def storage(json: Json = False, url: Url = None, token: Token = None) -> None:
         print_json(found)
         return
     sizes = ("used", "limit", "tasks", "files", "uploads")
-    rows = [(one["user"], *(amount(one[name]) for name in sizes)) for one in found["items"]]
+    rows = [(one["user"], *(format_size(one[name]) for name in sizes)) for one in found["items"]]
     print_table(("user", *sizes), rows)
-    free, size, reserve = (amount(found[f"disk_{name}"]) for name in ("free", "size", "reserve"))
+    free, size, reserve = (
+        format_size(found[f"disk_{name}"]) for name in ("free", "size", "reserve")
+    )
     print(f"\n{free} of {size} are free on the disk. New tasks need more than {reserve}.")
     if found["warning"]:
         print(printable(found["warning"]))

@@ -42,7 +42,6 @@ from accord.cli.options import (
     takes,
 )
 from accord.cli.output import (
-    duration,
     print_facts,
     print_found,
     print_json,
@@ -53,7 +52,7 @@ from accord.cli.output import (
 )
 from accord.cli.user.run import Copy, changes, exit_code_of, program, score, with_files
 from accord.client import Case, Client, Replica, Task
-from accord.core.model.limits import amount
+from accord.core.model.units import format_seconds, format_size
 
 dead = Typer(
     help="List tasks that failed for good by reason, and run them again.", no_args_is_help=True
@@ -195,8 +194,8 @@ def _row(task: Task) -> tuple[object, ...]:
         task.language,
         task.status,
         task.verdict or task.reason or "",
-        duration(task.wall_time),
-        amount(task.peak_memory),
+        format_seconds(task.wall_time),
+        format_size(task.peak_memory),
     )
 
 
@@ -256,10 +255,10 @@ def _facts(task: Task, why: str) -> list[tuple[str, object]]:
         ("signal", task.signal),
         ("failed as", _failed_as(task)),
         ("compiled", "before (cached)" if task.compile_cached else None),
-        ("time", duration(task.wall_time)),
-        ("processor", duration(task.cpu_time)),
-        ("memory", amount(task.peak_memory)),
-        ("written", amount(task.written)),
+        ("time", format_seconds(task.wall_time)),
+        ("processor", format_seconds(task.cpu_time)),
+        ("memory", format_size(task.peak_memory)),
+        ("written", format_size(task.written)),
         ("added", task.add_time),
         ("done", task.done_time),
         ("runs", len(task.replicas)),
@@ -397,8 +396,8 @@ def _case_row(case: Case) -> tuple[object, ...]:
         case.name or case.number,
         case.verdict or "not run",
         f"{case.points:g}/{case.most_points:g}" if case.most_points else "",
-        duration(case.wall_time),
-        amount(case.peak_memory),
+        format_seconds(case.wall_time),
+        format_size(case.peak_memory),
         case.finding.message if case.finding else "",
     )
 
@@ -422,7 +421,7 @@ def replica_row(replica: Replica) -> tuple[object, ...]:
         replica.verdict or "",
         _agreement(replica),
         (replica.digest or "")[:_DIGEST],
-        duration(replica.wall_time),
+        format_seconds(replica.wall_time),
     )
 
 

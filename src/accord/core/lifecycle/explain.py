@@ -35,6 +35,7 @@ from accord.core.model.replica import (
 )
 from accord.core.model.result import Result, StepResult, Verdict
 from accord.core.model.task import Task, quorum_of
+from accord.core.model.units import format_rough_duration, format_short
 from accord.core.scheduling.executor import Executor, base_of, versions_of
 from accord.core.scheduling.matching import (
     RequirementClass,
@@ -185,7 +186,8 @@ def _retrying(task: Task, around: Surroundings) -> str:
     waiting = next((r for r in task.replicas if r.state is ReplicaState.UNSENT), None)
     so_far = f"{_so_far(task)}{_last_fault(task)} {_allowance(task)}"
     if waiting is not None and waiting.not_before > around.now:
-        return f"{so_far} The next attempt starts in {span(waiting.not_before - around.now)}."
+        delay = format_rough_duration(waiting.not_before - around.now)
+        return f"{so_far} The next attempt starts in {delay}."
     sending = around.held or _sending(task, requirement_class(task), around)
     return f"{so_far} The next attempt waits for an executor. {sending}{_kept_from(task, around)}"
 
@@ -303,7 +305,7 @@ def _unsendable_in(task: Task, around: Surroundings) -> str:
     left = waits_since(task) + around.policy.unsendable_after - around.now
     if left <= 0:
         return " The task is about to fail as unsendable: no executor can run it."
-    return f" If no such executor comes, the task fails as unsendable in {span(left)}."
+    return f" If no such executor comes, the task fails as unsendable in {format_rough_duration(left)}."
 
 
 def _running(task: Task, around: Surroundings) -> str:
@@ -337,8 +339,8 @@ def _one_run(replica: Replica, around: Surroundings) -> str:
     since = around.now - (replica.sent_time or around.now)
     left = (replica.report_deadline or around.now) - around.now
     return (
-        f"{doing} on {replica.executor}, sent {span(since)} ago."
-        f" If it does not end within {span(left)}, it is tried again."
+        f"{doing} on {replica.executor}, sent {format_rough_duration(since)} ago."
+        f" If it does not end within {format_rough_duration(left)}, it is tried again."
     )
 
 
@@ -359,7 +361,7 @@ def _judging(task: Task, around: Surroundings) -> str:
     if run.state is JudgingState.IN_PROGRESS:
         return f" The comparison runs on {run.executor}.{before}"
     if run.not_before > around.now:
-        return f"{before} The next comparison starts in {span(run.not_before - around.now)}."
+        return f"{before} The next comparison starts in {format_rough_duration(run.not_before - around.now)}."
     apart = "" if task.spec.redundancy.distinct == "none" else " that made none of the results"
     sending = _sending(task, judging_class(task), around)
     return f"{before} The comparison waits for an executor{apart}. {sending}"
@@ -414,7 +416,7 @@ def _ran(task: Task, result: Result, where: str) -> str:
     if step is None:
         return f"It ran{where}: {_word(result.verdict)}."
     how = _how(step, name, task)
-    after = f"{where} after {span(step.wall_time)}"
+    after = f"{where} after {format_rough_duration(step.wall_time)}"
     verdict = "" if result.verdict is Verdict.OK else f" ({_word(result.verdict)})"
     if is_secret(task) and not compiling:
         return _ran_tests(task, result)
@@ -499,7 +501,7 @@ def _missed_the_network(step: StepResult) -> bool:
 
 def _cancelled(task: Task, _around: Surroundings) -> str:
     asked, done = task.cancel_requested_at, task.done_time
-    took = f" after {span(done - asked)}" if asked and done else ""
+    took = f" after {format_rough_duration(done - asked)}" if asked and done else ""
     return f"Cancelled{took}. Nothing of it runs any more. Retry starts it again as a new task."
 
 
@@ -520,8 +522,8 @@ def _failed(task: Task, around: Surroundings) -> str:
         "attempts": _count(sum(r.sent_time is not None for r in replicas), "attempt"),
         "results": _count(sum(r.outcome is Outcome.SUCCESS for r in replicas), "result"),
         "majority": quorum_of(task) // 2 + 1,
-        "deadline": span(task.spec.deadline or 0.0),
-        "unsendable": span(around.policy.unsendable_after),
+        "deadline": format_rough_duration(task.spec.deadline or 0.0),
+        "unsendable": format_rough_duration(around.policy.unsendable_after),
     }
     last = f" {_last_fault(task)}" if faults(task.replicas) else ""
     return f"{why.format(**facts)}{last} {what_to_do}"
@@ -608,25 +610,6 @@ _TEXTS: Mapping[Status, Callable[[Task, Surroundings], str]] = {
 # -- words -------------------------------------------------------------------------------
 
 
-def span(seconds: float) -> str:
-    """A length of time for a person.
-
-    >>> [span(s) for s in (-1.0, 0.004, 2.25, 59.0, 90.0, 5400.0, 200000.0)]
-    ['0 ms', '4 ms', '2.2 s', '59 s', '1.5 min', '1.5 h', '2.3 days']
-    """
-    seconds = max(0.0, seconds)
-    if seconds < 1:
-        return f"{seconds * 1000:.0f} ms"
-    for unit, size, most in (("s", 1.0, 60.0), ("min", 60.0, 3600.0), ("h", 3600.0, 86400.0)):
-        if seconds < most:
-            return f"{_short(seconds / size)} {unit}"
-    return f"{_short(seconds / 86400)} days"
-
-
-def _short(number: float) -> str:
-    return f"{number:.1f}".removesuffix(".0") if number < 10 else f"{number:.0f}"
-
-
 def _bound(limit: str, value: float) -> str:
     """A limit with its unit.
 
@@ -634,9 +617,9 @@ def _bound(limit: str, value: float) -> str:
     ('512 MiB', '10 s', '64')
     """
     if limit in ("wall", "cpu"):
-        return span(value)
+        return format_rough_duration(value)
     if limit in ("memory", "output", "file", "disk"):
-        return f"{_short(value / (1 << 20))} MiB"
+        return f"{format_short(value / (1 << 20))} MiB"
     return f"{value:.0f}"
 
 

@@ -6,12 +6,12 @@ from collections.abc import Iterator
 
 import msgspec
 
-from accord.core.lifecycle.explain import span
 from accord.core.lifecycle.status import result_of, shown_replica, shown_step
 from accord.core.model.ids import ExecutorName
 from accord.core.model.replica import Outcome, Replica, ReplicaState, Validity
 from accord.core.model.result import Result
 from accord.core.model.task import Task
+from accord.core.model.units import format_rough_duration
 
 
 class Event(msgspec.Struct, frozen=True, kw_only=True):
@@ -81,7 +81,9 @@ def _events(task: Task, replica: Replica) -> Iterator[Event]:
     else:
         yield event(replica.since or task.add_time, "ready", "It was ready to be sent.")
     if replica.sent_time is not None:
-        due = span((replica.report_deadline or replica.sent_time) - replica.sent_time)
+        due = format_rough_duration(
+            (replica.report_deadline or replica.sent_time) - replica.sent_time
+        )
         yield event(replica.sent_time, "sent", f"The executor had {due} to report the result.")
     if replica.killed_at is not None:
         yield event(replica.killed_at, "killed", "It was killed. Its box was empty.")
@@ -128,6 +130,6 @@ def _ended(result: Result) -> str:
     if step is not None:
         named = {"exit code": step.exit_code, "signal": step.signal, "limit": step.limit}
         facts += [f"{name} {value}" for name, value in named.items() if value is not None]
-        facts.append(f"after {span(step.wall_time)}")
+        facts.append(f"after {format_rough_duration(step.wall_time)}")
     which = "compile step" if result.execute is None else "program"
     return f"The {which} ended: {', '.join(facts)}."

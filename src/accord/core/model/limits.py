@@ -48,18 +48,3 @@ CAPS = Limits(
 
 FLOORS = Limits(**{name: words["minimum"] for name, words in bounds_of(Limits).items()})
 """Below these no program starts at all; smaller values are refused instead of failing later."""
-
-
-def amount(value: float | None) -> str:
-    """Return bytes for a person.
-
-    >>> amount(1536), amount(300 << 20), amount(None)
-    ('1.5 KiB', '300.0 MiB', '')
-    """
-    if value is None:
-        return ""
-    for unit in ("B", "KiB", "MiB"):
-        if value < 1024:
-            return f"{value:.0f} B" if unit == "B" else f"{value:.1f} {unit}"
-        value /= 1024
-    return f"{value:.1f} GiB"

@@ -10,8 +10,8 @@ import msgspec
 
 from accord.core.model.errors import Invalid, StorageFull
 from accord.core.model.ids import TokenId, UserName
-from accord.core.model.limits import amount
 from accord.core.model.serialization import bound
+from accord.core.model.units import format_size
 
 AUDITOR = UserName("accord-audits")
 """The user of audits. No real user has them, so they count against none. Their programs are those of all."""
@@ -152,21 +152,23 @@ class UserStorage(msgspec.Struct, frozen=True, kw_only=True):
         return f"You have stored {self._told()}. {_DO}"
 
     def _told(self) -> str:
-        return f"{amount(self.used)} of the {amount(self.limit)} that you can store"
+        return f"{format_size(self.used)} of the {format_size(self.limit)} that you can store"
 
     @property
     def held(self) -> str:
         """The reason why the user's tasks are not sent; empty where they are."""
         if self.used <= EXCEEDED * self.limit:
             return ""
-        used, limit = amount(self.used), amount(self.limit)
+        used, limit = format_size(self.used), format_size(self.limit)
         return f"Its user has stored {used} of {limit}. It waits until there is room."
 
     def check(self, more: int) -> None:
         """Raises StorageFull where the user cannot store so many more bytes."""
         if self.used + more > self.limit:
             asked = (
-                f", and this needs at least {amount(more)} more" if self.used < self.limit else ""
+                f", and this needs at least {format_size(more)} more"
+                if self.used < self.limit
+                else ""
             )
             raise StorageFull(
                 f"You have stored {self._told()}{asked}. {_DO}", used=self.used, limit=self.limit
@@ -194,8 +196,8 @@ def check_space(space: Space, reserve: int, more: int) -> None:
     """Raises StorageFull where so many new bytes would not leave the reserve free."""
     if space.free - more < reserve:
         raise StorageFull(
-            f"The disk of the platform is nearly full: {amount(max(0, space.free))} are free, and "
-            f"{amount(reserve)} are kept for results. New tasks are accepted again when there is room. "
+            f"The disk of the platform is nearly full: {format_size(max(0, space.free))} are free, and "
+            f"{format_size(reserve)} are kept for results. New tasks are accepted again when there is room. "
             "Make room on the disk, or delete done tasks: accord purge --done",
             free=space.free,
             reserve=reserve,

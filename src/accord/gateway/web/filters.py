@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import signal
 from collections.abc import Callable, Mapping
-from datetime import UTC, datetime
-from itertools import pairwise
 from typing import Any
 
 from markupsafe import Markup
 
+from accord.clock import format_timestamp
 from accord.core.grading.cases import points_text as points
 from accord.core.model.parameters import spelled
+from accord.core.model.units import format_age, format_duration, format_seconds, format_size
 
 _COLOURS = {
     "success": "success",
@@ -32,7 +32,10 @@ _COLOURS = {
 
 _NONE = "\N{EN DASH}"
 """Stands where there is nothing to tell."""
-_UNITS = ("bytes", "KiB", "MiB", "GiB", "TiB")
+
+
+def _or_dash(format_: Callable[[float | None], str]) -> Callable[[float | None], str]:
+    return lambda value: format_(value) or _NONE
 
 
 def words(name: str) -> str:
@@ -58,62 +61,6 @@ def colour(status: str) -> str:
     return _COLOURS.get(status, "primary")
 
 
-def size(count: float | None) -> str:
-    """Return bytes for people.
-
-    >>> size(512), size(536870912), size(2952790)
-    ('512 bytes', '512 MiB', '2.8 MiB')
-    """
-    if count is None:
-        return _NONE
-    unit = 0
-    while count >= 1024 and unit < len(_UNITS) - 1:
-        count /= 1024
-        unit += 1
-    return f"{round(count, 1):.5g} {_UNITS[unit]}"
-
-
-def seconds(time: float | None) -> str:
-    """Return a duration for people.
-
-    >>> seconds(0.01234), seconds(2.5), seconds(90.0)
-    ('12 ms', '2.5 s', '90 s')
-    """
-    if time is None:
-        return _NONE
-    return f"{time * 1000:.0f} ms" if time < 1 else f"{round(time, 2):g} s"
-
-
-def ago(then: float, now: float) -> str:
-    """Return the time since something happened.
-
-    >>> ago(100.0, 103.2), ago(0.0, 7300.0)
-    ('3 s ago', '2 h ago')
-    """
-    gone = max(0.0, now - then)
-    for length, unit in ((86400, "d"), (3600, "h"), (60, "min")):
-        if gone >= 2 * length:
-            return f"{gone / length:.0f} {unit} ago"
-    return f"{gone:.0f} s ago"
-
-
-def span(time: float | None) -> str:
-    """Return a time to wait, or one that something took, for people; it is no measurement.
-
-    >>> span(0.4), span(42.2), span(150), span(7200), span(200_000)
-    ('1 s', '42 s', '2 min 30 s', '2 h', '2 d 7 h')
-    """
-    if time is None:
-        return _NONE
-    units = ((86400, "d"), (3600, "h"), (60, "min"), (1, "s"))
-    left = max(1, round(time))
-    for (length, unit), (finer, part) in pairwise(units):
-        if left >= length:
-            rest = left % length // finer
-            return f"{left // length} {unit}" + (f" {rest} {part}" if rest else "")
-    return f"{left} s"
-
-
 def rate(per_second: float) -> str:
     """Return a throughput for people.
 
@@ -134,7 +81,7 @@ def moment(iso: str | float | None) -> str:
     Markup('<time datetime="2023-11-14T22:13:20Z">2023-11-14 22:13:20 UTC</time>')
     """
     if isinstance(iso, int | float):
-        iso = datetime.fromtimestamp(iso, UTC).isoformat()
+        iso = format_timestamp(iso)
     if not iso:
         return _NONE
     day, time = iso[:10], iso[11:19]
@@ -238,10 +185,10 @@ FILTERS: Mapping[str, Callable[..., Any]] = {
     "words": words,
     "many": many,
     "colour": colour,
-    "size": size,
-    "seconds": seconds,
-    "ago": ago,
-    "span": span,
+    "size": _or_dash(format_size),
+    "seconds": _or_dash(format_seconds),
+    "ago": format_age,
+    "span": _or_dash(format_duration),
     "rate": rate,
     "moment": moment,
     "signal_name": signal_name,

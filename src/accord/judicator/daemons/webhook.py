@@ -7,7 +7,6 @@ A call is a POST as Standard Webhooks has it (standardwebhooks.com), signed with
 from __future__ import annotations
 
 import base64
-import datetime
 from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Any
@@ -17,6 +16,7 @@ import msgspec
 import requests
 
 from accord import __version__, logs
+from accord.clock import format_timestamp
 from accord.core.model.errors import Invalid, Unavailable
 from accord.judicator.daemons.periodic import Patience
 from accord.ports.assimilator import Ending
@@ -73,7 +73,9 @@ class Webhook:
             extra = {"action": "webhook_given_up", "url": url, "token": token}
             _log.warning("A webhook was given up", extra=extra)
             return
-        body = msgspec.json.encode({"type": kind, "timestamp": _iso(ended), "data": data})
+        body = msgspec.json.encode(
+            {"type": kind, "timestamp": format_timestamp(ended), "data": data}
+        )
         post = partial(self._post, url, body, self._headers(token, int(now), body))
         host = urlsplit(url).netloc
         status = self._patience.attempt(host, now, post, partial(_complain, host))
@@ -126,10 +128,6 @@ def _is_below(asked: SplitResult, allowed: SplitResult) -> bool:
 
 def _port(address: SplitResult) -> int | None:
     return address.port or {"https": 443, "http": 80}.get(address.scheme)
-
-
-def _iso(time: float) -> str:
-    return datetime.datetime.fromtimestamp(time, datetime.UTC).isoformat(timespec="seconds")
 
 
 def _complain(host: str, error: Exception, pause: float) -> None:

@@ -101,9 +101,7 @@ def test_who_has_no_room_left_is_refused_and_nothing_of_it_is_kept(
     uploads.write_blob("user/ann/1", 0, b"1234")
     uploads.commit_blob("user/ann/1", "ann")
     uploads.write_blob("user/ann/2", 0, b"123456")
-    with pytest.raises(
-        StorageFull, match=r"You have stored 16.0 KiB of the 16.0 KiB .*accord purge"
-    ):
+    with pytest.raises(StorageFull, match=r"You have stored 16 KiB of the 16 KiB .*accord purge"):
         uploads.write_blob("user/ann/3", 0, b"7")
     with pytest.raises(StorageFull):
         uploads.write_blob("user/ann/2", 6, b"7")

@@ -46,7 +46,7 @@ def fill(world: World, user: UserName = ADA) -> None:
 
 def test_who_has_stored_too_much_is_refused_and_told_what_to_do(world: World) -> None:
     fill(world)
-    with pytest.raises(StorageFull, match=r"You have stored 10\d.* of the 64.0 KiB .*accord purge"):
+    with pytest.raises(StorageFull, match=r"You have stored 10\d.* of the 64 KiB .*accord purge"):
         world.add(user=ADA)
     with pytest.raises(StorageFull):
         world.judicator.create_batch(a_template(ADA))
@@ -127,7 +127,7 @@ def test_a_nearly_full_disk_refuses_new_tasks_alone(tmp_path: Path) -> None:
     world.judicator.cancel(done.id)
     world.store.disk = Space(free=1 << 19, size=1 << 30)
     world.pass_time(7)
-    with pytest.raises(StorageFull, match=r"nearly full: 512.0 KiB are free, and 1.0 MiB are kept"):
+    with pytest.raises(StorageFull, match=r"nearly full: 512 KiB are free, and 1 MiB are kept"):
         world.add()
     machine.finish(given[0], end=LARGE)
     assert world.status(running) is Status.SUCCESS

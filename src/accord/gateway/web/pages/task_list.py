@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import suppress
-from datetime import UTC, datetime
 from functools import cache
 from urllib.parse import urlencode
 
 from flask import Blueprint, Response, render_template, request, url_for
 from msgspec.structs import replace
 
+from accord.clock import format_timestamp
 from accord.core.lifecycle.status import Page, Query, Status, Summary
 from accord.core.model.errors import AlreadyDone, Invalid, NotFound
 from accord.gateway.api.responses import SummaryOut
@@ -85,7 +85,7 @@ def _in_field(text: str | None) -> str:
     """
     try:
         seconds = moment_of(text, "time")
-        return "" if seconds is None else datetime.fromtimestamp(seconds, UTC).isoformat()[:19]
+        return "" if seconds is None else format_timestamp(seconds)[:19]
     except (Invalid, ValueError, OverflowError, OSError):
         return ""
 
