@@ -118,13 +118,18 @@ class Site:
     """One gateway with its judicator."""
 
     def __init__(
-        self, judicator: JudicatorService, settings: Settings, store: MemoryStore, clock: Shifted
+        self,
+        judicator: JudicatorService,
+        settings: Settings,
+        store: MemoryStore,
+        clock: Shifted,
+        apps: bool = True,
     ) -> None:
         self.judicator = judicator
         self._clock = clock
         self.store = store
         self.settings = settings
-        self.app = make_app(judicator, settings, SystemClock(), SystemIds(), APPS)
+        self.app = make_app(judicator, settings, SystemClock(), SystemIds(), APPS if apps else ())
         self.client: FlaskClient = self.app.test_client()
         self.executor = Executor(judicator)
 
@@ -179,8 +184,10 @@ class Site:
 
 
 @contextmanager
-def a_site(folder: Path, pools: Sequence[Pool] = (), **gateway: Any) -> Iterator[Site]:
-    """A running site; ``gateway`` overrides its settings."""
+def a_site(
+    folder: Path, pools: Sequence[Pool] = (), *, apps: bool = True, **gateway: Any
+) -> Iterator[Site]:
+    """A running site; ``gateway`` overrides its settings. Without ``apps`` it is the kernel alone."""
     clock = Shifted()
     settings = Settings(
         gateway=GatewaySettings(**{"largest_body": 4 << 20, **gateway}),
@@ -196,10 +203,10 @@ def a_site(folder: Path, pools: Sequence[Pool] = (), **gateway: Any) -> Iterator
         signer=StoreSigner(store),
         spool=folder,
         handlers={"append": Append(folder / "endings")},
-        apps=judicator_apps(pools),
+        apps=judicator_apps(pools) if apps else (),
     )
     judicator.start()
     try:
-        yield Site(judicator, settings, store, clock)
+        yield Site(judicator, settings, store, clock, apps)
     finally:
         judicator.stop()

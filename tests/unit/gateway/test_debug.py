@@ -246,3 +246,8 @@ def test_a_judicator_that_is_gone_is_told_of_by_each_try(debug, monkeypatch):
 def test_there_are_no_pages(debug):
     response = debug.get("/", headers={"Accept": "text/html"})
     assert (response.status_code, response.content_type) == (404, "application/problem+json")
+
+
+@pytest.mark.parametrize("path", ["/api/", "/api/swagger"])
+def test_the_pages_about_the_api_render_without_the_website(debug: Debug, path: str) -> None:
+    assert debug.get(path).status_code == 200

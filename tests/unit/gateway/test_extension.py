@@ -1,0 +1,117 @@
+"""The gateway works without any app, and apps add to it only through their extensions."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+
+import pytest
+
+from accord.clock import SystemClock, SystemIds
+from accord.core.model.errors import Invalid
+from accord.core.model.result import CaseResult, Result, StepResult, Verdict, content
+from accord.core.model.user import Role
+from accord.gateway.app import make_app
+from tests.support.site import Site, a_site
+
+PROGRAM = {"language": "python", "source": "print(input())"}
+
+
+@pytest.fixture
+def kernel(tmp_path) -> Iterator[Site]:
+    with a_site(tmp_path, apps=False, tokens=True) as site:
+        yield site
+
+
+def read_menu(site: Site, token: str) -> str:
+    navigation = site.get("/tasks", token=token).text.partition("</nav>")[0]
+    return ", ".join(re.findall(r"<li><a[^>]*>([^<]*)</a>", navigation))
+
+
+def test_every_page_renders_without_apps(kernel):
+    admin = kernel.token("root", Role.ADMIN)
+    task = kernel.submit(admin)["id"]
+    kernel.executor.finish(kernel.executor.take(), Result(verdict=Verdict.OK, execute=StepResult(exit_code=0)))
+    batch = kernel.post("/api/v1/batches", json={"tasks": [PROGRAM]}, token=admin).json["id"]
+    paths = [
+        rule.rule.replace("<task_id>", task).replace("<batch_id>", batch)
+        for rule in kernel.app.url_map.iter_rules()
+        if rule.endpoint.startswith("web.")
+        and "GET" in rule.methods
+        and "name" not in rule.arguments
+    ]
+    for path in [*paths, "/api/swagger", "/api/openapi.json", "/metrics"]:
+        response = kernel.get(path, token=admin)
+        assert response.status_code == 200, path
+        assert not re.search(r'"(/api/v1)?/(problems|courses|pools)', response.text), path
+    assert {"/", "/executors", "/users", f"/tasks/{task}", f"/batches/{batch}"} <= set(paths)
+
+
+def test_without_apps_a_teacher_starts_at_a_page_of_the_kernel(kernel):
+    teacher = kernel.token("grace", Role.TEACHER)
+    assert kernel.get("/", token=teacher).location == "/submit"
+    assert read_menu(kernel, teacher) == "Run, Tasks"
+
+
+def test_the_items_of_apps_have_their_places_in_the_menu(guarded):
+    assert read_menu(guarded, guarded.token("root", Role.ADMIN)) == (
+        "Run, Tasks, Batches, Dead letters, Problems, Courses, Executors, Pools, Judicators, Users, "
+        "Storage, API"
+    )
+    teacher = guarded.token("grace", Role.TEACHER)
+    assert read_menu(guarded, teacher) == "Problems, Courses, Scores, Run, Tasks"
+
+
+@pytest.mark.parametrize("path", ["/problems", "/courses", "/pools"])
+def test_the_pages_of_apps_send_strangers_to_sign_in(guarded, path):
+    assert guarded.get(path).location == f"/sign-in?next={path}"
+
+
+def test_an_app_serves_its_own_styles(site):
+    with site.get("/problems/static/problems.css") as response:
+        assert ".statement" in response.text
+
+
+def test_without_the_app_a_submission_to_a_problem_is_rejected(kernel):
+    user = kernel.token("ada", Role.SUBMITTER)
+    response = kernel.post("/api/v1/problems/sum/submissions", json=PROGRAM, token=user)
+    assert response.status_code == 404
+    for field, value in (("problem", "sum"), ("tests", {"problem": "sum"})):
+        response = kernel.post("/api/v1/tasks", json={**PROGRAM, field: value}, token=user)
+        assert response.status_code == 422
+        assert field in response.json["detail"]
+    assert kernel.get("/api/v1/tasks", token=user).json["total"] == 0
+
+
+def test_a_compatible_api_that_no_app_provides_stops_the_start(tmp_path):
+    with (
+        pytest.raises(Invalid, match="no installed app provides 'judge0'"),
+        a_site(tmp_path, apps=False, doors=("judge0",)),
+    ):
+        pytest.fail("The gateway started.")
+
+
+def test_without_the_app_only_the_owner_of_hidden_cases_and_admins_see_them(guarded):
+    owner, other = guarded.token("grace", Role.TEACHER), guarded.token("alan", Role.TEACHER)
+    student, admin = guarded.token("ada", Role.SUBMITTER), guarded.token("root", Role.ADMIN)
+    problem = {"groups": [{"cases": [{"stdin": "SECRET", "expected": "1"}]}]}
+    course = {"people": ["ada"], "teachers": ["alan"], "problems": ["sum"]}
+    guarded.call("PUT", "/api/v1/problems/sum", json=problem, token=owner)
+    guarded.call("PUT", "/api/v1/courses/intro", json=course, token=owner)
+    task = guarded.post("/api/v1/problems/sum/submissions", json=PROGRAM, token=student).json["id"]
+    result = Result(
+        verdict=Verdict.OK,
+        execute=StepResult(exit_code=0, stdout=content(b"SECRET")),
+        cases=(CaseResult(verdict=Verdict.OK, exit_code=0, stdout=(0, 6)),),
+    )
+    guarded.executor.finish(guarded.executor.take(), result)
+
+    def sees_cases(token: str) -> bool:
+        return "SECRET" in guarded.get(f"/api/v1/tasks/{task}", token=token).text
+
+    readers = (owner, admin, other, student)
+    assert [sees_cases(token) for token in readers] == [True, True, True, False]
+    kernel = make_app(guarded.judicator, guarded.settings, SystemClock(), SystemIds())
+    guarded.client = kernel.test_client()
+    assert [sees_cases(token) for token in readers] == [True, True, False, False]
+    assert guarded.get(f"/tasks/{task}", token=student).status_code == 200
