@@ -71,7 +71,7 @@ def _judicator(folder: Path) -> Iterator[tuple[JudicatorService, str]]:
         signer=StoreSigner(store),
         spool=folder / "uploads",
     )
-    server = RpcServer(judicator, "127.0.0.1:0", clock)
+    server = RpcServer(judicator.served, "127.0.0.1:0", clock)
     judicator.start()
     server.start()
     try:

@@ -11,18 +11,19 @@ from typing import Any
 
 from accord.clock import SystemClock
 from accord.core.model.ids import ExecutorName, RegistrationId
-from accord.ports.judicator import Pong
+from accord.ports.calls import Channel, RemoteCall
+from accord.ports.judicator import Pong, Served
 from accord.ports.reports import Orders, Report
 from accord.rpc.client import RemoteJudicator
-from accord.rpc.methods import METHODS
 from accord.rpc.server import RpcServer
+from tests.support.wire import CALLS, METHODS
 
 PATIENCE = 20.0
 """Real seconds after which waiting for what must come is a failure."""
 PONG = Pong(name="j1", version="1", now=1.0, leader=True)
 
 
-class Scripted:
+class Scripted(Channel):
     """A handler for tests of the server alone: answers what the test says.
 
     It keeps no tasks and no rules; the judicator itself is run through the wire by
@@ -34,10 +35,11 @@ class Scripted:
         self.connections: list[tuple[str, str, str, str]] = []
         self.reports: list[Report] = []
         self.release = threading.Event()
-        self._calls = calls
+        self._calls = {"ping": self.ping, "report": self.report, **calls}
+        self.served = Served(self, CALLS, self)
 
-    def __getattr__(self, name: str) -> Callable[..., Any]:
-        return self._calls[name]
+    def send(self, call: RemoteCall, arguments: tuple[Any, ...]) -> Any:
+        return self._calls[call.name](*arguments)
 
     def ping(self) -> Pong:
         return PONG
@@ -75,7 +77,7 @@ class Scripted:
 def serving(service: Any = None, **settings: Any) -> Iterator[RpcServer]:
     """A server on a free port or at an ``address``, stopped at the end."""
     address = settings.pop("address", "127.0.0.1:0")
-    server = RpcServer(service or Scripted(), address, SystemClock(), **settings)
+    server = RpcServer((service or Scripted()).served, address, SystemClock(), **settings)
     server.start()
     try:
         yield server

@@ -15,6 +15,7 @@ from typing import Any
 from flask.testing import FlaskClient
 from werkzeug.test import TestResponse
 
+from accord.apps.problems.client import ProblemStub
 from accord.apps.problems.course_model import CourseChange
 from accord.clock import SystemClock, SystemIds
 from accord.config import GatewaySettings, Pool, SandboxSettings, Settings
@@ -168,7 +169,9 @@ class Site:
         """A fresh token; perhaps one that a course gave."""
         secret = f"secret-of-{user}-{role}"
         if course:
-            self.judicator.change_course(course, user, CourseChange(people=(UserName(user),)))
+            ProblemStub(self.judicator.channel).change_course(
+                course, user, CourseChange(people=(UserName(user),))
+            )
         self.judicator.put_token(
             Token(
                 id=TokenId(f"{user}-{role}"),

@@ -116,11 +116,13 @@ def run(settings: Settings, stop: threading.Event) -> None:
         handlers={**assimilators(Path(settings.data) / "assimilated"), WEBHOOK: webhook},
         apps=[partial(extend, settings) for extend in APPS],
     )
-    served = timing.service(judicator) if timing else judicator
+    served = judicator.served
+    if timing:
+        served = served._replace(channel=timing.channel(served.channel))
     security = None
     if trust is not None:
-        permissions = Permissions(served, base.store, lambda: trust.revocations.revoked)
-        security = Security(trust.credentials.server, permissions.service_for)
+        permissions = Permissions(served.channel, base.store, lambda: trust.revocations.revoked)
+        security = Security(trust.credentials.server, permissions.channel_for)
     package = type(base.store).__module__.rpartition(".")[0]
     servers = []
     if not settings.node.role:  # this machine's own services come by its socket

@@ -1,6 +1,6 @@
 """Limit what each node may ask of a judicator.
 
-Judicators may make all calls, the others those of their ports. An executor speaks for itself alone, and
+Each call declares its callers (``ports.calls``). An executor also speaks for itself alone, and
 reads what it was assigned. One of a stranger also uploads only so much, names only its own uploads in
 results, and does not say itself whose it is.
 """
@@ -9,8 +9,8 @@ from __future__ import annotations
 
 import threading
 from collections import OrderedDict
-from collections.abc import Callable, Collection, Iterable, Mapping
-from typing import Any, cast
+from collections.abc import Callable, Collection, Iterable
+from typing import Any
 
 import msgspec
 
@@ -23,11 +23,11 @@ from accord.core.model.user import LEAST_FILE, SHARE
 from accord.core.scheduling.matching import remote
 from accord.judicator.scheduler.claims import assignment
 from accord.judicator.scheduler.reports import running_on
-from accord.ports import calls_of
-from accord.ports.judicator import GatewayCalls, Judicator, NodeCalls
-from accord.ports.nodes import Application, Nodes, Renewal
-from accord.ports.reports import ExecutorCalls, Finished, Orders, Report
+from accord.ports.calls import Callers, Channel, RemoteCall, bind_handlers
+from accord.ports.nodes import Admission, Application, Nodes, Renewal
+from accord.ports.reports import ExecutorCalls, Finished, LiveInput, Orders, Report
 from accord.ports.store import Store
+from accord.ports.stub import JudicatorStub
 
 REMEMBERED = 4_096
 """Blobs that are remembered of one executor."""
@@ -44,39 +44,161 @@ _DAY = 86400.0
 _replace = msgspec.structs.replace
 
 
-_CALLS: Mapping[str, frozenset[str]] = {
-    JUDICATOR: calls_of(Judicator),
-    GATEWAY: calls_of(GatewayCalls),
-    EXECUTOR: calls_of(NodeCalls) | calls_of(ExecutorCalls),
-}
-"""By the caller's role."""
-_CALLS_OF_STRANGERS = calls_of(Nodes)
-_CALLS_OF_PUBLIC = calls_of(Nodes) | calls_of(ExecutorCalls) | {"registered"}
+_ROLES = {JUDICATOR: Callers.JUDICATOR, GATEWAY: Callers.GATEWAY, EXECUTOR: Callers.EXECUTOR}
 
 
-def check_call(caller: Peer | None, method: str) -> None:
-    """Raise Forbidden where such a node may not make that call; None is one without a certificate."""
-    if caller is None:
-        if method not in _CALLS_OF_STRANGERS:
+def check_call(peer: Peer | None, call: RemoteCall) -> None:
+    """Raise Forbidden unless the node is among the call's callers; None is one without a certificate."""
+    if peer is None:
+        if Callers.ANONYMOUS not in call.callers:
             raise Forbidden(
                 "A node needs a certificate for this. Let it join with a token: accord token create "
                 "--node ROLE"
             )
-    elif method not in (_CALLS_OF_PUBLIC if caller.owner else _CALLS[caller.role]):
+    elif (Callers.PUBLIC_EXECUTOR if peer.owner else _ROLES[peer.role]) not in call.callers:
         raise Forbidden(
-            f"The certificate of the {caller.role} {caller.name} does not allow {method}."
+            f"The certificate of the {peer.role} {peer.name} does not allow {call.name}."
         )
 
 
 class Permissions:
-    """See the module's docstring. ``revoked`` has the numbers of certificates that hold no more."""
+    """Hands each node a channel to ``inner`` that authorizes its calls.
+
+    ``revoked`` returns the serial numbers of revoked certificates.
+    """
 
     def __init__(
-        self, service: Judicator, store: Store, revoked: Callable[[], Collection[str]]
+        self, inner: Channel, store: Store, revoked: Callable[[], Collection[str]]
     ) -> None:
-        self._service = service
-        self._store = store
+        self._inner = inner
+        self._judicator = JudicatorStub(inner)
         self._revoked = revoked
+        self._access = _ExecutorAccess(store)
+
+    def channel_for(self, peer: Peer | None) -> Channel:
+        """Return the channel of that node; None is one without a certificate."""
+        guards: list[object] = [_CertificateGuard(self._judicator, peer)]
+        if peer is not None and (peer.role == EXECUTOR or peer.owner):
+            guards.append(_ExecutorGuard(self._judicator, self._access, peer))
+        return _AuthorizedChannel(self._inner, peer, self._revoked, guards)
+
+
+class _AuthorizedChannel(Channel):
+    """Checks the caller's certificate. ``guards`` take the calls whose arguments need checks too."""
+
+    def __init__(
+        self,
+        inner: Channel,
+        peer: Peer | None,
+        revoked: Callable[[], Collection[str]],
+        guards: Iterable[object],
+    ) -> None:
+        self._inner = inner
+        self._peer = peer
+        self._revoked = revoked
+        self._guards = bind_handlers(guards)
+
+    def send(self, call: RemoteCall, arguments: tuple[Any, ...]) -> Any:
+        self._check_not_revoked()
+        check_call(self._peer, call)
+        guard = self._guards.get(call)
+        result = guard(*arguments) if guard else self._inner.send(call, arguments)
+        self._check_not_revoked()  # the call may have been held for a minute
+        return result
+
+    def _check_not_revoked(self) -> None:
+        if self._peer is not None and self._peer.serial in self._revoked():
+            raise shut_out(self._peer)
+
+
+class _CertificateGuard(Nodes):
+    """Without a join token, a node can only renew its own certificate."""
+
+    def __init__(self, inner: Nodes, peer: Peer | None) -> None:
+        self._inner = inner
+        self._peer = peer
+
+    def authority(self) -> bytes:
+        return self._inner.authority()
+
+    def certify(self, application: Application) -> Admission:
+        if application.token:
+            return self._inner.certify(application)
+        peer = self._peer
+        if peer is None:
+            raise Forbidden(
+                "A node needs a token to join. Create one on the machine of a judicator: "
+                "accord token create --node ROLE"
+            )
+        if (application.role, application.name) != (peer.role, peer.name):
+            raise Forbidden(f"The {peer.role} {peer.name} can renew only its own certificate.")
+        fields = msgspec.structs.asdict(application)
+        return self._inner.certify(Renewal(**fields, serial=peer.serial, owner=peer.owner))
+
+
+class _ExecutorGuard(ExecutorCalls):
+    """Confines one executor to its own tasks and uploads."""
+
+    def __init__(self, inner: ExecutorCalls, access: _ExecutorAccess, peer: Peer) -> None:
+        self._inner = inner
+        self._access = access
+        self._name = ExecutorName(peer.name)
+        self._owner = peer.owner
+
+    def report(self, report: Report) -> Orders:
+        if report.executor != self._name:
+            raise Forbidden(f"The executor {self._name} cannot report for {report.executor}.")
+        if self._owner:
+            complete = self._access.reject_foreign_blobs(self._owner, report.complete)
+            report = _replace(report, complete=complete)
+        if report.hello is not None:  # the certificate decides whose executor it is
+            owner = self._owner or report.hello.owner
+            hello = _replace(report.hello, owner=owner, public=bool(self._owner))
+            report = _replace(report, hello=hello)
+        orders = self._inner.report(report)
+        if orders.assign:
+            self._access.note_assigned(self._name, (one.task for one in orders.assign))
+        return orders
+
+    def read_input(self, id_: TaskId, offset: int, wait: float) -> LiveInput:
+        if not self._access.runs(self._name, id_):
+            raise Forbidden(f"The executor {self._name} does not run this task.")
+        return self._inner.read_input(id_, offset, wait)
+
+    def write_blob(self, upload: str, offset: int, data: bytes) -> None:
+        if self._owner:
+            self._access.charge_upload(self._owner, max(len(data), LEAST_FILE))
+        self._inner.write_blob(self._qualify(upload), offset, data)
+
+    def commit_blob(self, upload: str, user: str = "", expected: str = "") -> tuple[Digest, int]:  # noqa: ARG002  # it would count against that user's quota
+        digest, size = self._inner.commit_blob(self._qualify(upload), "", expected)
+        if self._owner:
+            self._access.note_uploaded(self._owner, digest)
+        return digest, size
+
+    def read_blob(self, digest: Digest, offset: int, size: int) -> bytes:
+        self._check_readable(digest)
+        return self._inner.read_blob(digest, offset, size)
+
+    def blob_size(self, digest: Digest, user: str = "") -> int | None:
+        self._check_readable(digest)
+        return self._inner.blob_size(digest, user)
+
+    def _check_readable(self, digest: Digest) -> None:
+        if not self._access.may_read(self._name, digest):
+            raise Forbidden(f"The executor {self._name} has no task that needs this file.")
+
+    def _qualify(self, upload: str) -> str:
+        """Prefix the name of an upload. The part before the last slash has one share of the spool."""
+        prefix = f"{PUBLIC}/{self._owner}" if self._owner else f"{EXECUTOR}/{self._name}"
+        return f"{prefix}/{upload.replace('/', ' ')}"
+
+
+class _ExecutorAccess:
+    """What executors were assigned and have uploaded, across all of their connections."""
+
+    def __init__(self, store: Store) -> None:
+        self._store = store
         self._lock = threading.Lock()
         self._assigned: dict[str, OrderedDict[Digest, None]] = {}
         self._room: dict[str, tuple[float, int]] = {}
@@ -84,42 +206,12 @@ class Permissions:
         self._brought: dict[str, OrderedDict[Digest, None]] = {}
         """By owner: the blobs that were uploaded."""
 
-    def service_for(self, peer: Peer | None) -> Judicator:
-        """The service as that node may use it; None is one without a certificate."""
-        return cast(Judicator, _Permitted(self, self._service, peer))
-
-    def check(self, peer: Peer | None, method: str, arguments: tuple[Any, ...]) -> None:
-        """Raises Forbidden where that node may not make this call."""
-        self.check_trusted(peer)
-        check_call(peer, method)
-        first = arguments[0] if arguments else None
-        if isinstance(first, Application):
-            _check_renewal(peer, first)
-        elif peer is not None and peer.role == EXECUTOR:
-            self._check_executor(peer, first, method)
-            if peer.owner and method == "write_blob":
-                self._check_room(peer.owner, max(len(arguments[2]), LEAST_FILE))
-
-    def check_trusted(self, peer: Peer | None) -> None:
-        """Raises Forbidden where that node's certificate was revoked."""
-        if peer is not None and peer.serial in self._revoked():
-            raise shut_out(peer)
-
-    def _check_executor(self, peer: Peer, first: object, method: str) -> None:
-        if isinstance(first, Report) and first.executor != peer.name:
-            raise Forbidden(f"The executor {peer.name} cannot report for {first.executor}.")
-        if method in {"read_blob", "blob_size"} and not self._may_read(
-            peer.name, Digest(str(first))
-        ):
-            raise Forbidden(f"The executor {peer.name} has no task that needs this file.")
-        if method == "read_input" and not self._runs(ExecutorName(peer.name), TaskId(str(first))):
-            raise Forbidden(f"The executor {peer.name} does not run this task.")
-
-    def _runs(self, name: ExecutorName, id_: TaskId) -> bool:
+    def runs(self, name: ExecutorName, id_: TaskId) -> bool:
         task = self._store.get([id_]).get(id_)
         return task is not None and bool(running_on(task, name))
 
-    def _check_room(self, owner: str, size: int) -> None:
+    def charge_upload(self, owner: str, size: int) -> None:
+        """Count bytes against the owner's daily limit. Raises Forbidden beyond it."""
         today = self._store.now() // _DAY
         with self._lock:
             day, left = self._room.get(owner, (None, 0))
@@ -129,35 +221,33 @@ class Permissions:
                 raise Forbidden(f"The machines of {owner} have uploaded all that they may today.")
             self._room[owner] = today, left - size
 
-    def believed(self, peer: Peer | None, arguments: tuple[Any, ...]) -> tuple[Any, ...]:
-        """Return the arguments with a failure in place of each result of a stranger that names the blob of
-        somebody else. The user of the task could read it.
-        """
-        if peer is None or not peer.owner or not arguments or not isinstance(arguments[0], Report):
-            return arguments
+    def note_uploaded(self, owner: str, digest: Digest) -> None:
         with self._lock:
-            own = self._brought.get(peer.owner, ())
-            complete = tuple(_believed(one, own) for one in arguments[0].complete)
-        return (_replace(arguments[0], complete=complete),)
+            _remember(self._brought.setdefault(owner, OrderedDict()), [digest], _BROUGHT)
 
-    def _may_read(self, name: str, digest: Digest) -> bool:
+    def reject_foreign_blobs(
+        self, owner: str, complete: Iterable[Finished]
+    ) -> tuple[Finished, ...]:
+        """Turn each result that names a blob which this owner did not upload into a failure.
+
+        The task's user could otherwise read that blob.
+        """
+        with self._lock:
+            own = self._brought.get(owner, ())
+            return tuple(_believed(one, own) for one in complete)
+
+    def may_read(self, name: str, digest: Digest) -> bool:
         with self._lock:
             if digest in self._assigned.get(name, ()):
                 return True
         held = self._store.held_by(ExecutorName(name))
-        self._note(name, (sent for task in held for sent in _sent(task, ExecutorName(name))))
+        self.note_assigned(
+            name, (sent for task in held for sent in _sent(task, ExecutorName(name)))
+        )
         with self._lock:
             return digest in self._assigned.get(name, ())
 
-    def answered(self, peer: Peer | None, method: str, result: Any) -> None:
-        """Remember what an executor has uploaded or is to do, before it hears of it."""
-        if method == "commit_blob" and peer is not None and peer.owner:
-            with self._lock:
-                _remember(self._brought.setdefault(peer.owner, OrderedDict()), result[:1], _BROUGHT)
-        if isinstance(result, Orders) and result.assign and peer is not None:
-            self._note(peer.name, (one.task for one in result.assign))
-
-    def _note(self, name: str, tasks: Iterable[Task]) -> None:
+    def note_assigned(self, name: str, tasks: Iterable[Task]) -> None:
         blobs = [content.digest for task in tasks for content in remote(task.spec)]
         if not blobs:
             return
@@ -180,64 +270,9 @@ def _believed(finished: Finished, own: Collection[Digest]) -> Finished:
     return _replace(finished, end=_NOT_BROUGHT)
 
 
-def _check_renewal(peer: Peer | None, asked: Application) -> None:
-    """Without a token a node gets a certificate for itself alone."""
-    if asked.token:
-        return
-    if peer is None:
-        raise Forbidden(
-            "A node needs a token to join. Create one on the machine of a judicator: "
-            "accord token create --node ROLE"
-        )
-    if (asked.role, asked.name) != (peer.role, peer.name):
-        raise Forbidden(f"The {peer.role} {peer.name} can renew only its own certificate.")
-
-
-def _completed(peer: Peer | None, method: str, arguments: tuple[Any, ...]) -> tuple[Any, ...]:
-    """Return the arguments with what the node itself is not asked for."""
-    first = arguments[0] if arguments else None
-    if peer is not None and peer.role == EXECUTOR and method in {"write_blob", "commit_blob"}:
-        # what stands before the last slash has one share of the room for uploads
-        whose = f"{PUBLIC}/{peer.owner}" if peer.owner else f"{EXECUTOR}/{peer.name}"
-        upload = f"{whose}/{str(first).replace('/', ' ')}"
-        if method == "commit_blob":  # of no user: it would count as stored by them
-            return (upload, "", *arguments[2:])
-        return (upload, *arguments[1:])
-    if peer is not None and isinstance(first, Report) and first.hello is not None:
-        owner = peer.owner or first.hello.owner
-        hello = _replace(first.hello, owner=owner, public=bool(peer.owner))
-        return (_replace(first, hello=hello), *arguments[1:])
-    if peer is None or not isinstance(first, Application) or first.token:
-        return arguments
-    return (Renewal(**msgspec.structs.asdict(first), serial=peer.serial, owner=peer.owner),)
-
-
 def _sent(task: Task, name: ExecutorName) -> Iterable[Task]:
     return [
         assignment(task, number, registration).task
         for number, registration, _ in running_on(task, name)
         if registration is not None
     ]
-
-
-class _Permitted:
-    """Each call is checked first, and whether its answer may leave: it may have been held for long."""
-
-    def __init__(self, permissions: Permissions, service: Judicator, peer: Peer | None) -> None:
-        self._permissions = permissions
-        self._service = service
-        self._peer = peer
-
-    def __getattr__(self, name: str) -> Callable[..., Any]:
-        call: Callable[..., Any] = getattr(self._service, name)
-
-        def permitted(*arguments: Any) -> Any:
-            self._permissions.check(self._peer, name, arguments)
-            arguments = self._permissions.believed(self._peer, arguments)
-            result = call(*_completed(self._peer, name, arguments))
-            self._permissions.check_trusted(self._peer)
-            self._permissions.answered(self._peer, name, result)
-            return result
-
-        self.__dict__[name] = permitted  # the connection asks for it again and again
-        return permitted

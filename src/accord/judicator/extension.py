@@ -31,8 +31,8 @@ class Kernel(msgspec.Struct, frozen=True, kw_only=True):
 class JudicatorExtension(msgspec.Struct, frozen=True, kw_only=True):
     """One app's additions. The callables may run in several threads at once."""
 
-    handlers: Mapping[type, object] = {}
-    """The implementation of each Protocol of remote calls."""
+    handlers: Sequence[object] = ()
+    """Each inherits the ``@remote`` Protocols whose calls it handles; see ``ports.calls``."""
     leader_jobs: Sequence[Duty] = ()
     """Jobs that only the leader runs. Each has its own loop, so a slow one delays no other."""
     blob_roots: Callable[[], Iterable[Digest]] = tuple
@@ -56,7 +56,7 @@ class Extensions:
     def __init__(self, extensions: Iterable[JudicatorExtension]) -> None:
         self._all = tuple(extensions)
         self._token_checks = [one.check_token for one in self._all if one.check_token]
-        self.handlers = {calls: h for one in self._all for calls, h in one.handlers.items()}
+        self.handlers = [handler for one in self._all for handler in one.handlers]
         self.leader_jobs = [job for one in self._all for job in one.leader_jobs]
 
     def blob_roots(self) -> Iterator[Digest]:

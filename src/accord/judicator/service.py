@@ -1,20 +1,7 @@
 """The judicator keeps the tasks. This module puts its parts together.
 
 It has no state that it could not read from the store again, so any judicator over the same store can answer
-any call. Each call of the port is a method of the same name in one of these modules:
-
-=============== ==============================================================================
-``tasks``       add, cancel, retry, purge, search, counts, dead, explain, backlog
-``reading``     get, follow, certificate, public_key
-``batches``     all calls about batches
-``environments`` all calls about environments
-``problems``    all calls about problems
-``courses``     all calls about courses
-``storage``     storage, and all calls about blobs
-``reports``     report: executors bring results and take work (with ``claims`` and ``evaluator``)
-``executors``   executors, steer, credit; pools, fix_pool
-``members``     ping, judicators, certificates of nodes, users, tokens, figures, activity
-=============== ==============================================================================
+any call. Each call goes to the handler that inherits its Protocol; see ``ports.calls``.
 
 Besides, threads pass on the store's notices (``polls``), and do the duties of the leader (``leader``) and
 those of every judicator (``housekeeping``). ``changes`` is the one way to change a stored task.
@@ -26,7 +13,6 @@ import threading
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from types import MappingProxyType
-from typing import Any
 
 from accord import logs
 from accord.config import JudicatorSettings
@@ -43,7 +29,7 @@ from accord.judicator.daemons.transitioner import Expire
 from accord.judicator.extension import Extend, Extensions, Kernel
 from accord.judicator.handlers.accounts import AccountHandler
 from accord.judicator.handlers.batches import BatchService
-from accord.judicator.handlers.cluster import Ask, Members
+from accord.judicator.handlers.cluster import Ask, Members, NoAuthority
 from accord.judicator.handlers.environments import EnvironmentService
 from accord.judicator.handlers.executors import ExecutorControl
 from accord.judicator.handlers.live_input import LiveInputs
@@ -58,16 +44,15 @@ from accord.judicator.state.long_poll import Notices
 from accord.judicator.state.storage_quota import UploadSpool
 from accord.metrics import catalog as metrics
 from accord.metrics.catalog import Sample
-from accord.ports import calls_of
-from accord.ports import judicator as port
 from accord.ports.assimilator import AUDIT, Assimilator
 from accord.ports.blobs import Blobs
+from accord.ports.calls import HandlerChannel
 from accord.ports.clock import Clock, Ids
-from accord.ports.judicator import Server
+from accord.ports.judicator import Served, Server
 from accord.ports.nodes import Nodes, Signer
 from accord.ports.registry import Member, Registry
-from accord.ports.reports import Connections
 from accord.ports.store import AccountStore, Store
+from accord.ports.stub import JudicatorStub
 
 
 class Presence:
@@ -125,12 +110,11 @@ class ForgetUploads:
 
 _log = logs.get("judicator")
 
-_Parts: Any = object
-"""Stands for the calls, which the parts have."""
 
+class JudicatorService(JudicatorStub):
+    """Runs the handlers and the daemons. A server takes ``served``; callers in this process use the stub.
 
-class JudicatorService(port.Judicator, Connections, _Parts):  # type: ignore[misc]  # see _Parts
-    """``start`` and ``stop`` may each be called twice. Store, blobs and registry belong to the
+    ``start`` and ``stop`` may each be called twice. Store, blobs and registry belong to the
     caller, who closes them after ``stop``. ``spool`` is a directory for uploads, of this process
     alone; ``address`` is what the registry is told. ``ask`` asks another judicator by its address,
     within seconds; ``servers`` tells of what is below; ``nodes`` lets others into the cluster. ``apps``
@@ -221,37 +205,28 @@ class JudicatorService(port.Judicator, Connections, _Parts):  # type: ignore[mis
         statistics = Statistics(shared)
         claims = Claims(shared, evaluator, ids.jitter)
         results = ReportIntake(shared, drop_output.note, caps.output)
-        self._take_calls(
-            Tasks(shared, adding, reading, control, extensions.forecast, evaluator, dependencies),
-            reading,
-            LiveInputs(shared, reading),
-            batches,
-            *extensions.handlers.values(),
-            EnvironmentService(shared),
-            self._uploads,
-            Reporting(shared, claims, results),
-            shared.registrations,
-            shared.storage,
-            control,
-            statistics,
-            AccountHandler(store, extensions.check_token),
-            Members(
-                shared,
-                self.leader.leadership,
+        channel = HandlerChannel(
+            [
+                Tasks(
+                    shared, adding, reading, control, extensions.forecast, evaluator, dependencies
+                ),
+                reading,
+                LiveInputs(shared, reading),
+                batches,
+                EnvironmentService(shared),
+                self._uploads,
+                shared.storage,
+                Reporting(shared, claims, results),
+                control,
                 statistics,
-                spool.parent,
-                ask,
-                servers,
-                nodes,
-            ),
+                AccountHandler(store, extensions.check_token),
+                Members(shared, self.leader.leadership, statistics, spool.parent, ask, servers),
+                nodes or NoAuthority(),
+                *extensions.handlers,
+            ]
         )
-
-    def _take_calls(self, *parts: object) -> None:
-        """Have each call of the port done by the part that has it."""
-        for name in calls_of(port.Judicator) | calls_of(Connections):
-            for part in parts:
-                if hasattr(part, name):
-                    setattr(self, name, getattr(part, name))
+        super().__init__(channel)
+        self.served = Served(channel, channel.calls, shared.registrations)
 
     def start(self) -> None:
         """Begin: the feed first, so that no write after this goes unseen."""

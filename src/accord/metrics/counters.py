@@ -15,9 +15,9 @@ from accord.core.model.result import ErrorClass, Failure, Result, Verdict
 from accord.core.model.task import Task
 from accord.metrics import catalog
 from accord.metrics.catalog import Metric, Sample
-from accord.ports import calls_of
+from accord.ports import method_names
+from accord.ports.calls import Channel, RemoteCall
 from accord.ports.clock import Clock
-from accord.ports.judicator import Judicator
 from accord.ports.reports import Orders, ServedPoll
 from accord.ports.store import Store
 
@@ -100,24 +100,18 @@ class Times:
         return [series.read(self._metric, labels) for labels, series in self._found.copy().items()]
 
 
-def _all(name: str, arguments: tuple[Any, ...], answer: Any, seconds: float) -> float | None:  # noqa: ARG001  # part of the shape
-    return seconds
-
-
 def timed(
     target: T,
     times: Times,
     methods: Collection[str],
     now: Callable[[], float],
-    counted: Callable[[str, tuple[Any, ...], Any, float], float | None] = _all,
 ) -> T:
     """Return the target with these methods timed: their seconds go into ``times`` by their names. Calls that
     raise count as well.
 
-    ``now`` tells monotonic seconds. ``counted`` is told method, arguments, answer (None where it
-    raised) and seconds, and says how many of these count; None leaves the call out.
+    ``now`` tells monotonic seconds.
     """
-    return cast(T, _Timed(target, times, methods, now, counted))
+    return cast(T, _Timed(target, times, methods, now))
 
 
 class _Timed:
@@ -127,11 +121,10 @@ class _Timed:
         times: Times,
         methods: Collection[str],
         now: Callable[[], float],
-        counted: Callable[[str, tuple[Any, ...], Any, float], float | None],
     ) -> None:
         self._target = target
         for name in methods:
-            setattr(self, name, _timing(getattr(target, name), name, times, now, counted))
+            setattr(self, name, _timing(getattr(target, name), name, times, now))
 
     def __getattr__(self, name: str) -> Any:
         found = getattr(self._target, name)
@@ -145,21 +138,18 @@ def _timing(
     name: str,
     times: Times,
     now: Callable[[], float],
-    counted: Callable[[str, tuple[Any, ...], Any, float], float | None],
 ) -> Callable[..., Any]:
     series: list[Series] = []  # it is there once there is a value
 
     def timing(*arguments: Any, **named: Any) -> Any:
-        began, answer = now(), None
+        began = now()
         try:
-            answer = call(*arguments, **named)
-            return answer
+            return call(*arguments, **named)
         finally:
-            seconds = counted(name, arguments, answer, now() - began)
-            if seconds is not None:
-                if not series:
-                    series.append(times.of(name))
-                series[0].add(seconds)
+            seconds = now() - began
+            if not series:
+                series.append(times.of(name))
+            series[0].add(seconds)
 
     return timing
 
@@ -239,15 +229,12 @@ class SlotMetrics:
 
 _UNTIMED = frozenset({"now", "feed", "blob_digests", "close"})
 """Calls of a store that are not timed: they only look at a clock, or go on after they return."""
-_WAIT = frozenset({"get", "follow", "batch", "read_input"})
-"""Calls that a judicator holds where their last argument says so."""
 
 S = TypeVar("S", bound=Store)
-J = TypeVar("J", bound=Judicator)
 
 
 class Timing:
-    """Hands out a store and a service whose calls are timed; a few tenths of a microsecond each."""
+    """Hands out a store and a channel whose calls are timed; a few tenths of a microsecond each."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
@@ -255,19 +242,38 @@ class Timing:
         self._calls = Times(catalog.RPC_SECONDS)
 
     def store(self, store: S) -> S:
-        return timed(store, self._store, calls_of(Store) - _UNTIMED, self._clock.monotonic)
+        return timed(store, self._store, method_names(Store) - _UNTIMED, self._clock.monotonic)
 
-    def service(self, service: J) -> J:
-        return timed(service, self._calls, calls_of(Judicator), self._clock.monotonic, _worked)
+    def channel(self, channel: Channel) -> Channel:
+        return _TimedChannel(channel, self._calls, self._clock.monotonic)
 
     def read(self) -> list[Sample]:
         return [*self._store.read(), *self._calls.read()]
 
 
-def _worked(name: str, arguments: tuple[Any, ...], answer: Any, seconds: float) -> float | None:
+class _TimedChannel(Channel):
+    def __init__(self, inner: Channel, times: Times, now: Callable[[], float]) -> None:
+        self._inner = inner
+        self._times = times
+        self._now = now
+
+    def send(self, call: RemoteCall, arguments: tuple[Any, ...]) -> Any:
+        began, result = self._now(), None
+        try:
+            result = self._inner.send(call, arguments)
+            return result
+        finally:
+            seconds = _work_seconds(call, arguments, result, self._now() - began)
+            if seconds is not None:
+                self._times.of(call.name).add(seconds)
+
+
+def _work_seconds(
+    call: RemoteCall, arguments: tuple[Any, ...], result: Any, seconds: float
+) -> float | None:
     """Return the seconds of work in a call; None for a call that may have waited on purpose."""
-    if isinstance(answer, Orders):
-        return seconds - answer.held if answer.held <= seconds else seconds  # else it was parked
-    if name == "report" and isinstance(arguments[0], ServedPoll) and arguments[0].parking.rest:
+    if isinstance(result, Orders):
+        return seconds - result.held if result.held <= seconds else seconds  # else it was parked
+    if arguments and isinstance(arguments[0], ServedPoll) and arguments[0].parking.rest:
         return None  # it counts when it is answered
-    return None if name in _WAIT and arguments[-1] else seconds
+    return None if call.waits and arguments[-1] else seconds

@@ -5,7 +5,7 @@ Each docstring is a contract, and has its tests in ``tests/support/suites``.
 import inspect
 
 
-def calls_of(port: type) -> frozenset[str]:
+def method_names(port: type) -> frozenset[str]:
     """Return the names of the methods of a port."""
     found = inspect.getmembers(port, inspect.isfunction)
     return frozenset(name for name, _ in found if not name.startswith("_"))

@@ -6,6 +6,15 @@ from typing import Protocol
 
 import msgspec
 
+from accord.ports.calls import (
+    ANYONE,
+    HIDDEN,
+    KERNEL,
+    always,
+    remote,
+    rpc,
+)
+
 
 class Application(msgspec.Struct, frozen=True, kw_only=True):
     """A node asks for a certificate, its first or the next."""
@@ -43,12 +52,15 @@ class Admission(msgspec.Struct, frozen=True, kw_only=True):
     """``host:port`` of etcd's members, for those who speak to it."""
 
 
+@remote(KERNEL)
 class Nodes(Protocol):
     """The nodes that belong to the cluster."""
 
+    @rpc(callers=ANYONE, retry=always, visibility=HIDDEN)
     def authority(self) -> bytes:
         """Return the certificates of the cluster's authority, as PEM."""
 
+    @rpc(callers=ANYONE, retry=always, visibility=HIDDEN)
     def certify(self, application: Application) -> Admission:
         """Give a certificate. The same token and key are answered alike, so a lost answer can be asked for
         again. Forbidden for a token that is not this cluster's, has expired, was revoked, is for another role

@@ -12,6 +12,17 @@ from accord.core.model.replica import Phase
 from accord.core.model.result import Failure, Result
 from accord.core.model.task import Task
 from accord.core.scheduling.executor import ExecutorInfo
+from accord.ports.calls import (
+    ALL_NODES,
+    EXECUTORS,
+    HIDDEN,
+    KERNEL,
+    VISIBLE,
+    always,
+    never,
+    remote,
+    rpc,
+)
 from accord.ports.store import Chunk
 
 STREAMS = ("compile_stdout", "compile_stderr", "stdout", "stderr")
@@ -125,8 +136,8 @@ class Parked(Exception):
 class Connections(Protocol):
     """Calls by which a judicator's server tells it of executors' connections.
 
-    An executor whose every connection broke is lost sooner than by its lease. The service
-    implements this beside Judicator; there is nothing of it on the wire. A connection is known
+    An executor whose every connection broke is lost sooner than by its lease. These
+    calls stay within the judicator's process. A connection is known
     by its first report (``kind`` is ``poll`` or ``push``, as ``Report.poll`` says); one that
     turns to another registration is closed and opened again. Neither method raises or blocks.
     """
@@ -142,9 +153,11 @@ class Connections(Protocol):
         """A connection that was opened has ended, for whatever reason."""
 
 
+@remote(KERNEL)
 class BlobCalls(Protocol):
     """Calls that send contents to the judicators' blobs and read them."""
 
+    @rpc(callers=ALL_NODES, retry=always, visibility=VISIBLE)
     def write_blob(self, upload: str, offset: int, data: bytes) -> None:
         """Append at most 1 MiB to an upload that the caller named (a random string).
 
@@ -154,6 +167,7 @@ class BlobCalls(Protocol):
         TooLarge, or Unavailable where others must end first.
         """
 
+    @rpc(callers=ALL_NODES, retry=never, visibility=VISIBLE)
     def commit_blob(self, upload: str, user: str = "", expected: str = "") -> tuple[Digest, int]:
         """Make the upload a blob that this user (if any) may name; durable on return. Repeats are
         answered alike.
@@ -162,9 +176,11 @@ class BlobCalls(Protocol):
         ``expected`` one, if that is given: nothing of them is kept.
         """
 
+    @rpc(callers=ALL_NODES, retry=always, visibility=VISIBLE)
     def read_blob(self, digest: Digest, offset: int, size: int) -> bytes:
         """At most ``size`` (and 1 MiB) bytes of a blob; empty at its end. NotFound."""
 
+    @rpc(callers=ALL_NODES, retry=always, visibility=VISIBLE)
     def blob_size(self, digest: Digest, user: str = "") -> int | None:
         """Return its size in bytes; None where there is none, or where a user is given who may not name
         it. It is kept for ``blob_grace`` from now on where the user may.
@@ -180,18 +196,30 @@ class LiveInput(msgspec.Struct, frozen=True, kw_only=True):
     """Nothing more will come."""
 
 
-class ExecutorCalls(BlobCalls, Protocol):
-    """All that an executor's work needs."""
+@remote(KERNEL)
+class InputReadCalls(Protocol):
+    """The call by which an executor reads a program's live input."""
 
+    @rpc(callers=EXECUTORS, retry=always, visibility=HIDDEN)
     def read_input(self, id_: TaskId, offset: int, wait: float) -> LiveInput:
         """Return a piece of the live input of a task, from ``offset`` on: at once if there is any, else as
         soon as there is, or an empty one after ``wait`` seconds (at most 60). It ends with the task at the
         latest. NotFound.
         """
 
+
+@remote(KERNEL)
+class ReportCalls(Protocol):
+    """The call by which an executor delivers results and takes work."""
+
+    @rpc(callers=EXECUTORS, retry=always, visibility=HIDDEN)
     def report(self, report: Report) -> Orders:
         """Return an executor's push or poll; see section "The report loop" of docs/architecture.md.
 
         NotRegistered: say hello. NameTaken: another instance is alive. Superseded: a later
         call came (the connection that gets this is stale).
         """
+
+
+class ExecutorCalls(BlobCalls, InputReadCalls, ReportCalls, Protocol):
+    """All that an executor's work needs."""

@@ -14,6 +14,8 @@
 // What is empty, zero, false or not set may be left out. What is required is marked so: a message
 // without it is answered by a Fault of code "invalid". Times are seconds since the epoch, by the
 // store's clock; durations are seconds; sizes are bytes.
+//
+// Each app may add a service in a file of its own. All are served on one port, without multiplexing.
 
 namespace * accord
 
@@ -444,19 +446,13 @@ service Judicator {
 
   TaskView cancel(1: string id) throws (1: Fault fault)
 
-  /** A new task of the same content (`retry` is a reserved word in Thrift). */
+  /** A new task of the same content. */
   binary retry_task(1: string id) throws (1: Fault fault)
 
   void purge(1: string id) throws (1: Fault fault)
 
   /** A Page document for a Query document. */
   binary search(1: binary query) throws (1: Fault fault)
-
-  /** A Pools document: the pools of executors, with the latest decisions about each. */
-  binary pools() throws (1: Fault fault)
-
-  /** Keep a pool at so many executors; -1: let it follow the work again. A Known document. */
-  binary fix_pool(1: string name, 2: i64 number) throws (1: Fault fault)
 
   /** A Groups document: the dead letters of a user, or of all ("") by what they failed by. */
   binary dead(1: string user) throws (1: Fault fault)
@@ -497,40 +493,6 @@ service Judicator {
 
   /** At most `limit` lines (and 100) from the cursor on ("": from the first). */
   Results results(1: string id, 2: string cursor, 3: i64 limit) throws (1: Fault fault)
-
-  /** A Version document for one without its number. */
-  binary put_problem(1: binary version) throws (1: Fault fault)
-
-  /** A Version document. `version` 0: the one that is used. `user` "": whoever asks may see it. */
-  binary problem(1: string name, 2: i64 version, 3: string user) throws (1: Fault fault)
-
-  /** A ProblemPage document for a ProblemQuery document. */
-  binary problems(1: binary query) throws (1: Fault fault)
-
-  /** A ProblemEntry document. */
-  binary use_problem(1: string name, 2: i64 version) throws (1: Fault fault)
-
-  void delete_problem(1: string name) throws (1: Fault fault)
-
-  /** A Scores document for a ScoresQuery document. */
-  binary scores(1: binary query) throws (1: Fault fault)
-
-  /** A Verdicts document: of the tests of at most 100 submissions. */
-  binary verdicts(1: list<string> tasks) throws (1: Fault fault)
-
-  /** A Rejudged document. `user` "": those of all. `batch`, `after`: what the call before gave, or "". */
-  binary rejudge(1: string name, 2: string user, 3: string batch, 4: string after) throws (1: Fault fault)
-
-  /** A Courses document: those that a user is in or teaches, or all (""). */
-  binary courses(1: string user) throws (1: Fault fault)
-
-  /** A Course document for a CourseChange document. A new one is that user's. */
-  binary change_course(1: string name, 2: string user, 3: binary change) throws (1: Fault fault)
-
-  void delete_course(1: string name) throws (1: Fault fault)
-
-  /** Add people to a course. An Enrolment document with the tokens of those who are new. */
-  binary enrol(1: string name, 2: string user, 3: list<string> people, 4: bool again) throws (1: Fault fault)
 
   map<Status, i64> counts() throws (1: Fault fault)
 
@@ -635,6 +597,6 @@ struct Observed {
 
 /** Served beside Judicator, for who looks for faults. */
 service Observer {
-  /** Do a call of Judicator, given as the message that it would be. */
+  /** Do a call of another service, given as the message that it would be. */
   Observed observe(1: binary call) throws (1: Fault fault)
 }

@@ -1,26 +1,25 @@
-"""A judicator that is elsewhere: ``ports.judicator.Judicator`` over Thrift.
+"""Call a judicator in another process, over Thrift.
 
-Calls are made again when a connection fails, but for those in ``_AGAIN``, which fail with Unavailable. A
-list beyond 8 MiB ends early, with its cursor there. TooLarge is raised beyond 100 tasks, or 1 MiB for one.
+When a connection fails, the call goes to the next judicator if its retry policy allows that; otherwise it
+fails with Unavailable. A list beyond 8 MiB ends early, with its cursor there. TooLarge is raised beyond 100
+tasks, or 1 MiB for one.
 """
-
-# Results have the types of the port's annotations, by which their shapes were made.
-# mypy: disable-error-code="no-any-return"
 
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Callable, Mapping, Sequence
-from functools import wraps
-from typing import Any
+from collections.abc import Callable, Sequence
+from typing import Any, cast
 
 import msgspec
 
 from accord.core.model.errors import TooLarge, Unavailable
 from accord.core.model.ids import Digest
-from accord.ports.judicator import Judicator
-from accord.ports.reports import Orders, Report
-from accord.rpc.methods import METHODS
+from accord.ports.calls import Channel, RemoteCall, call_of
+from accord.ports.judicator import UploadCalls
+from accord.ports.reports import BlobCalls, Orders, Report, ReportCalls
+from accord.ports.stub import JudicatorStub
+from accord.rpc.methods import method_of
 from accord.rpc.pool import PLAIN, ConnectionPool, Dial, Unanswered, Unreached
 
 CONNECT = 2.0
@@ -35,23 +34,13 @@ _LONGEST = 60.0
 """Seconds for which a judicator holds any call at most."""
 _replace = msgspec.structs.replace
 
-_AGAIN: Mapping[str, Callable[..., bool]] = {
-    "add": lambda new: all(task.key for task in new),
-    "create_batch": lambda new: new.key is not None,
-    "extend_batch": lambda _id, at, tasks, _close: at >= 0 or not tasks,
-    "retry": lambda _id: False,
-    "write_input": lambda _id, offset, _data, _close: offset >= 0,
-    "purge": lambda _id: False,
-    "purge_batch": lambda _id: False,
-    "enrol": lambda *_: False,  # the tokens would be lost
-}
-"""Calls that are not always made again, and when they are: where a key or a place tells what is there."""
-
-_Calls: Any = object
-"""Stands for the methods that are made below, one for each call of the port."""
+_REPORT = call_of(ReportCalls.report)
+_WRITE_BLOB = call_of(BlobCalls.write_blob)
+_COMMIT_BLOB = call_of(BlobCalls.commit_blob)
+_UPLOAD_SIZE = call_of(UploadCalls.upload_size)
 
 
-class RemoteJudicator(Judicator, _Calls):  # type: ignore[misc]  # see _Calls
+class ThriftChannel(Channel):
     """See the module's docstring. Any thread may call it; each call has a connection to itself.
 
     Args:
@@ -82,6 +71,18 @@ class RemoteJudicator(Judicator, _Calls):  # type: ignore[misc]  # see _Calls
         """The one that answered last: it is asked first."""
         self._uploads: OrderedDict[str, str] = OrderedDict()
         """The judicator that has the beginning of each upload: the rest must go there too."""
+        self._senders: dict[RemoteCall, Callable[..., Any]] = {
+            _REPORT: self._report,
+            _WRITE_BLOB: self._write_blob,
+            _COMMIT_BLOB: self._commit_blob,
+            _UPLOAD_SIZE: self._upload_size,
+        }
+        """Calls that may take several messages, or must reach one particular judicator."""
+
+    def send(self, call: RemoteCall, arguments: tuple[Any, ...]) -> Any:
+        if sender := self._senders.get(call):
+            return sender(*arguments)
+        return self._reach(call, arguments, arguments[-1] if call.waits else 0.0)[1]
 
     def close(self) -> None:
         """Close idle connections; may be called twice, and a later call opens anew."""
@@ -91,57 +92,55 @@ class RemoteJudicator(Judicator, _Calls):  # type: ignore[misc]  # see _Calls
         """Close every connection, or each to that address, also under a call."""
         self._pool.reset(address)
 
-    def report(self, report: Report) -> Orders:
+    def _report(self, report: Report) -> Orders:
         """A push that is too large goes in parts; assignments beyond 8 MiB wait for the next poll."""
         try:
-            return self._reach("report", (report,), again=True, wait=report.wait)[1]
+            return cast(Orders, self._reach(_REPORT, (report,), report.wait)[1])
         except TooLarge:
             if report.poll or len(report.complete) <= 1:
                 raise
         half = len(report.complete) // 2
         first = _replace(report, complete=report.complete[:half], progress=(), output=())
         return _joined(
-            self.report(first), self.report(_replace(report, complete=report.complete[half:]))
+            self._report(first), self._report(_replace(report, complete=report.complete[half:]))
         )
 
-    def write_blob(self, upload: str, offset: int, data: bytes) -> None:
+    def _write_blob(self, upload: str, offset: int, data: bytes) -> None:
         """See the port. Unavailable where the judicator that has the beginning is gone: begin anew."""
         there = self._uploads.get(upload) if offset else None
-        there, _ = self._reach("write_blob", (upload, offset, data), again=True, only=there)
+        there, _ = self._reach(_WRITE_BLOB, (upload, offset, data), only=there)
         if not offset:
             self._uploads[upload] = there
             if len(self._uploads) > _UPLOADS:
                 self._uploads.popitem(last=False)
 
-    def upload_size(self, upload: str) -> int:
+    def _upload_size(self, upload: str) -> int:
         """See the port. Every judicator is asked, since another gateway may have begun it."""
         largest = 0
         for address in self._addresses():
             try:
-                there, size = self._reach("upload_size", (upload,), again=True, only=address)
+                there, size = self._reach(_UPLOAD_SIZE, (upload,), only=address)
             except Unavailable:
                 continue  # what it has cannot be gone on with
             if size > largest:
                 largest, self._uploads[upload] = size, there
         return largest
 
-    def commit_blob(self, upload: str, user: str = "", expected: str = "") -> tuple[Digest, int]:
+    def _commit_blob(self, upload: str, user: str, expected: str) -> tuple[Digest, int]:
         """See the port. Storing a large one may take longer than this waits: ask again then."""
         there = self._uploads.get(upload)
         arguments = (upload, user, expected)
-        return self._reach("commit_blob", arguments, again=False, wait=_LONGEST, only=there)[1]
+        return cast(tuple[Digest, int], self._reach(_COMMIT_BLOB, arguments, _LONGEST, there)[1])
 
     def _reach(
         self,
-        name: str,
+        call: RemoteCall,
         arguments: tuple[Any, ...],
-        *,
-        again: bool,
         wait: float = 0.0,
         only: str | None = None,
     ) -> tuple[str, Any]:
         """Call the judicators in turn, or ``only`` that one. Return who answered, and what."""
-        method, failures = METHODS[name], []
+        method, failures = method_of(call), []
         held = min(max(wait, 0.0), _LONGEST)
         distrusted = ""
         addresses = [only] if only else self._candidates()
@@ -156,8 +155,8 @@ class RemoteJudicator(Judicator, _Calls):  # type: ignore[misc]  # see _Calls
                 self._note_failed(address)
                 failures.append(f"{address}: {error}")
                 distrusted = failures[-1] if error.distrust else distrusted
-                if not again and not error.distrust:
-                    raise _unknown(name, failures) from error
+                if not error.distrust and not call.retry(*arguments):
+                    raise _unknown(call.name, failures) from error
                 if len(addresses) == 1 and not (error.late or error.distrust):
                     addresses.append(address)  # it may just have been restarted
             except Unavailable:  # it lives and cannot work; the next call had better go elsewhere
@@ -185,21 +184,20 @@ class RemoteJudicator(Judicator, _Calls):  # type: ignore[misc]  # see _Calls
             self._pool.close(last)  # so that the other sees that we have gone
 
 
-def _call(name: str) -> Callable[..., Any]:
-    """Return a method of RemoteJudicator that makes this call."""
-    method, again = METHODS[name], _AGAIN.get(name)
+class RemoteJudicator(JudicatorStub):
+    """The kernel's calls over a new ThriftChannel, which takes the same arguments."""
 
-    @wraps(getattr(Judicator, name))
-    def call(self: RemoteJudicator, *given: Any, **named: Any) -> Any:
-        arguments = method.bound(given, named)
-        wait = arguments[-1] if method.waits else 0.0
-        return self._reach(name, arguments, again=again is None or again(*arguments), wait=wait)[1]
+    def __init__(self, addresses: Callable[[], Sequence[str]], **options: Any) -> None:
+        self._thrift = ThriftChannel(addresses, **options)
+        super().__init__(self._thrift)
 
-    return call
+    def close(self) -> None:
+        """See ``ThriftChannel.close``."""
+        self._thrift.close()
 
-
-for _name in METHODS.keys() - vars(RemoteJudicator).keys():
-    setattr(RemoteJudicator, _name, _call(_name))
+    def reset(self, address: str | None = None) -> None:
+        """See ``ThriftChannel.reset``."""
+        self._thrift.reset(address)
 
 
 def _joined(first: Orders, second: Orders) -> Orders:

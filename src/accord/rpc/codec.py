@@ -1,7 +1,7 @@
 """The shapes in which values of the core and ports travel.
 
 They follow from a type's annotations and from ``accord.thrift``, so a field that one of them lacks is an
-error at import. Reading gives a valid value, or Invalid with the path of the field.
+error when a server starts. Reading gives a valid value, or Invalid with the path of the field.
 """
 
 from __future__ import annotations
@@ -13,24 +13,12 @@ import struct
 import types
 import typing
 from collections.abc import Callable, Mapping, Sequence
-from pathlib import Path
 from typing import Any
 
 import msgspec
 import thriftpy2
 from thriftpy2.thrift import TType
 
-from accord.apps.autoscale.planner import PoolRecord, Pools
-from accord.apps.problems.course_model import Course, CourseChange, Courses, Enrolment
-from accord.apps.problems.model import (
-    ProblemEntry,
-    ProblemPage,
-    ProblemQuery,
-    Rejudged,
-    Scores,
-    Version,
-)
-from accord.apps.problems.scoreboard import Verdicts
 from accord.core.lifecycle.batch import Batch, BatchPage, BatchQuery, BatchView, NewBatch
 from accord.core.lifecycle.status import Groups, Page, Query
 from accord.core.model import ids, serialization
@@ -41,13 +29,13 @@ from accord.core.model.spec import Environment, Environments
 from accord.core.model.task import NewTask, Task
 from accord.core.model.user import Accounts, Storage, Token, User
 from accord.core.scheduling.activity import Activity, Backlog
+from accord.ports.calls import KERNEL, ThriftService
 from accord.ports.reports import Finished
-from accord.ports.store import ScoresQuery
 from accord.rpc import binary
 from accord.rpc.binary import BadValue, Shape, WireField
 from accord.rpc.frames import FRAME
 
-PATH = Path(__file__).with_name("accord.thrift")
+PATH = KERNEL.path
 WIRE: types.ModuleType = thriftpy2.load(str(PATH), module_name="accord_thrift")
 """The interface definition, with a class for each struct."""
 
@@ -128,16 +116,11 @@ _SENT = {
     BatchQuery: FREE,
     NewBatch: FREE + VALUES,
     Environment: FREE,
-    ProblemQuery: FREE,
-    ScoresQuery: FREE,
-    Version: FREE,
-    CourseChange: FREE + 3 * 10_000,
 }
 """Documents that callers send, and so many values each may hold of whatever size."""
 _GIVEN = (
-    *(Accounts, Activity, Backlog, User, Batch, BatchPage, BatchView, Course, Courses, Enrolment),
-    *(Groups, Page, PoolRecord, Pools),
-    *(Environments, ProblemEntry, ProblemPage, Rejudged, Scores, Storage, Task, Verdicts),
+    *(Accounts, Activity, Backlog, User, Batch, BatchPage, BatchView),
+    *(Environments, Groups, Page, Storage, Task),
 )
 """Documents of answers: bounded by the frame."""
 _TABLES = (tuple[CaseResult, ...], ManyCases, Raised)
@@ -175,6 +158,17 @@ def _finite(value: float) -> float:
     if not math.isfinite(value):
         raise BadValue("It must be a finite number.")
     return value
+
+
+@functools.cache
+def load_service(service: ThriftService) -> Any:
+    """Register a service's documents. Return its class, with ``NAME_args`` and ``NAME_result`` per call."""
+    for type_, extra_values in service.request_documents.items():
+        _shapes[type_] = _document(type_, FREE + extra_values)
+    for type_ in service.response_documents:
+        _shapes[type_] = _document(type_)
+    definition = WIRE if service.path == PATH else thriftpy2.load(str(service.path))
+    return getattr(definition, service.name)
 
 
 def shape_of(hint: Any, kind: int, inner: Any = None) -> Shape:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any
 
@@ -10,7 +10,7 @@ import msgspec
 
 from accord import logs
 from accord.core.model.errors import AccordError, Invalid
-from accord.ports.judicator import Judicator
+from accord.ports.calls import Channel
 from accord.ports.reports import Parked, Report
 from accord.rpc import binary, methods, tracing
 from accord.rpc.binary import Frame, Header, Malformed, ThriftReader
@@ -37,15 +37,15 @@ class RpcRequest(msgspec.Struct, frozen=True):
         return first if isinstance(first, Report) else None
 
 
-def parse(frame: Frame, *, observed: bool = False) -> RpcRequest:
+def parse(frame: Frame, served: Mapping[str, Method], *, observed: bool = False) -> RpcRequest:
     """Return the call in a frame. Raises Malformed where its connection is of no more use."""
     reader = ThriftReader(frame)
     header = reader.header
     if header.kind != binary.CALL:
         raise Malformed(f"a message of kind {header.kind} instead of a call")
-    method = methods.BY_WIRE.get(header.name)
+    method = served.get(header.name)
     if method is None and header.name == tracing.NAME and not observed:
-        return _parse_observed(header, reader)
+        return _parse_observed(header, reader, served)
     if method is None:
         return RpcRequest(header, None, [], methods.unknown(header))
     try:
@@ -54,19 +54,21 @@ def parse(frame: Frame, *, observed: bool = False) -> RpcRequest:
         return RpcRequest(header, method, [], method.failure(header.sequence, error))
 
 
-def _parse_observed(header: Header, reader: ThriftReader) -> RpcRequest:
+def _parse_observed(
+    header: Header, reader: ThriftReader, served: Mapping[str, Method]
+) -> RpcRequest:
     try:
         call = tracing.call_within(reader)
     except AccordError as error:
         return RpcRequest(header, None, [], tracing.failure(header.sequence, error))
-    return RpcRequest(header, None, [], observed=parse(call, observed=True))
+    return RpcRequest(header, None, [], observed=parse(call, served, observed=True))
 
 
-def answer(judicator: Judicator, request: RpcRequest, watch: CallObserver) -> bytes:
+def answer(channel: Channel, request: RpcRequest, watch: CallObserver) -> bytes:
     """Do it; whatever happens becomes an answer, but for Parked."""
     if (observed := request.observed) is not None:
-        return watch.answer(request.header, partial(_answer, judicator, observed))
-    return _answer(judicator, request, _nobody)
+        return watch.answer(request.header, partial(_answer, channel, observed))
+    return _answer(channel, request, _nobody)
 
 
 def _nobody(error: BaseException) -> None:
@@ -74,14 +76,13 @@ def _nobody(error: BaseException) -> None:
 
 
 def _answer(
-    judicator: Judicator, request: RpcRequest, failed: Callable[[BaseException], None]
+    channel: Channel, request: RpcRequest, failed: Callable[[BaseException], None]
 ) -> bytes:
     header, method = request.header, request.method
     if method is None or request.refusal:
         return request.refusal
     try:
-        call: Callable[..., Any] = getattr(judicator, method.name)
-        return _reply(method, header.sequence, call(*request.arguments))
+        return _reply(method, header.sequence, channel.send(method.call, tuple(request.arguments)))
     except Parked:
         raise
     except AccordError as refused:

@@ -1,10 +1,10 @@
-"""The calls of the service as messages, for server and client, made from ``ports.judicator.Judicator``."""
+"""Remote calls as Thrift messages, for server and client, built from their declarations."""
 
 from __future__ import annotations
 
-import inspect
+import functools
 import typing
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
 import msgspec
@@ -15,16 +15,13 @@ from accord.core.lifecycle.status import Page
 from accord.core.model import ids
 from accord.core.model.errors import AccordError, Invalid, NotFound, NotYet, TooLarge
 from accord.core.model.ids import BatchId, TaskId
-from accord.ports import calls_of
-from accord.ports.judicator import Judicator, Results
+from accord.ports.calls import RemoteCall
+from accord.ports.judicator import Results
 from accord.ports.reports import Orders
 from accord.rpc import binary, codec
 from accord.rpc.binary import Frame, Header, Malformed, ThriftReader
-from accord.rpc.codec import WIRE
 from accord.rpc.frames import FRAME
 
-RENAMED = {"retry": "retry_task"}
-"""Methods whose names are reserved words of Thrift."""
 _ANSWER_ELEMENTS = 16 * binary.ELEMENTS
 """A list of thousands of executors has many; the answer of a judicator is not a stranger's."""
 _APPLICATION_ERROR = codec.record(TApplicationException, (str, int))
@@ -39,38 +36,26 @@ class Declared(Exception):
 
 
 class Method:
-    """One call, by the name that ``ports.judicator`` has for it."""
+    """Encodes and decodes the messages of one call."""
 
-    def __init__(self, name: str) -> None:
-        self.name = name
-        self.wire = RENAMED.get(name, name)
-        function = getattr(Judicator, name)
-        self._signature = inspect.signature(function)
-        self._number = len(self._signature.parameters) - 1
-        self.waits = "wait" in self._signature.parameters
-        """True if the last argument says for how many seconds the judicator may hold the call."""
-        hints = typing.get_type_hints(function)
+    def __init__(self, call: RemoteCall) -> None:
+        self.call = call
+        self.name = call.name
+        service = codec.load_service(call.service)
+        hints = typing.get_type_hints(call.method)
         given = hints.pop("return")
-        args = getattr(WIRE.Judicator, f"{self.wire}_args")
+        args = getattr(service, f"{self.name}_args")
         takes = [_EXISTING if hint in (TaskId, BatchId) else hint for hint in hints.values()]
         self._args = codec.record(args, takes, whole=True)
         self._gives = given is not type(None)
         self._maybe = given in codec.MAYBE
         gives = (codec.MAYBE.get(given, given), codec.FAULT) if self._gives else (codec.FAULT,)
-        self._result = codec.record(getattr(WIRE.Judicator, f"{self.wire}_result"), gives)
+        self._result = codec.record(getattr(service, f"{self.name}_result"), gives)
         self._smaller = _SMALLER.get(given)
-
-    def bound(self, given: tuple[Any, ...], named: Mapping[str, Any]) -> tuple[Any, ...]:
-        """Return all arguments of a call in their order, with defaults where none are given."""
-        if len(given) == self._number and not named:
-            return given
-        found = self._signature.bind(None, *given, **named)
-        found.apply_defaults()
-        return found.args[1:]
 
     def request(self, sequence: int, arguments: Sequence[Any]) -> bytes:
         """Return the call as a message. Raises Invalid, TooLarge."""
-        return bounded(binary.write(self.wire, binary.CALL, sequence, self._args, arguments))
+        return bounded(binary.write(self.name, binary.CALL, sequence, self._args, arguments))
 
     def arguments(self, reader: ThriftReader) -> list[Any]:
         """Return the caller's arguments. Raises Malformed, Invalid, TooLarge, NotFound."""
@@ -83,17 +68,17 @@ class Method:
         if self._gives and success is None:
             raise Invalid(f"{self.name} gave nothing.")
         parts = (success, None) if self._gives else (None,)
-        data = binary.write(self.wire, binary.REPLY, sequence, self._result, parts)
+        data = binary.write(self.name, binary.REPLY, sequence, self._result, parts)
         smaller = self._smaller(value) if self._smaller and len(data) > FRAME else None
         return bounded(data) if smaller is None else self.reply(sequence, smaller)
 
     def failure(self, sequence: int, error: AccordError) -> bytes:
         parts = (None, error) if self._gives else (error,)
-        return binary.write(self.wire, binary.REPLY, sequence, self._result, parts)
+        return binary.write(self.name, binary.REPLY, sequence, self._result, parts)
 
     def response(self, data: Frame, sequence: int) -> Any:
         """Return the result in an answer. Raises Declared, or Malformed: the connection is then useless."""
-        values = answered(self.wire, sequence, self._result, data)
+        values = answered(self.name, sequence, self._result, data)
         if self._gives and values[0] is None:
             raise Malformed("an answer without a result")
         return values[0][0] if self._maybe else values[0]
@@ -191,7 +176,13 @@ _SMALLER: dict[Any, Callable[[Any], Any]] = {
     Results: _fewer_lines,
 }
 
-METHODS: dict[str, Method] = {name: Method(name) for name in sorted(calls_of(Judicator))}
-"""The methods by their names in ``ports.judicator``."""
-BY_WIRE: dict[str, Method] = {method.wire: method for method in METHODS.values()}
-"""The methods by their names in the Thrift definition."""
+
+@functools.cache
+def method_of(call: RemoteCall) -> Method:
+    """Return the Method of a call. Raises AttributeError if its Thrift service lacks it."""
+    return Method(call)
+
+
+def methods_by_name(calls: Iterable[RemoteCall]) -> dict[str, Method]:
+    """Return the table in which a server looks up the name in a request."""
+    return {call.name: method_of(call) for call in calls}

@@ -16,7 +16,7 @@ import threading
 from collections import deque
 from collections.abc import Callable, Iterator
 from functools import partial
-from typing import NamedTuple, Protocol
+from typing import NamedTuple
 
 import msgspec
 
@@ -24,13 +24,15 @@ from accord import logs
 from accord.core.cluster.node_identity import Peer, peer_of
 from accord.core.model.errors import Unavailable
 from accord.core.model.ids import ExecutorName, RegistrationId
+from accord.ports.calls import Channel
 from accord.ports.clock import Clock
-from accord.ports.judicator import Judicator
+from accord.ports.judicator import Served
 from accord.ports.reports import Connections, Parked, Parking, Report, ServedPoll
 from accord.rpc import dispatch
 from accord.rpc.binary import Malformed
 from accord.rpc.dispatch import RpcRequest
 from accord.rpc.frames import FRAME, NOT_NOW, BadFrameLength, Cut, Frames
+from accord.rpc.methods import methods_by_name
 from accord.rpc.sockets import address_of, gone, listen, shut_down, tune
 from accord.rpc.tracing import CallObserver
 from accord.rpc.workers import DUE, HANG_UP, WOKEN, Workers
@@ -57,17 +59,13 @@ _SPARE = 256
 _log = logs.get("rpc")
 
 
-class ServedJudicator(Judicator, Connections, Protocol):
-    """A judicator as the server calls it."""
-
-
 class Security(NamedTuple):
-    """The server's side of TLS: its certificate, and the service that each caller may use."""
+    """The server's side of TLS: its certificate, and the channel that each caller may use."""
 
     context: Callable[[], ssl.SSLContext]
     """For a new connection. It may ask for a certificate without insisting on one."""
-    service_for: Callable[[Peer | None], Judicator]
-    """The service as that node may use it; None is one without a certificate."""
+    channel_for: Callable[[Peer | None], Channel]
+    """Returns the channel that authorizes that node's calls; None is one without a certificate."""
 
 
 class _Allowance:
@@ -116,8 +114,8 @@ class _Connection:
         self.frames = frames
         self.parking = parking
         self.parked: RpcRequest | None = None
-        self.permitted: Judicator | None = None
-        """The service as it may use it; None until it is known who it is."""
+        self.permitted: Channel | None = None
+        """The channel of its calls; None until it is known who it is."""
         self.calls = math.inf
         """So many it may still make."""
         self.busy = False
@@ -181,7 +179,7 @@ class RpcServer:
 
     def __init__(
         self,
-        service: ServedJudicator,
+        service: Served,
         address: str,
         clock: Clock,
         connections: int = CONNECTIONS,
@@ -191,6 +189,7 @@ class RpcServer:
         security: Security | None = None,
     ) -> None:
         self._service = service
+        self._methods = methods_by_name(service.calls)
         self._security = security
         self._watch = CallObserver(clock, store)
         self.address = address
@@ -300,7 +299,7 @@ class RpcServer:
             sock.setblocking(False)
             frames, number = Frames(sock, self._stall, self._clock.monotonic), sock.fileno()
             parking = Parking(partial(self._workers.wake, number))
-            connection = _Connection(sock, peer, frames, self._service, parking)
+            connection = _Connection(sock, peer, frames, self._service.connections, parking)
             with self._lock:  # so that its first news finds it
                 self._workers.watch(sock)
                 self._connections[number] = connection
@@ -384,10 +383,10 @@ class RpcServer:
             if not connection.frames.drained:
                 connection.readable = True
 
-    def _introduced(self, connection: _Connection) -> Judicator:
-        """Return the service as whoever is there may use it. Raises NOT_NOW during the handshake."""
+    def _introduced(self, connection: _Connection) -> Channel:
+        """Return the channel for the caller on this connection. Raises NOT_NOW during the handshake."""
         if self._security is None:
-            return self._service
+            return self._service.channel
         sock = connection.sock
         assert isinstance(sock, ssl.SSLSocket)  # noqa: S101  # see _begin
         try:
@@ -403,7 +402,7 @@ class RpcServer:
             connection.until = ssl.cert_time_to_seconds(str(certificate["notAfter"]))
         if connection.node is None:
             connection.calls = STRANGERS
-        return self._security.service_for(connection.node)
+        return self._security.channel_for(connection.node)
 
     def _call(self, connection: _Connection, size: int) -> None:
         """Read the frame that has begun, and answer or park it."""
@@ -430,10 +429,10 @@ class RpcServer:
     def _read(self, connection: _Connection, size: int) -> RpcRequest:
         frame = connection.frames.body(size)
         if size <= SMALL // 16:
-            request = dispatch.parse(frame)
+            request = dispatch.parse(frame, self._methods)
         else:
             with self._parsing:  # one at a time, so that what frames unfold to does not add up
-                request = dispatch.parse(frame)
+                request = dispatch.parse(frame, self._methods)
         if report := request.report:
             connection.brought(report)
             if report.wait and size <= SMALL:  # a large one keeps its share while it waits

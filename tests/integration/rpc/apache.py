@@ -26,8 +26,15 @@ from thrift.transport.TTransport import TFramedTransport, TMemoryBuffer
 from accord.rpc.codec import PATH
 from tests.support.absent import absent
 from tests.support.served import PATIENCE
+from tests.support.wire import SERVICES
 
-TODAY = PATH.read_text()
+_APP_METHODS = "".join(
+    service.path.read_text().partition(f"service {service.name} {{")[2].rstrip("}\n")
+    for service in SERVICES
+    if service.path != PATH
+).replace("accord.Fault", "Fault")
+TODAY = PATH.read_text().replace("service Judicator {", "service Judicator {" + _APP_METHODS)
+"""All services as one: they share a port, so one client can call them all."""
 
 _ADDED = "struct Added { 1: optional i32 whole = 7, 2: optional binary some }\n"
 _FIELDS = """

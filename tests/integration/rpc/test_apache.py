@@ -26,10 +26,8 @@ from accord.core.cluster.join_token import JoinToken
 from accord.core.model.errors import NameTaken
 from accord.judicator.service import JudicatorService
 from accord.judicator.signing import StoreSigner
-from accord.ports.judicator import Judicator as Port
-from accord.rpc.codec import WIRE
-from accord.rpc.dispatch import parse
-from accord.rpc.methods import BY_WIRE, METHODS, Declared
+from accord.ports.calls import Channel, RemoteCall
+from accord.rpc.methods import Declared
 from accord.stores.nodes import ClusterNodes, KeptEntries, NodeRecords
 from accord.tls.authority import Authority, make_authority, new_key, request_for
 from tests.integration.rpc.apache import (
@@ -47,10 +45,11 @@ from tests.support.memory.registry import MemoryRegistry
 from tests.support.memory.store import MemoryStore
 from tests.support.port_values import values
 from tests.support.served import serving
+from tests.support.wire import METHODS, parse
 
-CALLS = sorted(WIRE.Judicator.thrift_services)
+CALLS = sorted(METHODS)
 """Every call that the definition has."""
-TAKING = [name for name in CALLS if getattr(WIRE.Judicator, f"{name}_args").thrift_spec]
+TAKING = [name for name in CALLS if METHODS[name].call.method.__code__.co_argcount > 1]
 """Those that have arguments."""
 NOBODY = "01ARZ3NDEKTSV4RRFFQ69G5FAV"
 TASK = {
@@ -63,17 +62,17 @@ LAB = Pool(name="lab", scaler="none", maximum=4)
 _numbers = itertools.count()
 
 
-class Refusing:
+class Refusing(Channel):
     """The real judicator, save that the method of that name refuses."""
 
     def __init__(self, real: JudicatorService) -> None:
         self._real = real
         self.refused = ""
+        self.served = real.served._replace(channel=self)
 
-    def __getattr__(self, name: str) -> Any:
-        return self._refuse if name == self.refused else getattr(self._real, name)
-
-    def _refuse(self, *_: Any) -> None:
+    def send(self, call: RemoteCall, arguments: tuple[Any, ...]) -> Any:
+        if call.name != self.refused:
+            return self._real.channel.send(call, arguments)
         raise NameTaken("Take another.", executor="e1", whole=3, real=0.5)
 
 
@@ -548,7 +547,7 @@ def test_every_call_is_answered(name, client, made, authority):
 def test_every_call_may_raise_the_declared_error(
     name, client, made, service, authority, monkeypatch
 ):
-    monkeypatch.setattr(service, "refused", BY_WIRE[name].name)
+    monkeypatch.setattr(service, "refused", name)
     examples = Examples(client, made.types, authority)
     fault = examples.fault(getattr(examples, name))
     assert (fault.code, fault.message) == ("name_taken", "Take another.")
@@ -564,8 +563,8 @@ def test_every_call_may_raise_the_declared_error(
 
 def _messages(name: str) -> st.SearchStrategy[tuple[str, str, bytes]]:
     """Any call by that name with its kind of struct, and any answer to it."""
-    method = BY_WIRE[name]
-    hints = typing.get_type_hints(getattr(Port, method.name))
+    method = METHODS[name]
+    hints = typing.get_type_hints(method.call.method)
     given_back = values(hints.pop("return"))
     return st.one_of(
         st.tuples(*map(values, hints.values())).map(lambda v: (name, "args", method.request(7, v))),
@@ -573,13 +572,13 @@ def _messages(name: str) -> st.SearchStrategy[tuple[str, str, bytes]]:
     )
 
 
-MESSAGES = st.one_of(*map(_messages, sorted(BY_WIRE)))
+MESSAGES = st.one_of(*map(_messages, sorted(METHODS)))
 
 
 def understood(name: str, kind: str, data: bytes) -> Any:
     """What our end makes of it."""
     if kind == "result":
-        return BY_WIRE[name].response(data, 7)
+        return METHODS[name].response(data, 7)
     request = parse(data)
     assert not request.refusal
     return request.arguments
@@ -602,7 +601,7 @@ def test_an_older_version_that_knows_only_what_is_required_is_understood(older, 
     struct = getattr(older.service, f"{name}_{kind}")
     theirs = passed_on(message, struct())
     found = understood(name, kind, theirs)
-    method = BY_WIRE[name]
+    method = METHODS[name]
     ours = method.reply(7, found) if kind == "result" else method.request(7, found)
     assert passed_on(ours, struct()) == theirs
 

@@ -22,7 +22,6 @@ from accord.core.model.result import Result, Verdict, content
 from accord.ports.reports import Finished, Held, Orders, Report
 from accord.rpc.binary import EXCEPTION, ThriftReader
 from accord.rpc.client import RemoteJudicator
-from accord.rpc.methods import METHODS
 from accord.rpc.server import RpcServer
 from tests.support.builders import a_new_task, a_task
 from tests.support.served import (
@@ -36,6 +35,7 @@ from tests.support.served import (
     serving,
 )
 from tests.support.thrift_library import write
+from tests.support.wire import METHODS
 
 ID = TaskId("0" * 26)
 DIGEST = Digest("0" * 64)
@@ -199,7 +199,7 @@ def test_an_add_without_a_key_is_never_sent_again_and_says_so():
 @pytest.mark.parametrize(
     ("name", "arguments"),
     [
-        ("retry", [ID]),
+        ("retry_task", [ID]),
         ("purge", [ID]),
         ("commit_blob", ["upload", "", ""]),
         ("purge_batch", [ID]),
@@ -320,7 +320,7 @@ def test_a_judicator_that_was_restarted_is_found_at_once_by_any_call():
         assert client.ping() == PONG
         first.stop()
         with serving(again, address=first.address):
-            assert client.retry(ID).retry_of == ID
+            assert client.retry_task(ID).retry_of == ID
 
 
 # -- connections ---------------------------------------------------------------------------
@@ -498,7 +498,7 @@ def test_ipv6_addresses_are_understood():
         socket.create_server(("::1", 0), family=socket.AF_INET6).close()
     except OSError:
         pytest.skip("this machine has no IPv6 loopback")
-    server = RpcServer(Scripted(), "[::1]:0", SystemClock())
+    server = RpcServer(Scripted().served, "[::1]:0", SystemClock())
     server.start()
     with remote(server.address) as client:
         assert client.ping() == PONG

@@ -17,10 +17,10 @@ from accord.core.model.serialization import encode
 from accord.rpc.binary import CALL
 from accord.rpc.codec import WIRE
 from accord.rpc.frames import FRAME
-from accord.rpc.methods import METHODS
 from tests.support.builders import a_new_task, a_spec
 from tests.support.served import PONG, framed, raw, receive, remote, send
 from tests.support.thrift_library import write
+from tests.support.wire import METHODS
 
 GROWTH = 100 << 20
 """The most by which memory may grow at any moment, in bytes."""
@@ -31,7 +31,7 @@ from accord.clock import SystemClock
 from accord.rpc.server import RpcServer
 from tests.support.builders import a_new_task, a_spec
 from tests.support.served import Scripted
-server = RpcServer(Scripted(add=lambda new: []), "127.0.0.1:0", SystemClock(), stall=2.0)
+server = RpcServer(Scripted(add=lambda new: []).served, "127.0.0.1:0", SystemClock(), stall=2.0)
 server.start()
 print(server.address, flush=True)
 sys.stdin.read()

@@ -17,7 +17,7 @@ from accord.core.model.errors import Forbidden, Superseded
 from accord.core.model.ids import ExecutorName
 from accord.judicator.state import long_poll
 from accord.ports.reports import Orders, Parking, ServedPoll
-from accord.rpc.methods import METHODS, Declared
+from accord.rpc.methods import Declared
 from accord.rpc.pool import secured
 from accord.rpc.workers import DUE, Workers
 from accord.tls.authority import Authority, serial_of
@@ -26,6 +26,7 @@ from tests.support.certified import certified
 from tests.support.clock import FakeClock
 from tests.support.judicator_parts import Machine, a_new
 from tests.support.served import PATIENCE, a_report, closed, framed, receive
+from tests.support.wire import METHODS
 
 LONG = 50.0
 """Seconds that no test waits for."""

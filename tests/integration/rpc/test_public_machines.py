@@ -40,9 +40,11 @@ class Lab(World):
         self._folder = folder
         self._authority = make_authority(folder / "authority", SystemClock().now())
         own = certified(self._authority, folder, "judicator")
-        permits = Permissions(self.judicator, self.store, tuple)
-        security = Security(own.server, permits.service_for)
-        self.server = RpcServer(self.judicator, "127.0.0.1:0", SystemClock(), security=security)
+        permits = Permissions(self.judicator.served.channel, self.store, tuple)
+        security = Security(own.server, permits.channel_for)
+        self.server = RpcServer(
+            self.judicator.served, "127.0.0.1:0", SystemClock(), security=security
+        )
         self.server.start()
         self.clients: list[RemoteJudicator] = []
 

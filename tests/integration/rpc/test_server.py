@@ -16,7 +16,7 @@ from accord.core.model.ids import TaskId
 from accord.rpc import frames
 from accord.rpc.binary import CALL, EXCEPTION
 from accord.rpc.codec import WIRE
-from accord.rpc.methods import METHODS, Declared
+from accord.rpc.methods import Declared
 from tests.support.served import (
     PATIENCE,
     PONG,
@@ -32,6 +32,7 @@ from tests.support.served import (
     serving,
 )
 from tests.support.thrift_library import read, write
+from tests.support.wire import METHODS
 
 ID = TaskId("0" * 26)
 HEAD = write("report", CALL, 1, WIRE.Judicator.report_args())[:-1]

@@ -21,8 +21,8 @@ from accord.judicator.service import JudicatorService
 from accord.judicator.signing import StoreSigner
 from accord.ports.nodes import Application
 from accord.ports.reports import Held
+from accord.ports.stub import JudicatorStub
 from accord.rpc.client import RemoteJudicator
-from accord.rpc.methods import METHODS
 from accord.rpc.pool import secured
 from accord.rpc.server import SMALL, STRANGERS, RpcServer, Security
 from accord.tls.authority import Authority, serial_of
@@ -46,6 +46,7 @@ from tests.support.served import (
     serving,
 )
 from tests.support.suites.judicator_suite import JudicatorSuite
+from tests.support.wire import METHODS
 
 
 @pytest.fixture(scope="module")
@@ -64,12 +65,12 @@ class Secured:
         self.store, self.blobs = MemoryStore(clock), MemoryBlobs(clock)
         self.service = self.new_service(clock)
         self.credentials = certified(authority, folder, "judicator")
-        permits = Permissions(self.service, self.store, lambda: self.revoked)
+        permits = Permissions(self.service.served.channel, self.store, lambda: self.revoked)
         self.server = RpcServer(
-            self.service,
+            self.service.served,
             "127.0.0.1:0",
             self.time,
-            security=Security(self.credentials.server, permits.service_for),
+            security=Security(self.credentials.server, permits.channel_for),
         )
 
     def new_service(self, clock: FakeClock) -> JudicatorService:
@@ -243,7 +244,9 @@ def test_who_has_no_certificate_cannot_keep_a_connection(
     authority: Authority, tmp_path: Path, first: float, calls: int
 ) -> None:
     service = Scripted(authority=lambda: b"x")
-    security = Security(certified(authority, tmp_path, "judicator").server, lambda _: service)
+    security = Security(
+        certified(authority, tmp_path, "judicator").server, lambda _: service.served.channel
+    )
     with (
         serving(service, security=security, first=first) as server,
         secured(unknown).open(server.address, PATIENCE) as stranger,
@@ -292,8 +295,8 @@ def test_a_forged_report_does_not_count_as_the_executor_s_connection(
     authority: Authority, tmp_path: Path
 ) -> None:
     service, own = Scripted(), certified(authority, tmp_path, "judicator")
-    security = Security(own.server, lambda _: service)
-    server = RpcServer(service, "127.0.0.1:0", SystemClock(), security=security)
+    security = Security(own.server, lambda _: service.served.channel)
+    server = RpcServer(service.served, "127.0.0.1:0", SystemClock(), security=security)
     server.start()
     try:
         for name in ("e2", "e1"):
@@ -327,12 +330,12 @@ def test_an_executor_reads_what_it_was_assigned_and_nothing_else(served: Secured
             with pytest.raises(Forbidden, match="no task that needs"):
                 client.read_blob(digest, 0, 3)
         # of another judicator it asks what this one has given it
-        elsewhere = Permissions(served.service, served.store, tuple).service_for(
+        elsewhere = Permissions(served.service.served.channel, served.store, tuple).channel_for(
             Peer(role="executor", name="e1")
         )
-        assert elsewhere.read_blob(assigned, 0, 3)
+        assert JudicatorStub(elsewhere).read_blob(assigned, 0, 3)
         with pytest.raises(Forbidden):
-            elsewhere.read_blob(other, 0, 3)
+            JudicatorStub(elsewhere).read_blob(other, 0, 3)
         with pytest.raises(Forbidden, match="does not allow search"):
             first.search(Query())
 
@@ -369,9 +372,9 @@ def test_an_answer_that_was_held_does_not_reach_a_node_that_was_revoked_meanwhil
         return "news"
 
     peer = Peer(role="gateway", name="g1", serial="0A")
-    permits = Permissions(Scripted(follow=follow), served.store, lambda: revoked)
+    permits = Permissions(Scripted(follow=follow).served.channel, served.store, lambda: revoked)
     with pytest.raises(Forbidden, match="was revoked"):
-        permits.service_for(peer).follow(TaskId("t"), "", 60.0)
+        JudicatorStub(permits.channel_for(peer)).follow(TaskId("t"), "", 60.0)
 
 
 def test_the_uploads_of_two_executors_never_mix(served: Secured) -> None:

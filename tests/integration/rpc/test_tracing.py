@@ -16,13 +16,14 @@ from accord.clock import SystemClock
 from accord.core.model.errors import Invalid, NotFound
 from accord.rpc.binary import CALL, EXCEPTION, UNKNOWN_METHOD
 from accord.rpc.codec import WIRE
-from accord.rpc.dispatch import answer, parse
-from accord.rpc.methods import METHODS, unknown
+from accord.rpc.dispatch import answer
+from accord.rpc.methods import unknown
 from accord.rpc.tracing import NAME, Call, CallObserver, ObservedPool
 from tests.integration.rpc.test_client import peer
 from tests.support.builders import a_task_id
 from tests.support.served import PONG, Scripted, framed, remote, serving
 from tests.support.thrift_library import read, write
+from tests.support.wire import METHODS, parse
 
 WATCH = CallObserver(SystemClock())
 

@@ -91,9 +91,9 @@ class Running:
             spool=folder / "uploads",
             nodes=ClusterNodes(self.authority, self.roll, self.clock, DAYS, self.members),
         )
-        permits = Permissions(self.service, store, lambda: self.vigil.revoked)
-        security = Security(self.credentials.server, permits.service_for)
-        self.server = RpcServer(self.service, "127.0.0.1:0", self.clock, security=security)
+        permits = Permissions(self.service.served.channel, store, lambda: self.vigil.revoked)
+        security = Security(self.credentials.server, permits.channel_for)
+        self.server = RpcServer(self.service.served, "127.0.0.1:0", self.clock, security=security)
         self.server.start()
 
     def begin_entries(self, store: MemoryStore) -> Entries:

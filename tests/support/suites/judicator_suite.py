@@ -17,6 +17,8 @@ from typing import Any
 import msgspec
 import pytest
 
+from accord.apps.autoscale.client import PoolStub
+from accord.apps.problems.client import ProblemStub
 from accord.apps.problems.course_model import CourseChange
 from accord.apps.problems.model import Audience, ProblemQuery, Rejudged, Version, judged_by
 from accord.core.lifecycle.certificate import CertifiedPart, check, statement_of
@@ -398,7 +400,7 @@ class _Listing:
             lambda: judicator.get(NOBODY),
             lambda: judicator.get(NOBODY, 1.0),
             lambda: judicator.cancel(NOBODY),
-            lambda: judicator.retry(NOBODY),
+            lambda: judicator.retry_task(NOBODY),
             lambda: judicator.purge(NOBODY),
             lambda: judicator.explain(NOBODY),
             lambda: judicator.follow(NOBODY, "", 0.0),
@@ -469,9 +471,9 @@ class _Listing:
         machine.hello()
         (task,) = judicator.add([a_new(name="n", key="k", labels={"a": "b"})])
         with pytest.raises(NotDone):
-            judicator.retry(task.id)
+            judicator.retry_task(task.id)
         machine.finish(machine.take()[0])
-        again = judicator.retry(task.id)
+        again = judicator.retry_task(task.id)
         assert again.id != task.id
         assert (again.retry_of, again.name, again.spec, again.labels, again.key) == (
             task.id,
@@ -578,7 +580,7 @@ class _Working:
         (group,) = judicator.dead("").all
         assert (group.number, group.latest.id) == (1, task.id)
         assert judicator.dead("nobody").all == ()
-        again = judicator.retry(task.id)
+        again = judicator.retry_task(task.id)
         assert judicator.dead("").all == ()
         assert judicator.get(task.id).task.replayed_by == again.id
 
@@ -978,9 +980,9 @@ class _Steering:
         assert poll.answer().assign == ()
 
     def test_of_pools_that_are_not_configured_none_can_be_fixed(self, judicator: Judicator) -> None:
-        assert judicator.pools().all == ()
+        assert PoolStub(judicator.channel).pools().all == ()
         with pytest.raises(NotFound):
-            judicator.fix_pool("lab", 1)
+            PoolStub(judicator.channel).fix_pool("lab", 1)
 
     def test_bad_steering_is_refused(self, judicator: Judicator) -> None:
         machine = Machine(judicator)
@@ -1476,11 +1478,11 @@ ANN, BOB, TINA = UserName("ann"), UserName("bob"), UserName("tina")
 
 class _Courses:
     def test_a_course_is_made_changed_listed_and_deleted(self, judicator: Judicator) -> None:
-        made = judicator.change_course(
+        made = ProblemStub(judicator.channel).change_course(
             "algo", TINA, CourseChange(title="Algorithms", people=(ANN, ANN))
         )
         assert (made.owner, made.title, made.people) == (TINA, "Algorithms", (ANN,))
-        changed = judicator.change_course(
+        changed = ProblemStub(judicator.channel).change_course(
             "algo", BOB, CourseChange(problems=(ProblemName("two-sum"),))
         )
         assert (changed.owner, changed.title, changed.problems) == (
@@ -1488,33 +1490,41 @@ class _Courses:
             "Algorithms",
             ("two-sum",),
         )
-        assert judicator.courses("").items == (changed,)
-        assert judicator.courses(ANN) == judicator.courses(TINA) == judicator.courses("")
-        assert not judicator.courses(BOB).items
+        assert ProblemStub(judicator.channel).courses("").items == (changed,)
+        assert (
+            ProblemStub(judicator.channel).courses(ANN)
+            == ProblemStub(judicator.channel).courses(TINA)
+            == ProblemStub(judicator.channel).courses("")
+        )
+        assert not ProblemStub(judicator.channel).courses(BOB).items
         for name, people in (("a/b", (ANN,)), ("algo", (UserName("a b"),))):
             with pytest.raises(Invalid):
-                judicator.change_course(name, TINA, CourseChange(people=people))
-        judicator.delete_course("algo")
-        assert not judicator.courses("").items
+                ProblemStub(judicator.channel).change_course(
+                    name, TINA, CourseChange(people=people)
+                )
+        ProblemStub(judicator.channel).delete_course("algo")
+        assert not ProblemStub(judicator.channel).courses("").items
         with pytest.raises(NotFound):
-            judicator.delete_course("algo")
+            ProblemStub(judicator.channel).delete_course("algo")
 
     def test_only_new_people_get_a_token_and_only_once(self, judicator: Judicator) -> None:
         judicator.put_token(_token_of(BOB))
-        first = judicator.enrol("algo", TINA, (ANN, BOB), False)
+        first = ProblemStub(judicator.channel).enrol("algo", TINA, (ANN, BOB), False)
         assert (first.course.people, list(first.tokens)) == ((ANN, BOB), [ANN])
         token = judicator.authenticate(hash_of(first.tokens[ANN]))
         assert token is not None
         assert (token.user, token.allows, token.sees_machines) == (ANN, Role.SUBMITTER, False)
         zoe = UserName("zoe")
-        assert judicator.enrol("algo", TINA, (ANN, BOB, zoe), False).tokens.keys() == {zoe}
+        assert ProblemStub(judicator.channel).enrol(
+            "algo", TINA, (ANN, BOB, zoe), False
+        ).tokens.keys() == {zoe}
 
     def test_a_lost_token_is_replaced_by_the_course_that_gave_it(
         self, judicator: Judicator
     ) -> None:
         judicator.put_token(_token_of(BOB))
-        lost = judicator.enrol("algo", TINA, (ANN, BOB), False).tokens[ANN]
-        new = judicator.enrol("algo", TINA, (ANN,), True).tokens[ANN]
+        lost = ProblemStub(judicator.channel).enrol("algo", TINA, (ANN, BOB), False).tokens[ANN]
+        new = ProblemStub(judicator.channel).enrol("algo", TINA, (ANN,), True).tokens[ANN]
         assert judicator.authenticate(hash_of(lost)) is None
         assert judicator.authenticate(hash_of(new)) is not None
         for course, user in (
@@ -1522,13 +1532,13 @@ class _Courses:
             ("algo", BOB),
         ):  # they could then act as somebody else's student
             with pytest.raises(Invalid):
-                judicator.enrol(course, TINA, (user,), True)
+                ProblemStub(judicator.channel).enrol(course, TINA, (user,), True)
 
     def test_tokens_of_a_course_work_while_their_user_is_in_one(self, judicator: Judicator) -> None:
-        secret = judicator.enrol("algo", TINA, (ANN,), False).tokens[ANN]
-        judicator.change_course("algo", TINA, CourseChange(people=()))
+        secret = ProblemStub(judicator.channel).enrol("algo", TINA, (ANN,), False).tokens[ANN]
+        ProblemStub(judicator.channel).change_course("algo", TINA, CourseChange(people=()))
         assert judicator.authenticate(hash_of(secret)) is None
-        judicator.change_course("other", BOB, CourseChange(people=(ANN,)))
+        ProblemStub(judicator.channel).change_course("other", BOB, CourseChange(people=(ANN,)))
         assert judicator.authenticate(hash_of(secret)) is not None
 
     def test_who_is_in_a_course_sees_no_machines_whatever_token_they_have(
@@ -1537,7 +1547,7 @@ class _Courses:
         judicator.put_token(msgspec.structs.replace(_token_of(ANN), role=Role.SUBMITTER))
         seen = []
         for people in ((), (ANN,)):
-            judicator.change_course("algo", TINA, CourseChange(people=people))
+            ProblemStub(judicator.channel).change_course("algo", TINA, CourseChange(people=people))
             token = judicator.authenticate(hash_of("secret"))
             seen.append(token and token.sees_machines)
         assert seen == [True, False]
@@ -1636,19 +1646,19 @@ class _Problems:
     def test_versions_of_a_problem_are_numbered_and_the_newest_is_used(
         self, judicator: Judicator
     ) -> None:
-        first = judicator.put_problem(a_version(judicator, title="One"))
+        first = ProblemStub(judicator.channel).put_problem(a_version(judicator, title="One"))
         assert (first.number, first.tests.problem, first.tests.version) == (1, "sum", 1)
-        second = judicator.put_problem(a_version(judicator, title="Two"))
-        assert judicator.problem("sum", 0, "") == second
-        assert judicator.problem("sum", 1, "") == first
-        assert judicator.use_problem("sum", 1).version == 1
-        assert judicator.problem("sum", 0, "") == first
-        assert judicator.put_problem(a_version(judicator)).number == 3
+        second = ProblemStub(judicator.channel).put_problem(a_version(judicator, title="Two"))
+        assert ProblemStub(judicator.channel).problem("sum", 0, "") == second
+        assert ProblemStub(judicator.channel).problem("sum", 1, "") == first
+        assert ProblemStub(judicator.channel).use_problem("sum", 1).version == 1
+        assert ProblemStub(judicator.channel).problem("sum", 0, "") == first
+        assert ProblemStub(judicator.channel).put_problem(a_version(judicator)).number == 3
         for call in (
-            lambda: judicator.problem("sum", 9, ""),
-            lambda: judicator.use_problem("sum", 9),
-            lambda: judicator.problem("none", 0, ""),
-            lambda: judicator.delete_problem("none"),
+            lambda: ProblemStub(judicator.channel).problem("sum", 9, ""),
+            lambda: ProblemStub(judicator.channel).use_problem("sum", 9),
+            lambda: ProblemStub(judicator.channel).problem("none", 0, ""),
+            lambda: ProblemStub(judicator.channel).delete_problem("none"),
         ):
             with pytest.raises(NotFound):
                 call()
@@ -1657,26 +1667,26 @@ class _Problems:
         version = a_version(judicator)
         lost = msgspec.structs.replace(version.tests, pack=Content(digest=Digest("0" * 64), size=1))
         with pytest.raises(NotFound):
-            judicator.put_problem(msgspec.structs.replace(version, tests=lost))
+            ProblemStub(judicator.channel).put_problem(msgspec.structs.replace(version, tests=lost))
         with pytest.raises(NotFound):  # sam may not name that blob
-            judicator.put_problem(msgspec.structs.replace(version, owner=SAM))
-        judicator.put_problem(version)
+            ProblemStub(judicator.channel).put_problem(msgspec.structs.replace(version, owner=SAM))
+        ProblemStub(judicator.channel).put_problem(version)
         judicator.write_blob("u", 0, b"tests of sum")
         judicator.commit_blob("u", SAM)
         with pytest.raises(NameTaken):
-            judicator.put_problem(msgspec.structs.replace(version, owner=SAM))
+            ProblemStub(judicator.channel).put_problem(msgspec.structs.replace(version, owner=SAM))
 
     def test_a_deleted_problem_is_gone_and_what_was_submitted_to_it_stays(
         self, judicator: Judicator
     ) -> None:
-        version = judicator.put_problem(a_version(judicator))
+        version = ProblemStub(judicator.channel).put_problem(a_version(judicator))
         (task,) = judicator.add([a_submission(version)])
-        judicator.delete_problem("sum")
+        ProblemStub(judicator.channel).delete_problem("sum")
         with pytest.raises(NotFound):
-            judicator.problem("sum", 0, "")
+            ProblemStub(judicator.channel).problem("sum", 0, "")
         with pytest.raises(NotFound):
-            judicator.problem("sum", 1, "")
-        assert judicator.problems(ProblemQuery()).items == ()
+            ProblemStub(judicator.channel).problem("sum", 1, "")
+        assert ProblemStub(judicator.channel).problems(ProblemQuery()).items == ()
         assert judicator.get(task.id).task == task
 
     def test_problems_are_listed_by_name_as_far_as_a_user_may_see_them(
@@ -1684,40 +1694,40 @@ class _Problems:
     ) -> None:
         for name in ("c", "a", "b"):
             hidden = {"audience": Audience(users=(SAM,))} if name == "b" else {}
-            judicator.put_problem(a_version(judicator, name, **hidden))
-        page = judicator.problems(ProblemQuery(limit=2))
+            ProblemStub(judicator.channel).put_problem(a_version(judicator, name, **hidden))
+        page = ProblemStub(judicator.channel).problems(ProblemQuery(limit=2))
         assert ([one.name for one in page.items], page.next) == (["a", "b"], "b")
-        rest = judicator.problems(ProblemQuery(limit=2, cursor="b"))
+        rest = ProblemStub(judicator.channel).problems(ProblemQuery(limit=2, cursor="b"))
         assert ([one.name for one in rest.items], rest.next) == (["c"], None)
         for user, seen in ((SAM, ["a", "b", "c"]), (UserName("eve"), ["a", "c"])):
-            found = judicator.problems(ProblemQuery(user=user))
+            found = ProblemStub(judicator.channel).problems(ProblemQuery(user=user))
             assert [one.name for one in found.items] == seen
         with pytest.raises(NotFound):
-            judicator.problem("b", 0, "eve")
+            ProblemStub(judicator.channel).problem("b", 0, "eve")
         with pytest.raises(Invalid):
-            judicator.problems(ProblemQuery(limit=0))
+            ProblemStub(judicator.channel).problems(ProblemQuery(limit=0))
 
     def test_submissions_have_scores_and_are_judged_anew_once(self, judicator: Judicator) -> None:
-        version = judicator.put_problem(a_version(judicator))
+        version = ProblemStub(judicator.channel).put_problem(a_version(judicator))
         (task,) = judicator.add([a_submission(version)])
         asked = ScoresQuery(problems=(version.name,), versions=True)
-        (score,) = judicator.scores(asked).items
+        (score,) = ProblemStub(judicator.channel).scores(asked).items
         assert (score.user, score.score, score.attempts) == (SAM, None, 1)
-        assert judicator.rejudge("sum", "", "", "") == Rejudged()
+        assert ProblemStub(judicator.channel).rejudge("sum", "", "", "") == Rejudged()
         machine = Machine(judicator)
         machine.hello()
         machine.finish(*machine.take(), end=a_result(points=2.0))
-        judicator.put_problem(a_version(judicator))
-        assert judicator.rejudge("sum", "eve", "", "") == Rejudged()
-        done = judicator.rejudge("sum", SAM, "", "")
+        ProblemStub(judicator.channel).put_problem(a_version(judicator))
+        assert ProblemStub(judicator.channel).rejudge("sum", "eve", "", "") == Rejudged()
+        done = ProblemStub(judicator.channel).rejudge("sum", SAM, "", "")
         assert (done.next, judicator.batch(done.batch or BatchId("")).batch.user) == (None, TINA)
         (again,) = machine.take()
         assert (again.task.user, again.task.retry_of) == (SAM, task.id)
         machine.finish(again, end=a_result(points=5.0))
-        (score,) = judicator.scores(asked).items
+        (score,) = ProblemStub(judicator.channel).scores(asked).items
         assert (score.score, score.version, score.attempts) == (5.0, 2, 1)
         assert score.versions == {1: 2.0, 2: 5.0}
-        assert judicator.rejudge("sum", "", "", "") == Rejudged()
+        assert ProblemStub(judicator.channel).rejudge("sum", "", "", "") == Rejudged()
 
 
 class JudicatorSuite(

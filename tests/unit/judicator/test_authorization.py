@@ -4,7 +4,7 @@ from accord.core.cluster import node_identity
 from accord.core.cluster.node_identity import Peer
 from accord.core.model.errors import Forbidden
 from accord.judicator.authorization import check_call
-from accord.rpc.methods import METHODS
+from tests.support.wire import METHODS
 
 NODES = {role: Peer(role=role, name="n1") for role in node_identity.ROLES}
 
@@ -13,7 +13,7 @@ def allowed(peer: Peer | None) -> set[str]:
     found = set()
     for method in METHODS:
         try:
-            check_call(peer, method)
+            check_call(peer, METHODS[method].call)
         except Forbidden:
             continue
         found.add(method)

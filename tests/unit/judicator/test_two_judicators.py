@@ -52,12 +52,16 @@ def pair(tmp_path: Path) -> Pair:
 
 def connect(judicator: JudicatorService, machine: Machine) -> None:
     for kind in ("poll", "push"):
-        judicator.connection_opened(machine.info.name, machine.info.registration, kind)
+        judicator.served.connections.connection_opened(
+            machine.info.name, machine.info.registration, kind
+        )
 
 
 def disconnect(judicator: JudicatorService, machine: Machine) -> None:
     for kind in ("poll", "push"):
-        judicator.connection_closed(machine.info.name, machine.info.registration, kind)
+        judicator.served.connections.connection_closed(
+            machine.info.name, machine.info.registration, kind
+        )
 
 
 def turn(machine: Machine, judicator: JudicatorService) -> None:

@@ -4,7 +4,9 @@ import pytest
 
 from accord.metrics.catalog import Metric, MetricKind, MetricSource
 from accord.metrics.counters import Counts, Times, Timing, timed
+from accord.ports.calls import Channel
 from accord.ports.reports import Orders
+from accord.ports.stub import JudicatorStub
 from tests.support.clock import FakeClock
 
 TIMES = Metric(
@@ -67,24 +69,21 @@ def test_calls_are_timed_whatever_comes_of_them():
     assert (sample.labels, sample.buckets, sample.value) == (("call",), (0, 1, 1), 9)
 
 
-class Service:
+class Service(Channel):
     """As a judicator is asked."""
 
     def __init__(self, clock):
         self._clock = clock
 
-    def __getattr__(self, name):
-        def call(*_):
-            self._clock.advance(6.0)
-            return Orders(sequence=1, held=5.0) if name == "report" else None
-
-        return call
+    def send(self, call, arguments):
+        self._clock.advance(6.0)
+        return Orders(sequence=1, held=5.0) if call.name == "report" else None
 
 
 def test_the_time_for_which_a_judicator_held_a_call_does_not_count():
     clock = FakeClock()
     timing = Timing(clock)
-    service = timing.service(Service(clock))
+    service = JudicatorStub(timing.channel(Service(clock)))
     service.report(None)
     service.get("id", 30.0)
     service.follow("id", "", 0.0)

@@ -11,7 +11,7 @@ import pytest
 from accord.core.model.policy import Policy
 from accord.core.model.replica import Outcome, ReplicaState
 from accord.core.model.result import ErrorClass, Failure, Raised, Result, StepResult, Verdict
-from accord.judicator.handlers import cluster
+from accord.judicator.handlers import statistics
 from accord.metrics.catalog import Sample
 from accord.metrics.counters import SlotMetrics
 from tests.support.judicator_parts import Machine, a_result, a_step
@@ -153,7 +153,7 @@ def test_many_watchers_cost_one_count(world: World) -> None:
     first = world.judicator.figures()
     world.add()
     assert world.judicator.figures() is first
-    world.clock.advance(cluster.FRESH)
+    world.clock.advance(statistics.FRESH)
     assert world.judicator.figures().tasks == {"pending": 2}
 
 
@@ -167,7 +167,7 @@ def test_what_takes_long_to_count_is_counted_seldom(
     monkeypatch.setattr(world.store, "queued", slow)
     world.add()
     first = world.judicator.figures()
-    world.clock.advance(2 * cluster.SPARING - 1)
+    world.clock.advance(2 * statistics.SPARING - 1)
     assert world.judicator.figures() is first
     world.clock.advance(1)
     assert world.judicator.figures() is not first

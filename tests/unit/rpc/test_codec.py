@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import enum
-import inspect
 import shutil
 import struct
 import subprocess
@@ -45,19 +44,19 @@ from accord.core.model.spec import Spec, Step
 from accord.core.model.task import NewTask
 from accord.core.model.user import Role, Token
 from accord.core.scheduling.executor import Executor, ExecutorInfo, ExecutorState, Isolation
-from accord.ports.judicator import Figures, Judicator, News, Pong, Results, Server, TaskView
+from accord.ports.judicator import Figures, News, Pong, Results, Server, TaskView
 from accord.ports.reports import Assignment, Finished, Held, Orders, Report
 from accord.ports.store import Chunk
 from accord.rpc import codec
 from accord.rpc.binary import CALL, ELEMENTS, Header, Malformed, ThriftReader
-from accord.rpc.codec import PATH, WIRE
-from accord.rpc.dispatch import parse
+from accord.rpc.codec import WIRE
 from accord.rpc.frames import FRAME
-from accord.rpc.methods import BY_WIRE, METHODS, Declared
+from accord.rpc.methods import Declared
 from tests.support.absent import absent
 from tests.support.builders import a_task
 from tests.support.port_values import TEXTS, values
 from tests.support.thrift_library import read, write
+from tests.support.wire import CALLS, METHODS, SERVICES, parse
 
 ID = TaskId("01ARZ3NDEKTSV4RRFFQ69G5FAV")
 ENUMS: list[type[enum.Enum]] = [Phase, Verdict, Outcome, ErrorClass, Status, ExecutorState, Role]
@@ -66,7 +65,7 @@ STRUCTS = [
     Figures, Orders, Pong, Report, Result, Results, Server,
     StepResult, TaskView, Token,
 ]  # fmt: skip
-HINTS = {name: typing.get_type_hints(getattr(Judicator, name)) for name in METHODS}
+HINTS = {name: typing.get_type_hints(method.call.method) for name, method in METHODS.items()}
 
 
 def a_report(**changes: Any) -> Report:
@@ -126,25 +125,26 @@ def test_every_field_of_the_ports_is_in_the_definition_and_none_besides(type_):
     assert wire == set().union(*(renamed.get(name, {name}) for name in ours))
 
 
-def test_every_method_of_the_port_is_in_the_definition_and_none_besides():
-    ours = {n for n, _ in inspect.getmembers(Judicator, inspect.isfunction) if n[0] != "_"}
-    assert set(METHODS) == ours
-    assert set(BY_WIRE) == set(WIRE.Judicator.thrift_services)
+@pytest.mark.parametrize("service", SERVICES, ids=lambda service: service.name)
+def test_every_declared_call_is_in_its_thrift_service_and_none_besides(service):
+    declared = [call.name for call in CALLS if call.service is service]
+    assert sorted(declared) == sorted(codec.load_service(service).thrift_services)
 
 
 def test_every_method_declares_the_one_error():
-    for name in WIRE.Judicator.thrift_services:
-        spec = getattr(WIRE.Judicator, f"{name}_result").thrift_spec
-        assert [s[2] for number, s in spec.items() if number] == [WIRE.Fault], name
+    for call in CALLS:
+        spec = getattr(codec.load_service(call.service), f"{call.name}_result").thrift_spec
+        assert [s[2].__name__ for number, s in spec.items() if number] == ["Fault"], call.name
 
 
-def test_apaches_compiler_takes_the_definition(tmp_path):
+@pytest.mark.parametrize("service", SERVICES, ids=lambda service: service.name)
+def test_apaches_compiler_takes_the_definition(service, tmp_path):
     compiler = shutil.which("thrift")
     if compiler is None:
         absent("There is no thrift compiler here. make deps-system installs it.")
     for language in ("py", "java", "cpp"):
         done = subprocess.run(
-            [compiler, "-strict", "-o", tmp_path, "--gen", language, PATH],
+            [compiler, "-strict", "-o", tmp_path, "--gen", language, service.path],
             capture_output=True,
             text=True,
             check=False,
@@ -180,7 +180,8 @@ def test_the_library_writes_the_same_bytes(name, data):
     method = METHODS[name]
     *arguments, result = (data.draw(values(hint)) for hint in HINTS[name].values())
     for kind, ours in (("args", method.request(9, arguments)), ("result", method.reply(9, result))):
-        header, payload = read(ours, getattr(WIRE.Judicator, f"{method.wire}_{kind}")())
+        struct = getattr(codec.load_service(method.call.service), f"{name}_{kind}")
+        header, payload = read(ours, struct())
         assert write(*header, payload) == ours
 
 

@@ -15,11 +15,11 @@ from accord.core.model.user import Role, Token, User
 from accord.core.scheduling.executor import Credit, ExecutorState
 from accord.core.scheduling.reputation import Reliability
 from accord.ports.store import RecordKind
-from accord.rpc.methods import METHODS
 from accord.stores import backup
 from tests.support.clock import FakeClock
 from tests.support.memory import MemoryBlobs, MemoryStore
 from tests.support.samples import batch, batch_id, executor, succeeded, task
+from tests.support.wire import METHODS
 
 
 @pytest.fixture

@@ -18,6 +18,7 @@ from accord.core.model.serialization import Reader
 from accord.core.model.spec import Assimilation, Redundancy, Requires, Spec
 from accord.core.model.task import Task
 from accord.rpc.codec import WIRE
+from tests.support.wire import METHODS
 from tests.unit.upgrades.former import DOCUMENTS, IDL, STORED, examples, schemas
 
 FORMER = thriftpy2.load(str(IDL), module_name="former_thrift")
@@ -116,4 +117,4 @@ def test_numbers_of_enums_keep_their_meaning_and_methods_stay():
         if hasattr(found, "_NAMES_TO_VALUES"):
             today = getattr(WIRE, name)._NAMES_TO_VALUES
             assert found._NAMES_TO_VALUES.items() <= today.items()
-    assert set(FORMER.Judicator.thrift_services) <= set(WIRE.Judicator.thrift_services)
+    assert set(FORMER.Judicator.thrift_services) <= set(METHODS)

@@ -6,12 +6,13 @@ import msgspec
 from flask import Response
 from pydantic import BaseModel, Field
 
+from accord.apps.autoscale.client import pool_client
 from accord.apps.autoscale.planner import Pool, PoolRecord, ScalingDecision
 from accord.core.model.errors import NotFound
 from accord.core.model.user import Role
 from accord.gateway.api.cluster import needs_seen
 from accord.gateway.api.responses import API, ApiDocument, OptionalTime, answer
-from accord.gateway.http.auth import caller, gateway
+from accord.gateway.http.auth import caller
 from accord.gateway.http.errors import blueprint
 from accord.gateway.http.parsing import NoQuery
 
@@ -89,7 +90,7 @@ def _pool_out(known: PoolRecord) -> PoolOut:
 def pools() -> list[PoolOut]:
     """Return all pools. Raises Forbidden."""
     caller().need_machines()
-    return [_pool_out(known) for known in gateway().judicator.pools().all]
+    return [_pool_out(known) for known in pool_client().pools().all]
 
 
 def fix(name: str, number: int | None) -> PoolOut:
@@ -97,7 +98,7 @@ def fix(name: str, number: int | None) -> PoolOut:
     NotFound, Invalid.
     """
     caller().need(Role.ADMIN)
-    return _pool_out(gateway().judicator.fix_pool(name, -1 if number is None else number))
+    return _pool_out(pool_client().fix_pool(name, -1 if number is None else number))
 
 
 @api.get("", responses={200: PoolsOut})

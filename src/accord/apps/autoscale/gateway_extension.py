@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from accord.apps.autoscale import api, pages
+from accord.apps.autoscale.client import pool_client
 from accord.gateway.extension import GatewayExtension, MenuItem
-from accord.gateway.http.auth import gateway
 from accord.metrics.catalog import POOL_FAILING, POOL_WANTED, Sample
 
 
 def _sample_pools() -> list[Sample]:
-    records = gateway().judicator.pools().all
+    records = pool_client().pools().all
     return [
         *(Sample(POOL_WANTED, record.wanted, (record.pool.name,)) for record in records),
         *(Sample(POOL_FAILING, bool(record.trouble), (record.pool.name,)) for record in records),

@@ -6,6 +6,7 @@ from collections.abc import Collection, Mapping, Sequence
 
 import msgspec
 
+from accord.apps.autoscale.interface import PoolCalls
 from accord.apps.autoscale.planner import PoolRecord, Pools, forecast
 from accord.core.model.errors import Invalid, NotFound
 from accord.core.model.serialization import Reader, encode
@@ -25,7 +26,7 @@ def _encode(records: Mapping[str, PoolRecord]) -> bytes:
     return encode(Pools(all=tuple(records.values())))
 
 
-class PoolRecords:
+class PoolRecords(PoolCalls):
     """One document, changed by compare-and-set. ``names`` are the configured pools; others are kept."""
 
     def __init__(self, store: KeyValueStore, names: Sequence[str]) -> None:

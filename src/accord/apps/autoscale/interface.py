@@ -1,11 +1,45 @@
-"""Start and remove the machines of a pool on which executors run."""
+"""The interfaces of autoscaling: its remote calls, and the scalers that start and remove machines."""
 
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
+from pathlib import Path
 from typing import Protocol
 
+from accord.apps.autoscale.planner import PoolRecord, Pools
 from accord.core.model.ids import ExecutorName
+from accord.ports.calls import (
+    GATEWAYS,
+    HIDDEN,
+    ThriftService,
+    always,
+    remote,
+    rpc,
+)
+
+SERVICE = ThriftService(
+    path=Path(__file__).with_name("autoscale.thrift"),
+    name="Autoscale",
+    response_documents=(PoolRecord, Pools),
+)
+
+
+@remote(SERVICE)
+class PoolCalls(Protocol):
+    """Calls by which administrators inspect and pin pools."""
+
+    @rpc(callers=GATEWAYS, retry=always, visibility=HIDDEN)
+    def pools(self) -> Pools:
+        """Return the pools of executors, with the latest decisions about each; none where none are
+        configured.
+        """
+
+    @rpc(callers=GATEWAYS, retry=always, visibility=HIDDEN)
+    def fix_pool(self, name: str, number: int) -> PoolRecord:
+        """Keep a pool at so many executors, whatever is to be done; -1: let it follow the work again.
+
+        NotFound; Invalid for a number beyond the pool's maximum.
+        """
 
 
 class Scaler(Protocol):

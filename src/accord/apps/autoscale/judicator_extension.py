@@ -34,7 +34,7 @@ def extend_with_scalers(
             scaler.close()
 
     return JudicatorExtension(
-        handlers={PoolRecords: records},
+        handlers=[records],
         leader_jobs=[scale] if pools else [],
         forecast=partial(records.forecast, weakest=shared.settings.weakest_isolation),
         close=close,

@@ -67,7 +67,7 @@ def _again(task: Task) -> Task:
     judicator = gateway().judicator
     if task.replayed_by is not None:
         return judicator.get(task.replayed_by).task
-    return judicator.retry(task.id)
+    return judicator.retry_task(task.id)
 
 
 def within_caps(**limits: float | None) -> dict[str, float]:

@@ -14,6 +14,7 @@ from flask_openapi3.blueprint import APIBlueprint
 from flask_openapi3.models.tag import Tag
 from pydantic import BaseModel, Field
 
+from accord.apps.problems.client import problem_client
 from accord.apps.problems.intake import ProblemIntake
 from accord.apps.problems.model import (
     GroupOutline,
@@ -221,7 +222,7 @@ def read(name: str, version: int = 0) -> Version:
     """Return a version of a problem that the caller may see. Raises NotFound."""
     who = caller()
     who.need(Role.READER)
-    return gateway().judicator.problem(name, version, "" if who.admin else who.user)
+    return problem_client().problem(name, version, "" if who.admin else who.user)
 
 
 def teaches(version: Version) -> bool:
@@ -279,7 +280,7 @@ def index(query: ProblemsQuery) -> Response:
     who = caller()
     who.need(Role.READER)
     user = None if who.admin else who.user
-    page = gateway().judicator.problems(ProblemQuery(user=user, **query.model_dump()))
+    page = problem_client().problems(ProblemQuery(user=user, **query.model_dump()))
     return answer(ProblemsOut(items=[entry_out(one) for one in page.items], next=page.next))
 
 
@@ -303,7 +304,7 @@ def put(path: ProblemPath, query: NoQuery) -> Response:  # noqa: ARG001  # refus
     name, owner = ProblemName(checked_name(path.problem)), _owner(path.problem, who)
     services = gateway()
     intake = ProblemIntake(services, pending_blobs(owner), owner)
-    stored = services.judicator.put_problem(intake.version(name, request.get_json()))
+    stored = problem_client().put_problem(intake.version(name, request.get_json()))
     return answer(problem_out(stored), 201)
 
 
@@ -312,7 +313,7 @@ def _owner(name: str, who: Caller) -> UserName:
     if not who.admin:
         return who.user
     try:
-        return gateway().judicator.problem(name, 0, "").owner
+        return problem_client().problem(name, 0, "").owner
     except NotFound:
         return who.user
 
@@ -321,7 +322,7 @@ def _owner(name: str, who: Caller) -> UserName:
 def use(path: ProblemPath, query: NoQuery, body: UseIn) -> Response:  # noqa: ARG001  # as above
     """Use another version: for submissions from now on, and for the scores that are shown."""
     read_to_change(path.problem)
-    gateway().judicator.use_problem(path.problem, body.version)
+    problem_client().use_problem(path.problem, body.version)
     return answer(problem_out(read(path.problem)))
 
 
@@ -329,7 +330,7 @@ def use(path: ProblemPath, query: NoQuery, body: UseIn) -> Response:  # noqa: AR
 def delete(path: ProblemPath, query: NoQuery) -> Response:  # noqa: ARG001  # as above
     """Delete a problem. What was submitted to it stays."""
     read_to_change(path.problem)
-    gateway().judicator.delete_problem(path.problem)
+    problem_client().delete_problem(path.problem)
     return Response(status=204)
 
 
@@ -410,7 +411,7 @@ def _left(version: Version, user: UserName) -> int | None:
     """Return how many submissions the user has left; None: any number."""
     if version.attempts is None:
         return None
-    found = gateway().judicator.scores(ScoresQuery(problems=(version.name,), user=user)).items
+    found = problem_client().scores(ScoresQuery(problems=(version.name,), user=user)).items
     return version.attempts - sum(one.attempts for one in found)
 
 
@@ -454,7 +455,7 @@ def scores_of(version: Version) -> tuple[Score, ...]:
     """Return the scores in a problem: the caller's own, or all for its teachers."""
     user = None if teaches(version) else caller().user
     wanted = ScoresQuery(problems=(version.name,), user=user, versions=True)
-    return gateway().judicator.scores(wanted).items
+    return problem_client().scores(wanted).items
 
 
 @api.get("/<problem>/scores", responses={200: ScoresOut})
@@ -480,11 +481,11 @@ def rejudge(path: ProblemPath, query: NoQuery, body: RejudgeIn) -> Response:  # 
 
     The new tasks are a batch. The old ones stay as they are, with their scores.
     """
-    version, judicator = read_to_change(path.problem), gateway().judicator
+    version = read_to_change(path.problem)
     user = body.user or ""
-    found = judicator.rejudge(version.name, user, "", "")
+    found = problem_client().rejudge(version.name, user, "", "")
     if (batch := found.batch) is None:
         raise AlreadyDone(f"Version {version.number} has judged everything that was submitted.")
     while found.next:
-        found = judicator.rejudge(version.name, user, batch, found.next)
+        found = problem_client().rejudge(version.name, user, batch, found.next)
     return created_batch(batch)

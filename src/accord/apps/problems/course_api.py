@@ -12,6 +12,7 @@ from flask_openapi3.blueprint import APIBlueprint
 from flask_openapi3.models.tag import Tag
 from pydantic import BaseModel, ConfigDict, Field
 
+from accord.apps.problems.client import problem_client
 from accord.apps.problems.course_model import Course, CourseChange
 from accord.apps.problems.model import ProblemEntry, ProblemQuery
 from accord.apps.problems.scoreboard import Standing, Verdicts, as_csv, standings, tests_as_csv
@@ -126,7 +127,7 @@ def courses() -> tuple[Course, ...]:
     """Return the courses that the caller is in or teaches; all for administrators."""
     who = caller()
     who.need(Role.READER)
-    return gateway().judicator.courses("" if who.admin else who.user).items
+    return problem_client().courses("" if who.admin else who.user).items
 
 
 def teaches(course: Course) -> bool:
@@ -193,7 +194,7 @@ def changed(name: str, change: CourseChange) -> Course:
     _check_problems(
         change.problems or (), known, {*teachers, there.owner if there else who.user}, who
     )
-    return gateway().judicator.change_course(name, who.user, change)
+    return problem_client().change_course(name, who.user, change)
 
 
 def _check_problems(
@@ -203,7 +204,7 @@ def _check_problems(
     course shows its teachers all that is submitted.
     """
     found = (
-        gateway().judicator.problems(ProblemQuery(names=tuple(names), limit=1000)).items
+        problem_client().problems(ProblemQuery(names=tuple(names), limit=1000)).items
         if names
         else ()
     )
@@ -226,7 +227,7 @@ def _check_problems(
 def _there(name: str) -> Course | None:
     """Return a course that the caller may change; None if the name is free. Raises Forbidden."""
     caller().need(Role.TEACHER)
-    there = next((one for one in gateway().judicator.courses("").items if one.name == name), None)
+    there = next((one for one in problem_client().courses("").items if one.name == name), None)
     if there and not teaches(there):
         raise Forbidden(f"There is a course {name} of somebody else. Take another name.")
     return there
@@ -235,7 +236,7 @@ def _there(name: str) -> Course | None:
 @api.delete("/<course>", responses={204: None})
 def delete(path: CoursePath, query: NoQuery) -> Response:  # noqa: ARG001  # as above
     """Delete a course. What its people submitted stays."""
-    gateway().judicator.delete_course(read_to_change(path.course).name)
+    problem_client().delete_course(read_to_change(path.course).name)
     return Response(status=204)
 
 
@@ -249,7 +250,7 @@ def enrolled(name: str, people: list[str], *, again: bool) -> PeopleOut:
     """Add people to a course for the caller. Raises Forbidden, Invalid."""
     users = [UserName(one) for one in people]
     _there(name)
-    found = gateway().judicator.enrol(name, caller().user, users, again)
+    found = problem_client().enrol(name, caller().user, users, again)
     page = f"{_site()}/sign-in#"
     tokens = [(one, found.tokens.get(one)) for one in dict.fromkeys(users)]
     items = [
@@ -287,16 +288,16 @@ def scoreboard(course: Course, problem: str = "") -> Scoreboard:
     """Return all scores for teachers, and their own for others. Raises NotFound for a problem that the course
     does not have.
     """
-    who, judicator = caller(), gateway().judicator
+    who = caller()
     names = tuple(ProblemName(name) for name in course.problems if problem in {"", name})
     if problem and not names:
         raise NotFound(f"The course {course.name} has no problem {problem[:100]}.")
     user = None if teaches(course) else who.user
     wanted = ProblemQuery(names=names, user=None if who.admin else who.user, limit=1000)
-    seen = judicator.problems(wanted).items if names else ()
+    seen = problem_client().problems(wanted).items if names else ()
     problems = [one for one in seen if course.is_taught_by(one.owner)]
     named = tuple(one.name for one in problems)
-    scores = judicator.scores(ScoresQuery(problems=named, user=user)).items if named else ()
+    scores = problem_client().scores(ScoresQuery(problems=named, user=user)).items if named else ()
     people = course.people if user is None else [user]
     return Scoreboard(problems=problems, rows=standings(people, problems, scores))
 
@@ -306,7 +307,7 @@ def verdicts(rows: list[Standing]) -> Verdicts:
     tasks = [score.task for row in rows for score in row.scores if score]
     found: dict[TaskId, tuple[Verdict, ...]] = {}
     for at in range(0, len(tasks), PORTION):
-        found.update(gateway().judicator.verdicts(tasks[at : at + PORTION]).items)
+        found.update(problem_client().verdicts(tasks[at : at + PORTION]).items)
     return Verdicts(items=found)
 
 

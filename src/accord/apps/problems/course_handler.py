@@ -12,6 +12,7 @@ from collections.abc import Callable, Collection, Sequence
 import msgspec
 
 from accord.apps.problems.course_model import Course, CourseChange, Courses, Enrolment, changed
+from accord.apps.problems.interface import CourseCalls
 from accord.core.model import ids
 from accord.core.model.errors import Invalid, NotFound
 from accord.core.model.ids import ProblemName, UserName
@@ -35,7 +36,7 @@ _read = functools.lru_cache(MOST)(_reader)
 """Courses are read for each token and each list of problems, and seldom change."""
 
 
-class CourseBook:
+class CourseBook(CourseCalls):
     """See the module's docstring."""
 
     def __init__(self, store: Store, ids: Ids) -> None:

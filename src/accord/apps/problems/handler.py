@@ -16,6 +16,7 @@ import msgspec
 
 from accord.apps.problems.course_handler import CourseBook
 from accord.apps.problems.course_model import Course
+from accord.apps.problems.interface import ProblemCalls
 from accord.apps.problems.model import (
     Audience,
     ProblemEntry,
@@ -67,7 +68,7 @@ def _read_entry(stored: bytes) -> ProblemEntry:
     return _read_listed(stored)[1]
 
 
-class Problems:
+class Problems(ProblemCalls):
     """See the module's docstring."""
 
     def __init__(self, shared: Shared, batches: BatchService, courses: CourseBook) -> None:

@@ -8,7 +8,6 @@ from accord.apps.problems.course_handler import CourseBook
 from accord.apps.problems.handler import Problems, problem_blobs, problem_bytes
 from accord.config import Settings
 from accord.judicator.extension import JudicatorExtension, Kernel
-from accord.ports.judicator import CourseCalls, ProblemCalls
 
 
 def extend(_settings: Settings, kernel: Kernel) -> JudicatorExtension:
@@ -17,7 +16,7 @@ def extend(_settings: Settings, kernel: Kernel) -> JudicatorExtension:
     courses = CourseBook(store, kernel.ids)
     problems = Problems(kernel.shared, kernel.batches, courses)
     return JudicatorExtension(
-        handlers={ProblemCalls: problems, CourseCalls: courses},
+        handlers=[problems, courses],
         blob_roots=partial(problem_blobs, store),
         storage_usage=partial(problem_bytes, store),
         check_token=courses.check_token,

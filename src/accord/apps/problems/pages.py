@@ -11,6 +11,7 @@ from werkzeug.datastructures import MultiDict
 from werkzeug.wrappers import Response
 
 from accord.apps.problems import api, course_api
+from accord.apps.problems.client import problem_client
 from accord.apps.problems.course_model import Course
 from accord.apps.problems.model import ProblemEntry, ProblemQuery, Score, Version
 from accord.apps.problems.statement import statement
@@ -51,13 +52,13 @@ class Section(msgspec.Struct, frozen=True, kw_only=True):
 @blueprint.get("")
 def index() -> str:
     """Show the problems of the reader's courses, and below them all others that they may see."""
-    who, judicator = caller(), gateway().judicator
+    who = caller()
     who.need(Role.READER)
     user = None if who.admin else who.user
     text, cursor = request.args.get("text", "")[:200], request.args.get("cursor", "")
     sections = [] if text or cursor else [_of_course(one) for one in course_api.courses()]
     named = {problem.name for section in sections for problem in section.problems}
-    page = judicator.problems(ProblemQuery(user=user, text=text, cursor=cursor))
+    page = problem_client().problems(ProblemQuery(user=user, text=text, cursor=cursor))
     others = [problem for problem in page.items if problem.name not in named]
     if others or not sections:
         title = "Other problems" if sections else ""
@@ -82,7 +83,7 @@ def _of_course(course: Course) -> Section:
         wanted = ProblemQuery(
             names=course.problems, user=None if who.admin else who.user, limit=1000
         )
-        problems = gateway().judicator.problems(wanted).items
+        problems = problem_client().problems(wanted).items
     return Section(title=course.title or course.name, problems=problems, course=course)
 
 
@@ -90,7 +91,7 @@ def _own_scores(names: Sequence[ProblemName]) -> Mapping[str, Score]:
     if not names:
         return {}
     wanted = ScoresQuery(problems=tuple(dict.fromkeys(names)), user=caller().user)
-    return {score.problem: score for score in gateway().judicator.scores(wanted).items}
+    return {score.problem: score for score in problem_client().scores(wanted).items}
 
 
 # -- one problem -----------------------------------------------------------------------------
@@ -151,6 +152,6 @@ def _attempts(version: Version, user: str | None) -> Attempts:
     judged = [one.id for one in found if one.status.done] if shown else []
     return Attempts(
         items=found,
-        verdicts=judicator.verdicts(judged).items if judged else {},
+        verdicts=problem_client().verdicts(judged).items if judged else {},
         live=not all(one.status.done for one in found),
     )

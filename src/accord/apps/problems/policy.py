@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from accord.apps.problems.client import problem_client
 from accord.apps.problems.course_model import shares
 from accord.core.lifecycle.batch import Batch
 from accord.core.lifecycle.status import Query
@@ -20,7 +21,7 @@ def teaches_problem(who: Caller, problem: ProblemName, owner: str) -> bool:
         return True
     if not who.role.may(Role.TEACHER):
         return False
-    courses = gateway().judicator.courses(who.user).items
+    courses = problem_client().courses(who.user).items
     return shares(courses, who.user, problem, UserName(owner))
 
 
@@ -48,7 +49,7 @@ def _has_attempt_limit(who: Caller, problem: str) -> bool:
     if not problem:
         return False
     try:
-        version = gateway().judicator.problem(problem, 0, "")
+        version = problem_client().problem(problem, 0, "")
     except NotFound:  # it was deleted
         return False
     return bool(version.attempts) and not teaches_problem(who, version.name, version.owner)

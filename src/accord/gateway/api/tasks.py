@@ -386,7 +386,7 @@ def retried(view: TaskView, changes: object) -> Task:
         _check_submission(view.task, changes)
     same = secret or (changes is None and (caller().admin or view.task.priority <= 0))
     if same or not view.status.done:  # of which the judicator tells
-        return gateway().judicator.retry(view.task.id)
+        return gateway().judicator.retry_task(view.task.id)
     return gateway().judicator.add(edited([view.task], changes or {}))[0]
 
 

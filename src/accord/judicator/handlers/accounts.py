@@ -10,10 +10,11 @@ from accord.core.model import ids
 from accord.core.model.errors import NotFound
 from accord.core.model.ids import TokenId
 from accord.core.model.user import Accounts, Token, User
+from accord.ports.judicator import AccountCalls
 from accord.ports.store import Store
 
 
-class AccountHandler:
+class AccountHandler(AccountCalls):
     """Authenticates tokens, and lets administrators manage users."""
 
     def __init__(self, store: Store, check_token: Callable[[Token], Token | None]) -> None:

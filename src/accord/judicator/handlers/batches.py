@@ -47,7 +47,7 @@ from accord.judicator.handlers.task_reader import LONGEST_WAIT
 from accord.judicator.handlers.tasks import Adding, same
 from accord.judicator.state.versioned import attempts
 from accord.ports.clock import Ids
-from accord.ports.judicator import Results
+from accord.ports.judicator import BatchCalls, Results
 
 MOST_TASKS = 100_000_000
 """Tasks of one batch."""
@@ -59,7 +59,7 @@ RESULTS_BYTES = 4 << 20
 _replace = msgspec.structs.replace
 
 
-class BatchService:
+class BatchService(BatchCalls):
     """See the module's docstring."""
 
     def __init__(self, shared: Shared, ids: Ids, adding: Adding) -> None:

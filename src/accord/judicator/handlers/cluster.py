@@ -17,7 +17,7 @@ from accord.core.scheduling.activity import Activity
 from accord.judicator.context import Shared
 from accord.judicator.handlers.statistics import Statistics
 from accord.judicator.state.election import Leadership
-from accord.ports.judicator import Judicator, Pong, Server
+from accord.ports.judicator import ClusterCalls, Judicator, Pong, Server
 from accord.ports.nodes import Admission, Application, Nodes
 from accord.ports.registry import Member
 
@@ -27,9 +27,10 @@ PATIENCE = 2.0
 """Seconds for the answer of another judicator."""
 REGISTERED = 1.0
 """Seconds for which the list of judicators is told as it was last read."""
+_NO_CERTIFICATES = "The nodes of this platform have no certificates. Only clusters have them."
 
 
-class Members:
+class Members(ClusterCalls):
     """``folder`` lies on the disk that it fills."""
 
     def __init__(
@@ -40,7 +41,6 @@ class Members:
         folder: Path,
         ask: Ask | None,
         servers: Callable[[], Sequence[Server]],
-        nodes: Nodes | None,
     ) -> None:
         self._store = shared.store
         self._runs = shared.runs
@@ -52,7 +52,6 @@ class Members:
         self._folder = folder
         self._ask = ask
         self._servers = servers
-        self._nodes = nodes
         self._registered: tuple[float, list[Member]] = (-math.inf, [])
 
     def ping(self) -> Pong:
@@ -139,15 +138,12 @@ class Members:
     def servers(self) -> list[Server]:
         return list(self._servers())
 
+
+class NoAuthority(Nodes):
+    """Handles requests for certificates on a platform that issues none."""
+
     def authority(self) -> bytes:
-        return self._trusted().authority()
+        raise NotFound(_NO_CERTIFICATES)
 
-    def certify(self, application: Application) -> Admission:
-        return self._trusted().certify(application)
-
-    def _trusted(self) -> Nodes:
-        if self._nodes is None:
-            raise NotFound(
-                "The nodes of this platform have no certificates. Only clusters have them."
-            )
-        return self._nodes
+    def certify(self, application: Application) -> Admission:  # noqa: ARG002  # as the port has it
+        raise NotFound(_NO_CERTIFICATES)

@@ -15,6 +15,7 @@ from accord.core.model.serialization import Reader, encode
 from accord.core.model.spec import Environment, Environments
 from accord.judicator.context import Shared
 from accord.judicator.state.versioned import update_value
+from accord.ports.judicator import EnvironmentCalls
 from accord.ports.store import KeyValueStore
 
 ENVIRONMENTS = "env/"
@@ -26,7 +27,7 @@ _PAGE = 1000
 _read = Reader(Environment)
 
 
-class EnvironmentService:
+class EnvironmentService(EnvironmentCalls):
     """See the module's docstring."""
 
     def __init__(self, shared: Shared) -> None:

@@ -12,12 +12,13 @@ from accord.core.model.errors import Invalid, NotFound
 from accord.core.model.ids import ExecutorName
 from accord.core.scheduling.executor import Credit, Executor, ExecutorState
 from accord.judicator.context import Shared
+from accord.ports.judicator import ExecutorAdminCalls
 
 _log = logs.get("judicator")
 _replace = msgspec.structs.replace
 
 
-class ExecutorControl:
+class ExecutorControl(ExecutorAdminCalls):
     """A drained executor works again when it starts. A person's quarantine holds until it is released."""
 
     def __init__(self, shared: Shared) -> None:

@@ -14,7 +14,8 @@ from accord.core.model.ids import TaskId
 from accord.core.model.serialization import finite
 from accord.judicator.context import Shared
 from accord.judicator.handlers.task_reader import GLANCE, LONGEST_WAIT, PIECE, TaskReader
-from accord.ports.reports import LIVE_INPUT_REPLICA, LiveInput
+from accord.ports.judicator import InputWriteCalls
+from accord.ports.reports import LIVE_INPUT_REPLICA, InputReadCalls, LiveInput
 from accord.ports.store import Chunk
 
 MOST = 1 << 20
@@ -23,7 +24,7 @@ _DATA, _END = "stdin", "end"
 """Streams: the input, and a byte once it has ended."""
 
 
-class LiveInputs:
+class LiveInputs(InputWriteCalls, InputReadCalls):
     """See the module's docstring."""
 
     def __init__(self, shared: Shared, reading: TaskReader) -> None:

@@ -11,7 +11,7 @@ from accord.core.scheduling.executor import Executor
 from accord.core.scheduling.matching import Queue, takes_work
 from accord.judicator.context import Shared
 from accord.metrics.catalog import gathered
-from accord.ports.judicator import Figures
+from accord.ports.judicator import Figures, StatisticsCalls
 
 FRESH = 5.0
 """Seconds for which the numbers are told again: several may watch."""
@@ -23,7 +23,7 @@ QUEUES = 500
 """Queues that are counted; see ``evaluator.Queue``."""
 
 
-class Statistics:
+class Statistics(StatisticsCalls):
     """The whole in numbers."""
 
     def __init__(self, shared: Shared) -> None:

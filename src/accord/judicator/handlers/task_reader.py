@@ -18,7 +18,7 @@ from accord.core.model.serialization import finite
 from accord.core.model.task import Task
 from accord.judicator.context import Shared
 from accord.judicator.state.task_updater import streams
-from accord.ports.judicator import News, TaskView
+from accord.ports.judicator import News, TaskReadCalls, TaskView
 from accord.ports.nodes import Signer
 from accord.ports.reports import STREAMS
 from accord.ports.store import Chunk
@@ -70,7 +70,7 @@ class Cursor(msgspec.Struct, frozen=True, kw_only=True):
 _cursors = msgspec.json.Decoder(Cursor)
 
 
-class TaskReader:
+class TaskReader(TaskReadCalls):
     """See the module's docstring."""
 
     def __init__(self, shared: Shared, signer: Signer) -> None:

@@ -38,7 +38,7 @@ from accord.judicator.state.dependencies import Dependencies
 from accord.ports.assimilator import KEEP, Assimilator
 from accord.ports.blobs import Blobs
 from accord.ports.clock import Ids
-from accord.ports.judicator import TaskView
+from accord.ports.judicator import TaskCalls, TaskView
 from accord.ports.store import Store
 
 MOST_TASKS = 100
@@ -202,7 +202,7 @@ def retried(task: Task, retry_of: TaskId) -> NewTask:
     return msgspec.structs.replace(NewTask(**fields), key=None, retry_of=retry_of)
 
 
-class Tasks:
+class Tasks(TaskCalls):
     """See the module's docstring."""
 
     def __init__(
@@ -251,7 +251,7 @@ class Tasks:
             )
         return view
 
-    def retry(self, id_: TaskId) -> Task:
+    def retry_task(self, id_: TaskId) -> Task:
         return self.add([retried(self._done(id_), id_)])[0]
 
     def purge(self, id_: TaskId) -> None:

@@ -56,6 +56,7 @@ from accord.ports.reports import (
     Parked,
     Parking,
     Report,
+    ReportCalls,
     ServedPoll,
 )
 from accord.ports.store import Chunk, OutputStore, Running
@@ -85,7 +86,7 @@ class _Named(NamedTuple):
     at: float
 
 
-class Reporting:
+class Reporting(ReportCalls):
     """See the module's docstring."""
 
     def __init__(self, shared: Shared, claims: Claims, results: ReportIntake) -> None:

@@ -33,7 +33,7 @@ from accord.core.scheduling.executor import (
     ExecutorState,
 )
 from accord.judicator.state.versioned import attempts
-from accord.ports.reports import Report
+from accord.ports.reports import Connections, Report
 from accord.ports.store import Store
 
 POLL = "poll"
@@ -80,7 +80,7 @@ class _Connections:
         self.broken_at: float | None = None
 
 
-class Registrations:
+class Registrations(Connections):
     """See the module's docstring."""
 
     def __init__(

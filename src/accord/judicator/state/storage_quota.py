@@ -31,6 +31,8 @@ from accord.core.model.user import (
 from accord.core.scheduling.matching import Queue
 from accord.ports.blobs import Blobs
 from accord.ports.clock import Clock
+from accord.ports.judicator import StorageCalls, UploadCalls
+from accord.ports.reports import BlobCalls
 from accord.ports.store import Store
 
 OFTEN = 1.0
@@ -75,7 +77,7 @@ class _Count:
             self._since -= before
 
 
-class StorageLimits:
+class StorageLimits(StorageCalls):
     """See the module's docstring. Any thread may call it."""
 
     name = "storage"
@@ -278,7 +280,7 @@ class _Upload:
         self.gone = False
 
 
-class UploadSpool:
+class UploadSpool(UploadCalls, BlobCalls):
     """See the module's docstring. ``space`` is in bytes; one owner has at most half of it."""
 
     def __init__(

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from accord.apps.autoscale.client import PoolStub
 from accord.apps.autoscale.handler import PoolRecords
 from accord.apps.autoscale.planner import PoolRecord, RemovalPhase, ScalingDecision
 from accord.config import Pool
@@ -46,7 +47,7 @@ def guarded(tmp_path: Path) -> Iterator[Site]:
 
 def a_pool(site: Site) -> Site:
     site.judicator.leader.extension_loops[0].stop()
-    there = site.judicator.pools().get("lab")
+    there = PoolStub(site.judicator.channel).pools().get("lab")
     assert PoolRecords(site.store, ["lab"]).put(LAB, there)
     return site
 
@@ -83,11 +84,11 @@ def test_the_page_shows_decisions_and_trouble(site: Site) -> None:
         assert said in page
     assert "lab needs 2 executors (maximum 4)" in site.get("/executors").text
     site.call("POST", "/pools/lab", data={"number": "1"})
-    assert site.judicator.pools().all[0].fixed == 1
+    assert PoolStub(site.judicator.channel).pools().all[0].fixed == 1
     for number in ("", "-1", "1.5", "9" * 5000):
         assert site.call("POST", "/pools/lab", data={"number": number}).status_code == 422
     site.call("POST", "/pools/lab", data={"number": "1", "follow": "1"})
-    assert site.judicator.pools().all[0].fixed is None
+    assert PoolStub(site.judicator.channel).pools().all[0].fixed is None
 
 
 def test_prometheus_reads_the_wanted_number(site: Site) -> None:

@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from accord.apps.autoscale.client import PoolStub
 from accord.apps.autoscale.controller import QUEUES
 from accord.apps.autoscale.handler import PoolRecords
 from accord.apps.autoscale.planner import PoolRecord, ScalingDecision
@@ -55,7 +56,7 @@ class Lab:
 
     @property
     def known(self) -> PoolRecord:
-        found = self.world.judicator.pools().get("lab")
+        found = PoolStub(self.world.judicator.channel).pools().get("lab")
         assert found is not None
         return found
 
@@ -120,7 +121,7 @@ def test_a_busy_one_is_never_removed(lab: Lab) -> None:
     lab.pass_time(SOON)
     lab.boot()
     given = lab.running["lab-1"].take()
-    lab.world.judicator.fix_pool("lab", 0)
+    PoolStub(lab.world.judicator.channel).fix_pool("lab", 0)
     lab.pass_time(50)  # it may run for a minute
     assert lab.world.executor("lab-1").state is ExecutorState.DRAINING
     assert lab.scaler.removed == []
@@ -188,18 +189,18 @@ def test_one_that_died_is_replaced_and_what_it_held_runs_again(lab: Lab) -> None
 
 def test_an_administrator_fixes_the_number_and_lets_it_go_again(lab: Lab) -> None:
     lab.pass_time(1)
-    lab.world.judicator.fix_pool("lab", 3)
+    PoolStub(lab.world.judicator.channel).fix_pool("lab", 3)
     lab.pass_time(SOON)
     lab.boot()
     lab.pass_time(300)
     assert len(lab.scaler.machines()) == 3
-    lab.world.judicator.fix_pool("lab", -1)
+    PoolStub(lab.world.judicator.channel).fix_pool("lab", -1)
     lab.pass_time(COOLDOWN + LEASE + 5)
     assert lab.scaler.machines() == []
     with pytest.raises(Invalid, match="between 0 and the pool's maximum, 4"):
-        lab.world.judicator.fix_pool("lab", 5)
+        PoolStub(lab.world.judicator.channel).fix_pool("lab", 5)
     with pytest.raises(NotFound, match="There are: lab"):
-        lab.world.judicator.fix_pool("labs", 1)
+        PoolStub(lab.world.judicator.channel).fix_pool("labs", 1)
 
 
 def test_what_a_person_drained_is_left_alone(lab: Lab) -> None:
@@ -313,7 +314,7 @@ def test_of_pools_whose_names_begin_alike_each_counts_its_own(tmp_path: Path) ->
     lab.world.new_judicator()
     lab.running = {"a": lab.world.machine("lab-gpu-a"), "b": lab.world.machine("lab-b")}
     lab.pass_time(SOON)
-    assert [known.names for known in lab.world.judicator.pools().all] == [
+    assert [known.names for known in PoolStub(lab.world.judicator.channel).pools().all] == [
         ("lab-b",),
         ("lab-gpu-a",),
     ]
@@ -321,10 +322,10 @@ def test_of_pools_whose_names_begin_alike_each_counts_its_own(tmp_path: Path) ->
 
 def test_tasks_that_nobody_can_serve_hide_no_others(lab: Lab) -> None:
     lab.pass_time(1)
-    lab.world.judicator.fix_pool("lab", 1)
+    PoolStub(lab.world.judicator.channel).fix_pool("lab", 1)
     lab.pass_time(SOON)
     lab.boot()
-    lab.world.judicator.fix_pool("lab", -1)
+    PoolStub(lab.world.judicator.channel).fix_pool("lab", -1)
     lab.pass_time(COOLDOWN + LEASE + 5)
     assert lab.scaler.machines() == []  # and it is known what they are like
     for number in range(QUEUES):
@@ -431,7 +432,7 @@ def test_a_drained_one_is_seen_empty_for_a_lease_also_where_another_scaler_is_sl
     lab.pass_time(SOON)
     lab.boot()
     lab.running["lab-1"].finish(*lab.running["lab-1"].take())
-    lab.world.judicator.fix_pool("lab", 0)
+    PoolStub(lab.world.judicator.channel).fix_pool("lab", 0)
 
     def answer_late() -> list[ExecutorName]:
         if lab.world.executor("lab-1").state is ExecutorState.DRAINING:
@@ -450,9 +451,9 @@ def test_a_drained_one_is_seen_empty_for_a_lease_also_where_another_scaler_is_sl
 
 def test_a_judicator_with_other_pools_leaves_what_is_known_of_these(lab: Lab) -> None:
     lab.pass_time(1)
-    lab.world.judicator.fix_pool("lab", 2)
+    PoolStub(lab.world.judicator.channel).fix_pool("lab", 2)
     others = PoolRecords(lab.world.store, ["attic"])
-    assert others.pools().all == ()
+    assert PoolStub(others.channel).pools().all == ()
     assert others.put(PoolRecord(pool=Pool(name="attic")), None)
     assert lab.known.fixed == 2
 
@@ -520,7 +521,7 @@ def test_of_a_thousand_decisions_none_kills_a_running_task(
             for _ in range(chance.randint(1, 12)):
                 lab.world.add()
         if chance.random() < 0.1:
-            leader.fix_pool("lab", chance.randint(-1, 8))
+            PoolStub(leader.channel).fix_pool("lab", chance.randint(-1, 8))
         for name in lab.scaler.machines():
             if name not in running and chance.random() < 0.5:
                 running[name] = Machine(other, name, slots=2)

@@ -9,6 +9,7 @@ from typing import Any
 import msgspec
 import pytest
 
+from accord.apps.problems.client import ProblemStub
 from accord.apps.problems.model import ProblemQuery
 from accord.clock import SystemClock
 from accord.core.grading.cases import result_of_cases
@@ -234,7 +235,10 @@ def test_the_tests_of_a_problem_stay_as_long_as_it_does_also_in_a_backup(
 ) -> None:
     put(guarded, people["tina"])
     put(guarded, people["tina"])
-    packs = [guarded.judicator.problem("sum", n, "").tests.pack.digest for n in (1, 2)]
+    packs = [
+        ProblemStub(guarded.judicator.channel).problem("sum", n, "").tests.pack.digest
+        for n in (1, 2)
+    ]
     store, blobs = guarded.store, guarded.judicator.shared.blobs
     sweep = SweepBlobs(
         store, blobs, SystemClock(), grace=1.0, roots=guarded.judicator.extensions.blob_roots
@@ -312,5 +316,5 @@ def test_no_problem_makes_work_or_lists_without_an_end(
         answer = guarded.call("PUT", f"{PROBLEMS}/sum", json=SUM | changes, token=people["tom"])
         assert answer.status_code == 422
     put(guarded, people["tom"], audience={"users": ["sam"]})
-    (listed,) = guarded.judicator.problems(ProblemQuery()).items
+    (listed,) = ProblemStub(guarded.judicator.channel).problems(ProblemQuery()).items
     assert (listed.audience.users, listed.blobs) == ((), ())

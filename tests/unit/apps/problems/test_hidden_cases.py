@@ -16,6 +16,7 @@ from typing import Any
 import msgspec
 import pytest
 
+from accord.apps.problems.client import ProblemStub
 from accord.apps.problems.model import Version
 from accord.core.model.ids import Digest
 from accord.core.model.result import (
@@ -99,7 +100,7 @@ def asked(guarded: Site, request: pytest.FixtureRequest) -> Asked:
     document = PROBLEM | {"show": show}
     made = guarded.call("PUT", f"{PROBLEMS}/p", json=document, token=teacher)
     assert made.status_code == 201, made.text
-    version = guarded.judicator.problem("p", 0, "")
+    version = ProblemStub(guarded.judicator.channel).problem("p", 0, "")
     path = f"{PROBLEMS}/p/submissions"
     done = guarded.post(path, json=PROGRAM, token=student).json or {}
     job = guarded.executor.take()

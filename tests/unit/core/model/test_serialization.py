@@ -74,7 +74,7 @@ def test_what_is_no_document_is_corrupt():
 
 AT_ONCE = """
 import sys, threading
-from accord.rpc import methods  # and with it all that travels
+from tests.support import wire  # and with it all that travels
 from accord.core.model.serialization import encode
 from accord.core.lifecycle.status import summary_of
 from tests.support.samples import succeeded

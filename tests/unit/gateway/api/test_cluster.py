@@ -9,6 +9,7 @@ from typing import Any
 import msgspec
 import pytest
 
+from accord.apps.autoscale.interface import PoolCalls
 from accord.apps.autoscale.planner import Pools
 from accord.core.model.errors import Corrupt, Unavailable
 from accord.core.model.ids import ExecutorName, RegistrationId
@@ -18,7 +19,9 @@ from accord.core.model.user import LOCAL_USER, User
 from accord.core.scheduling.activity import Activity
 from accord.core.scheduling.executor import Credit, Executor, ExecutorInfo, Isolation
 from accord.gateway.app import make_app
+from accord.ports.calls import Channel, RemoteCall, call_of
 from accord.ports.judicator import Pong, Server
+from accord.ports.stub import JudicatorStub
 from tests.support.clock import FakeClock, FakeIds
 from tests.support.judicator_parts import a_new
 from tests.support.site import BASE, Site
@@ -33,17 +36,15 @@ def test_health_tells_of_a_working_judicator(shared: Site) -> None:
     assert (response.status_code, (response.json or {})["status"]) == (200, "ok")
 
 
-class Broken:
+class Broken(JudicatorStub, Channel):
     """A judicator that cannot be reached, or that fails."""
 
     def __init__(self, error: Exception) -> None:
+        super().__init__(self)
         self._error = error
 
-    def __getattr__(self, name: str) -> Any:
-        def fail(*args: object, **options: object) -> Any:
-            raise self._error
-
-        return fail
+    def send(self, call: RemoteCall, arguments: tuple[Any, ...]) -> Any:
+        raise self._error
 
 
 @pytest.mark.parametrize("path", ["/api/v1/health", "/api/v1/tasks", "/execute?code=1", "/tasks"])
@@ -188,6 +189,9 @@ class Cluster(Broken):
 
     def credit(self) -> Credit:
         return Credit(owners={"ada": 3.25, "bob": 70.0})
+
+    def send(self, call: RemoteCall, arguments: tuple[Any, ...]) -> Any:
+        return self.pools() if call is call_of(PoolCalls.pools) else super().send(call, arguments)
 
     def pools(self) -> Pools:
         return Pools()

@@ -18,7 +18,9 @@ from accord.gateway.app import make_app
 from accord.gateway.http.middleware import FILES, answered
 from accord.metrics.catalog import METRICS, MetricKind, MetricSource
 from accord.metrics.endpoint import page
+from accord.ports.calls import Channel, RemoteCall
 from accord.ports.judicator import Figures, Pong, Server
+from accord.ports.stub import JudicatorStub
 from tests.support.clock import FakeClock, FakeIds
 from tests.support.site import BASE, Site
 
@@ -34,10 +36,20 @@ def read(text: str) -> Found:
     }
 
 
-class Cluster:
+class Lab(Channel):
+    """Responds to the one call of an app that the metrics make."""
+
+    def send(self, call: RemoteCall, arguments: tuple[Any, ...]) -> Any:
+        assert call.name == "pools"
+        lab = PoolRecord(pool=Pool(name="lab"), wanted=3, trouble="The quota is used up.")
+        return Pools(all=(lab,))
+
+
+class Cluster(JudicatorStub):
     """Of two judicators, of which one hangs."""
 
-    authenticate = None  # nobody needs a token here
+    def __init__(self) -> None:
+        super().__init__(Lab())
 
     def figures(self) -> Figures:
         return Figures(
@@ -49,10 +61,6 @@ class Cluster:
             name="j1", version="1", now=5.0, leader=True, term=7, disk_free=5, disk_size=9
         )
         return [leader, Pong(name="j2", version="", now=5.0, leader=False, trouble="It hangs.")]
-
-    def pools(self) -> Pools:
-        lab = PoolRecord(pool=Pool(name="lab"), wanted=3, trouble="The quota is used up.")
-        return Pools(all=(lab,))
 
     def servers(self) -> list[Server]:
         common: dict[str, Any] = {"address": "h:1", "votes": True, "leads": False}
@@ -107,18 +115,15 @@ def test_every_metric_of_a_gateway_is_there_and_none_besides(shared: Site) -> No
     assert names == (described - histograms) | parts
 
 
-class Gone:
+class Gone(Channel):
     """A judicator that nobody reaches."""
 
-    def __getattr__(self, name: str) -> Any:
-        def call(*_: object) -> None:
-            raise Unavailable
-
-        return call
+    def send(self, call: RemoteCall, arguments: tuple[Any, ...]) -> Any:
+        raise Unavailable
 
 
 def test_without_a_judicator_it_still_tells_of_itself(shared: Site) -> None:
-    found = scraped(shared, Gone())
+    found = scraped(shared, JudicatorStub(Gone()))
     assert found["accord_judicator_reachable",] == 0
     assert not any(name == "accord_tasks" for name, *_ in found)
     assert found["accord_http_requests_total", "GET", "200"] > 0

@@ -188,12 +188,16 @@ def test_one_connection_that_broke_or_was_renewed_loses_nobody(world: World) -> 
 
 def _open(world: World, machine: Machine, *kinds: str) -> None:
     for kind in kinds:
-        world.judicator.connection_opened(machine.info.name, machine.info.registration, kind)
+        world.judicator.served.connections.connection_opened(
+            machine.info.name, machine.info.registration, kind
+        )
 
 
 def _close(world: World, machine: Machine, *kinds: str) -> None:
     for kind in kinds:
-        world.judicator.connection_closed(machine.info.name, machine.info.registration, kind)
+        world.judicator.served.connections.connection_closed(
+            machine.info.name, machine.info.registration, kind
+        )
 
 
 def test_reports_are_written_down_in_batches(world: World) -> None:

@@ -192,8 +192,8 @@ def test_who_is_tried_again_waits_for_the_latest_attempt(world: World, machine: 
     first = world.add(name="1")
     second = world.add(name="2", **after(first))
     assert run(world, machine, end=BAD) == ["1"]
-    world.judicator.retry(first.id)
-    again = world.judicator.retry(second.id)
+    world.judicator.retry_task(first.id)
+    again = world.judicator.retry_task(second.id)
     assert world.status(again) is Status.PENDING
     assert run(world, machine) == ["1"]
     assert run(world, machine) == ["2"]

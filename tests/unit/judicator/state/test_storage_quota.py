@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from accord.apps.problems.client import ProblemStub
 from accord.apps.problems.model import Version
 from accord.core.lifecycle.batch import BatchSource, NewBatch
 from accord.core.lifecycle.status import Query, Status
@@ -219,13 +220,13 @@ def test_each_version_of_a_problem_counts_until_it_is_deleted(world: World) -> N
         statement=content(b"x" * 22 * KIB),
     )
     for _ in range(2):
-        world.judicator.put_problem(new)
+        ProblemStub(world.judicator.channel).put_problem(new)
         world.pass_time(7)
     with pytest.raises(StorageFull):
-        world.judicator.put_problem(new)
-    world.judicator.delete_problem("sum")
+        ProblemStub(world.judicator.channel).put_problem(new)
+    ProblemStub(world.judicator.channel).delete_problem("sum")
     world.pass_time(7)
-    world.judicator.put_problem(new)
+    ProblemStub(world.judicator.channel).put_problem(new)
 
 
 def test_a_user_has_only_so_many_environments(

@@ -161,7 +161,7 @@ class Cluster:
         yield from ()
 
     def do_retry(self, name: str, new: str) -> Iterator[str]:
-        self.tasks[new] = self.world.judicator.retry(self.tasks[name]).id
+        self.tasks[new] = self.world.judicator.retry_task(self.tasks[name]).id
         yield from ()
 
     def do_purge(self, name: str) -> Iterator[str]:

@@ -1,0 +1,208 @@
+"""Declare remote calls, and the channels that carry them.
+
+A remote call is a method of a Protocol. ``@rpc`` on the method says who may call it, whether it may be
+retried, and whether students may see its result. ``@remote`` on the Protocol names its Thrift service.
+
+* A *handler* in the judicator inherits the Protocol and does the work.
+* A *stub* inherits it too, and passes each call to a ``Channel``.
+* A channel ends at the handlers (``HandlerChannel``) or at a socket (``rpc.client.ThriftChannel``), or
+  wraps another channel to authorize, time or redact its calls.
+
+A new call needs a declaration, a handler method, a stub method and a line in the Thrift service.
+"""
+
+from __future__ import annotations
+
+import abc
+import enum
+import inspect
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from pathlib import Path
+from typing import Any, NamedTuple, TypeVar, TypeVarTuple, cast
+
+import msgspec
+
+from accord.core.model.errors import NotYet
+
+F = TypeVar("F", bound=Callable[..., Any])
+C = TypeVar("C", bound=type)
+R = TypeVar("R")
+Args = TypeVarTuple("Args")
+
+
+class Callers(enum.Flag):
+    """The kinds of node that may make a call, as their certificates identify them."""
+
+    JUDICATOR = enum.auto()
+    GATEWAY = enum.auto()
+    EXECUTOR = enum.auto()
+    PUBLIC_EXECUTOR = enum.auto()
+    """An executor that belongs to a volunteer."""
+    ANONYMOUS = enum.auto()
+    """A node that has no certificate yet."""
+
+
+JUDICATORS = Callers.JUDICATOR
+GATEWAYS = JUDICATORS | Callers.GATEWAY
+EXECUTORS = JUDICATORS | Callers.EXECUTOR | Callers.PUBLIC_EXECUTOR
+TRUSTED_NODES = GATEWAYS | Callers.EXECUTOR
+ALL_NODES = GATEWAYS | EXECUTORS
+ANYONE = ALL_NODES | Callers.ANONYMOUS
+"""The usual sets of callers. Each includes the judicators."""
+
+
+class Visibility(enum.Enum):
+    """What students and teachers get from a call. They must not learn about the machines."""
+
+    VISIBLE = enum.auto()
+    REDACTED = enum.auto()
+    """The result passes through its redactor in ``gateway.http.restricted_view``."""
+    HIDDEN = enum.auto()
+    """The call raises Forbidden."""
+
+
+VISIBLE, REDACTED, HIDDEN = Visibility.VISIBLE, Visibility.REDACTED, Visibility.HIDDEN
+
+RetryPolicy = Callable[..., bool]
+"""Takes a call's arguments. Returns whether the call may be sent again after its response was lost."""
+
+
+def always(*_arguments: object) -> bool:
+    """The retry policy of an idempotent call."""
+    return True
+
+
+def never(*_arguments: object) -> bool:
+    """The retry policy of a call that must not run twice."""
+    return False
+
+
+class ThriftService(msgspec.Struct, frozen=True, kw_only=True, eq=False):
+    """A service in a Thrift file. All services share one port, so method names must be unique among them."""
+
+    path: Path
+    name: str
+    request_documents: Mapping[type, int] = {}
+    """Argument types that travel as msgpack, each with the values it may hold beyond ``rpc.codec.FREE``."""
+    response_documents: Sequence[type] = ()
+    """Result types that travel as msgpack."""
+
+
+KERNEL = ThriftService(path=Path(__file__).parents[1] / "rpc" / "accord.thrift", name="Judicator")
+"""The service of the calls in ``ports``. ``rpc.codec`` lists its documents."""
+
+
+class RemoteCall(msgspec.Struct, frozen=True, kw_only=True, eq=False):
+    """Everything that is declared about one call. There is one instance per call."""
+
+    name: str
+    """The name of the method, in Python and in Thrift."""
+    method: Callable[..., Any]
+    """The Protocol's method, whose annotations give the types on the wire."""
+    service: ThriftService
+    callers: Callers
+    retry: RetryPolicy
+    visibility: Visibility
+    waits: bool
+    """True if the last argument, ``wait``, is the seconds for which the judicator may hold the call."""
+
+
+class _Declaration(NamedTuple):
+    callers: Callers
+    retry: RetryPolicy
+    visibility: Visibility
+
+
+def rpc(*, callers: Callers, retry: RetryPolicy, visibility: Visibility) -> Callable[[F], F]:
+    """Declare a Protocol method as a remote call. There are no defaults, so none can fail open.
+
+    The method becomes abstract: a handler or stub that lacks it cannot be instantiated.
+    """
+
+    def declare(method: F) -> F:
+        vars(method)["declaration"] = _Declaration(callers, retry, visibility)
+        return abc.abstractmethod(method)
+
+    return declare
+
+
+def remote(service: ThriftService) -> Callable[[C], C]:
+    """Declare a Protocol as part of a Thrift service. Raises TypeError if a method lacks ``@rpc``."""
+
+    def declare(protocol: C) -> C:
+        for name, method in vars(protocol).items():
+            if name.startswith("_"):
+                continue
+            declaration = getattr(method, "declaration", None)
+            if not isinstance(declaration, _Declaration):
+                raise TypeError(f"{protocol.__name__}.{name} needs an @rpc declaration.")
+            vars(method)["remote_call"] = RemoteCall(
+                name=name,
+                method=method,
+                service=service,
+                callers=declaration.callers,
+                retry=declaration.retry,
+                visibility=declaration.visibility,
+                waits=list(inspect.signature(method).parameters)[-1] == "wait",
+            )
+        return protocol
+
+    return declare
+
+
+def call_of(method: Callable[..., Any]) -> RemoteCall:
+    """Return the declaration of a Protocol's method. Raises AttributeError if it has none."""
+    call: RemoteCall = cast(Any, method).remote_call
+    return call
+
+
+def calls_of(class_: type) -> list[RemoteCall]:
+    """Return the remote calls that a Protocol, a handler or a stub declares or inherits."""
+    members = (member for base in class_.__mro__ for member in vars(base).values())
+    return [call_of(member) for member in members if hasattr(member, "remote_call")]
+
+
+def bind_handlers(handlers: Iterable[object]) -> dict[RemoteCall, Callable[..., Any]]:
+    """Return the handler method of each call.
+
+    Raises TypeError if a handler inherits no remote Protocol, or if two calls have the same name.
+    """
+    methods: dict[RemoteCall, Callable[..., Any]] = {}
+    names: set[str] = set()
+    for handler in handlers:
+        calls = calls_of(type(handler))
+        if not calls:
+            raise TypeError(f"{type(handler).__name__} inherits no @remote Protocol.")
+        for call in calls:
+            if call.name in names:
+                raise TypeError(f"The call {call.name} has two handlers.")
+            names.add(call.name)
+            methods[call] = getattr(handler, call.name)
+    return methods
+
+
+class Channel(abc.ABC):
+    """Carries calls to a judicator. Any thread may use it."""
+
+    @abc.abstractmethod
+    def send(self, call: RemoteCall, arguments: tuple[Any, ...]) -> Any:
+        """Make a call with all of its arguments, and return its result. Raises AccordError."""
+
+    def call(self, method: Callable[[Any, *Args], R], *arguments: *Args) -> R:
+        """Like ``send``, but takes the Protocol's method, so that mypy checks arguments and result."""
+        result: R = self.send(call_of(method), arguments)
+        return result
+
+
+class HandlerChannel(Channel):
+    """Calls handlers in this process. A call without a handler raises NotYet, as it does over the wire."""
+
+    def __init__(self, handlers: Iterable[object]) -> None:
+        self._methods = bind_handlers(handlers)
+        self.calls = tuple(self._methods)
+
+    def send(self, call: RemoteCall, arguments: tuple[Any, ...]) -> Any:
+        method = self._methods.get(call)
+        if method is None:
+            raise NotYet(f"The judicator is of a version without {call.name}.", field=call.name)
+        return method(*arguments)

@@ -1,0 +1,98 @@
+"""Every remote call has one declaration, and what is not declared fails."""
+
+import inspect
+from typing import Any, Protocol
+
+import pytest
+
+from accord.apps.autoscale.client import PoolStub
+from accord.apps.problems.client import ProblemStub
+from accord.core.model.errors import NotYet
+from accord.ports import method_names
+from accord.ports.calls import (
+    GATEWAYS,
+    KERNEL,
+    VISIBLE,
+    Channel,
+    HandlerChannel,
+    RemoteCall,
+    always,
+    calls_of,
+    remote,
+    rpc,
+)
+from accord.ports.stub import JudicatorStub
+from tests.support.wire import CALLS, PROTOCOLS
+
+
+@remote(KERNEL)
+class EchoCalls(Protocol):
+    @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
+    def echo(self, text: str) -> str: ...
+
+
+class EchoHandler(EchoCalls):
+    def echo(self, text: str) -> str:
+        return text
+
+
+@pytest.mark.parametrize("protocol", PROTOCOLS)
+def test_every_method_of_a_remote_protocol_is_declared(protocol):
+    assert method_names(protocol) == {call.name for call in calls_of(protocol)}
+
+
+def test_a_method_without_a_declaration_fails_when_its_protocol_is_defined():
+    class Forgetful(Protocol):
+        def leak(self) -> str: ...
+
+    with pytest.raises(TypeError, match=r"Forgetful\.leak needs an @rpc declaration"):
+        remote(KERNEL)(Forgetful)
+
+
+def test_a_declaration_has_no_defaults():
+    parameters = inspect.signature(rpc).parameters.values()
+    assert all(parameter.default is parameter.empty for parameter in parameters)
+
+
+def test_a_handler_that_lacks_a_method_cannot_be_instantiated():
+    class Incomplete(EchoCalls):
+        pass
+
+    with pytest.raises(TypeError, match="echo"):
+        Incomplete()  # type: ignore[abstract]  # mypy finds it too
+
+
+def test_a_call_reaches_the_handler_that_inherits_its_protocol():
+    assert HandlerChannel([EchoHandler()]).call(EchoCalls.echo, "hello") == "hello"
+
+
+def test_a_call_of_an_absent_app_is_refused():
+    with pytest.raises(NotYet, match="pools"):
+        PoolStub(HandlerChannel([EchoHandler()])).pools()
+
+
+@pytest.mark.parametrize(
+    ("handlers", "message"),
+    [([object()], "inherits no"), ([EchoHandler(), EchoHandler()], "two handlers")],
+)
+def test_wrong_handlers_are_refused_at_once(handlers, message):
+    with pytest.raises(TypeError, match=message):
+        HandlerChannel(handlers)
+
+
+class Mirror(Channel):
+    """Records what a stub sends."""
+
+    def send(self, call: RemoteCall, arguments: tuple[Any, ...]) -> Any:
+        self.sent = call, arguments
+
+
+@pytest.mark.parametrize("call", CALLS, ids=lambda call: call.name)
+def test_a_stub_forwards_its_own_call_with_all_arguments_in_order(call):
+    channel = Mirror()
+    (stub,) = (one for one in (JudicatorStub, ProblemStub, PoolStub) if call in calls_of(one))
+    method = getattr(stub, call.name)
+    names = tuple(inspect.signature(call.method).parameters)[1:]
+    method(stub(channel), *names)
+    assert channel.sent == (call, names)
+    assert inspect.signature(method) == inspect.signature(call.method)
