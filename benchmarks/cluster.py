@@ -18,7 +18,7 @@ from pathlib import Path
 import psutil
 from tests.support.clusters import RunningCluster
 
-from accord.boot.data_dir import processes
+from accord.boot.process_tree import processes
 from accord.cli.admin.local_cluster import Cluster
 from accord.client import Client
 from benchmarks.echo import batch_rate, control, echo, latencies

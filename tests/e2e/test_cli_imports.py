@@ -15,5 +15,5 @@ def test_a_command_imports_only_itself():
     argv = [sys.executable, "-c", PROGRAM, "run"]
     loaded = subprocess.run(argv, capture_output=True, text=True, check=True).stdout.split()
     assert "accord.cli.user.run" in loaded
-    others = ("accord.apps", "accord.cli.admin", "accord.cli.user.batch")
+    others = ("accord.apps", "accord.cli.admin", "accord.cli.user.batch", "psutil")
     assert [name for name in loaded if name.startswith(others)] == []

@@ -22,7 +22,7 @@ from pathlib import Path
 
 import psutil
 
-from accord.boot.data_dir import processes
+from accord.boot.process_tree import processes
 from accord.cli.admin.local_cluster import Cluster
 from tests.support.platforms import Site, clean_env
 from tests.support.waiting import until

@@ -9,7 +9,6 @@ import stat
 from pathlib import Path
 
 import msgspec
-import psutil
 
 from accord.boot import pidfile
 from accord.boot.pidfile import PidFile
@@ -186,15 +185,3 @@ class Placement:
     def within(self, node: LocalNode, argv: list[str]) -> list[str]:  # noqa: ARG002  # see above
         """Return the command that runs ``argv`` where the node belongs."""
         return argv
-
-
-def processes(node: LocalNode, service: str = "boot") -> list[psutil.Process]:
-    """Return the running processes of a node, its Boot first, or those of one of its services."""
-    running = node.layout.pid_file(service).running()
-    if running is None:
-        return []
-    try:
-        root = psutil.Process(running.pid)
-        return [root, *root.children(recursive=True)]
-    except psutil.NoSuchProcess:
-        return []

@@ -19,8 +19,8 @@ import pytest
 
 from accord.apps.chaos.invariants import violations
 from accord.apps.chaos.workload import Load
-from accord.boot.data_dir import processes
 from accord.boot.mongodb.mongod import answers
+from accord.boot.process_tree import processes
 from accord.cli.admin.local_cluster import Cluster
 from accord.cli.errors import UNREACHABLE
 from accord.client import Client

@@ -16,7 +16,8 @@ import psutil
 
 from accord.apps.chaos.invariants import History
 from accord.apps.chaos.network import Network, run
-from accord.boot.data_dir import LocalNode, Placement, processes
+from accord.boot.data_dir import LocalNode, Placement
+from accord.boot.process_tree import processes
 from accord.client import AccordClientError, Client
 from accord.clock import until
 from accord.core.model.errors import Unavailable

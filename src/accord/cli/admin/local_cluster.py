@@ -17,15 +17,8 @@ import msgspec
 import psutil
 
 from accord.boot import decommission, pidfile, services
-from accord.boot.data_dir import (
-    HOST,
-    FileLock,
-    Layout,
-    LocalNode,
-    Placement,
-    make_private,
-    processes,
-)
+from accord.boot.data_dir import HOST, FileLock, Layout, LocalNode, Placement, make_private
+from accord.boot.process_tree import processes
 from accord.boot.services import ROLES, with_defaults
 from accord.cli.admin.launcher import check_port, free_ports
 from accord.cli.errors import CliError
