@@ -20,7 +20,7 @@ _Answer = TypeVar("_Answer")
 _MIN_POLL_SECONDS, _MAX_POLL_SECONDS = 0.02, 0.2
 """Bounds of the pause in ``until``. It grows with the time waited, since some polls are expensive."""
 _OF_MEMBERS = 35
-"""Bits of an id in which the tasks of a batch differ (``core.ids.member``)."""
+"""Bits of an id in which the tasks of a batch differ (``core.model.ids.member``)."""
 
 
 class SystemClock:

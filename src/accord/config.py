@@ -218,7 +218,7 @@ class GatewaySettings(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def fronted(self) -> bool:
-        """True if another process takes the connections (``gateway.front``)."""
+        """True if another process takes the connections (``gateway.proxy``)."""
         return self.secure or bool(self.doors)
 
     @property

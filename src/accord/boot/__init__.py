@@ -1,1 +1,1 @@
-"""The supervisor of a node: ``supervisor`` holds all, ``keeper`` one service, ``process`` a run."""
+"""The supervisor of a node: ``supervisor`` has all services, ``service_monitor`` one, ``process`` a run."""

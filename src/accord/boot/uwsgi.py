@@ -32,7 +32,8 @@ COUNTS = "gateway.metrics"
 _LARGEST_CHUNK = 1 << 20
 """Beyond what is allowed, so that a body sent in one chunk is refused by the application."""
 _ROOM = 2
-"""Places for each connection that is kept: while the others are taken, ``gateway.connections`` ends some."""
+"""Places for each connection that is kept: while the others are taken, ``gateway.http.slow_clients`` ends
+some."""
 RUN = ("-c", "import sys, pyuwsgi; pyuwsgi.run(sys.argv[1:])")
 
 
@@ -136,7 +137,7 @@ def service(
 
 
 def front(settings: GatewaySettings, layout: Layout, env: Mapping[str, str]) -> Service:
-    """Return the process that takes the gateway's connections (``gateway.front``)."""
+    """Return the process that takes the gateway's connections (``gateway.proxy``)."""
     config = str(layout.config("gateway"))
     return Service(
         name="front",

@@ -1,7 +1,7 @@
 """The options of the commands, each declared once.
 
-Most options of a task set one field of ``core.task``: type, bounds and meaning follow from there. A command
-that takes some has a parameter ``asked``, and ``takes`` puts the options in its place.
+Most options of a task set one field of ``core.model.spec``: type, bounds and meaning follow from there. A
+command that takes some has a parameter ``asked``, and ``takes`` puts the options in its place.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Connections to a gateway. ``http.client`` writes the requests and reads the answers.
 
-It gets no socket of its own, so that the same code works on those of an event loop (``awaiting``).
+It gets no socket of its own, so that the same code works on those of an event loop (``async_client``).
 """
 
 from __future__ import annotations

@@ -12,7 +12,7 @@ CONFIG = "ACCORD_CONFIG"
 _KEEP = 64
 """Idle connections to a judicator. Each waiting request has one, and they often end together."""
 _SWITCH = 0.001
-"""Seconds for which whoever answers waits for other threads (``busy.apart``) at each step."""
+"""Seconds for which whoever answers waits for other threads (``fairness.apart``) at each step."""
 
 
 def application() -> Any:

@@ -1,8 +1,8 @@
 """The executor: takes replicas from a judicator, runs them in boxes, and delivers how they ended.
 
 Start to read here. A task comes with the answer to a poll (``report_loop``). A slot takes it (``slots``)
-and runs it in a box (``checked_run``, ``run``, ``sandbox.boxes``). Its result goes to disk (``spool``),
-large outputs go ahead (``uploads``), and a push carries the rest to the judicator.
+and runs it in a box (``run.checked``, ``run.replica``, ``sandbox.linux``). Its result goes to disk
+(``spool``), large outputs go ahead (``uploads``), and a push carries the rest to the judicator.
 """
 
 from __future__ import annotations

@@ -27,7 +27,7 @@ from accord.gateway.http import auth
 from accord.gateway.http.auth import gateway
 from accord.ports.clock import Clock, Ids
 from accord.ports.judicator import Judicator, TaskView
-from accord.rpc.tracing import Call
+from accord.ports.tracing import Call
 
 
 class DebugApp(GatewayApp):

@@ -1,4 +1,4 @@
-"""Count what a process does, and let Prometheus read it. ``core.metrics`` describes each metric."""
+"""Count what a process does, and let Prometheus read it. ``metrics.catalog`` describes each metric."""
 
 from __future__ import annotations
 

@@ -39,7 +39,7 @@ class Assimilator(Protocol):
     """A handler. It runs in the leading judicator, on one thread, so it must be quick."""
 
     def check(self, options: Mapping[str, str]) -> None:
-        """Raise ``core.errors.Invalid`` where it cannot do with these options; called when a task
+        """Raise ``core.model.errors.Invalid`` where it cannot do with these options; called when a task
         is added.
         """
 

@@ -42,7 +42,7 @@ class Blobs(Protocol):
         """Return who may name the blob, ascending."""
 
     def stored(self) -> dict[UserName, int]:
-        """Return the bytes of the blobs that each user may name, at least ``core.user.LEAST_FILE`` for
+        """Return the bytes of the blobs that each user may name, at least ``core.model.user.LEAST_FILE`` for
         each. Looks at all blobs.
         """
 

@@ -32,7 +32,7 @@ class Ids(Protocol):
 
     def batch(self, now: float) -> BatchId:
         """Return a new ULID; no two batches share what the ids of their tasks begin with
-        (``core.ids.member``).
+        (``core.model.ids.member``).
         """
 
     def random(self) -> str:

@@ -95,7 +95,7 @@ class Figures(msgspec.Struct, frozen=True, kw_only=True):
     tasks: Mapping[str, int] = {}
     """By status."""
     waiting: Mapping[str, int] = {}
-    """Tasks that can be sent, by what they need (``core.metrics.gathered``)."""
+    """Tasks that can be sent, by what they need (``metrics.catalog.gathered``)."""
     executors: Mapping[str, int] = {}
     """By state."""
     slots: int = 0

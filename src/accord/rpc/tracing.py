@@ -12,10 +12,9 @@ from collections.abc import Callable, Sequence
 from types import FrameType
 from typing import Any
 
-import msgspec
-
 from accord.core.model.errors import AccordError, NotYet, TooLarge
 from accord.ports.clock import Clock
+from accord.ports.tracing import Call
 from accord.rpc import binary, codec
 from accord.rpc.binary import Frame, Header, ThriftReader
 from accord.rpc.codec import LONG_BYTES, WIRE
@@ -93,25 +92,6 @@ def call_within(reader: ThriftReader) -> bytes:
 def failure(sequence: int, error: AccordError) -> bytes:
     """Return the answer to what holds no call."""
     return binary.write(NAME, binary.REPLY, sequence, _RESULT, (None, error))
-
-
-class Call(msgspec.Struct, frozen=True, kw_only=True):
-    """A call as its caller saw it."""
-
-    name: str
-    address: str
-    """Address of the judicator."""
-    seconds: float
-    """Until its answer was there."""
-    inside: float | None = None
-    """Seconds that the judicator took for it; None where it did not say."""
-    store: float | None = None
-    """Seconds in the store; they are part of the seconds above."""
-    result: Any = None
-    error: str = ""
-    """The error, if it failed."""
-    traceback: str = ""
-    """The place in the judicator's code at which it failed."""
 
 
 class ObservedPool(ConnectionPool):

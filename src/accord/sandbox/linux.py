@@ -1,7 +1,7 @@
 """The sandbox of an executor: ``open`` gives a task its box, in which ``run`` runs a command.
 
-Start to read here. launch.py makes boxes by bubblewrap, landlock_launch.py by Landlock alone; pool.py keeps
-them between tasks, command_run.py watches over one command. The other half is inside the box: init.py.
+Start to read here. launch/bwrap.py makes boxes by bubblewrap, launch/landlock.py by Landlock alone; pool.py
+keeps them between tasks, command.py watches over one command. The other half is inside the box: guest/.
 """
 
 from __future__ import annotations

@@ -235,7 +235,7 @@ def holder_of(certificate: bytes) -> Peer | None:
 
 
 def serial_of(certificate: bytes) -> str:
-    """Return the number of a certificate, as ``core.identity.Peer`` has it."""
+    """Return the number of a certificate, as ``core.cluster.node_identity.Peer`` has it."""
     return _spelled(x509.load_pem_x509_certificate(certificate).serial_number)
 
 

@@ -17,9 +17,9 @@ from accord.core.cluster.node_identity import Peer, peer_of
 from accord.core.model.errors import Invalid
 
 SOCKET = "gateway.socket"
-"""The gateway listens there if ``gateway.front`` takes the connections: in the folder in which both run."""
+"""The gateway listens there if ``gateway.proxy`` takes the connections: in the folder in which both run."""
 MARK = b"\0accord/"
-"""Begins the name of each connection of ``gateway.front`` to the gateway. The client's address follows."""
+"""Begins the name of each connection of ``gateway.proxy`` to the gateway. The client's address follows."""
 _END = b"-----END CERTIFICATE-----\n"
 
 

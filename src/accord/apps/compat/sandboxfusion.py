@@ -2,7 +2,7 @@
 ``POST /common_evaluate_batch``.
 
 Programs that train models use them, and make a reward of 0 of anything but a result. So a request waits for
-its result; ``gateway.front`` keeps it while the platform cannot answer.
+its result; ``gateway.proxy`` keeps it while the platform cannot answer.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
 """A problem: tests that stay on the platform, and programs that are judged against them.
 
 A teacher writes a ``Problem``. It is stored as a ``Version``: a small document, and one immutable blob
-with everything that judges (``core.pack``). A submission is a task whose ``Spec.tests`` names that blob, so
-it stays pinned to the version that judged it. Nothing of the tests lies in the task's document, and
-``core.disclosure`` says what of the rest is shown.
+with everything that judges (``core.grading.case_pack``). A submission is a task whose ``Spec.tests`` names
+that blob, so it stays pinned to the version that judged it. Nothing of the tests lies in the task's document,
+and ``core.grading.redaction`` says what of the rest is shown.
 
 A ``ProblemEntry`` points to the version that is used. Judging submissions anew makes new tasks, so old scores
 stay, and to point back is enough to see them again.

@@ -7,7 +7,7 @@ program is left. There the outputs lie below ``results/``: ``stdin``, ``stdout``
 ``outputs/PATH``.
 
 * The built-in judge is ``accord.checker``. It prints one JSON object.
-* A user's judge is called and answers by one of the ``protocols``.
+* A user's judge is called and answers by one of the ``checker_protocols``.
 
 What else a judge does is a mistake of whoever wrote it, never a wrong answer: Invalid, by which the
 task fails as ``bad_input``. Only where the executor is to blame is it a SandboxError.

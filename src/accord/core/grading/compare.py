@@ -1,6 +1,6 @@
 """Compare two texts: by lines, words, numbers within a tolerance, or as JSON.
 
-``validation`` calls this on what a document holds. The file is also the built-in program of judging runs,
+``validator`` calls this on what a document holds. The file is also the built-in program of judging runs,
 so it needs nothing but Python 3.8. In the box: ``judge.py TYPE OPTIONS N...``, with ``results/N/stdout``
 for each N; it prints the Ns in groups of equal ones, and which it could not read.
 """

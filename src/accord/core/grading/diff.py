@@ -1,7 +1,7 @@
 """Find where an output first differs from the expected one.
 
 An executor calls this on small outputs, the judge in a box (``accord.checker``) on large ones. So this file,
-like ``texts``, needs nothing but Python 3.8.
+like ``compare``, needs nothing but Python 3.8.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """The one rule book: the rules that a task and a batch must keep.
 
 The gateway applies it before it sends the first byte on, and a judicator applies it again. Bounds of single
-fields stand at the fields (``documents``).
+fields stand at the fields (``serialization``).
 """
 
 from __future__ import annotations

@@ -34,7 +34,7 @@ class Reported(msgspec.Struct, frozen=True, kw_only=True, tag=True):
     registration: RegistrationId
     end: Result | Failure
     cores: int = 1
-    """The number of the executor's cores. It bounds the times that are believed (``checking``)."""
+    """The number of the executor's cores. It bounds the times that are believed (``sanitize``)."""
 
 
 class Killed(msgspec.Struct, frozen=True, kw_only=True, tag=True):

@@ -279,7 +279,7 @@ def _handed_back(task: Task, event: HandedBack, now: float, _policy: Policy) -> 
     it is handed back time and again.
 
     Its own number is not sent again, since a message about it may still be on its way. It counts
-    neither as an error nor towards the total (see ``transition.tally``), as nothing was tried.
+    neither as an error nor towards the total (see ``transitioner.tally``), as nothing was tried.
     """
     replica = _assigned(task, event)
     if isinstance(replica, str):

@@ -1,7 +1,7 @@
 """The transitioner: rules T1-T17 as small stages, each a function of the task as it is.
 
 Whoever finds a task half-way brings it to the same end. A stage that has nothing to do returns the same
-object. ``lifecycle.decide`` runs them in the order of ``ARRIVALS`` and ``CONSEQUENCES``, with validation
+object. ``state_machine.decide`` runs them in the order of ``ARRIVALS`` and ``CONSEQUENCES``, with validation
 between the two. The last ones decide how long files are kept: to delete a file is to say so in the
 document, and the blob goes when no document calls for it. Digests stay.
 """

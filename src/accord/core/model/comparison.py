@@ -2,7 +2,7 @@
 
 Large outputs, and whatever a user's own program is to compare, are interpreted in a box, on an
 executor that made none of the results. The task document carries the run: which results are to be
-told apart, where the run is, and in the end its answer, by which ``validation`` decides. While it
+told apart, where the run is, and in the end its answer, by which ``validator`` decides. While it
 is out ``need_validate`` stays set and no result changes (V3, and the fix Q3).
 
     unsent → in_progress → over (answered)
@@ -10,10 +10,10 @@ is out ``need_validate`` stays set and no result changes (V3, and the fix Q3).
       └── lost, failed ──→ over (given up, after Policy.judging_attempts)
 
 What runs in the box is the comparator's own program (``task.Program``), or else the built-in one
-(``texts``). To the executor it is a run like any other: files, an optional compile step, an execute step.
-The files are the program's own and, for each candidate N, what it left: ``results/N/stdout`` and
-``results/N/outputs/PATH``. The numbers of the candidates are appended to the program's arguments. It
-exits with 0 after printing one JSON object on standard output,
+(``grading.compare``). To the executor it is a run like any other: files, an optional compile step, an execute
+step. The files are the program's own and, for each candidate N, what it left: ``results/N/stdout`` and
+``results/N/outputs/PATH``. The numbers of the candidates are appended to the program's arguments. It exits
+with 0 after printing one JSON object on standard output,
 
     {"groups": [[0, 2], [1]], "unreadable": []}
 
@@ -47,7 +47,7 @@ from accord.core.model.spec import (
 from accord.core.model.task import Task
 
 BUILT_IN = "judge.py"
-"""The file name of the built-in program, which is ``texts`` as it stands."""
+"""The file name of the built-in program, which is ``grading.compare`` as it stands."""
 RESULTS = "results"
 """The folder of the candidates."""
 _LIMITS = Limits(wall=120.0, cpu=120.0, memory=1024 * MIB)

@@ -27,7 +27,7 @@ _FILE = 100
 TOO_MANY = "one that kept too many files"
 """The failure of a dependency whose files have no room in the tasks that wait for it."""
 TELLS = ExecutorName("after:")
-"""The holder (``view.Index.held_by``) of tasks that have ended, and have to tell others of it."""
+"""The holder (``status.Index.held_by``) of tasks that have ended, and have to tell others of it."""
 
 
 def waits(task: Task) -> bool:

@@ -134,7 +134,7 @@ Comparator = (
     | FilesComparator
     | ProgramComparator
 )
-"""The rule by which two results of a task agree; ``validation`` applies it."""
+"""The rule by which two results of a task agree; ``validator`` applies it."""
 
 
 # -- what an output must be ------------------------------------------------------------------
@@ -303,8 +303,8 @@ class Case(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Tests(msgspec.Struct, frozen=True, kw_only=True):
-    """Cases that lie in a blob of their own, with all that judges them (``core.pack``). Submitters cannot
-    give it: the gateway makes it of many cases, or of the problem that a submission names.
+    """Cases that lie in a blob of their own, with all that judges them (``core.grading.case_pack``).
+    Submitters cannot give it: the gateway makes it of many cases, or of the problem that a submission names.
     """
 
     pack: Content

@@ -485,7 +485,7 @@ class Claimant(NamedTuple):
     """A user whose tasks wait."""
 
     had: float
-    """The user's recent use of the executors, by weight (``judicator.evaluator``)."""
+    """The user's recent use of the executors, by weight (``judicator.scheduler.evaluator``)."""
     last: int
     """The number of the user's last turn."""
     step: float

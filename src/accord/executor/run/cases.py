@@ -1,8 +1,8 @@
 """Runs of one program for several cases, on all slots that are free.
 
-The program is compiled once. Each case has a box of its own, and finds there what was prepared. ``jobs`` says
-which slot runs which case. Results and outputs are put together in the order of the cases, so they do not
-depend on who was quicker.
+The program is compiled once. Each case has a box of its own, and finds there what was prepared. ``job_table``
+says which slot runs which case. Results and outputs are put together in the order of the cases, so they do
+not depend on who was quicker.
 """
 
 from __future__ import annotations

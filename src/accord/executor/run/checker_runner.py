@@ -1,8 +1,8 @@
 """Judges whether a program's output has the form, and is the answer, that was asked for.
 
-``core.checking`` says what is asked and answered. Small texts are compared in this process; everything else
-is judged in a box (``accord.checker`` is the built-in judge). The run whose output is judged hands in how a
-box is run.
+``core.grading.checks`` says what is asked and answered. Small texts are compared in this process; everything
+else is judged in a box (``accord.checker`` is the built-in judge). The run whose output is judged hands in
+how a box is run.
 """
 
 from __future__ import annotations

@@ -59,7 +59,7 @@ class Services(msgspec.Struct, frozen=True, kw_only=True):
     token_of: Callable[[str], Token | None]
     """The live token with that SHA-256; a judicator's answer, perhaps two seconds old."""
     warning_of: Callable[[str], str]
-    """The warning for a user who has nearly no room left (``core.user``); else an empty text."""
+    """The warning for a user who has nearly no room left (``core.model.user``); else an empty text."""
     hold: Callable[[UserName], ExitStack]
     """Takes a place for a request that is held open. Raises TooManyRequests."""
     glance: Callable[[str], Glance]

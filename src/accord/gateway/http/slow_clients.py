@@ -44,7 +44,7 @@ def is_over(fd: int) -> bool:
 
 
 def client_of(fd: int) -> str:
-    """Return the address of a client whose connection ``gateway.front`` has; empty of others."""
+    """Return the address of a client whose connection ``gateway.proxy`` has; empty of others."""
     with suppress(OSError), socket.socket(fileno=os.dup(fd)) as one:
         return _marked(one.getpeername())
     return ""

@@ -1,8 +1,8 @@
 """Audits: finding those who err together, by the task on which one of them was caught.
 
 An *audit* is a task of a user of its own that gives the same program to others; its end comes here.
-``core.reliability`` tells what the answers say, ``reputation`` learns of it. After a first round of some,
-all are asked if two gave the same wrong answer. A crash may lose an audit, until another is caught.
+``core.scheduling.reputation`` tells what the answers say, ``reputation`` learns of it. After a first round of
+some, all are asked if two gave the same wrong answer. A crash may lose an audit, until another is caught.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Whose turn it is when an executor has room: ``core.assignment`` on what there is.
+"""Whose turn it is when an executor has room: ``core.scheduling.matching`` on what there is.
 
 Executors and requirement classes are matched once. Where it is the turn of a task that needs more room,
 what comes free on one executor is kept for it. Of lower priorities one task in ``SELDOM`` is sent at times.

@@ -1,4 +1,5 @@
-"""Tasks that wait for others. ``core.dependencies`` has the rule; this brings it the ends of the others.
+"""Tasks that wait for others. ``core.model.dependencies`` has the rule; this brings it the ends of the
+others.
 
 What ends and is awaited says so in its own document until all that wait for it were told. So whoever leads
 next goes on with that.

@@ -1,4 +1,4 @@
-"""The interface of accounting: what the processes of one command use, by cgroup.py or proc_accounting.py."""
+"""The interface of accounting: what the processes of one command use, by cgroup.py or procfs.py."""
 
 from __future__ import annotations
 

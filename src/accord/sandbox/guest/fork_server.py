@@ -1,6 +1,6 @@
 """The init of a box as a Python that has started: each ``python3 main.py`` is a fork of it.
 
-``python3 main.py`` is held up where it imports usercustomize.py (in the folder ``python``), which serves the
+``python3 main.py`` is held up where it imports usercustomize.py (in ``runtime``), which serves the
 executor. A fork returns from there, so Python itself goes on to run main.py. A new Python takes three times
 as long. Nothing of a task stays in the memory that is forked: forks read what the executor sends.
 """

@@ -13,9 +13,9 @@ program, unless it is over at once, then ``go`` if it was asked to wait for one,
 rss wiped wall``; ``largest`` → ``size bytes`` of the largest file; ``list most room`` → ``file``…, ``end``;
 ``save files bytes`` → ``data``…, ``end | bad``; ``open path`` → ``ok size`` with a descriptor, or ``bad``;
 ``wipe`` with the inodes of files that stay → ``clean``, or ``dirty why``. ``fork`` is as ``run``, for a
-program that can begin as a fork of this process (see warm.py). ``library``, where there is one, is the
+program that can begin as a fork of this process (see fork_server.py). ``library``, where there is one, is the
 descriptor of native_init.c, compiled: it answers ``run``, and most of ``write`` and ``wipe``, by itself.
-``confinement`` says with which rights the init and the programs work (see confinement.py).
+``confinement`` says with which rights the init and the programs work (see privileges.py).
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ _PR_SET_DUMPABLE = 4
 _PR_GET_DUMPABLE = 3
 _BUSY_TRIES = 50
 _FLUSH_SIGNAL, _FLUSH_TIME = 63, 0.2
-"""See command_run.py."""
+"""See command.py."""
 PIDFD_OPEN = 434
 PLACES = (b"/box", b"/tmp", b"/dev/shm")
 """The work directory and the other places that programs can write to."""
@@ -65,8 +65,8 @@ def serve(
     """Answer the executor until it is gone. ``places`` are the work directory, /tmp and /dev/shm.
 
     With ``settle``, which is called before the first program, this process can be a program's beginning (see
-    warm.py): in such a fork this returns the connection, where the request is next. ``preloaded`` is how many
-    bytes of memory it has for that.
+    fork_server.py): in such a fork this returns the connection, where the request is next. ``preloaded`` is
+    how many bytes of memory it has for that.
     """
     libc = _ctypes.dlopen(None, 0)  # type: ignore[arg-type]  # the process itself
     _hide(libc)

@@ -27,7 +27,7 @@
 #include <unistd.h>
 
 #define BUSY_TRIES 50
-#define FLUSH_SIGNAL 63 /* see command_run.py */
+#define FLUSH_SIGNAL 63 /* see command.py */
 #define FLUSH_TIME 200000 /* microseconds */
 #define LARGEST_FRAME 65600 /* as long as a part of a file; a longer one is the interpreter's */
 #define ROOTS 3

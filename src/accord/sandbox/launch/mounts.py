@@ -77,7 +77,7 @@ class Features(msgspec.Struct, frozen=True, kw_only=True):
 _COMMON = ("--die-with-parent", "--new-session", "--as-pid-1", "--clearenv", "--hostname", "box")
 _NAMESPACES = ("ipc", "pid", "net", "uts", "cgroup-try")
 _RIGHTS = ("CHOWN", "SETUID", "SETGID", "SETPCAP")
-"""Capabilities that the init needs as root, for its first milliseconds (see confinement.py)."""
+"""Capabilities that the init needs as root, for its first milliseconds (see privileges.py)."""
 
 
 def isolation(features: Features) -> list[str]:
@@ -150,8 +150,8 @@ def scratch(disk: int) -> list[str]:
 
 
 def warm_init(code: str, line: str, library: str, preloads: str) -> list[str]:
-    """Return the arguments that start the init of which Python programs are forks (see warm.py). It gets
-    these descriptors, and imports the module ``preloads``.
+    """Return the arguments that start the init of which Python programs are forks (see fork_server.py). It
+    gets these descriptors, and imports the module ``preloads``.
     """
     given = {"ACCORD_CODE": code, "ACCORD_LINE": line, "ACCORD_LIBRARY": library}
     given["ACCORD_PRELOADS"] = preloads

@@ -2,7 +2,7 @@
 
 The short form has ``args``, ``env``, ``stdin`` and ``limits`` at the top, a source that is one text, and
 names in the place of objects. Both forms mix as long as nothing is said twice. All is checked by
-``core.rules`` before the first byte goes to a judicator.
+``core.lifecycle.admission`` before the first byte goes to a judicator.
 """
 
 from __future__ import annotations

@@ -56,7 +56,8 @@ def compare(
     options: Mapping[str, Any] | None = None,
     titles: tuple[str, str] = ("Expected", "Found"),
 ) -> Comparison | None:
-    r"""Return both texts side by side, compared by a type of ``core.answers``; None where no line differs.
+    r"""Return both texts side by side, compared by a type of ``core.grading.diff``; None where no line
+    differs.
 
     >>> compare("1\n2\n", "1\n3\n", "lines").rows[1]
     Row(number=2, left=('', '2', ''), right=('', '3', ''), differs=True)

@@ -1,5 +1,5 @@
 """Runs before each Python program of a box whose end is to be recorded, and as the first process of a box
-(see warm.py). Python finds it by its name.
+(see fork_server.py). Python finds it by its name.
 
 The folder on PYTHONPATH and descriptor 3 are hidden from the program. What is seldom needed is in
 accord_exception.py.
