@@ -42,7 +42,7 @@ from accord.judicator.scheduler.reports import DropOutput, Reporting, ReportInta
 from accord.judicator.state.dependencies import Dependencies
 from accord.judicator.state.long_poll import Notices
 from accord.judicator.state.storage_quota import UploadSpool
-from accord.metrics import catalog as metrics
+from accord.metrics import catalog
 from accord.metrics.catalog import Sample
 from accord.ports.assimilator import AUDIT, Assimilator
 from accord.ports.blobs import Blobs
@@ -268,8 +268,8 @@ class JudicatorService(JudicatorStub):
         loops = (*self.leader.loops, self.housekeeping)
         jobs = [job for duties in loops for job in duties.counters.items()]
         return [
-            Sample(metrics.LEADS, self.leader.leadership.leading),
-            Sample(metrics.CLOCK_OFFSET, clock.now() - store.now()),
-            *(Sample(metrics.DUTY_FAILURES, count.failures, (name,)) for name, count in jobs),
+            Sample(catalog.LEADS, self.leader.leadership.leading),
+            Sample(catalog.CLOCK_OFFSET, clock.now() - store.now()),
+            *(Sample(catalog.DUTY_FAILURES, count.failures, (name,)) for name, count in jobs),
             *self.shared.tally.read(),
         ]

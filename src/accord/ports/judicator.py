@@ -1,7 +1,7 @@
 """The remote calls of the kernel, grouped by handler. Those of executors are in ``ports.reports``.
 
 ``ports.calls`` explains the declarations. One conformance suite runs in the judicator's process and over
-Thrift, so the wire cannot change a meaning. All methods raise errors from ``core.errors``.
+Thrift, so the wire cannot change a meaning. All methods raise errors from ``core.model.errors``.
 """
 
 from __future__ import annotations
@@ -190,7 +190,7 @@ class TaskCalls(Protocol):
 
     @rpc(callers=GATEWAYS, retry=always, visibility=REDACTED)
     def dead(self, user: str) -> Groups:
-        """At most 200 groups of dead letters (``core.view``), the largest first: of a user, or of all
+        """At most 200 groups of dead letters (``core.lifecycle.status``), the largest first: of a user, or of all
         where that is empty. A task leaves them when one with its id as ``retry_of`` is added.
         """
 

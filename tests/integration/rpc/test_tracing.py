@@ -14,7 +14,6 @@ from thriftpy2.thrift import TApplicationException
 
 from accord.clock import SystemClock
 from accord.core.model.errors import Invalid, NotFound
-from accord.ports.tracing import Call
 from accord.rpc.binary import CALL, EXCEPTION, UNKNOWN_METHOD
 from accord.rpc.codec import WIRE
 from accord.rpc.dispatch import answer
