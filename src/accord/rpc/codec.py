@@ -162,7 +162,10 @@ def _finite(value: float) -> float:
 
 @functools.cache
 def load_service(service: ThriftService) -> Any:
-    """Register a service's documents. Return its class, with ``NAME_args`` and ``NAME_result`` per call."""
+    """Register a service's documents. Return its class, with ``NAME_args`` and ``NAME_result`` per call.
+
+    Make the first call before other threads run: see ``serialization.Reader``.
+    """
     for type_, extra_values in service.request_documents.items():
         _shapes[type_] = _document(type_, FREE + extra_values)
     for type_ in service.response_documents:

@@ -315,7 +315,7 @@ def test_the_pieces_of_an_upload_go_to_one_judicator():
 
 def test_a_judicator_that_was_restarted_is_found_at_once_by_any_call():
     """The idle connection is seen to be closed before a question is put on it."""
-    again = Scripted(retry=lambda id_: a_task(retry_of=id_))
+    again = Scripted(retry_task=lambda id_: a_task(retry_of=id_))
     with serving() as first, remote(first.address) as client:
         assert client.ping() == PONG
         first.stop()
@@ -478,8 +478,7 @@ def test_a_push_that_is_too_large_goes_in_parts():
         delivered.append(report)
         return Orders(sequence=5, stored=tuple((f.task, f.number) for f in report.complete))
 
-    service = Scripted()
-    service.report = report  # type: ignore[method-assign]  # as scripted
+    service = Scripted(report=report)
     with serving(service) as server, remote(server.address) as client:
         orders = client.report(a_report(sequence=5, complete=complete))
     assert orders.stored == tuple((ID, n) for n in range(10))

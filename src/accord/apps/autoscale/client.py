@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
-from accord.apps.autoscale.interface import PoolCalls
+from accord.apps.autoscale.interface import SERVICE, PoolCalls
 from accord.apps.autoscale.planner import PoolRecord, Pools
 from accord.gateway.http.auth import gateway
 from accord.ports.calls import Channel
+from accord.rpc.codec import load_service
+
+load_service(SERVICE)  # at import, so that no request waits for it and no two threads race
 
 
 def pool_client() -> PoolStub:

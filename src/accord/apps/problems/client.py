@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from accord.apps.problems.course_model import Course, CourseChange, Courses, Enrolment
-from accord.apps.problems.interface import CourseCalls, ProblemCalls
+from accord.apps.problems.interface import SERVICE, CourseCalls, ProblemCalls
 from accord.apps.problems.model import (
     ProblemEntry,
     ProblemPage,
@@ -18,6 +18,9 @@ from accord.apps.problems.scoreboard import Verdicts
 from accord.core.model.ids import TaskId, UserName
 from accord.gateway.http.auth import gateway
 from accord.ports.calls import Channel
+from accord.rpc.codec import load_service
+
+load_service(SERVICE)  # at import, so that no request waits for it and no two threads race
 from accord.ports.store import ScoresQuery
 
 
