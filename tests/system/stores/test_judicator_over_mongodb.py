@@ -19,7 +19,7 @@ from tests.support.suites.judicator_suite import JudicatorSuite
 
 @pytest.fixture(scope="module")
 def replica_set() -> Iterator[ReplicaSet]:
-    with servers.replica_set() as started:
+    with servers.replica_set(members=1) as started:
         yield started
 
 
