@@ -31,7 +31,9 @@ def read_menu(site: Site, token: str) -> str:
 def test_every_page_renders_without_apps(kernel):
     admin = kernel.token("root", Role.ADMIN)
     task = kernel.submit(admin)["id"]
-    kernel.executor.finish(kernel.executor.take(), Result(verdict=Verdict.OK, execute=StepResult(exit_code=0)))
+    kernel.executor.finish(
+        kernel.executor.take(), Result(verdict=Verdict.OK, execute=StepResult(exit_code=0))
+    )
     batch = kernel.post("/api/v1/batches", json={"tasks": [PROGRAM]}, token=admin).json["id"]
     paths = [
         rule.rule.replace("<task_id>", task).replace("<batch_id>", batch)
