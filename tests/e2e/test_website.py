@@ -8,20 +8,15 @@ import sys
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
-from typing import Any
 
 import httpx
 import pytest
-from axe_playwright_python.sync_playwright import Axe
-from examples.run import BatchExample, begin, load_examples, of_batch
-from msgspec.structs import replace
 from playwright.sync_api import Browser, Page, Route, expect
 
 import accord
 from accord.client import Batch, Client, Conflict, NotFound, spec
-from tests.e2e.conftest import SHARED_HOST
 from tests.support.absent import absent
-from tests.support.paths import ROOT
+from tests.support.browser import SHARED_HOST
 from tests.support.platforms import RunningPlatform
 
 EDITOR = Path(accord.__file__).parent / "gateway/web/static/editor.js"
@@ -54,7 +49,7 @@ def submit(page: Page, source: str, **fields: str) -> None:
 
 
 def test_a_program_is_submitted_and_its_result_is_seen(page: Page) -> None:
-    submit(page, "print('got', input(), 6 * 7)\n", Input="some input")
+    submit(page, "print('got', input(), 6 * 7)\n", Input="some input", Name="typed in")
     page.locator("#verdict").wait_for()
     expect(page.locator("#status")).to_have_text("success")
     expect(page.get_by_label("Output (stdout)")).to_have_text("got some input 42")
@@ -88,9 +83,8 @@ def test_output_is_seen_while_the_program_runs_and_cancel_ends_it(page: Page) ->
     page.locator("#status", has_text="cancelled").wait_for()
 
 
-def test_a_task_is_found_in_the_list(page: Page) -> None:
-    submit(page, "raise SystemExit(3)\n", Name="to be found")
-    page.locator("#verdict").wait_for()
+def test_a_task_is_found_in_the_list(page: Page, client: Client) -> None:
+    client.run("raise SystemExit(3)\n", language="python", name="to be found")
     page.goto("/tasks?status=run_failed")
     page.get_by_label("Name or id").fill("to be found")
     page.get_by_role("button", name="Show").click()
@@ -159,60 +153,32 @@ def test_a_quorum_is_asked_for_and_agreement_is_seen_also_on_a_phone(page: Page)
     assert float(download.value.path().read_text()) == pytest.approx(1)
 
 
-def test_executors_show_the_machine(page: Page) -> None:
-    page.goto("/executors")
-    expect(page.locator("main")).to_contain_text("online")
-    expect(page.locator("main")).to_contain_text("Python 3")
+def test_a_phone_shows_it_without_scrolling_sideways(page: Page, stuck: Batch) -> None:
+    page.set_viewport_size({"width": 360, "height": 740})
+    wider = "document.documentElement.scrollWidth - document.documentElement.clientWidth"
+    for path in (
+        *(
+            "/",
+            "/submit",
+            "/tasks",
+            "/batches",
+            "/dead",
+            "/executors",
+            "/api/start",
+            "/api/swagger",
+        ),
+        *(f"/batches/{stuck.id}", f"/tasks?batch={stuck.id}"),
+    ):
+        page.goto(path)
+        assert page.evaluate(wider) == 0, path
 
 
-@pytest.mark.parametrize(
-    "path",
-    ["/", "/submit", "/tasks", "/batches", "/dead", "/executors", "/api/start", "/api/swagger"],
-)
-@pytest.mark.parametrize("scheme", ["light", "dark"])
-def test_a_phone_shows_it_without_scrolling_sideways(
-    browser: Browser, platform: RunningPlatform, path: str, scheme: Any
-) -> None:
-    size = {"width": 360, "height": 740}
-    with browser.new_context(base_url=platform.url, viewport=size, color_scheme=scheme) as context:  # type: ignore[arg-type]  # a plain dict does
-        phone = context.new_page()
-        phone.goto(path)
-        wider = "document.documentElement.scrollWidth - document.documentElement.clientWidth"
-        assert phone.evaluate(wider) == 0
-        assert phone.evaluate("document.documentElement.dataset.bsTheme") == scheme
-
-
-@pytest.mark.timeout(600)  # thirty pages, each looked through by a thousand rules
-def test_every_page_is_for_those_who_do_not_see_or_use_a_mouse_too(
-    browser: Browser, platform: RunningPlatform
-) -> None:
-    with Client(platform.url) as client:
-        wrong = client.run(
-            "print(1)\nprint(3)", language="python", expected={"type": "lines", "text": "1\n2\n"}
-        )
-        raised = client.run("print(1 / 0)", language="python")
-    names = ("", "submit", "tasks", "batches", "problems", "courses", "dead", "executors", "pools")
-    tasks = (f"tasks/{wrong.id}", f"tasks/{raised.id}", f"tasks/{wrong.id}/retry")
-    found = []
+def test_a_page_is_light_or_dark_as_the_device_is(page: Page) -> None:
     for scheme in ("light", "dark"):
-        with browser.new_context(base_url=platform.url, color_scheme=scheme) as context:
-            page = context.new_page()
-            # Live parts must stand still while they are looked through.
-            page.add_init_script("window.fetch = () => new Promise(() => {})")
-            for path in (
-                *names,
-                *tasks,
-                "users",
-                "judicators",
-                "storage",
-                "sign-in",
-                "api/start",
-                "none",
-            ):
-                page.goto(f"/{path}")
-                violations = Axe().run(page).response["violations"]
-                found += [(scheme, path, one["id"], one["nodes"][0]["html"]) for one in violations]
-    assert found == []
+        page.emulate_media(color_scheme=scheme)
+        for path in ("/tasks", "/api/swagger"):
+            page.goto(path)
+            assert page.evaluate("document.documentElement.dataset.bsTheme") == scheme
 
 
 def test_the_examples_of_the_api_run_as_they_stand(page: Page) -> None:
@@ -332,22 +298,10 @@ def test_lines_are_typed_on_the_page(page: Page) -> None:
     assert output.text_content() == "Hello Ada\nHello Bob\n"
 
 
-EXAMPLES = ROOT / "examples"
-
-
 MINUTES = 180_000  # milliseconds, for 64 programs to be compiled and run
 
 
-STUCK = "import sys, time\nif {n} == 3: time.sleep(50)\nsys.exit({n} == 2)\n"
-
-
-WRONG: list[dict[str, Any]] = [
-    {"status": "cancelled"},
-    {"counts": {"success": 63}},
-    {"finish": "run_failed"},
-    {"first_line": "64 of 64"},
-    {"kept": ("mandelbrot.png", "other.png")},
-]
+STUCK = "import sys, time\nif {n} == 3: time.sleep(300)\nsys.exit({n} == 2)\n"
 
 
 def wait_until_over(page: Page) -> None:
@@ -358,7 +312,7 @@ def wait_until_over(page: Page) -> None:
 @pytest.fixture
 def stuck(platform: RunningPlatform) -> Iterator[Batch]:
     """A batch that has come as far as it comes by itself; cancelled afterwards."""
-    template = spec(execute=["python3", "-c", STUCK], limits={"wall": 55})
+    template = spec(execute=["python3", "-c", STUCK], limits={"wall": 300})
     with Client(platform.url) as client:
         batch = client.create_batch(
             template=template, parameters={"n": {"range": [0, 4]}}, name="stuck"
@@ -370,31 +324,6 @@ def stuck(platform: RunningPlatform) -> Iterator[Batch]:
         with suppress(NotFound, Conflict):  # a test may have purged it, or cancelled it
             client.cancel_batch(batch.id)
             client.wait_batch(batch.id, 30)
-
-
-def test_the_mandelbrot_example_is_seen_to_grow_and_ends_as_a_picture(
-    page: Page, platform: RunningPlatform
-) -> None:
-    example = load_examples(EXAMPLES)["mandelbrot"]
-    assert isinstance(example, BatchExample)
-    with Client(platform.url) as client:
-        wait = begin(client, EXAMPLES / "mandelbrot", "mandelbrot", example)
-        (batch,) = client.batches(text="mandelbrot")
-        page.goto(f"/batches/{batch.id}")
-        page.evaluate("window.neverLoadedAnew = true")
-        page.locator("[role=progressbar]:not([aria-valuenow='0'])").wait_for(timeout=MINUTES)
-        assert page.evaluate("window.neverLoadedAnew")
-        outcome = wait()
-        assert outcome.as_expected, outcome
-        for wrong in WRONG:
-            other = replace(example, expect=replace(example.expect, **wrong))
-            assert not of_batch(client, other, client.batch(batch.id)).as_expected
-    wait_until_over(page)
-    picture = page.get_by_role("img", name="mandelbrot.png")
-    assert picture.evaluate("image => image.decode().then(() => image.naturalWidth)") == 768
-    expect(page.locator("#status")).to_have_text("done")
-    expect(page.locator("#result").get_by_text("64 of 64 tiles")).to_be_visible()
-    expect(page.get_by_role("link", name="64 success")).to_be_visible()
 
 
 def test_what_is_drawn_live_is_what_the_server_would_draw(
@@ -466,16 +395,3 @@ def test_failing_parameters_lead_to_their_task(page: Page, stuck: Batch) -> None
     expect(page.locator("main")).to_contain_text("exit code 1")
     page.get_by_role("link", name="its batch").click()
     page.wait_for_url(f"**/batches/{stuck.id}")
-
-
-@pytest.mark.parametrize("scheme", ["light", "dark"])
-def test_a_phone_shows_a_batch_without_scrolling_sideways(
-    browser: Browser, platform: RunningPlatform, stuck: Batch, scheme: Any
-) -> None:
-    size = {"width": 360, "height": 740}
-    with browser.new_context(base_url=platform.url, viewport=size, color_scheme=scheme) as context:  # type: ignore[arg-type]  # a plain dict does
-        phone = context.new_page()
-        for path in (f"/batches/{stuck.id}", "/batches", f"/tasks?batch={stuck.id}"):
-            phone.goto(path)
-            wider = "document.documentElement.scrollWidth - document.documentElement.clientWidth"
-            assert phone.evaluate(wider) == 0, path

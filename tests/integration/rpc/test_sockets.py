@@ -47,6 +47,7 @@ def test_a_client_that_hangs_up_is_noticed_while_its_poll_is_held(tmp_path: Path
         # The client may have connected again before we look.
         service.wait_for(lambda: "closed" in [kind for kind, *_ in service.connections])
     polling.join()
+    client.close()  # the poll may have ended after the first close, and left its connection idle
 
 
 def test_a_path_that_cannot_be_had_is_said_so(tmp_path: Path) -> None:

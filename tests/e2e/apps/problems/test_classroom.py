@@ -19,7 +19,7 @@ import pytest
 from playwright.sync_api import Browser, Page, expect
 
 from accord.cli.admin.launcher import free_ports
-from tests.e2e.conftest import PATIENCE
+from tests.support.browser import PATIENCE
 from tests.support.command_line import accord
 from tests.support.paths import ROOT
 from tests.support.platforms import RunningPlatform, clean_env

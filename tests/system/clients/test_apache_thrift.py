@@ -30,7 +30,14 @@ from accord.ports.calls import Channel, RemoteCall
 from accord.rpc.methods import Declared
 from accord.stores.nodes import ClusterNodes, KeptEntries, NodeRecords
 from accord.tls.authority import Authority, make_authority, new_key, request_for
-from tests.integration.rpc.apache import (
+from tests.support.apps import judicator_apps
+from tests.support.memory.blobs import MemoryBlobs
+from tests.support.memory.registry import MemoryRegistry
+from tests.support.memory.store import MemoryStore
+from tests.support.port_values import values
+from tests.support.served import serving
+from tests.support.wire import METHODS, parse
+from tests.system.clients.apache import (
     NEWER,
     OLDER,
     TODAY,
@@ -39,13 +46,6 @@ from tests.integration.rpc.apache import (
     generated,
     passed_on,
 )
-from tests.support.apps import judicator_apps
-from tests.support.memory.blobs import MemoryBlobs
-from tests.support.memory.registry import MemoryRegistry
-from tests.support.memory.store import MemoryStore
-from tests.support.port_values import values
-from tests.support.served import serving
-from tests.support.wire import METHODS, parse
 
 CALLS = sorted(METHODS)
 """Every call that the definition has."""
