@@ -103,6 +103,7 @@ def test_without_the_app_only_the_owner_of_hidden_cases_and_admins_see_them(guar
     task = guarded.post("/api/v1/problems/sum/submissions", json=PROGRAM, token=student).json["id"]
     result = Result(
         verdict=Verdict.OK,
+        points=1.0,
         execute=StepResult(exit_code=0, stdout=content(b"SECRET")),
         cases=(CaseResult(verdict=Verdict.OK, exit_code=0, stdout=(0, 6)),),
     )
