@@ -21,7 +21,7 @@ from accord.core.lifecycle.batch import BatchQuery
 from accord.core.lifecycle.status import Query, Status, index_of
 from accord.core.model.ids import ExecutorName, TokenId, UserName, member
 from accord.core.model.user import User
-from accord.stores.mongodb import schema, tasks
+from accord.stores.mongodb import batches, schema, tasks
 from accord.stores.mongodb.client import REPLICA_SET
 from accord.stores.mongodb.database import Database
 from accord.stores.mongodb.store import MongoStore
@@ -66,9 +66,6 @@ class Store:
         self._fill(Database(self.client, NAME))
         clock = FakeClock()
         self.store = MongoStore(self.client, clock, database=NAME, server_time=clock.now)
-        for number in range(2, 300):
-            closed = START if number % 9 == 0 else None
-            self.store.put_batch(batch(number, closed=closed, key=str(number)))
 
     def _fill(self, database: Database) -> None:
         """Tasks of a hundred kinds, made once each; indexes are quicker to make afterwards."""
@@ -87,6 +84,9 @@ class Store:
                 [self._copy(documents[n % 100], n) for n in range(first, first + 2000)],
                 ordered=False,
             )
+        many = [batch(n, closed=None if n % 9 else START, key=str(n)) for n in range(2, 300)]
+        database["batches"].insert_many([batches._inserted(one) for one in many])
+        database["counters"].bulk_write([batches._marked(one) for one in many])
         schema.prepare(database)
 
     def _copy(self, document: dict[str, Any], number: int) -> dict[str, Any]:
