@@ -22,16 +22,16 @@ _GROUPS = {
     "apps/chaos/test_chaos.py": "clusters",
     "faults/test_etcd_nodes.py": "servers",
     "faults/test_mongodb.py": "servers",
+    "stores/test_mongodb_failover.py": "servers",
 }
 """Files of a group run one after the other. So the image is built once, and the clusters that run
-on the host never compete for two cores, where their elections would time out.
-All other files are the group "platforms".
+on the host never compete for two cores, where their elections would time out. Other files go to any worker.
 """
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:
-    group = _GROUPS.get(item.path.relative_to(_TIER).as_posix(), "platforms")
-    item.add_marker(pytest.mark.xdist_group(group))
+    if group := _GROUPS.get(item.path.relative_to(_TIER).as_posix()):
+        item.add_marker(pytest.mark.xdist_group(group))
 
 
 @pytest.fixture(scope="module")

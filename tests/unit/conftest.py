@@ -1,13 +1,64 @@
-"""Fixtures of the gateway's tests."""
+"""The unit tier: a test that starts a process (and so a sandbox) or a server fails."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import socket
+import sys
+from collections.abc import Generator, Iterator
 from pathlib import Path
 
 import pytest
 
+from accord.gateway.web.widgets import highlight
+from tests.support.compile_cache import share_compiled_code
 from tests.support.site import Site, a_site
+
+_PROCESS_EVENTS = {"subprocess.Popen", "os.fork", "os.forkpty", "os.posix_spawn", "os.system"}
+
+
+class _Guard:
+    """An audit hook cannot be removed, so it is switched off while a worker runs other tiers."""
+
+    active = False
+
+    def audit(self, event: str, _arguments: tuple[object, ...]) -> None:
+        if self.active and event in _PROCESS_EVENTS:
+            pytest.fail("A unit test must not start a process. Move it to tests/integration.")
+
+
+_guard = _Guard()
+sys.addaudithook(_guard.audit)
+
+
+def _refuse_to_listen(*_: object) -> None:
+    pytest.fail("A unit test must not start a server. Move it to tests/integration.")
+
+
+def _run_guarded() -> Generator[None, None, None]:
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(_guard, "active", True)
+        patch.setattr(socket.socket, "listen", _refuse_to_listen)  # it raises no audit event
+        return (yield)
+
+
+# Hooks, not an autouse fixture: these also cover the set-up of module-scoped fixtures.
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_setup() -> Generator[None, None, None]:
+    return (yield from _run_guarded())
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_call() -> Generator[None, None, None]:
+    return (yield from _run_guarded())
+
+
+@pytest.fixture(scope="package", autouse=True)
+def _cheap_gateways() -> Iterator[None]:
+    """Pages show source code without colours, as when Pygments' process does not answer in time."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(highlight, "_by_pygments", lambda *_: None)
+        share_compiled_code(patch)
+        yield
 
 
 @pytest.fixture

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import subprocess
 import sys
 
 import msgspec
@@ -80,13 +79,3 @@ def test_without_any_it_is_told_how_to_get_one(tmp_path, monkeypatch):
     nowhere = msgspec.structs.replace(MONGOD, module="no_such_module")
     with pytest.raises(Unavailable, match=r"Install mongodb-org-server.*set mongodb\.program"):
         find_program(nowhere)
-
-
-@pytest.mark.parametrize("program", [ETCD, MONGOD], ids=lambda program: program.name)
-def test_what_is_found_here_runs(program):
-    said = subprocess.run(
-        [find_program(program), "--version"], capture_output=True, text=True, check=True
-    )
-    assert program.name.removesuffix("od") in said.stdout.lower() or "db version" in said.stdout
-    assert child_server._version(find_program(program)) in said.stdout
-    assert child_server._version(find_program(program)).count(".") == 2

@@ -76,12 +76,6 @@ def port() -> Iterator[int]:
     server.server_close()
 
 
-def test_a_gateway_is_not_killed_over_the_judicators(tmp_path, port):
-    service = last(tmp_path, "gateway", port=port)
-    assert service.healthy
-    assert service.healthy()
-
-
 def test_an_executor_lives_as_long_as_it_says_so_whatever_clocks_say(tmp_path):
     clock, sign = FakeClock(), tmp_path / "sign"
     signs = Signs(sign, clock)

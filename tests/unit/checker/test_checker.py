@@ -3,16 +3,12 @@
 from __future__ import annotations
 
 import json
-import subprocess
-import sys
-from pathlib import Path
 from typing import get_args
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-import accord
 from accord.checker.formats import FORMS
 from accord.checker.main import judged
 from accord.core.grading import compare
@@ -172,14 +168,3 @@ def test_a_difference_is_found_exactly_where_texts_do_not_agree(type_, one, othe
 @given(one=TEXTS, other=TEXTS)
 def test_bytes_differ_or_are_the_same(one, other):
     assert (difference("exact", {}, one, other) is None) == (one == other)
-
-
-def test_the_judge_runs_without_any_site_packages_but_for_schemas(tmp_path):
-    """As in a box, but for the libraries that it shows."""
-    main = Path(accord.__file__).with_name("judge") / "main.py"
-    (tmp_path / "o").write_text("b")
-    asked = [{"type": "regex", "options": {"pattern": "a"}, "output": "o"}]
-    (tmp_path / "asked").write_text(json.dumps(asked))
-    command = [sys.executable, "-I", "-S", str(main), "asked"]
-    done = subprocess.run(command, cwd=tmp_path, capture_output=True, check=True)
-    assert json.loads(done.stdout)["where"] == "line 1"

@@ -6,7 +6,6 @@ import io
 import json
 import re
 import signal
-import subprocess
 import sys
 
 import msgspec
@@ -185,15 +184,3 @@ def test_an_output_is_compared_with_the_certified_one(verify, folder):
     broken = a_result(verdict=Verdict.COMPILE_ERROR, execute=None)
     (folder / "c.json").write_bytes(certificate(a_task(replicas=(over(result=broken),))))
     told(verify("c.json", *KEY, "--output", "good"), 1, "did not run")
-
-
-@pytest.mark.parametrize(("data", "code"), [(AGREED, 0), (AGREED[:-9] + AGREED[-8:], 2)])
-def test_a_process_of_its_own_says_the_same(folder, data, code):
-    done = subprocess.run(
-        [sys.executable, "-m", "accord", "verify", "-", *KEY],
-        input=data,
-        capture_output=True,
-        check=False,
-    )
-    assert done.returncode == code, done.stderr
-    assert done.stdout.startswith(b"Valid") == (code == 0)

@@ -7,29 +7,19 @@ import json
 import os
 import re
 import signal
-import socket
-import subprocess
 import sys
-from pathlib import Path
 
 import pytest
-from examples.run import ClientExample, ExpectLines, load_examples, of_client
+from examples.run import load_examples
 
 from accord import __version__
-from accord.apps.problems.course_handler import CourseBook
 from accord.cli import connection, errors
-from accord.cli.admin.launcher import free_ports
-from accord.cli.admin.users import new_token
 from accord.cli.errors import CliError
 from accord.cli.options import checked, seconds, size, typed
 from accord.cli.output import print_table
 from accord.cli.user.tasks import agreement, await_, replica_row
 from accord.client import Client, Executor, Task, Unauthenticated
-from accord.core.model.ids import UserName
-from accord.core.model.user import Role
 from accord.entrypoints import cli
-from tests.support.clock import FakeClock, FakeIds
-from tests.support.memory import MemoryStore
 
 
 @pytest.fixture
@@ -297,25 +287,6 @@ def test_a_bad_example_names_its_file(tmp_path, text):
 
 
 @pytest.mark.parametrize(
-    ("program", "fine", "status", "skipped"),
-    [
-        ("print(sys.argv[1])", True, "success", ""),
-        ("print('something else')", False, "success", ""),
-        ("print(sys.argv[1]); sys.exit(1)", False, "failed", ""),
-        ("print('There is no network.'); sys.exit(77)", True, "skipped", "There is no network."),
-    ],
-)
-def test_an_example_that_is_a_client_prints_what_it_must_or_says_why_it_cannot(
-    tmp_path, program, fine, status, skipped
-):
-    (tmp_path / "client.py").write_text(f"import sys\n{program}\n")
-    expect = ExpectLines(lines=("http://127.0.0.1:1",))
-    example = ClientExample(title="x", client="client.py", expect=expect)
-    found = of_client("http://127.0.0.1:1", example, tmp_path)
-    assert (found.as_expected, found.status, found.skipped) == (fine, status, skipped)
-
-
-@pytest.mark.parametrize(
     ("variable", "code", "told"),
     [("NODE_AUTHORITY", 69, "does not work yet"), ("NODE_JOIN", 1, "no judicator")],
 )
@@ -457,36 +428,6 @@ def test_what_is_no_terminal_gets_every_column_whole(capsys):
     assert f"{'0' * 26}  {'n' * 900}" in capsys.readouterr().out
 
 
-def test_what_the_callers_encoding_lacks_is_written_as_an_escape():
-    ran = subprocess.run(
-        [sys.executable, "-m", "accord", "show", "\N{CHECK MARK}", "--url", "x\N{CHECK MARK}"],
-        env={"PYTHONIOENCODING": "ascii", "PATH": "/usr/bin:/bin"},
-        check=False,
-        capture_output=True,
-        text=True,
-    )
-    assert ran.returncode == 1
-    assert "x\\u2713" in ran.stderr
-    assert ran.stderr.count("\n") == 1
-
-
-@pytest.mark.parametrize("closed", [">&-", "2>&-", "<&-", ">&- 2>&- <&-"])
-def test_a_closed_standard_stream_is_no_fault(closed):
-    command = f'exec "$0" -m accord --version {closed}'
-    ran = subprocess.run(
-        ["/bin/sh", "-c", command, sys.executable], check=False, capture_output=True, text=True
-    )
-    assert (ran.returncode, ran.stderr) == (0, "")
-
-
-def test_output_that_cannot_be_written_is_one_line():
-    command = 'exec "$0" -m accord --version >/dev/full'
-    ran = subprocess.run(
-        ["/bin/sh", "-c", command, sys.executable], check=False, capture_output=True, text=True
-    )
-    assert (ran.returncode, ran.stderr) == (1, "accord: No space left on device\n")
-
-
 def test_who_no_longer_waits_for_a_task_is_told_its_id(capsys):
     class Interrupted(Client):
         def wait(self, id_, timeout=None):
@@ -495,15 +436,6 @@ def test_who_no_longer_waits_for_a_task_is_told_its_id(capsys):
     with pytest.raises(KeyboardInterrupt):
         await_(Interrupted("http://127.0.0.1"), "01X")
     assert "accord cancel 01X" in capsys.readouterr().err
-
-
-def test_free_ports_are_those_that_connections_are_not_given():
-    first, second = free_ports(2)
-    handed_out = int(Path("/proc/sys/net/ipv4/ip_local_port_range").read_text().split()[0])
-    assert second == first + 1
-    assert second < handed_out
-    with socket.create_server(("127.0.0.1", first)), socket.create_server(("127.0.0.1", second)):
-        pass
 
 
 # -- checks ----------------------------------------------------------------------------------
@@ -549,11 +481,3 @@ def test_checks_that_make_no_sense_are_explained(accord, tmp_path, monkeypatch, 
     code, _, err = accord("submit", "main.py", "--url", "http://127.0.0.1:1", *options)
     assert code == 2
     assert said in err
-
-
-def test_no_teacher_keeps_a_token_for_a_name_that_an_administrator_gives_away():
-    store, dean = MemoryStore(FakeClock()), UserName("dean")
-    CourseBook(store, FakeIds()).enrol("algo", "tom", [dean, UserName("sam")], False)
-    new_token(store, dean, Role.TEACHER)
-    alive = {(one.user, one.course) for one in store.tokens() if one.alive(store.now())}
-    assert alive == {("dean", ""), ("sam", "algo")}

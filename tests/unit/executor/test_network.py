@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import socket
 from collections.abc import Iterator
 
 import msgspec
@@ -11,17 +10,14 @@ import pytest
 
 from accord.config import SandboxSettings
 from accord.core.lifecycle.status import Status, status_of
-from accord.core.model.errors import Invalid, SandboxError
+from accord.core.model.errors import Invalid
 from accord.core.model.policy import Policy
 from accord.core.model.result import ErrorClass
-from accord.executor.network_guard import check_guarded
 from accord.ports.sandbox import Command
 from tests.support.builders import a_spec
-from tests.support.scripted_sandbox import Act, ScriptedSandbox
+from tests.support.scripted_sandbox import Act
 from tests.support.virtual_platform import Platform
 
-ON = SandboxSettings(network=True)
-UIDS = range(200_000, 200_002)
 WITH_NETWORK = a_spec(network=True)
 
 
@@ -52,21 +48,6 @@ def test_nobody_may_ask_for_the_network_by_default(tmp_path):
     ):
         platform.add(spec=WITH_NETWORK)
     assert no.value.fields["field"] == "network"
-
-
-def test_a_task_with_network_runs_in_a_box_with_it_where_that_is_given(platform):
-    platform.executor(ACTS, name="off", data="off")
-    _, sandbox = platform.executor(ACTS, name="on", data="on", boxes=ON)
-    task = platform.done(platform.add(spec=WITH_NETWORK))
-    assert status_of(task) is Status.SUCCESS
-    assert [r.executor for r in task.replicas] == ["on"]
-    assert sandbox.boxes[-1].network
-
-
-def test_a_task_without_network_runs_without_it_there_too(platform):
-    _, sandbox = platform.executor(ACTS, boxes=ON)
-    platform.done(platform.add())
-    assert not sandbox.boxes[-1].network
 
 
 def test_while_no_executor_gives_it_the_task_waits_and_says_for_what(platform):
@@ -105,35 +86,7 @@ def test_an_executor_without_network_gives_none_whatever_it_is_sent(platform):
 # -- the guard ---------------------------------------------------------------------------
 
 
-def test_an_executor_whose_boxes_reach_the_loopback_does_not_start(platform):
-    executor, _ = platform.executor(ACTS | {"python3": unguarded}, boxes=ON, start=False)
-    with pytest.raises(SandboxError, match="reach this machine's loopback"):
-        executor.start()
-    assert platform.judicator.executors() == []
-
-
 def test_it_starts_where_the_administrator_says_so_all_the_same(platform):
     boxes = SandboxSettings(network=True, network_unguarded=True)
     platform.executor(ACTS | {"python3": unguarded}, boxes=boxes)
     assert status_of(platform.done(platform.add(spec=WITH_NETWORK))) is Status.SUCCESS
-
-
-def test_what_cannot_be_tried_is_not_taken_for_guarded():
-    with pytest.raises(SandboxError, match="python3 did not run"):
-        check_guarded(ScriptedSandbox({"python3": Act(exit_code=127)}), (), UIDS)
-
-
-def test_a_judicator_elsewhere_is_tried_too_and_only_while_it_answers():
-    tried: list[str] = []
-
-    def noting(command: Command) -> Act:
-        tried.extend(command.argv[4:])
-        return Act(stdout=b"tried\n")
-
-    with socket.create_server(("0.0.0.0", 0)) as listener:  # noqa: S104  # an address that is no loopback
-        address = f"0.0.0.0:{listener.getsockname()[1]}"
-        check_guarded(ScriptedSandbox({"python3": noting}), (address, "127.0.0.1:7001"), UIDS)
-        assert tried[1:] == [address]
-        assert tried[0].startswith("127.0.0.1:")
-    with pytest.raises(SandboxError, match="does not answer"):
-        check_guarded(ScriptedSandbox({"python3": noting}), (address,), UIDS)

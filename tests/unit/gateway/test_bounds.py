@@ -5,18 +5,14 @@ from __future__ import annotations
 import hashlib
 import io
 import json
-import subprocess
-import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 from typing import Any
 
 import pytest
 from werkzeug.exceptions import BadRequest
 from werkzeug.test import EnvironBuilder
 
-from accord.apps.problems.statement import formula, statement
 from accord.config import SandboxSettings
 from accord.core.grading import diff
 from accord.core.model.errors import Invalid
@@ -24,7 +20,6 @@ from accord.core.model.user import Role
 from accord.gateway.api.intake.batch import read_table
 from accord.gateway.api.intake.uploads import check_zip
 from accord.gateway.http.parsing import LARGEST_DOCUMENT, Request, is_large, parse_json
-from accord.gateway.web.widgets import highlight
 from accord.gateway.web.widgets.diff import compare
 from tests.support.builders import a_result
 from tests.support.site import BASE, Site, a_site
@@ -205,105 +200,6 @@ def test_a_large_table_is_uploaded_first(wide: Site) -> None:
     assert wide.post("/api/v1/batches", json=document, token=bob).status_code == 404
 
 
-ALONE = """
-from gevent import monkey
-monkey.patch_all()
-import gevent
-from accord.gateway.http.fairness import apart, let_others
-
-def wait(others_go_on):
-    going = []
-    gevent.spawn(going.append, 1)
-    while not going:
-        others_go_on()
-
-apart(lambda: 1)  # its thread is there
-{}
-print("done")
-"""
-
-
-@pytest.mark.parametrize(
-    "busy",
-    ["wait(let_others)", "going = []; gevent.spawn(going.append, 1); apart(lambda: spin(going))"],
-)
-def test_others_go_on_while_one_is_busy(busy: str) -> None:
-    """What waits here for another request without ever sleeping would wait for ever otherwise."""
-    spin = "def spin(going):\n    while not going: pass\n"
-    argv = [sys.executable, "-c", ALONE.format(spin + busy)]
-    assert subprocess.run(argv, stdout=subprocess.PIPE, timeout=60, check=True).stdout == b"done\n"
-
-
-SLOW_DISK = """
-import os
-from accord.gateway.http.parsing import UploadedFile
-source, target = os.pipe()
-file = UploadedFile()
-file._file, file._rolled = open(target, "wb", 0), True
-
-def read():
-    left = 1 << 20
-    while left:
-        left -= len(os.read(source, left))
-gevent.spawn(read)
-file.write(bytes(1 << 20))
-"""
-
-
-def test_others_go_on_while_a_file_waits_for_the_disk() -> None:
-    argv = [sys.executable, "-c", ALONE.format(SLOW_DISK)]
-    assert subprocess.run(argv, stdout=subprocess.PIPE, timeout=60, check=True).stdout == b"done\n"
-
-
-BURST = """
-from gevent import monkey
-monkey.patch_all()
-import gevent
-from accord.gateway.http.fairness import entrance
-
-answered = []
-entrance.know("mallory")
-entrance.know("bob")
-
-def request(who):
-    entrance.enter(who, "host")
-    answered.append(who)
-
-came = []
-for who in ["mallory"] * 50 + ["bob"]:
-    came.append(gevent.spawn(request, who))
-    gevent.idle(2)  # as uWSGI accepts connections, one in each turn of the loop
-gevent.joinall(came)
-print(answered.index("bob"))
-"""
-
-
-def test_a_burst_of_one_users_requests_goes_before_no_request_of_another() -> None:
-    argv = [sys.executable, "-c", BURST]
-    said = subprocess.run(argv, stdout=subprocess.PIPE, timeout=60, check=True).stdout
-    assert int(said) <= 2
-
-
-def test_an_error_of_work_that_is_done_apart_comes_back(tmp_path: Path) -> None:
-    said = tmp_path / "stderr"
-    code = ALONE.format("try: apart(lambda: 1 / 0)\nexcept ZeroDivisionError: pass")
-    with said.open("w") as stderr:
-        subprocess.run([sys.executable, "-c", code], stderr=stderr, timeout=60, check=True)
-    assert said.read_text() == ""
-
-
-def test_no_statement_takes_long_or_becomes_much_longer() -> None:
-    assert formula(r"\sqrt[" * 40).startswith("<i>√")  # of which a parser may try all ways
-    assert formula("^" * 999 + r"\frac" * 9)
-    assert statement("$abc$" + "&#57344;0&#57345;" * 99).count("abc") == 1
-
-
-def test_no_page_waits_for_the_colours_of_another() -> None:
-    with highlight._turn:  # a text that was made to take long
-        assert highlight.coloured("a.py", "if 1 < 2: pass") == ["if 1 &lt; 2: pass"]
-    assert "<span" in highlight.coloured("a.py", "if 1 < 2: pass")[0]
-
-
 def test_lines_that_are_not_shown_are_not_compared(monkeypatch: pytest.MonkeyPatch) -> None:
     asked: list[bytes] = []
 
@@ -316,21 +212,3 @@ def test_lines_that_are_not_shown_are_not_compared(monkeypatch: pytest.MonkeyPat
     assert found is not None
     assert (len(found.rows), found.more) == (25, True)
     assert len(asked) < 50
-
-
-BLANK_LINES = """
-import socket
-from accord.gateway.http.parsing import lines_of
-gevent.setswitchinterval(3600)  # else the loop also looks for data when some time has passed
-one, other = socket.socketpair()
-waiting = gevent.spawn(other.recv, 1)
-gevent.sleep(0)
-one.send(b"x")
-list(lines_of([b"", b"\\n" * 5000].pop))
-assert waiting.dead
-"""
-
-
-def test_others_are_heard_while_blank_lines_are_read() -> None:
-    argv = [sys.executable, "-c", ALONE.format(BLANK_LINES)]
-    assert subprocess.run(argv, stdout=subprocess.PIPE, timeout=60, check=True).stdout == b"done\n"

@@ -22,6 +22,7 @@ from accord.ports.reports import Assignment
 from tests.support.judicator_parts import Machine, a_new
 from tests.support.judicator_world import World
 from tests.support.memory.store import MemoryStore
+from tests.support.seeds import list_seeds
 
 TRUTH = b"1.0 " * 2100
 """More than core reads by itself, so that what differs by blanks is for a judging run."""
@@ -192,7 +193,7 @@ class Chaos:
 _ENDED = {status for status in Status if status.done}
 
 
-@pytest.mark.parametrize("seed", range(25))
+@pytest.mark.parametrize("seed", list_seeds(10, soak=100))
 def test_what_is_told_as_agreed_was_agreed_by_those_who_may(tmp_path: Path, seed: int) -> None:
     chaos = Chaos(tmp_path, seed)
     tasks = [chaos.add() for _ in range(12)]

@@ -1,8 +1,6 @@
 """The docs say what the code does."""
 
 import re
-import subprocess
-import sys
 from typing import Any
 
 import pytest
@@ -28,17 +26,6 @@ STATES = (ROOT / "docs" / "reference" / "states.md").read_text(encoding="utf-8")
 def diagram(after: str) -> str:
     """The first mermaid diagram after that sentence."""
     return ARCHITECTURE.split(after, 1)[1].split("```mermaid", 1)[1].split("```", 1)[0]
-
-
-def test_the_tables_that_follow_from_the_code_are_up_to_date():
-    done = subprocess.run(
-        [sys.executable, "docs/generate.py", "--check"],
-        cwd=ROOT,
-        capture_output=True,
-        text=True,
-        check=False,
-    )
-    assert done.returncode == 0, f"run python docs/generate.py\n{done.stdout}{done.stderr}"
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda p: str(p.relative_to(ROOT)))

@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import enum
-import shutil
 import struct
-import subprocess
 import typing
 from typing import Any
 
@@ -52,7 +50,6 @@ from accord.rpc.binary import CALL, ELEMENTS, Header, Malformed, ThriftReader
 from accord.rpc.codec import WIRE
 from accord.rpc.frames import FRAME
 from accord.rpc.methods import Declared
-from tests.support.absent import absent
 from tests.support.builders import a_task
 from tests.support.port_values import TEXTS, values
 from tests.support.thrift_library import read, write
@@ -135,21 +132,6 @@ def test_every_method_declares_the_one_error():
     for call in CALLS:
         spec = getattr(codec.load_service(call.service), f"{call.name}_result").thrift_spec
         assert [s[2].__name__ for number, s in spec.items() if number] == ["Fault"], call.name
-
-
-@pytest.mark.parametrize("service", SERVICES, ids=lambda service: service.name)
-def test_apaches_compiler_takes_the_definition(service, tmp_path):
-    compiler = shutil.which("thrift")
-    if compiler is None:
-        absent("There is no thrift compiler here. make deps-system installs it.")
-    for language in ("py", "java", "cpp"):
-        done = subprocess.run(
-            [compiler, "-strict", "-o", tmp_path, "--gen", language, service.path],
-            capture_output=True,
-            text=True,
-            check=False,
-        )
-        assert (done.returncode, done.stdout, done.stderr) == (0, "", "")
 
 
 # -- round trips --------------------------------------------------------------------------

@@ -25,7 +25,7 @@ from hypothesis.stateful import (
 from accord.core.lifecycle.status import Reason
 from tests.unit.core.lifecycle.trouble import HAPPENINGS, POLICIES, Trouble
 
-RUNS, STEPS = 600, 50
+RUNS, STEPS = 100, 50
 WALKS, LONG = 800, 120
 COUNTED: Counter[str] = Counter()
 
@@ -86,15 +86,15 @@ def play(machine: type[Machine], runs: int) -> None:
     )
 
 
-@pytest.mark.timeout(600)
-def test_whatever_goes_wrong_nothing_is_lost_or_doubled_and_all_ends() -> None:
-    play(Machine, RUNS)
-    assert COUNTED["runs of 40 steps"] >= 500, COUNTED
+@pytest.mark.parametrize("runs", [RUNS, pytest.param(20 * RUNS, marks=pytest.mark.soak)])
+def test_whatever_goes_wrong_nothing_is_lost_or_doubled_and_all_ends(runs: int) -> None:
+    play(Machine, runs)
+    assert COUNTED["runs of 40 steps"] >= runs // 2, COUNTED
 
 
-@pytest.mark.timeout(300)
-def test_the_same_holds_where_two_results_must_agree() -> None:
-    play(MachineOfTwo, RUNS // 4)
+@pytest.mark.parametrize("runs", [RUNS // 2, pytest.param(10 * RUNS, marks=pytest.mark.soak)])
+def test_the_same_holds_where_two_results_must_agree(runs: int) -> None:
+    play(MachineOfTwo, runs)
 
 
 @pytest.mark.timeout(300)

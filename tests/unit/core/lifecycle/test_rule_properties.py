@@ -136,23 +136,24 @@ def compare(task: Task, cluster: Policy) -> None:
     assert rules.plain(after) == expected, spelled_all(task)
 
 
-@settings(max_examples=500, deadline=None)
+@settings(max_examples=100, deadline=None)
 @given(st.data())
 def test_the_rules_say_the_same_twice(data: Any) -> None:
     chance = Chance(data.draw)
     compare(a_task_of_any_state(chance), Policy(**chance.each(CLUSTER)))
 
 
-def test_they_do_on_very_many_states() -> None:
+@pytest.mark.parametrize("states", [5_000, pytest.param(200_000, marks=pytest.mark.soak)])
+def test_they_do_on_very_many_states(states: int) -> None:
     """Without shrinking, but far more of them."""
     seed = random.randrange(2**32)
     print(f"seed {seed}")  # noqa: T201 - shown when it fails
     chance = Chance(random.Random(seed))
-    for _ in range(20_000):
+    for _ in range(states):
         compare(a_task_of_any_state(chance), Policy(**chance.each(CLUSTER)))
 
 
-@settings(max_examples=400, deadline=None)
+@settings(max_examples=150, deadline=None)
 @given(st.data())
 def test_no_state_of_a_task_is_refused(data: Any) -> None:
     """By the policy's own comparators, and with judging runs to be asked for."""

@@ -1,8 +1,5 @@
 """What another version of Accord wrote survives what this one writes; threads may read at once."""
 
-import subprocess
-import sys
-
 import msgspec
 import pytest
 
@@ -70,30 +67,3 @@ def test_types_of_other_fields_have_other_shapes():
 def test_what_is_no_document_is_corrupt():
     with pytest.raises(Corrupt):
         carry(encode(task(1)), b"\xc1", READ)
-
-
-AT_ONCE = """
-import sys, threading
-from tests.support import wire  # and with it all that travels
-from accord.core.model.serialization import encode
-from accord.core.lifecycle.status import summary_of
-from tests.support.samples import succeeded
-from accord.stores import paging
-from accord.stores.sqlite import rows
-sys.setswitchinterval(1e-6)
-together = threading.Barrier(8)
-task = succeeded(1)
-kinds = [(rows._read_task, encode(task)), (paging.read_summary, encode(summary_of(task, {})))]
-def read(reader, document):
-    together.wait()
-    reader(document)
-threads = [threading.Thread(target=read, args=kind) for kind in kinds * 4]
-for thread in threads: thread.start()
-for thread in threads: thread.join()
-"""
-
-
-def test_threads_may_read_their_first_documents_at_once():
-    """Built by two threads at once, what msgspec knows of a type ends the process."""
-    for _ in range(3):
-        subprocess.run([sys.executable, "-W", "ignore", "-c", AT_ONCE], check=True, timeout=60)

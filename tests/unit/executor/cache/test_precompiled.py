@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import subprocess
 import threading
 from pathlib import Path
 
@@ -12,7 +11,7 @@ import pytest
 
 from accord.core.model.languages import PRESETS, Library
 from accord.executor.cache import precompiled
-from accord.executor.cache.precompiled import Libraries, aid
+from accord.executor.cache.precompiled import Libraries
 from accord.executor.toolchains import Toolchain
 from tests.support.clock import FakeClock
 from tests.support.scripted_sandbox import Act, ScriptedSandbox
@@ -125,13 +124,3 @@ def test_who_asks_for_one_after_the_other_does_not_keep_a_processor_busy(tmp_pat
     clock.advance(3601)
     assert until(lambda: found("3"), what="another one")
     assert len(sandbox.runs) == 2
-
-
-@pytest.mark.parametrize(("error", "code"), [("only allowed in Rust 2024", 0), ("a typo", 1)])
-def test_rust_takes_the_newest_edition_only_for_programs_that_need_it(tmp_path, error, code):
-    rustc = tmp_path / "rustc"  # that of the machine may be older than this edition
-    rustc.write_text(f'#!/bin/bash\n[[ $* == *2024 ]] || ! echo "error: {error}"')
-    rustc.chmod(0o755)
-    env = {"PATH": f"{tmp_path}:/usr/bin:/bin"}
-    done = subprocess.run(["bash", "-c", aid("rust.sh")], cwd=tmp_path, env=env, check=False)
-    assert done.returncode == code

@@ -12,7 +12,6 @@ import msgspec
 import pytest
 from werkzeug.test import TestResponse
 
-from accord.clock import SystemClock, SystemIds
 from accord.core.lifecycle.batch import (
     Batch,
     BatchSource,
@@ -29,15 +28,9 @@ from accord.core.model.user import LOCAL_USER, Role
 from accord.gateway.api.batches import news_of
 from accord.gateway.api.intake.batch import MOST_LISTED, fingerprint_of
 from accord.gateway.api.responses import batch_out
-from accord.gateway.app import make_app
 from accord.gateway.http.parsing import LINES, LONGEST_LINE
-from accord.rpc.client import RemoteJudicator
-from accord.rpc.frames import FRAME
 from tests.support.builders import a_new_task, a_result, a_spec, a_step
-from tests.support.clock import FakeClock, FakeIds
-from tests.support.judicator_parts import Call
-from tests.support.served import remote, serving
-from tests.support.site import BASE, Site
+from tests.support.site import Site
 
 BATCHES = "/api/v1/batches"
 SWEEP: dict[str, Any] = {"template": {"execute": {"command": "f {n}"}}}
@@ -150,23 +143,6 @@ def test_what_many_tasks_share_is_sent_once_and_arrives(site: Site) -> None:
         assert job.task.spec.source is not None
         found = job.task.spec.source.files["main.py"]
         assert site.judicator.read_blob(found.digest, 0, 1 << 20) == source.encode()
-
-
-def test_large_tasks_go_in_as_many_messages_as_the_wire_wants(site: Site) -> None:
-    """A hundred of these are more than a frame."""
-    large = echo(0, execute={"command": "cat", "stdin": "x" * INLINE_STREAM})
-    large["source"] = {"files": {f"f{n}": "x" * INLINE_STREAM for n in range(7)}}
-    large["compile"] = {"command": "y" * 30_000}
-    assert 100 * len(json.dumps(large)) > FRAME
-    body = b"\n".join([json.dumps(large).encode()] * 100)
-    with serving(site.judicator) as server, remote(server.address) as client:
-        far = make_app(client, site.settings, SystemClock(), SystemIds()).test_client()
-        for data, kind in (
-            (json.dumps({"tasks": [large] * 30}), "application/json"),
-            (body, LINES),
-        ):
-            response = far.post(BATCHES, data=data, content_type=kind, base_url=BASE)
-            assert made(response)["total"] in {30, 100}
 
 
 def test_a_bad_task_refuses_the_whole_list_by_its_place(site: Site) -> None:
@@ -790,26 +766,6 @@ def test_results_come_a_line_a_task_in_order(site: Site) -> None:
     rest = site.get(f"{batch['links']['results']}?after={lines[227]['id']}").data.splitlines()
     assert [json.loads(line)["index"] for line in rest] == [228, 229]
     assert refused(site.get(f"{batch['links']['results']}?after=x"))["field"] == "after"
-
-
-def test_results_go_on_where_no_judicator_could_be_reached(site: Site) -> None:
-    batch = submit(site, tasks=[echo(n) for n in range(150)])
-    clock = FakeClock()
-    with serving(site.judicator) as server:
-        addresses = [server.address]
-        client = RemoteJudicator(lambda: addresses)
-        far = make_app(client, site.settings, clock, FakeIds()).test_client()
-        response = far.get(batch["links"]["results"], base_url=BASE)
-        pieces = response.iter_encoded()
-        lines = next(pieces).splitlines()
-        addresses.clear()
-        reading = Call(lambda: list(pieces))
-        clock.wait_for_waiters()
-        addresses.append(server.address)
-        clock.advance(1.0)
-        lines += b"".join(reading.answer()).splitlines()
-        client.close()
-    assert [json.loads(line)["index"] for line in lines] == list(range(150))
 
 
 def test_a_state_is_told_when_it_changed_and_its_rate_by_and_by() -> None:

@@ -144,18 +144,6 @@ def test_a_page_of_a_task_tells_how_it_went(site: Site) -> None:
     assert "task.js" not in page
 
 
-def test_a_page_shows_the_source_in_colours_and_marks_the_line_of_an_error(site: Site) -> None:
-    made = site.submit(language="cpp", source="int main() {\n  return x;\n}\n")
-    complaint = b"main.cpp:2:10: error: 'x' was not declared\n"
-    compiled = a_step_result(b"", complaint, exit_code=1)
-    end = a_result(verdict=Verdict.COMPILE_ERROR, compile=compiled, execute=None)
-    site.executor.finish(site.executor.take(), end)
-    page = site.get(f"/tasks/{made['id']}").text
-    assert '<span class="kt">int</span>' in page
-    (faulty,) = re.findall(r'<span class="faulty">(.*?)\n</span>', page)
-    assert "return" in faulty
-
-
 def test_a_page_shows_a_wrong_output_beside_the_expected_one(site: Site) -> None:
     wanted = {"type": "lines", "text": "1\n<4>\n9\n"}
     made = site.submit(execute={"command": "true"}, expected=wanted)

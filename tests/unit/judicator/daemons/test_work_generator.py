@@ -29,6 +29,7 @@ from tests.support.judicator_parts import Machine, a_new, a_result, a_step
 from tests.support.judicator_world import World
 from tests.support.memory.batches import Folding
 from tests.support.memory.store import MemoryStore
+from tests.support.seeds import list_seeds
 from tests.support.suites.batch_suite import a_batch, a_sweep
 
 
@@ -112,7 +113,7 @@ class Dying(MemoryStore):
         return stored
 
 
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("seed", list_seeds(4, soak=40))
 def test_a_generator_that_is_killed_at_random_makes_no_task_twice_and_leaves_none_out(
     tmp_path: Path, seed: int
 ) -> None:

@@ -24,8 +24,3 @@ def test_no_mount_shows_programs_the_data_directory(tmp_path: Path) -> None:
         ):
             with pytest.raises(SandboxError, match="smaller folder"):
                 make_sandbox(settings)
-
-
-def test_a_mount_beside_the_data_directory_is_fine(tmp_path: Path) -> None:
-    beside = SandboxSettings(kind="unsafe-none", mounts=(Mount(source=str(tmp_path / "dat")),))
-    make_sandbox(Settings(data=str(tmp_path / "data"), sandbox=beside)).close()

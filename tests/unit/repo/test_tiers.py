@@ -1,0 +1,57 @@
+"""The test tiers keep their promises: a lower one needs nothing that only a higher one has."""
+
+import re
+import socket
+import subprocess
+import tomllib
+
+import pytest
+
+from tests.support.paths import ROOT
+
+TIERS = ("unit", "integration", "e2e", "system")
+GROUPS = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["dependency-groups"]
+OTHER_MODULES = {
+    "accord[cluster-test]": (),
+    "accord[kubernetes,swarm]": ("kubernetes", "docker"),
+    "scikit-learn": ("sklearn",),
+}
+"""Requirements whose modules are not named like them."""
+
+
+def strip_marker(requirement: str) -> str:
+    return requirement.partition(";")[0]
+
+
+def list_modules(group: str) -> set[str]:
+    names = map(strip_marker, GROUPS[group])
+    return {m for name in names for m in OTHER_MODULES.get(name, [name.replace("-", "_")])}
+
+
+def test_a_unit_test_cannot_start_a_process():
+    with pytest.raises(pytest.fail.Exception, match="must not start a process"):
+        subprocess.run(["true"], check=True)
+
+
+def test_a_unit_test_cannot_start_a_server():
+    with socket.socket() as server, pytest.raises(pytest.fail.Exception, match="start a server"):
+        server.listen()
+
+
+@pytest.mark.parametrize("folder", ["support", *TIERS[:-1]])
+def test_no_test_imports_a_higher_tier_or_its_packages(folder):
+    higher = TIERS[1:] if folder == "support" else TIERS[TIERS.index(folder) + 1 :]
+    modules = [name for tier in higher for name in (f"tests.{tier}", *list_modules(tier))]
+    pattern = re.compile(rf"^ *(?:from|import) (?:{'|'.join(modules)})\b.*", re.MULTILINE)
+    found = [
+        f"{path.relative_to(ROOT)}: {line}"
+        for path in (ROOT / "tests" / folder).rglob("*.py")
+        for line in pattern.findall(path.read_text("utf-8"))
+    ]
+    assert found == []
+
+
+def test_every_package_of_a_group_is_pinned():
+    pins = (ROOT / "constraints.txt").read_text("utf-8").lower().splitlines()
+    wanted = {strip_marker(one) for group in GROUPS.values() for one in group if "[" not in one}
+    assert wanted - {pin.partition("==")[0] for pin in pins} == set()
