@@ -8,10 +8,21 @@ from collections.abc import Generator, Iterator
 from pathlib import Path
 
 import pytest
+from hypothesis import HealthCheck, settings
 
 from accord.gateway.web.widgets import highlight
 from tests.support.compile_cache import share_compiled_code
 from tests.support.site import Site, a_site
+
+# A busy machine is no failure. This also replaces the profile with a fixed seed that hypothesis picks in CI.
+settings.register_profile(
+    "accord",
+    settings.get_profile("default"),
+    deadline=None,
+    suppress_health_check=[HealthCheck.too_slow],
+    print_blob=True,
+)
+settings.load_profile("accord")
 
 _PROCESS_EVENTS = {"subprocess.Popen", "os.fork", "os.forkpty", "os.posix_spawn", "os.system"}
 

@@ -42,10 +42,12 @@ def test_every_page_renders_without_apps(kernel):
         and "GET" in rule.methods
         and "name" not in rule.arguments
     ]
-    for path in [*paths, "/api/swagger", "/api/openapi.json", "/metrics"]:
+    for path in [*paths, "/api/swagger", "/api/openapi.json"]:
         response = kernel.get(path, token=admin)
         assert response.status_code == 200, path
         assert not re.search(r'"(/api/v1)?/(problems|courses|pools)', response.text), path
+    # The counters are the process's, so they may name routes of other tests' applications.
+    assert kernel.get("/metrics", token=admin).status_code == 200
     assert {"/", "/executors", "/users", f"/tasks/{task}", f"/batches/{batch}"} <= set(paths)
 
 

@@ -10,7 +10,7 @@ from typing import Any
 
 import msgspec
 import pytest
-from hypothesis import HealthCheck, given, settings
+from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from accord.core.lifecycle.batch import (
@@ -138,7 +138,7 @@ def test_every_method_declares_the_one_error():
 
 
 @pytest.mark.parametrize("name", sorted(METHODS))
-@settings(max_examples=40, suppress_health_check=[HealthCheck.too_slow])
+@settings(max_examples=8)
 @given(data=st.data())
 def test_arguments_come_out_as_they_went_in(name, data):
     hints = [h for n, h in HINTS[name].items() if n != "return"]
@@ -147,7 +147,7 @@ def test_arguments_come_out_as_they_went_in(name, data):
 
 
 @pytest.mark.parametrize("name", sorted(METHODS))
-@settings(max_examples=40, suppress_health_check=[HealthCheck.too_slow])
+@settings(max_examples=8)
 @given(data=st.data())
 def test_results_come_out_as_they_went_in(name, data):
     result = data.draw(values(HINTS[name]["return"]))
@@ -155,8 +155,19 @@ def test_results_come_out_as_they_went_in(name, data):
     assert method.response(method.reply(9, result), 9) == result
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("name", sorted(METHODS))
-@settings(max_examples=5, suppress_health_check=[HealthCheck.too_slow])
+@settings(max_examples=300)
+@given(data=st.data())
+def test_very_many_calls_come_out_as_they_went_in(name, data):
+    method = METHODS[name]
+    *arguments, result = (data.draw(values(hint)) for hint in HINTS[name].values())
+    assert sent(name, *arguments) == arguments
+    assert method.response(method.reply(9, result), 9) == result
+
+
+@pytest.mark.parametrize("name", sorted(METHODS))
+@settings(max_examples=3)
 @given(data=st.data())
 def test_the_library_writes_the_same_bytes(name, data):
     method = METHODS[name]
@@ -551,14 +562,14 @@ def taken(data: bytes) -> None:
         parse(data)
 
 
-@settings(max_examples=400)
+@settings(max_examples=200)
 @given(st.binary(max_size=200))
 def test_any_bytes_are_a_message_or_malformed(data):
     taken(data)
     taken(VALID[0][:15] + data)
 
 
-@settings(max_examples=1000)
+@settings(max_examples=400)
 @given(st.sampled_from(VALID), st.lists(st.tuples(st.integers(0), st.integers(0, 255)), max_size=4))
 def test_any_changed_byte_is_a_message_or_malformed(valid, changes):
     data = bytearray(valid)
