@@ -35,7 +35,11 @@ class Scripted(Channel):
         self.connections: list[tuple[str, str, str, str]] = []
         self.reports: list[Report] = []
         self.release = threading.Event()
-        self._calls = {"ping": self.ping, "report": self.report, **calls}
+        self._calls: dict[str, Callable[..., Any]] = {
+            "ping": self.ping,
+            "report": self.report,
+            **calls,
+        }
         self.served = Served(self, CALLS, self)
 
     def send(self, call: RemoteCall, arguments: tuple[Any, ...]) -> Any:

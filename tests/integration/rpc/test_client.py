@@ -434,8 +434,7 @@ GEVENT = """
 from gevent import monkey
 monkey.patch_all()
 import sys, gevent
-from accord.core.model.ids import RegistrationId, TaskId, UserName
-from accord.core.model.replica import Result, Verdict, content
+from accord.core.model.ids import TaskId
 from accord.rpc.client import RemoteJudicator
 client = RemoteJudicator(lambda: sys.argv[1:])
 calls = [gevent.spawn(client.explain, TaskId(f"{n:026d}")) for n in range(60)]

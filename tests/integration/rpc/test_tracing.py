@@ -14,11 +14,12 @@ from thriftpy2.thrift import TApplicationException
 
 from accord.clock import SystemClock
 from accord.core.model.errors import Invalid, NotFound
+from accord.ports.tracing import Call
 from accord.rpc.binary import CALL, EXCEPTION, UNKNOWN_METHOD
 from accord.rpc.codec import WIRE
 from accord.rpc.dispatch import answer
 from accord.rpc.methods import unknown
-from accord.rpc.tracing import NAME, Call, CallObserver, ObservedPool
+from accord.rpc.tracing import NAME, CallObserver, ObservedPool
 from tests.integration.rpc.test_client import peer
 from tests.support.builders import a_task_id
 from tests.support.served import PONG, Scripted, framed, remote, serving

@@ -249,7 +249,7 @@ def calling(cluster: RunningCluster, known: Credentials | None) -> Iterator[Remo
     """The judicator, as whoever has these credentials reaches it."""
     port = Cluster(cluster.folder).node("judicator-1").settings.judicator.port
     options = {"dial": secured(known.client)} if known else {}
-    client = RemoteJudicator(lambda: [f"127.0.0.1:{port}"], **options)  # type: ignore[arg-type]
+    client = RemoteJudicator(lambda: [f"127.0.0.1:{port}"], **options)
     try:
         yield client
     finally:

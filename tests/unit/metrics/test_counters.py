@@ -2,12 +2,14 @@
 
 import pytest
 
+from accord.core.model.ids import TaskId
 from accord.metrics.catalog import Metric, MetricKind, MetricSource
 from accord.metrics.counters import Counts, Times, Timing, timed
 from accord.ports.calls import Channel
 from accord.ports.reports import Orders
 from accord.ports.stub import JudicatorStub
 from tests.support.clock import FakeClock
+from tests.support.served import a_report
 
 TIMES = Metric(
     name="t",
@@ -84,7 +86,7 @@ def test_the_time_for_which_a_judicator_held_a_call_does_not_count():
     clock = FakeClock()
     timing = Timing(clock)
     service = JudicatorStub(timing.channel(Service(clock)))
-    service.report(None)
-    service.get("id", 30.0)
-    service.follow("id", "", 0.0)
+    service.report(a_report())
+    service.get(TaskId("id"), 30.0)
+    service.follow(TaskId("id"), "", 0.0)
     assert {s.labels: s.value for s in timing.read()} == {("report",): 1.0, ("follow",): 6.0}

@@ -7,7 +7,8 @@ from flask import Response
 from pydantic import BaseModel, Field
 
 from accord.apps.autoscale.client import pool_client
-from accord.apps.autoscale.planner import Pool, PoolRecord, ScalingDecision
+from accord.apps.autoscale.planner import PoolRecord, ScalingDecision
+from accord.config import Pool
 from accord.core.model.errors import NotFound
 from accord.core.model.user import Role
 from accord.gateway.api.cluster import needs_seen

@@ -18,10 +18,10 @@ from accord.apps.problems.scoreboard import Verdicts
 from accord.core.model.ids import TaskId, UserName
 from accord.gateway.http.auth import gateway
 from accord.ports.calls import Channel
+from accord.ports.store import ScoresQuery
 from accord.rpc.codec import load_service
 
 load_service(SERVICE)  # at import, so that no request waits for it and no two threads race
-from accord.ports.store import ScoresQuery
 
 
 def problem_client() -> ProblemStub:

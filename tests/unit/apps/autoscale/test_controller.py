@@ -453,7 +453,7 @@ def test_a_judicator_with_other_pools_leaves_what_is_known_of_these(lab: Lab) ->
     lab.pass_time(1)
     PoolStub(lab.world.judicator.channel).fix_pool("lab", 2)
     others = PoolRecords(lab.world.store, ["attic"])
-    assert PoolStub(others.channel).pools().all == ()
+    assert others.pools().all == ()
     assert others.put(PoolRecord(pool=Pool(name="attic")), None)
     assert lab.known.fixed == 2
 
