@@ -190,7 +190,7 @@ class TaskCalls(Protocol):
 
     @rpc(callers=GATEWAYS, retry=always, visibility=REDACTED)
     def dead(self, user: str) -> Groups:
-        """At most 200 groups of dead letters (``core.lifecycle.status``), the largest first: of a user, or of all
+        """At most 200 groups of dead letters, the largest first: of a user, or of all
         where that is empty. A task leaves them when one with its id as ``retry_of`` is added.
         """
 
