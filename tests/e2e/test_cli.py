@@ -119,18 +119,19 @@ def test_ctrl_c_cancels_the_task(platform, tmp_path):
     assert newest["status"] == "cancelled"
 
 
-def test_submit_show_logs_list_cancel_retry(platform):
-    source = str(EXAMPLES / "sum_cpp" / "main.cpp")
-    given = str(EXAMPLES / "sum_cpp" / "input.txt")
-    done = accord(platform, "submit", source, "--stdin", given, "--name", "adding", "--wait")
+def test_submit_show_logs_list_cancel_retry(platform, tmp_path):
+    (tmp_path / "main.py").write_text("print(sum(map(int, input().split())))")
+    (tmp_path / "input.txt").write_text("30 50")
+    submitted = ("submit", "main.py", "--stdin", "input.txt", "--name", "summing", "--wait")
+    done = accord(platform, *submitted, cwd=tmp_path)
     id_, status = done.stdout.decode().split()
     assert status == "success"
-    assert accord(platform, "logs", id_).stdout == b"16 numbers, sum 80, largest 9\n"
+    assert accord(platform, "logs", id_).stdout == b"80\n"
     shown = json.loads(accord(platform, "show", id_, "--json").stdout)
-    assert shown["name"] == "adding"
+    assert shown["name"] == "summing"
     assert shown["explanation"]
     assert b"status     success" in accord(platform, "show", id_).stdout
-    listed = accord(platform, "list", "--text", "adding", "--json").stdout
+    listed = accord(platform, "list", "--text", "summing", "--json").stdout
     assert [json.loads(line)["id"] for line in listed.splitlines()] == [id_]
     again = accord(platform, "retry", id_).stdout.decode().strip()
     assert again != id_

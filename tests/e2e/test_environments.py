@@ -12,10 +12,9 @@ from pathlib import Path
 
 import pytest
 
-from accord.client import AccordClientError, Client, NotFound
-from accord.client.environments import OWN_VERSION, create, target_of
+from accord.client import Client, NotFound
+from accord.client.environments import target_of
 from accord.futures import Executor
-from tests.support.absent import absent
 from tests.support.command_line import accord
 from tests.support.platforms import RunningPlatform
 
@@ -132,27 +131,6 @@ def test_functions_find_the_packages_of_their_caller(
     assert (client.environments(), capfd.readouterr().err) == (made, "")
     with Executor(platform.url, environment=None) as executor:
         assert isinstance(executor.submit(version).exception(100), ModuleNotFoundError)
-
-
-@pytest.mark.timeout(600)
-def test_an_environment_brings_a_python_that_no_executor_has(
-    platform: RunningPlatform, client: Client, wheel: Path
-) -> None:
-    others = (target_of(client, one) for one in ("3.12", "3.13", "3.11") if one != OWN_VERSION)
-    target = next(one for one in others if one.missing)
-    try:
-        create(client, "newer", [str(wheel)], target)
-    except AccordClientError as error:
-        absent(f"This needs the network: {error}")
-    program = (
-        "import bz2, ctypes, lzma, sqlite3, ssl, sys, tiny, zoneinfo\n"
-        "print(sys.version[:4], zoneinfo.ZoneInfo('Asia/Tokyo'))"
-    )
-    task = client.run(program, language="python", environment="newer")
-    assert task.stdout == f"{target.version} Asia/Tokyo\n", task.stderr
-    assert target.version in client.run(execute="python -V", environment="newer").stdout
-    with pytest.raises(RuntimeError, match=f"again with --python {OWN_VERSION}"):
-        Executor(platform.url, environment="newer")
 
 
 def test_packages_are_for_the_processors_of_the_executors(

@@ -17,14 +17,11 @@ from tests.support.command_line import accord, run_accord
 from tests.support.platforms import SERVICES, RunningPlatform, Site
 from tests.support.waiting import until
 
-SQUARE = """
-#include <iostream>
-int main() { int n; std::cin >> n; std::cout << n * n << "\\n"; }
-"""
+SQUARE = '#include <stdio.h>\nint main() { int n; scanf("%d", &n); printf("%d\\n", n * n); }'
 
 
 def test_a_task_goes_all_the_way_and_back(platform):
-    id_ = platform.submit(language="cpp", source=SQUARE, stdin="12", limits={"wall": 10})
+    id_ = platform.submit(language="c", source=SQUARE, stdin="12", limits={"wall": 10})
     task = platform.wait_done(id_)
     assert (task["status"], task["verdict"], task["stdout"]) == ("success", "ok", "144\n")
     assert (task["exit_code"], task["signal"], len(task["replicas"])) == (0, None, 1)
