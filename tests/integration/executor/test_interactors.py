@@ -111,7 +111,7 @@ def test_the_program_is_at_fault_if_both_wait(platform):
 
 def test_the_interactor_is_at_fault_if_it_does_not_go_on(platform):
     task, _ = ended(
-        platform, talking("echo 1; read -r said", "sleep 1; exit 42", limits=Limits(wall=0.5))
+        platform, talking("echo 1; read -r said", "sleep 3; exit 42", limits=Limits(wall=0.5))
     )
     assert reason_of(task) == "bad_input"
     assert "The interactor did not answer the program for 0.5 s." in task.replicas[-1].message

@@ -181,7 +181,7 @@ def test_a_held_call_has_its_wait_and_the_patience_beyond():
         sock.sendall(framed(METHODS["report"].reply(sequence, Orders(sequence=1))))
 
     with peer(answer) as other, remote(other.address, patience=0.2) as client:
-        assert client.report(a_report(poll=True, wait=1.0)) == Orders(sequence=1)
+        assert client.report(a_report(poll=True, wait=PATIENCE)) == Orders(sequence=1)
 
 
 # -- what is sent again --------------------------------------------------------------------

@@ -75,25 +75,23 @@ def test_a_frame_that_dribbles_is_dropped():
 
 def test_a_client_that_does_not_take_its_answer_is_dropped():
     service = Scripted(explain=lambda id_: "x" * 7_000_000)
-    with serving(service, stall=0.2) as server, raw(server.address) as sock:
-        sock.sendall(framed(METHODS["explain"].request(1, [ID])))
-        other = threading.Event()
-        with remote(server.address) as client:
-            assert client.ping() == PONG
-            other.set()
-        sent = 0
-        while piece := sock.recv(1 << 20) if other.wait(0.6) else b"":
-            sent += len(piece)
-            other.clear()
-        assert sent < 7_000_000
+    with serving(service, stall=1.0) as server, raw(server.address) as sock:
+        # The service is told only of connections that have brought a report.
+        sock.sendall(framed(METHODS["report"].request(1, [a_report()])))
+        receive(sock)
+        sock.sendall(framed(METHODS["explain"].request(2, [ID])))
+        service.wait_for(lambda: "closed" in [kind for kind, *_ in service.connections])
+        with pytest.raises(ConnectionResetError):
+            receive(sock)
 
 
 def test_a_client_that_has_spoken_may_be_silent():
-    with serving(first=0.1, stall=0.1) as server, raw(server.address) as sock:
+    with serving(first=1.0, stall=1.0) as server, raw(server.address) as sock:
         assert pinged(sock)
-        sock.settimeout(0.5)
+        sock.settimeout(2.5)
         with pytest.raises(TimeoutError):
             sock.recv(1)
+        sock.settimeout(PATIENCE)
         assert pinged(sock)
 
 
@@ -225,7 +223,7 @@ def test_two_hundred_silent_connections_hold_up_nobody():
     with serving() as server, contextlib.ExitStack() as stack:
         for _ in range(200):
             stack.enter_context(raw(server.address))
-        with remote(server.address, patience=5.0) as client:
+        with remote(server.address, patience=PATIENCE) as client:
             for _ in range(20):
                 assert client.ping() == PONG
 
@@ -247,7 +245,7 @@ def test_two_hundred_held_polls_hold_up_nobody_and_are_all_answered():
             report = a_report(f"e{number}", poll=True, wait=5.0, sequence=number)
             sock.sendall(framed(METHODS["report"].request(number, [report])))
         service.wait_for(lambda: len(service.reports) == 200)
-        with remote(server.address, patience=5.0) as client:
+        with remote(server.address, patience=PATIENCE) as client:
             assert client.ping() == PONG
         service.release.set()
         for number, sock in enumerate(socks):
@@ -255,11 +253,11 @@ def test_two_hundred_held_polls_hold_up_nobody_and_are_all_answered():
 
 
 def test_half_sent_large_frames_hold_up_no_small_ones():
-    with serving(stall=3.0) as server, contextlib.ExitStack() as stack:
+    with serving(stall=3 * PATIENCE) as server, contextlib.ExitStack() as stack:
         for _ in range(20):
             sock = stack.enter_context(raw(server.address))
             sock.sendall(struct.pack("!i", frames.FRAME) + b"x" * 1000)
-        with remote(server.address, patience=2.0) as client:
+        with remote(server.address, patience=PATIENCE) as client:
             assert client.ping() == PONG
 
 

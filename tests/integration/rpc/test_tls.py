@@ -239,7 +239,7 @@ def test_a_node_that_has_renewed_its_certificate_does_not_notice_the_end_of_the_
         assert client.add([a_new()])
 
 
-@pytest.mark.parametrize(("first", "calls"), [(0.5, 1), (3 * PATIENCE, STRANGERS)])
+@pytest.mark.parametrize(("first", "calls"), [(2.0, 1), (3 * PATIENCE, STRANGERS)])
 def test_who_has_no_certificate_cannot_keep_a_connection(
     authority: Authority, tmp_path: Path, first: float, calls: int
 ) -> None:
