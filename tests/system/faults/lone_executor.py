@@ -19,7 +19,7 @@ from tests.support.waiting import until
 PATIENCE = 120.0
 _MAIN = """
 import sys
-from accord.core import languages
+from accord.core.model import languages
 languages.PRESETS.clear()  # their probes take longer than all the rest
 from accord.entrypoints.serve import serve
 sys.exit(serve(sys.argv[1:]))
