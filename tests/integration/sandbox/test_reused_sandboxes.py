@@ -19,7 +19,6 @@ from accord.ports.sandbox import Command, Mount
 from accord.sandbox.accounting import procfs
 from accord.sandbox.accounting.base import UsageTotal
 from accord.sandbox.launch import code_bundle
-from accord.sandbox.launch.landlock import OLDEST_LANDLOCK, landlock_version
 from accord.sandbox.linux import LinuxBox, LinuxSandbox
 from accord.sandbox.pool import RunningBox, gone
 from tests.integration.sandbox.test_sandbox import SETTINGS, remains
@@ -270,13 +269,10 @@ os.system("lsattr -d main lib/part; lsattr -v main | grep '^7 '")
 """
 
 
-@pytest.fixture(scope="module", params=["bwrap", "landlock"])
-def any_kind(request):
-    if request.param == "landlock" and landlock_version() < OLDEST_LANDLOCK:
-        pytest.skip("this kernel has no such Landlock")
-    made = make("poll" if request.param == "bwrap" else "auto", request.param)
-    yield made
-    made.close()
+@pytest.fixture
+def any_kind(sandbox):
+    """For tests that hold without namespaces too. The system tier gives them the other backends."""
+    return sandbox
 
 
 @pytest.mark.parametrize("what", CHANGES)

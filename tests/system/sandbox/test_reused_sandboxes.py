@@ -1,10 +1,11 @@
-"""Nothing is left for the next task in sandboxes that root creates without user namespaces."""
+"""Nothing is left for the next task in sandboxes without user namespaces."""
 
 from __future__ import annotations
 
 import pytest
 
 from accord.sandbox.launch.backends import may_mount
+from accord.sandbox.launch.landlock import OLDEST_LANDLOCK, landlock_version
 from tests.integration.sandbox import test_reused_sandboxes
 from tests.system.sandbox.matrix import select_tests
 
@@ -21,6 +22,10 @@ def sandbox():
     made.close()
 
 
-@pytest.fixture
-def any_kind(sandbox):
-    return sandbox
+@pytest.fixture(scope="module", params=["bwrap-root", "landlock"])
+def any_kind(request):
+    if request.param == "landlock" and landlock_version() < OLDEST_LANDLOCK:
+        pytest.skip("this kernel has no such Landlock")
+    made = test_reused_sandboxes.make("auto", request.param)
+    yield made
+    made.close()
