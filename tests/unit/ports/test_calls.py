@@ -96,3 +96,10 @@ def test_a_stub_forwards_its_own_call_with_all_arguments_in_order(call):
     method(stub(channel), *names)
     assert channel.sent == (call, names)
     assert inspect.signature(method) == inspect.signature(call.method)
+
+
+def test_only_idempotent_calls_are_always_retried():
+    assert {call.name for call in CALLS if call.retry is not always} == {
+        *("retry_task", "purge", "purge_batch", "commit_blob", "enrol"),  # never
+        *("add", "create_batch", "extend_batch", "write_input"),  # with a key or a position
+    }
