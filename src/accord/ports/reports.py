@@ -214,7 +214,7 @@ class ReportCalls(Protocol):
 
     @rpc(callers=EXECUTORS, retry=always, visibility=HIDDEN)
     def report(self, report: Report) -> Orders:
-        """Return an executor's push or poll; see section "The report loop" of docs/architecture.md.
+        """Return an executor's push or poll; see docs/explanation/report-loop.md.
 
         NotRegistered: say hello. NameTaken: another instance is alive. Superseded: a later
         call came (the connection that gets this is stale).

@@ -20,12 +20,13 @@ PAGES = [
     *sorted((ROOT / "docs").rglob("*.md")),
 ]
 ARCHITECTURE = (ROOT / "docs" / "architecture.md").read_text(encoding="utf-8")
+LIFECYCLE = (ROOT / "docs" / "explanation" / "task-lifecycle.md").read_text(encoding="utf-8")
 STATES = (ROOT / "docs" / "reference" / "states.md").read_text(encoding="utf-8")
 
 
 def diagram(after: str) -> str:
     """The first mermaid diagram after that sentence."""
-    return ARCHITECTURE.split(after, 1)[1].split("```mermaid", 1)[1].split("```", 1)[0]
+    return LIFECYCLE.split(after, 1)[1].split("```mermaid", 1)[1].split("```", 1)[0]
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda p: str(p.relative_to(ROOT)))
@@ -47,6 +48,11 @@ def test_every_command_that_is_named_exists():
                     break
                 assert word in command.commands, f"{page.name} names accord{words}"
                 command = command.commands[word]
+
+
+def test_every_file_that_the_architecture_names_exists():
+    for path in re.findall(r"`(\w+/[\w/.]+)`", ARCHITECTURE):
+        assert (ROOT / "src" / "accord" / path).exists() or (ROOT / path).exists(), path
 
 
 def test_every_status_is_in_the_diagram_and_final_ones_end_there():
