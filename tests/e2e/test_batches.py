@@ -185,6 +185,8 @@ def test_whoever_stops_waiting_is_told_how_to_go_on(platform, client):
         platform, "batch", "submit", "--template", "sleep 300 # {n}", "--param", "n=1", "-w"
     )
     with process:
+        assert process.stdout
+        assert process.stderr
         id_ = process.stdout.readline().decode().strip()
         process.stderr.readline()  # the first line of progress: it waits
         process.send_signal(signal.SIGINT)
@@ -370,6 +372,7 @@ def test_ctrl_c_cancels_all_that_map_has_in_flight(platform, client):
         platform, "map", "-q", "-j", "4", "echo {}; test {} = 1 || sleep 300", "1", "2", "3"
     )
     with process:
+        assert process.stdout
         assert process.stdout.readline() == b"1\n"
         process.send_signal(signal.SIGINT)
         output, errors = process.communicate(timeout=30)
@@ -384,6 +387,8 @@ def test_ctrl_c_cancels_all_that_map_has_in_flight(platform, client):
 def test_ctrl_c_ends_map_also_while_more_arguments_may_come(platform, client):
     process = start_accord(platform, "map", "-q", "echo {}; sleep 300")
     with process:
+        assert process.stdin
+        assert process.stderr
         process.stdin.write(b"waiting\n")
         process.stdin.flush()
         until(lambda: any(b.counts.get("running") for b in client.batches(limit=1)))
@@ -396,6 +401,7 @@ def test_ctrl_c_ends_map_also_while_more_arguments_may_come(platform, client):
 def test_map_takes_arguments_while_they_come_and_no_more_than_there_is_room_for(platform, client):
     process = start_accord(platform, "map", "-q", "-j", "2", "echo {}")
     with process:
+        assert process.stdout
         assert process.stdin is not None
         for n in range(3):
             process.stdin.write(b"%d\n" % n)
