@@ -170,7 +170,12 @@ def test_a_pool_that_cannot_be_is_refused_with_what_to_change(pool, role, why):
         load(None, {}, given)
 
 
-def test_a_pool_of_a_cluster_is_refused_where_a_platform_starts_and_not_by_every_command():
+def test_a_pool_of_a_cluster_is_refused_where_a_platform_starts_and_not_by_every_command(
+    monkeypatch,
+):
+    monkeypatch.setattr(
+        "importlib.util.find_spec", lambda _: object()
+    )  # Docker's client is optional
     settings = load(None, {"ACCORD_SCALING_POOLS": '[{"name": "lab", "scaler": "swarm"}]'}, {})
     with pytest.raises(Invalid, match="for a cluster"):
         check_alone(settings)

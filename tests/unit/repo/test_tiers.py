@@ -40,8 +40,11 @@ def test_a_unit_test_cannot_start_a_server():
 
 @pytest.mark.parametrize("folder", ["support", *TIERS[:-1]])
 def test_no_test_imports_a_higher_tier_or_its_packages(folder):
-    higher = TIERS[1:] if folder == "support" else TIERS[TIERS.index(folder) + 1 :]
-    modules = [name for tier in higher for name in (f"tests.{tier}", *list_modules(tier))]
+    if folder == "support":  # it serves all tiers of make test, and depends on none
+        modules = [*(f"tests.{tier}" for tier in TIERS), *list_modules("system")]
+    else:
+        higher = TIERS[TIERS.index(folder) + 1 :]
+        modules = [name for tier in higher for name in (f"tests.{tier}", *list_modules(tier))]
     pattern = re.compile(rf"^ *(?:from|import) (?:{'|'.join(modules)})\b.*", re.MULTILINE)
     found = [
         f"{path.relative_to(ROOT)}: {line}"

@@ -21,7 +21,7 @@ from accord.core.model.replica import Stage
 from accord.core.model.result import Verdict, content
 from accord.core.model.spec import Assimilation, Redundancy
 from accord.core.model.task import Task
-from accord.judicator.daemons import purge
+from accord.judicator.daemons import assimilator
 from accord.judicator.daemons.assimilator import Append
 from accord.judicator.handlers.result_export import Archive
 from accord.ports.assimilator import Ending
@@ -581,7 +581,7 @@ def test_a_handler_that_raises_is_called_again_with_the_same_token(world: World)
 def test_tasks_whose_handlers_keep_raising_keep_no_others_waiting(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(purge, "READY", 3)
+    monkeypatch.setattr(assimilator, "READY", 3)
     notes = world.handlers["notes"] = Notes()
     good = world.handlers["good"] = Notes()
     world.new_judicator()
