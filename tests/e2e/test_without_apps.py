@@ -43,7 +43,7 @@ def kernel(tmp_path: Path) -> Iterator[RunningPlatform]:
 def test_the_kernel_alone_runs_a_batch_with_a_quorum(kernel: RunningPlatform) -> None:
     assert kernel.get("/api/v1/problems")[0] == 404, "the copy serves, not the installed package"
     template = {
-        "execute": ["expr", "{n}", "*", "{n}"],
+        "execute": {"command": "echo $(( {n} * {n} ))"},
         "redundancy": {"min_quorum": 2, "distinct": "none"},
     }
     with Client(kernel.url) as client:
