@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -11,7 +10,7 @@ from pathlib import Path
 
 import httpx
 import pytest
-from playwright.sync_api import Browser, Page, Route, expect
+from playwright.sync_api import Browser, Page, expect
 
 import accord
 from accord.client import Batch, Client, Conflict, NotFound, spec
@@ -92,33 +91,6 @@ def test_a_task_is_found_in_the_list(page: Page, client: Client) -> None:
     expect(page.locator("main")).to_contain_text("exit code 3")
 
 
-def test_the_list_lives_and_takes_several_statuses_and_times_of_the_readers_zone(
-    browser: Browser, platform: RunningPlatform
-) -> None:
-    with browser.new_context(base_url=platform.url, timezone_id="Asia/Tokyo") as context:
-        page = context.new_page()
-        page.goto("/tasks?text=comes+later")
-        page.get_by_label("Added after").fill("2020-01-01T09:00")
-        page.get_by_text("any status").click()
-        for status in ("success", "run failed"):
-            page.get_by_role("checkbox", name=status).check()
-        page.get_by_role("button", name="Show").click()
-        page.wait_for_url(lambda url: "since=2020-01-01T00%3A00" in url)
-        expect(page.get_by_label("Added after")).to_have_value("2020-01-01T09:00")
-        with Client(platform.url) as client:
-            for code in (0, 1):
-                client.submit(f"raise SystemExit({code})", language="python", name="comes later")
-        expect(page.locator("#list").get_by_text("comes later")).to_have_count(2)
-
-
-def test_a_live_page_says_when_it_is_not_up_to_date(page: Page) -> None:
-    page.goto("/tasks")
-    page.context.set_offline(True)
-    expect(page.locator("#stale")).to_contain_text("not up to date")
-    page.context.set_offline(False)
-    expect(page.locator("#stale")).to_be_empty()
-
-
 def test_a_wrong_form_keeps_what_was_typed(page: Page) -> None:
     open_form(page)
     page.get_by_label("Source").fill("\n  indented = 1\n")
@@ -126,31 +98,6 @@ def test_a_wrong_form_keeps_what_was_typed(page: Page) -> None:
     page.get_by_role("button", name="Run", exact=True).click()
     page.get_by_role("alert").wait_for()
     expect(page.locator("#source")).to_have_value("\n  indented = 1\n")
-
-
-def test_a_quorum_is_asked_for_and_agreement_is_seen_also_on_a_phone(page: Page) -> None:
-    open_form(page)
-    page.get_by_label("Source").fill(
-        "import os\nprint(1 + 1e-12 * int(os.environ['ACCORD_REPLICA']))\n"
-    )
-    page.get_by_text("Run it several times").click()
-    page.get_by_label("Quorum").fill("2")
-    page.get_by_label("Run on").select_option("any executor")
-    page.get_by_label("Compare replicas").select_option("numbers with tolerance")
-    page.get_by_label("Tolerance").fill("1e-9")
-    page.get_by_role("button", name="Run", exact=True).click()
-    page.locator("#verdict").wait_for()
-    page.get_by_role("link", name="Link to this run").click()
-    rows = page.get_by_role("table").get_by_role("row").filter(has_text="agrees")
-    expect(rows).to_have_count(2)
-    expect(rows.filter(has_text="result of the task")).to_have_count(1)
-    expect(page.locator("main")).to_contain_text("2 of 2 must agree")
-    page.set_viewport_size({"width": 360, "height": 740})
-    wider = "document.documentElement.scrollWidth - document.documentElement.clientWidth"
-    assert page.evaluate(wider) == 0
-    with page.expect_download() as download:
-        rows.first.get_by_role("link").click()
-    assert float(download.value.path().read_text()) == pytest.approx(1)
 
 
 def test_a_phone_shows_it_without_scrolling_sideways(page: Page, stuck: Batch) -> None:
@@ -171,14 +118,6 @@ def test_a_phone_shows_it_without_scrolling_sideways(page: Page, stuck: Batch) -
     ):
         page.goto(path)
         assert page.evaluate(wider) == 0, path
-
-
-def test_a_page_is_light_or_dark_as_the_device_is(page: Page) -> None:
-    for scheme in ("light", "dark"):
-        page.emulate_media(color_scheme=scheme)
-        for path in ("/tasks", "/api/swagger"):
-            page.goto(path)
-            assert page.evaluate("document.documentElement.dataset.bsTheme") == scheme
 
 
 def test_the_examples_of_the_api_run_as_they_stand(page: Page) -> None:
@@ -326,48 +265,6 @@ def stuck(platform: RunningPlatform) -> Iterator[Batch]:
             client.wait_batch(batch.id, 30)
 
 
-def test_what_is_drawn_live_is_what_the_server_would_draw(
-    browser: Browser, page: Page, platform: RunningPlatform, stuck: Batch
-) -> None:
-    with browser.new_context(base_url=platform.url, java_script_enabled=False) as context:
-        plain = context.new_page()
-        plain.goto(f"/batches/{stuck.id}")
-        served = plain.locator("[role=progressbar]").evaluate("bar => bar.outerHTML")
-        numbers = plain.locator("#live ul").inner_text()
-        why = plain.locator("#why").inner_text()
-
-    def emptied(route: Route) -> None:
-        response = route.fetch()
-        body = response.text()
-        for told in ('aria-valuenow="3"', 'width="500"', ">2</span> success", why):
-            assert told in body
-            body = body.replace(told, re.sub(r"\d+", "1", told))
-        route.fulfill(response=response, body=body)
-
-    page.route(f"**/batches/{stuck.id}", emptied)
-    page.goto(f"/batches/{stuck.id}")
-    page.locator("[aria-valuenow='3']").wait_for()
-    assert page.locator("[role=progressbar]").evaluate("bar => bar.outerHTML") == served
-    assert page.locator("#live ul").inner_text() == numbers
-    assert page.locator("#why").inner_text() == why
-
-
-def test_the_lists_follow_while_somebody_looks(page: Page, platform: RunningPlatform) -> None:
-    with Client(platform.url) as client:
-        batch = client.create_batch(tasks=[], open=True, name="open")
-        page.clock.install()
-        page.goto(f"/batches/{batch.id}")
-        page.get_by_text("receiving").wait_for()
-        page.evaluate("window.neverLoadedAnew = true")
-        page.clock.fast_forward(6_000)
-        client.extend_batch(batch.id, [spec(execute="true", name="a later one")])
-        page.locator("#first").get_by_role("link", name="a later one").wait_for()
-        assert page.evaluate("window.neverLoadedAnew")
-        client.close_batch(batch.id)
-        wait_until_over(page)
-        expect(page.locator("#status")).to_have_text("done")
-
-
 def test_a_batch_is_cancelled_gone_on_with_and_purged_by_the_keyboard(
     page: Page, stuck: Batch
 ) -> None:
@@ -386,12 +283,3 @@ def test_a_batch_is_cancelled_gone_on_with_and_purged_by_the_keyboard(
     page.wait_for_url("**/batches")
     expect(page.get_by_role("heading", name="Batches")).to_be_visible()
     expect(page.locator(f'a[href="/batches/{stuck.id}"]')).to_have_count(0)
-
-
-def test_failing_parameters_lead_to_their_task(page: Page, stuck: Batch) -> None:
-    page.goto("/batches?live=true")
-    page.get_by_role("link", name="stuck").first.click()
-    page.locator("#failing").get_by_role("link", name="n=2").click()
-    expect(page.locator("main")).to_contain_text("exit code 1")
-    page.get_by_role("link", name="its batch").click()
-    page.wait_for_url(f"**/batches/{stuck.id}")

@@ -1,7 +1,8 @@
-"""The slow checks of the website: accessibility of every page, and a large batch as it runs."""
+"""The website beyond its main paths: accessibility of every page, live updates, and large batches."""
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from typing import Any
 
@@ -9,13 +10,16 @@ import pytest
 from axe_playwright_python.sync_playwright import Axe
 from examples.run import BatchExample, begin, load_examples, of_batch
 from msgspec.structs import replace
-from playwright.sync_api import Browser, Page, expect
+from playwright.sync_api import Browser, Page, Route, expect
 
-from accord.client import Client
-from tests.e2e.test_website import MINUTES, wait_until_over
+from accord.client import Batch, Client, spec
+from tests.e2e import test_website
+from tests.e2e.test_website import MINUTES, open_form, wait_until_over
 from tests.support.browser import launch_browser, open_page
 from tests.support.paths import ROOT
 from tests.support.platforms import RunningPlatform
+
+stuck = test_website.stuck
 
 
 @pytest.fixture(scope="module")
@@ -96,3 +100,114 @@ def test_the_mandelbrot_example_is_seen_to_grow_and_ends_as_a_picture(
     expect(page.locator("#status")).to_have_text("done")
     expect(page.locator("#result").get_by_text("64 of 64 tiles")).to_be_visible()
     expect(page.get_by_role("link", name="64 success")).to_be_visible()
+
+
+def test_what_is_drawn_live_is_what_the_server_would_draw(
+    browser: Browser, page: Page, platform: RunningPlatform, stuck: Batch
+) -> None:
+    with browser.new_context(base_url=platform.url, java_script_enabled=False) as context:
+        plain = context.new_page()
+        plain.goto(f"/batches/{stuck.id}")
+        served = plain.locator("[role=progressbar]").evaluate("bar => bar.outerHTML")
+        numbers = plain.locator("#live ul").inner_text()
+        why = plain.locator("#why").inner_text()
+
+    def emptied(route: Route) -> None:
+        response = route.fetch()
+        body = response.text()
+        for told in ('aria-valuenow="3"', 'width="500"', ">2</span> success", why):
+            assert told in body
+            body = body.replace(told, re.sub(r"\d+", "1", told))
+        route.fulfill(response=response, body=body)
+
+    page.route(f"**/batches/{stuck.id}", emptied)
+    page.goto(f"/batches/{stuck.id}")
+    page.locator("[aria-valuenow='3']").wait_for()
+    assert page.locator("[role=progressbar]").evaluate("bar => bar.outerHTML") == served
+    assert page.locator("#live ul").inner_text() == numbers
+    assert page.locator("#why").inner_text() == why
+
+
+def test_a_quorum_is_asked_for_and_agreement_is_seen_also_on_a_phone(page: Page) -> None:
+    open_form(page)
+    page.get_by_label("Source").fill(
+        "import os\nprint(1 + 1e-12 * int(os.environ['ACCORD_REPLICA']))\n"
+    )
+    page.get_by_text("Run it several times").click()
+    page.get_by_label("Quorum").fill("2")
+    page.get_by_label("Run on").select_option("any executor")
+    page.get_by_label("Compare replicas").select_option("numbers with tolerance")
+    page.get_by_label("Tolerance").fill("1e-9")
+    page.get_by_role("button", name="Run", exact=True).click()
+    page.locator("#verdict").wait_for()
+    page.get_by_role("link", name="Link to this run").click()
+    rows = page.get_by_role("table").get_by_role("row").filter(has_text="agrees")
+    expect(rows).to_have_count(2)
+    expect(rows.filter(has_text="result of the task")).to_have_count(1)
+    expect(page.locator("main")).to_contain_text("2 of 2 must agree")
+    page.set_viewport_size({"width": 360, "height": 740})
+    wider = "document.documentElement.scrollWidth - document.documentElement.clientWidth"
+    assert page.evaluate(wider) == 0
+    with page.expect_download() as download:
+        rows.first.get_by_role("link").click()
+    assert float(download.value.path().read_text()) == pytest.approx(1)
+
+
+def test_failing_parameters_lead_to_their_task(page: Page, stuck: Batch) -> None:
+    page.goto("/batches?live=true")
+    page.get_by_role("link", name="stuck").first.click()
+    page.locator("#failing").get_by_role("link", name="n=2").click()
+    expect(page.locator("main")).to_contain_text("exit code 1")
+    page.get_by_role("link", name="its batch").click()
+    page.wait_for_url(f"**/batches/{stuck.id}")
+
+
+def test_the_list_lives_and_takes_several_statuses_and_times_of_the_readers_zone(
+    browser: Browser, platform: RunningPlatform
+) -> None:
+    with browser.new_context(base_url=platform.url, timezone_id="Asia/Tokyo") as context:
+        page = context.new_page()
+        page.goto("/tasks?text=comes+later")
+        page.get_by_label("Added after").fill("2020-01-01T09:00")
+        page.get_by_text("any status").click()
+        for status in ("success", "run failed"):
+            page.get_by_role("checkbox", name=status).check()
+        page.get_by_role("button", name="Show").click()
+        page.wait_for_url(lambda url: "since=2020-01-01T00%3A00" in url)
+        expect(page.get_by_label("Added after")).to_have_value("2020-01-01T09:00")
+        with Client(platform.url) as client:
+            for code in (0, 1):
+                client.submit(f"raise SystemExit({code})", language="python", name="comes later")
+        expect(page.locator("#list").get_by_text("comes later")).to_have_count(2)
+
+
+def test_the_lists_follow_while_somebody_looks(page: Page, platform: RunningPlatform) -> None:
+    with Client(platform.url) as client:
+        batch = client.create_batch(tasks=[], open=True, name="open")
+        page.clock.install()
+        page.goto(f"/batches/{batch.id}")
+        page.get_by_text("receiving").wait_for()
+        page.evaluate("window.neverLoadedAnew = true")
+        page.clock.fast_forward(6_000)
+        client.extend_batch(batch.id, [spec(execute="true", name="a later one")])
+        page.locator("#first").get_by_role("link", name="a later one").wait_for()
+        assert page.evaluate("window.neverLoadedAnew")
+        client.close_batch(batch.id)
+        wait_until_over(page)
+        expect(page.locator("#status")).to_have_text("done")
+
+
+def test_a_live_page_says_when_it_is_not_up_to_date(page: Page) -> None:
+    page.goto("/tasks")
+    page.context.set_offline(True)
+    expect(page.locator("#stale")).to_contain_text("not up to date")
+    page.context.set_offline(False)
+    expect(page.locator("#stale")).to_be_empty()
+
+
+def test_a_page_is_light_or_dark_as_the_device_is(page: Page) -> None:
+    for scheme in ("light", "dark"):
+        page.emulate_media(color_scheme=scheme)
+        for path in ("/tasks", "/api/swagger"):
+            page.goto(path)
+            assert page.evaluate("document.documentElement.dataset.bsTheme") == scheme
