@@ -67,7 +67,7 @@ class Generated(NamedTuple):
         return [name for name in vars(self.service.Iface) if not name.startswith("_")]
 
 
-class _Protocol(TBinaryProtocol):  # type: ignore[misc]  # it carries no types
+class _Protocol(TBinaryProtocol):
     """Apache's Python library takes a string that it is to pass over for text, and fails where it is
     none. Its libraries for other languages do not.
     """
