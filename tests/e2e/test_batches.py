@@ -6,7 +6,6 @@ import csv
 import io
 import json
 import signal
-import uuid
 
 import pytest
 
@@ -477,7 +476,7 @@ def test_tasks_and_the_finishing_task_keep_files_that_the_command_line_names(
 
 def test_a_batch_of_one_program_pays_for_one_compile(client):
     source = '#include <stdio.h>\nint main() { int n; scanf("%d", &n); printf("%d\\n", n * n); }'
-    source += f" // {uuid.uuid4()}"  # no other test has put it into the compile cache
+    source += " // of a batch"  # no other test has put it into the compile cache
     made = [spec(language="c", source=source, stdin=f"{n}") for n in range(50)]
     batch = client.wait_batch(client.create_batch(tasks=made).id, timeout=120)
     tasks = [client.get(task.id) for task in client.list(batch=batch.id)]

@@ -119,14 +119,18 @@ def test_calls_are_completed_as_they_end(platform: RunningPlatform) -> None:
 def test_a_cancelled_call_ends_on_the_platform_too(platform: RunningPlatform) -> None:
     seen = threading.Event()
     with Client(platform.url) as client, Executor(platform.url) as executor:
+        older = {one.id for one in client.batches()}
         futures = [executor.submit(lasts, 600) for _ in range(12)]
+        (batch,) = until(
+            lambda: [b for b in client.batches() if b.id not in older and b.total == len(futures)],
+            what="every call is a task",
+        )
         futures[-1].add_done_callback(lambda _: seen.set())
         assert futures[-1].cancel()
         assert seen.wait(PATIENCE)
         with pytest.raises(CancelledError):
             futures[-1].result(0)
         executor.shutdown(wait=False, cancel_futures=True)
-        (batch,) = (b for b in client.batches(text="functions", limit=1))
         client.cancel_batch(batch.id)  # those that run already
         for future in as_completed(futures, PATIENCE):
             assert future.cancelled() or isinstance(future.exception(), TaskFailed)
