@@ -1,10 +1,10 @@
-"""``python -m benchmarks``: all of them, one after the other."""
+"""``python -m benchmarks``: runs the main benchmarks in sequence."""
 
-from benchmarks import bounds, cluster, compiles, echo, idle, judging, manager, million, store
+from benchmarks import bounds, cluster, compiles, echo, idle, judging, judicator, million, store
 
 
 def main() -> None:
-    for module in (echo, bounds, judging, compiles, store, manager, idle, million, cluster):
+    for module in (echo, bounds, judging, compiles, store, judicator, idle, million, cluster):
         print(f"== {module.__name__}")
         module.main()
 

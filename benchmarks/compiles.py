@@ -1,4 +1,4 @@
-"""A batch of C++ tasks of one source: with the executor's cache, and as a control without."""
+"""A batch of C++ tasks with the same source, with and without the executor's build cache."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from contextlib import contextmanager
 from accord.client import Client, spec
 
 TASKS = 1000
-CONTROL = 40
+CONTROL_TASKS = 40
 SOURCE = """#include <algorithm>
 #include <iostream>
 #include <map>
@@ -31,8 +31,8 @@ int main() {
 
 
 @contextmanager
-def platform(cache_bytes: int) -> Iterator[str]:
-    """A platform of its own with such a cache: its address."""
+def start_server(cache_bytes: int) -> Iterator[str]:
+    """Start a temporary server with this cache size and yield its URL."""
     with tempfile.TemporaryDirectory() as data:
         argv = [sys.executable, "-m", "accord", "up", "--json", "--port", "0", "--data", data]
         env = {**os.environ, "ACCORD_EXECUTOR_CACHE_BYTES": str(cache_bytes)}
@@ -45,30 +45,34 @@ def platform(cache_bytes: int) -> Iterator[str]:
             process.wait()
 
 
-def seconds(url: str, count: int) -> tuple[float, int]:
-    """How long a batch takes from its submission to its end, and how many tasks compiled."""
-    made = [spec(language="cpp", source=SOURCE, stdin=f"{n}\n") for n in range(count)]
+def time_batch(url: str, count: int) -> tuple[float, int]:
+    """Return the seconds from submission to completion, and the number of tasks that were compiled."""
+    specs = [spec(language="cpp", source=SOURCE, stdin=f"{n}\n") for n in range(count)]
     with Client(url) as client:
         start = time.perf_counter()
-        batch = client.create_batch(tasks=made)
+        batch = client.create_batch(tasks=specs)
         client.wait_batch(batch.id, timeout=3600)
-        took = time.perf_counter() - start
+        elapsed = time.perf_counter() - start
         tasks = list(client.list(batch=batch.id))
         assert len(tasks) == count, len(tasks)
         assert all(task.status == "success" for task in tasks)
-        return took, sum(not client.get(task.id).compile_cached for task in tasks)
+        return elapsed, sum(not client.get(task.id).compile_cached for task in tasks)
 
 
 def main() -> None:
-    with platform(0) as url:
-        took, compiled = seconds(url, CONTROL)
+    with start_server(0) as url:
+        control_seconds, compiled = time_batch(url, CONTROL_TASKS)
     print(
-        f"control, cache off: {CONTROL} tasks in {took:.1f} s, {CONTROL / took:.2f}/s, {compiled} compiled"
+        f"control, cache off: {CONTROL_TASKS} tasks in {control_seconds:.1f} s, "
+        f"{CONTROL_TASKS / control_seconds:.2f}/s, {compiled} compiled"
     )
-    with platform(1 << 30) as url:
-        again, once = seconds(url, TASKS)
-    print(f"cache on: {TASKS} tasks in {again:.1f} s, {TASKS / again:.2f}/s, {once} compiled")
-    print(f"ratio {TASKS / again / (CONTROL / took):.1f}")
+    with start_server(1 << 30) as url:
+        cached_seconds, cached_compiles = time_batch(url, TASKS)
+    print(
+        f"cache on: {TASKS} tasks in {cached_seconds:.1f} s, "
+        f"{TASKS / cached_seconds:.2f}/s, {cached_compiles} compiled"
+    )
+    print(f"ratio {TASKS / cached_seconds / (CONTROL_TASKS / control_seconds):.1f}")
 
 
 if __name__ == "__main__":

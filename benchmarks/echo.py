@@ -1,7 +1,7 @@
-"""Sandboxed echo tasks, end to end: the rate of a batch, and the latency of one task.
+"""Sandboxed echo tasks, end to end: batch throughput and single-task latency.
 
-Everything counts: HTTP, Thrift, the durable store, a box as new for each task. Each rate stands
-beside a control taken just before it: bare spawns of /bin/true by two processes.
+Includes HTTP, Thrift, the durable store and a clean sandbox per task. Each rate is paired with a control
+measured just before: two processes spawning /bin/true directly.
 """
 
 from __future__ import annotations
@@ -21,29 +21,29 @@ from accord.client import Client
 ROUNDS = 3
 TASKS = 300
 CLIENTS = 16
-SINGLES = 50
-BATCH = 2000
+LATENCY_SAMPLES = 50
+ECHO_BATCH_SIZE = 2000
 
 
-def spawn(_: int) -> None:
+def spawn_true(_: int) -> None:
     subprocess.run(["/bin/true"], check=True)
 
 
-def control(count: int = 1000) -> float:
-    """Bare spawns a second by two processes."""
+def measure_spawn_rate(count: int = 1000) -> float:
+    """The control: return direct spawns per second, using two processes."""
     with ProcessPoolExecutor(2) as pool:
-        list(pool.map(spawn, range(10)))
+        list(pool.map(spawn_true, range(10)))
         start = time.perf_counter()
-        list(pool.map(spawn, range(count), chunksize=20))
+        list(pool.map(spawn_true, range(count), chunksize=20))
         return count / (time.perf_counter() - start)
 
 
 @contextmanager
-def platform(*options: str, data: str | None = None) -> Iterator[tuple[str, float]]:
-    """A platform of its own: its address, and the seconds until it served."""
-    with tempfile.TemporaryDirectory() as fresh:
+def start_server(*options: str, data: str | None = None) -> Iterator[tuple[str, float]]:
+    """Start a temporary server. Yield its URL and its startup time in seconds."""
+    with tempfile.TemporaryDirectory() as temp_dir:
         argv = [sys.executable, "-m", "accord", "up", "--json", "--port", "0"]
-        argv += ["--data", data or fresh, *options]
+        argv += ["--data", data or temp_dir, *options]
         start = time.perf_counter()
         process = subprocess.Popen(argv, stdout=subprocess.PIPE, text=True)
         try:
@@ -54,70 +54,73 @@ def platform(*options: str, data: str | None = None) -> Iterator[tuple[str, floa
             process.wait()
 
 
-def echo(client: Client, number: int) -> None:
+def run_echo(client: Client, number: int) -> None:
     task = client.run(execute=["/bin/echo", str(number)])
     assert task.stdout == f"{number}\n", task
 
 
-def rate(url: str) -> float:
-    """Tasks a second, each submitted and awaited over HTTP by one of many clients."""
+def measure_client_rate(url: str) -> float:
+    """Return tasks per second when concurrent clients each submit and await single tasks."""
     clients = [Client(url) for _ in range(CLIENTS)]
     with ThreadPoolExecutor(CLIENTS) as pool:
         start = time.perf_counter()
-        list(pool.map(lambda n: echo(clients[n % CLIENTS], n), range(TASKS)))
-        took = time.perf_counter() - start
+        list(pool.map(lambda n: run_echo(clients[n % CLIENTS], n), range(TASKS)))
+        elapsed = time.perf_counter() - start
     for client in clients:
         client.close()
-    return TASKS / took
+    return TASKS / elapsed
 
 
-def batch_rate(url: str) -> float:
-    """Tasks a second of one batch: from its submission until the output of all was read."""
+def measure_batch_rate(url: str) -> float:
+    """Return tasks per second for one batch, from submission until all output has been read."""
     with Client(url) as client:
         start = time.perf_counter()
-        tasks = [{"execute": {"command": ["/bin/echo", str(number)]}} for number in range(BATCH)]
+        tasks = [
+            {"execute": {"command": ["/bin/echo", str(number)]}}
+            for number in range(ECHO_BATCH_SIZE)
+        ]
         batch = client.wait_batch(client.create_batch(tasks=tasks).id)
-        said = [line["stdout"] for line in client.batch_results(batch.id)]
-        took = time.perf_counter() - start
-    assert said == [f"{number}\n" for number in range(BATCH)], batch
-    return BATCH / took
+        outputs = [result["stdout"] for result in client.batch_results(batch.id)]
+        elapsed = time.perf_counter() - start
+    assert outputs == [f"{number}\n" for number in range(ECHO_BATCH_SIZE)], batch
+    return ECHO_BATCH_SIZE / elapsed
 
 
-def latencies(url: str) -> list[float]:
-    """Milliseconds from submission to the result at the client, one task at a time."""
-    found = []
+def measure_latencies_ms(url: str) -> list[float]:
+    """Return the sorted submit-to-result latencies of tasks run one at a time."""
+    latencies = []
     with Client(url) as client:
-        for number in range(SINGLES):
+        for number in range(LATENCY_SAMPLES):
             start = time.perf_counter()
-            echo(client, number)
-            found.append(1000 * (time.perf_counter() - start))
-    return sorted(found)
+            run_echo(client, number)
+            latencies.append(1000 * (time.perf_counter() - start))
+    return sorted(latencies)
 
 
 def main() -> None:
-    ratios, batches, p50, p99, starts = [], [], [], [], []
+    ratios, batch_ratios, p50, p99, startup_times = [], [], [], [], []
     for number in range(ROUNDS):
-        before = control()
-        with platform() as (url, ready):
+        control_rate = measure_spawn_rate()
+        with start_server() as (url, startup_seconds):
             with Client(url) as client:
-                echo(client, 0)
-            achieved = rate(url)
-            together = batch_rate(url)
-            single = latencies(url)
-        ratios.append(achieved / before)
-        batches.append(together / before)
-        p50.append(statistics.median(single))
-        p99.append(single[int(len(single) * 0.99) - 1])
-        starts.append(ready)
+                run_echo(client, 0)
+            client_rate = measure_client_rate(url)
+            tasks_per_second = measure_batch_rate(url)
+            latencies_ms = measure_latencies_ms(url)
+        ratios.append(client_rate / control_rate)
+        batch_ratios.append(tasks_per_second / control_rate)
+        p50.append(statistics.median(latencies_ms))
+        p99.append(latencies_ms[int(len(latencies_ms) * 0.99) - 1])
+        startup_times.append(startup_seconds)
         print(
-            f"round {number + 1}: control {before:.0f}/s, echo {achieved:.1f}/s "
-            f"(ratio {ratios[-1]:.3f}), in a batch {together:.0f}/s (ratio {batches[-1]:.3f}), "
-            f"latency p50 {p50[-1]:.0f} ms, p99 {p99[-1]:.0f} ms, up after {ready:.1f} s"
+            f"round {number + 1}: control {control_rate:.0f}/s, echo {client_rate:.1f}/s "
+            f"(ratio {ratios[-1]:.3f}), in a batch {tasks_per_second:.0f}/s (ratio {batch_ratios[-1]:.3f}), "
+            f"latency p50 {p50[-1]:.0f} ms, p99 {p99[-1]:.0f} ms, up after {startup_seconds:.1f} s"
         )
     print(
         f"median: ratio {statistics.median(ratios):.3f}, "
-        f"in a batch {statistics.median(batches):.3f}, p50 {statistics.median(p50):.0f} ms, "
-        f"p99 {statistics.median(p99):.0f} ms, up after {statistics.median(starts):.1f} s"
+        f"in a batch {statistics.median(batch_ratios):.3f}, p50 {statistics.median(p50):.0f} ms, "
+        f"p99 {statistics.median(p99):.0f} ms, up after {statistics.median(startup_times):.1f} s"
     )
 
 

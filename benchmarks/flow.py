@@ -1,9 +1,8 @@
-"""The flow of very short tasks between a judicator and an executor that is some way off.
+"""Throughput of very short tasks between a judicator and a distant executor.
 
-The judicator is real and durable (SQLite), the wire is Thrift on loopback, and each report takes a
-given round trip longer. Boxes are scripted: a run sleeps. So what is measured is the report loop
-alone: how many polls and pushes a task costs, and how busy the slots are. The control is the same
-with nothing asked ahead.
+The judicator is real and durable (SQLite). The transport is Thrift on loopback, with a round-trip delay
+added to each report. Sandboxes are scripted to sleep. This isolates the report loop: polls and pushes per
+task, and slot utilization. The control disables prefetching.
 """
 
 from __future__ import annotations
@@ -16,7 +15,7 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 from tests.support.memory.registry import MemoryRegistry
-from tests.support.scripted_sandbox import Act, ScriptedSandbox
+from tests.support.scripted_sandbox import ScriptedProgram, ScriptedSandboxProvider
 
 from accord.clock import SystemClock, SystemIds
 from accord.config import ExecutorSettings, Settings
@@ -24,52 +23,52 @@ from accord.core.model.ids import UserName
 from accord.core.model.limits import Limits
 from accord.core.model.spec import Spec, Step
 from accord.core.model.task import NewTask
-from accord.core.scheduling.executor import Pace
+from accord.core.scheduling.executor import PrefetchController
 from accord.executor.service import ExecutorService
 from accord.judicator.service import JudicatorService
 from accord.judicator.signing import StoreSigner
-from accord.ports.reports import Orders, Report
+from accord.ports.reports import Report, ReportResponse
 from accord.rpc.client import RemoteJudicator
 from accord.rpc.server import RpcServer
-from accord.stores.sqlite.blobs import FileBlobs
+from accord.stores.sqlite.blobs import FileBlobStore
 from accord.stores.sqlite.store import SqliteStore
 
 ROUNDS = 3
 TASKS = 200
 SLOTS = 2
-CASES = ((0.0, 0.005), (0.02, 0.005), (0.1, 0.02), (0.02, 0.1))
-"""Seconds of a round trip, and of a run."""
+SCENARIOS = ((0.0, 0.005), (0.02, 0.005), (0.1, 0.02), (0.02, 0.1))
+"""Pairs of round-trip time and run time, in seconds."""
 
 
-class Far:
-    """A judicator that is further off; counts what is asked of it."""
+class DelayedJudicator:
+    """A judicator client that adds network latency and counts reports."""
 
-    def __init__(self, near: RemoteJudicator, trip: float) -> None:
-        self._near = near
-        self._trip = trip
+    def __init__(self, inner: RemoteJudicator, round_trip: float) -> None:
+        self._inner = inner
+        self._round_trip = round_trip
         self.reports = 0
 
-    def report(self, report: Report) -> Orders:
-        self.reports += bool(report.poll or report.complete)  # a heart beat is no task's cost
-        time.sleep(self._trip / 2)
+    def report(self, report: Report) -> ReportResponse:
+        self.reports += bool(report.poll or report.complete)  # heartbeats are not counted
+        time.sleep(self._round_trip / 2)
         try:
-            return self._near.report(report)
+            return self._inner.report(report)
         finally:
-            time.sleep(self._trip / 2)
+            time.sleep(self._round_trip / 2)
 
 
 @contextmanager
-def _judicator(folder: Path) -> Iterator[tuple[JudicatorService, str]]:
+def _start_judicator(directory: Path) -> Iterator[tuple[JudicatorService, str]]:
     clock = SystemClock()
-    store = SqliteStore(folder / "accord.db", clock)
+    store = SqliteStore(directory / "accord.db", clock)
     judicator = JudicatorService(
         store=store,
-        blobs=FileBlobs(folder / "blobs", clock),
+        blobs=FileBlobStore(directory / "blobs", clock),
         registry=MemoryRegistry(clock),
         clock=clock,
         ids=SystemIds(),
         signer=StoreSigner(store),
-        spool=folder / "uploads",
+        spool=directory / "uploads",
     )
     server = RpcServer(judicator.served, "127.0.0.1:0", clock)
     judicator.start()
@@ -82,50 +81,54 @@ def _judicator(folder: Path) -> Iterator[tuple[JudicatorService, str]]:
         store.close()
 
 
-def _sleeping(seconds: float) -> Callable[..., Act]:
-    def act(_command: object) -> Act:
+def _sleep_script(seconds: float) -> Callable[..., ScriptedProgram]:
+    def act(_command: object) -> ScriptedProgram:
         time.sleep(seconds)
-        return Act(stdout=b"hello\n")
+        return ScriptedProgram(stdout=b"hello\n")
 
     return act
 
 
-def one(trip: float, run: float) -> tuple[float, float, float, float]:
-    """Tasks a second, polls and pushes for each, and the part of the time for which slots ran."""
+def measure_scenario(round_trip: float, run_seconds: float) -> tuple[float, float, float, float]:
+    """Return tasks per second, polls per task, pushes per task, and slot utilization."""
     with tempfile.TemporaryDirectory() as data, ExitStack() as stack:
-        judicator, address = stack.enter_context(_judicator(Path(data)))
-        polls, pushes = (Far(RemoteJudicator(lambda: [address]), trip) for _ in range(2))
+        judicator, address = stack.enter_context(_start_judicator(Path(data)))
+        polls, pushes = (
+            DelayedJudicator(RemoteJudicator(lambda: [address]), round_trip) for _ in range(2)
+        )
         executor = ExecutorService(
             Settings(executor=ExecutorSettings(name="e1", slots=SLOTS, benchmark=1.0)),
             Path(data) / "executor",
             polls=polls,  # type: ignore[arg-type]  # the part that an executor uses
             pushes=pushes,  # type: ignore[arg-type]  # as above
-            sandbox=ScriptedSandbox({"say": _sleeping(run)}),
+            sandbox=ScriptedSandboxProvider({"say": _sleep_script(run_seconds)}),
             clock=SystemClock(),
             ids=SystemIds(),
             presets={},
         )
-        new = NewTask(
+        new_task = NewTask(
             user=UserName("bench"), spec=Spec(execute=Step(command=("say",), limits=Limits()))
         )
-        ids = [task.id for _ in range(TASKS // 100) for task in judicator.add([new] * 100)]
+        ids = [task.id for _ in range(TASKS // 100) for task in judicator.add([new_task] * 100)]
         executor.start()
         stack.callback(executor.stop)
-        began = time.perf_counter()
-        for id_ in ids:
-            assert judicator.get(id_, 60.0).status.done
-        took = time.perf_counter() - began
-        counted = polls.reports / TASKS, pushes.reports / TASKS
-        return TASKS / took, *counted, TASKS * run / took / SLOTS
+        start = time.perf_counter()
+        for task_id in ids:
+            assert judicator.get(task_id, 60.0).status.done
+        elapsed = time.perf_counter() - start
+        reports_per_task = polls.reports / TASKS, pushes.reports / TASKS
+        return TASKS / elapsed, *reports_per_task, TASKS * run_seconds / elapsed / SLOTS
 
 
 def main() -> None:
-    ahead = Pace.short
-    for trip, run in CASES:
-        print(f"round trip {1000 * trip:.0f} ms, runs of {1000 * run:.0f} ms")
-        for name, asks in (("nothing ahead", property(lambda _: 0.0)), ("asked ahead", ahead)):
-            setattr(Pace, "short", asks)  # noqa: B010  # mypy takes no property for another
-            figures = zip(*(one(trip, run) for _ in range(ROUNDS)), strict=True)
+    original = PrefetchController.short_run_seconds
+    for round_trip, run_seconds in SCENARIOS:
+        print(f"round trip {1000 * round_trip:.0f} ms, runs of {1000 * run_seconds:.0f} ms")
+        for name, prefetch in (("no prefetch", property(lambda _: 0.0)), ("prefetch", original)):
+            setattr(PrefetchController, "short_run_seconds", prefetch)  # noqa: B010  # mypy rejects assigning to a property
+            figures = zip(
+                *(measure_scenario(round_trip, run_seconds) for _ in range(ROUNDS)), strict=True
+            )
             rate, polls, pushes, busy = map(statistics.median, figures)
             print(
                 f"  {name}: {rate:.0f} tasks/s, {polls:.2f} polls and {pushes:.2f} pushes a task, "

@@ -1,7 +1,7 @@
-"""What waiting executors cost a judicator: ``python -m benchmarks.idle [--executors N] [--seconds S]``.
+"""The cost of idle executors to a judicator: ``python -m benchmarks.idle [--executors N] [--seconds S]``.
 
-Each has a registration and two connections of its own, from other processes, and a poll that is held. Printed
-is the judicator's processor time as a part of one core, its memory and its threads.
+Each executor runs in a helper process and has a registration, two connections and an open long poll.
+Prints the judicator's CPU use as a fraction of one core, its memory and its thread count.
 """
 
 from __future__ import annotations
@@ -18,28 +18,28 @@ from multiprocessing.synchronize import Event
 
 import psutil
 
-from benchmarks.simulated import Simulated, platform
+from benchmarks.simulated import SimulatedExecutor, start_drained_server
 
 EXECUTORS = 2000
-SECONDS = 60.0
+DURATION_SECONDS = 60.0
 PROCESSES = 4
-POLL = 5.0
-STACK = 256 << 10
+POLL_SECONDS = 5.0
+THREAD_STACK_BYTES = 256 << 10
 
 
-def wait_for_work(judicator: str, name: str, stop: Event) -> None:
-    """One executor that nobody has work for."""
-    time.sleep(POLL * random.random())  # as if they had been started one after the other
-    executor = Simulated(judicator, name, 2)
+def run_idle_executor(judicator: str, name: str, stop: Event) -> None:
+    """Long-poll for work until stopped."""
+    time.sleep(POLL_SECONDS * random.random())  # stagger the starts
+    executor = SimulatedExecutor(judicator, name, 2)
     while not stop.is_set():
-        executor.claim(2, POLL * (0.75 + 0.25 * random.random()))
+        executor.claim(2, POLL_SECONDS * (0.75 + 0.25 * random.random()))
     executor.close()
 
 
-def serve(judicator: str, process: int, count: int, stop: Event) -> None:
-    threading.stack_size(STACK)
+def run_executor_threads(judicator: str, process: int, count: int, stop: Event) -> None:
+    threading.stack_size(THREAD_STACK_BYTES)
     names = [f"idle{process}-{number}" for number in range(count)]
-    threads = [threading.Thread(target=wait_for_work, args=(judicator, n, stop)) for n in names]
+    threads = [threading.Thread(target=run_idle_executor, args=(judicator, n, stop)) for n in names]
     for thread in threads:
         thread.start()
     for thread in threads:
@@ -47,23 +47,24 @@ def serve(judicator: str, process: int, count: int, stop: Event) -> None:
 
 
 @contextmanager
-def waiting(judicators: list[str], count: int) -> Iterator[None]:
-    """So many executors that wait, spread over the judicators, until the end of the block."""
+def idle_executors(judicators: list[str], count: int) -> Iterator[None]:
+    """Run ``count`` idle executors, spread over the judicators, for the duration of the block."""
     context = multiprocessing.get_context("spawn")
     stop = context.Event()
-    running = [
+    processes = [
         context.Process(
-            target=serve, args=(judicators[n % len(judicators)], n, count // PROCESSES, stop)
+            target=run_executor_threads,
+            args=(judicators[n % len(judicators)], n, count // PROCESSES, stop),
         )
         for n in range(PROCESSES)
     ]
-    for process in running:
+    for process in processes:
         process.start()
     try:
         yield
     finally:
         stop.set()
-        for process in running:
+        for process in processes:
             process.join(30)
             process.kill()
 
@@ -71,20 +72,20 @@ def waiting(judicators: list[str], count: int) -> Iterator[None]:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0] if __doc__ else "")
     parser.add_argument("--executors", type=int, default=EXECUTORS)
-    parser.add_argument("--seconds", type=float, default=SECONDS)
+    parser.add_argument("--seconds", type=float, default=DURATION_SECONDS)
     options = parser.parse_args()
-    most = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
-    resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
-    with platform() as served, waiting([served.judicator], options.executors):
-        time.sleep(4 * POLL)  # until all have introduced themselves
-        before = served.processor()["judicator"]
+    hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
+    resource.setrlimit(resource.RLIMIT_NOFILE, (hard_limit, hard_limit))
+    with start_drained_server() as server, idle_executors([server.judicator], options.executors):
+        time.sleep(4 * POLL_SECONDS)  # until all have registered
+        before = server.cpu_seconds()["judicator"]
         time.sleep(options.seconds)
-        used = served.processor()["judicator"] - before
-        memory = served.resident("judicator")
-        threads = psutil.Process(served.pid_of("judicator")).num_threads()
-    part = 100 * used / options.seconds
+        cpu_used = server.cpu_seconds()["judicator"] - before
+        memory = server.resident_mib("judicator")
+        threads = psutil.Process(server.pid_of("judicator")).num_threads()
+    cpu_percent = 100 * cpu_used / options.seconds
     print(
-        f"{options.executors} idle executors: {part:.1f} % of a core, {memory:.0f} MiB, "
+        f"{options.executors} idle executors: {cpu_percent:.1f} % of a core, {memory:.0f} MiB, "
         f"{threads} threads"
     )
 

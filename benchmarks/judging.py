@@ -1,9 +1,8 @@
-"""Programs judged a second, each against ten tests: ``python -m benchmarks.judging [LANGUAGE ...]``.
+"""Programs judged per second, with ten test cases each: ``python -m benchmarks.judging [LANGUAGE ...]``.
 
-Every program differs by a comment, so each is compiled once, as submissions of many people are. First
-16 clients judge one program at a time, then all come as one batch, first with the tests in each task, then
-against a problem. The control is taken in the same
-round: two threads compile and run the same programs with ``subprocess.run``, without any box.
+Each program has a unique comment, so each is compiled, like real submissions. They are submitted by 16
+clients one at a time, then as a batch with inline test cases, then as a batch against a problem. The
+control, in the same round, is two threads that compile and run them with ``subprocess.run``, unsandboxed.
 """
 
 from __future__ import annotations
@@ -21,13 +20,13 @@ from pathlib import Path
 from typing import Any
 
 from accord.client import Client, spec
-from benchmarks.echo import platform
+from benchmarks.echo import start_server
 
 ROUNDS = 3
 CLIENTS = 16
-TESTS = 10
+CASE_COUNT = 10
 
-PYTHON = """import sys
+PYTHON_SOURCE = """import sys
 numbers = [int(word) for word in sys.stdin.read().split()[1:]]
 best = here = numbers[0]
 for number in numbers[1:]:
@@ -35,13 +34,13 @@ for number in numbers[1:]:
     best = max(best, here)
 print(best)
 """
-NUMPY = """import sys
+NUMPY_SOURCE = """import sys
 import numpy
 numbers = numpy.array(sys.stdin.read().split()[1:], dtype=int)
 sums = numpy.concatenate([[0], numpy.cumsum(numbers)])
 print((sums[1:] - numpy.minimum.accumulate(sums)[:-1]).max())
 """
-CPP = """#include <bits/stdc++.h>
+CPP_SOURCE = """#include <bits/stdc++.h>
 using namespace std;
 int main() {
   int n; cin >> n; vector<long long> a(n); for (auto& x : a) cin >> x;
@@ -50,7 +49,7 @@ int main() {
   cout << best << endl;
 }
 """
-JAVA = """import java.util.*;
+JAVA_SOURCE = """import java.util.*;
 public class Main {
   public static void main(String[] args) {
     Scanner in = new Scanner(System.in);
@@ -65,12 +64,12 @@ public class Main {
 
 
 @dataclass(frozen=True)
-class Kind:
-    """Programs of one sort, and how the control compiles and runs them."""
+class Workload:
+    """A program, and the commands with which the control compiles and runs it."""
 
     language: str
     source: str
-    comment: str
+    comment_prefix: str
     file: str
     compile: tuple[str, ...]
     run: tuple[str, ...]
@@ -79,130 +78,146 @@ class Kind:
 
 
 SYSTEM_PYTHON = "/usr/bin/python3"
-KINDS = {
-    "python": Kind("python", PYTHON, "#", "main.py", (), (SYSTEM_PYTHON, "main.py"), 60),
-    "numpy": Kind("python", NUMPY, "#", "main.py", (), (SYSTEM_PYTHON, "main.py"), 20),
-    "cpp": Kind(
-        "cpp", CPP, "//", "main.cpp", ("g++", "-O2", "-o", "main", "main.cpp"), ("./main",), 24
+WORKLOADS = {
+    "python": Workload("python", PYTHON_SOURCE, "#", "main.py", (), (SYSTEM_PYTHON, "main.py"), 60),
+    "numpy": Workload("python", NUMPY_SOURCE, "#", "main.py", (), (SYSTEM_PYTHON, "main.py"), 20),
+    "cpp": Workload(
+        "cpp",
+        CPP_SOURCE,
+        "//",
+        "main.cpp",
+        ("g++", "-O2", "-o", "main", "main.cpp"),
+        ("./main",),
+        24,
     ),
-    "java": Kind("java", JAVA, "//", "Main.java", ("javac", "Main.java"), ("java", "Main"), 8),
+    "java": Workload(
+        "java", JAVA_SOURCE, "//", "Main.java", ("javac", "Main.java"), ("java", "Main"), 8
+    ),
 }
 
 
-def tests() -> list[tuple[str, str]]:
-    """Inputs and answers: the largest sum of neighbours in a list."""
-    found = []
-    for test in range(TESTS):
+def make_cases() -> list[tuple[str, str]]:
+    """Return inputs and expected outputs for the maximum subarray problem."""
+    cases = []
+    for test in range(CASE_COUNT):
         numbers = [(n * 7919 + test * 104729) % 2001 - 1000 for n in range(1, 200 * (test + 1))]
-        best = here = numbers[0]
+        best = current = numbers[0]
         for number in numbers[1:]:
-            here = max(number, here + number)
-            best = max(best, here)
-        found.append((f"{len(numbers)}\n{' '.join(map(str, numbers))}\n", f"{best}\n"))
-    return found
+            current = max(number, current + number)
+            best = max(best, current)
+        cases.append((f"{len(numbers)}\n{' '.join(map(str, numbers))}\n", f"{best}\n"))
+    return cases
 
 
-def sources(kind: Kind, salt: str) -> list[str]:
-    return [f"{kind.source}{kind.comment} {salt} {number}\n" for number in range(kind.count)]
+def unique_sources(workload: Workload, salt: str) -> list[str]:
+    return [
+        f"{workload.source}{workload.comment_prefix} {salt} {number}\n"
+        for number in range(workload.count)
+    ]
 
 
-def bare(kind: Kind, source: str) -> None:
-    """Judge one program without any box."""
-    with tempfile.TemporaryDirectory() as folder:
-        (Path(folder) / kind.file).write_text(source)
-        if kind.compile:
-            subprocess.run(kind.compile, cwd=folder, check=True)
-        for given, expected in tests():
-            ended = subprocess.run(
-                kind.run, cwd=folder, input=given, capture_output=True, text=True, check=True
+def judge_unsandboxed(workload: Workload, source: str) -> None:
+    with tempfile.TemporaryDirectory() as directory:
+        (Path(directory) / workload.file).write_text(source)
+        if workload.compile:
+            subprocess.run(workload.compile, cwd=directory, check=True)
+        for stdin, expected in make_cases():
+            process = subprocess.run(
+                workload.run, cwd=directory, input=stdin, capture_output=True, text=True, check=True
             )
-            assert ended.stdout == expected, ended
+            assert process.stdout == expected, process
 
 
-def rate(judge: Callable[[str], None], programs: list[str], threads: int) -> float:
-    """Programs a second."""
+def measure_rate(judge: Callable[[str], None], programs: list[str], threads: int) -> float:
+    """Return programs per second."""
     with ThreadPoolExecutor(threads) as pool:
-        began = time.perf_counter()
+        start = time.perf_counter()
         list(pool.map(judge, programs))
-        return len(programs) / (time.perf_counter() - began)
+        return len(programs) / (time.perf_counter() - start)
 
 
-def asked(kind: Kind, source: str) -> dict[str, Any]:
-    cases = [{"stdin": given, "expected": expected} for given, expected in tests()]
-    return spec(language=kind.language, source=source, cases=cases)
+def make_task_spec(workload: Workload, source: str) -> dict[str, Any]:
+    cases = [{"stdin": stdin, "expected": expected} for stdin, expected in make_cases()]
+    return spec(language=workload.language, source=source, cases=cases)
 
 
-def by_clients(url: str, kind: Kind, programs: list[str]) -> float:
+def measure_client_rate(url: str, workload: Workload, programs: list[str]) -> float:
     with Client(url) as client:
 
         def judge(source: str) -> None:
-            task = client.wait(client.submit(**asked(kind, source)).id, timeout=600)
+            task = client.wait(client.submit(**make_task_spec(workload, source)).id, timeout=600)
             assert task.verdict == "ok", task.raw
 
-        return rate(judge, programs, CLIENTS)
+        return measure_rate(judge, programs, CLIENTS)
 
 
-def by_batch(url: str, kind: Kind, programs: list[str]) -> float:
+def measure_batch_rate(url: str, workload: Workload, programs: list[str]) -> float:
     with Client(url) as client:
-        made = [asked(kind, source) for source in programs]
-        began = time.perf_counter()
-        batch = client.wait_batch(client.create_batch(tasks=made).id, timeout=600)
-        took = time.perf_counter() - began
+        specs = [make_task_spec(workload, source) for source in programs]
+        start = time.perf_counter()
+        batch = client.wait_batch(client.create_batch(tasks=specs).id, timeout=600)
+        elapsed = time.perf_counter() - start
     assert batch.counts["success"] == len(programs), batch
-    return len(programs) / took
+    return len(programs) / elapsed
 
 
-def by_problem(url: str, kind: Kind, programs: list[str]) -> float:
-    """Judge the same batch against a problem, which has the tests."""
+def measure_problem_rate(url: str, workload: Workload, programs: list[str]) -> float:
+    """Return programs per second for a batch submitted to a problem that holds the test cases."""
     with Client(url) as client:
-        cases = [{"stdin": given, "expected": expected} for given, expected in tests()]
+        cases = [{"stdin": stdin, "expected": expected} for stdin, expected in make_cases()]
         client.put_problem("neighbours", {"groups": [{"cases": cases}]})
-        made = [{"language": kind.language, "source": source} for source in programs]
-        began = time.perf_counter()
-        batch = client.wait_batch(client.submit_all_to("neighbours", made).id, timeout=600)
-        took = time.perf_counter() - began
+        specs = [{"language": workload.language, "source": source} for source in programs]
+        start = time.perf_counter()
+        batch = client.wait_batch(client.submit_all_to("neighbours", specs).id, timeout=600)
+        elapsed = time.perf_counter() - start
     assert batch.counts["success"] == len(programs), batch
-    return len(programs) / took
+    return len(programs) / elapsed
 
 
 def has_numpy() -> bool:
-    """Return True if the Python of the boxes has numpy."""
-    found = subprocess.run([SYSTEM_PYTHON, "-c", "import numpy"], capture_output=True, check=False)
-    return found.returncode == 0
+    """Return whether the Python used in sandboxes has numpy."""
+    process = subprocess.run(
+        [SYSTEM_PYTHON, "-c", "import numpy"], capture_output=True, check=False
+    )
+    return process.returncode == 0
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0] if __doc__ else "")
     parser.add_argument("--rounds", type=int, default=ROUNDS)
-    parser.add_argument("kinds", nargs="*", metavar="LANGUAGE", help=", ".join(KINDS))
+    parser.add_argument("kinds", nargs="*", metavar="LANGUAGE", help=", ".join(WORKLOADS))
     options = parser.parse_args()
-    for name in options.kinds or KINDS:
-        kind = KINDS[name]
+    for name in options.kinds or WORKLOADS:
+        workload = WORKLOADS[name]
         if name == "numpy" and not has_numpy():
-            print("numpy: left out, since this machine's Python has none (Debian: python3-numpy)")
+            print("numpy: skipped, because this machine's Python has none (Debian: python3-numpy)")
             continue
-        single, together, against = [], [], []
+        client_ratios, batch_ratios, problem_ratios = [], [], []
         for number in range(options.rounds):
-            control = rate(partial(bare, kind), sources(kind, "bare"), 2)
-            with platform() as (url, _):
-                by_clients(url, kind, sources(kind, "first")[:2])  # the boxes are warm
-                clients = by_clients(url, kind, sources(kind, "clients"))
-                batch = by_batch(url, kind, sources(kind, "batch"))
-                problem = by_problem(url, kind, sources(kind, "problem"))
-            single.append(clients / control)
-            together.append(batch / control)
-            against.append(problem / batch)
+            control = measure_rate(
+                partial(judge_unsandboxed, workload), unique_sources(workload, "bare"), 2
+            )
+            with start_server() as (url, _):
+                measure_client_rate(
+                    url, workload, unique_sources(workload, "first")[:2]
+                )  # warm up the sandboxes
+                clients = measure_client_rate(url, workload, unique_sources(workload, "clients"))
+                batch = measure_batch_rate(url, workload, unique_sources(workload, "batch"))
+                problem = measure_problem_rate(url, workload, unique_sources(workload, "problem"))
+            client_ratios.append(clients / control)
+            batch_ratios.append(batch / control)
+            problem_ratios.append(problem / batch)
             print(
                 f"{name}, round {number + 1}: control {control:.2f}/s, "
-                f"{CLIENTS} clients {clients:.2f}/s (ratio {single[-1]:.2f}), "
-                f"a batch {batch:.2f}/s (ratio {together[-1]:.2f}), "
-                f"by a problem {problem:.2f}/s ({against[-1]:.2f} of the batch)",
+                f"{CLIENTS} clients {clients:.2f}/s (ratio {client_ratios[-1]:.2f}), "
+                f"a batch {batch:.2f}/s (ratio {batch_ratios[-1]:.2f}), "
+                f"by a problem {problem:.2f}/s ({problem_ratios[-1]:.2f} of the batch)",
                 flush=True,
             )
         print(
-            f"{name}, median: {CLIENTS} clients {statistics.median(single):.2f}, "
-            f"a batch {statistics.median(together):.2f}, "
-            f"by a problem {statistics.median(against):.2f} of the batch"
+            f"{name}, median: {CLIENTS} clients {statistics.median(client_ratios):.2f}, "
+            f"a batch {statistics.median(batch_ratios):.2f}, "
+            f"by a problem {statistics.median(problem_ratios):.2f} of the batch"
         )
 
 

@@ -1,7 +1,7 @@
-"""Lists and scoreboards over many problems: ``python -m benchmarks.problems [PROBLEMS]``.
+"""Listings and scoreboards with many problems: ``python -m benchmarks.problems [PROBLEMS]``.
 
-35,000 problems with 20 tests each are written into a store, and what 500 people have submitted twice to 20 of
-them. Then a platform is started on it, and pages are asked for over HTTP, one after the other.
+Fills a store with 35,000 problems of 20 test cases each, and with two submissions by each of 500 users to
+20 of them. Then starts a server on that store and requests pages sequentially over HTTP.
 """
 
 from __future__ import annotations
@@ -17,58 +17,61 @@ from functools import partial
 import msgspec
 from tests.support.samples import succeeded
 
-from accord.apps.problems.handler import ENTRIES, version_key
-from accord.apps.problems.model import GroupOutline, Version, entry_of
+from accord.apps.problems.handler import ENTRY_PREFIX, version_key
+from accord.apps.problems.model import GroupSummary, ProblemVersion, build_entry
 from accord.client import Client
 from accord.config import Settings
-from accord.core.grading.case_pack import TestGroup, TestSet, described, packed
+from accord.core.grading.case_pack import TestGroup, TestSet, encode_pack, make_pack_ref
 from accord.core.model.ids import ProblemName, UserName
-from accord.core.model.result import Content, content
+from accord.core.model.result import Content, inline_content
 from accord.core.model.serialization import encode
 from accord.core.model.spec import Case
 from accord.core.model.task import Task
-from accord.ports.blobs import Blobs
+from accord.ports.blobs import BlobStore
 from accord.ports.store import Store
-from accord.stores.factory import opened
-from benchmarks.echo import platform
+from accord.stores.factory import open_storage
+from benchmarks.echo import start_server
 
-PROBLEMS, TESTS = 35_000, 20
-PEOPLE, BOARD, ATTEMPTS = 500, 20, 2
+PROBLEMS, CASES_PER_PROBLEM = 35_000, 20
+USERS, SCOREBOARD_PROBLEMS, ATTEMPTS = 500, 20, 2
 ROUNDS = 20
-LOCAL = UserName("local")
+OWNER = UserName("local")
 replace = msgspec.structs.replace
 
 
-def name_of(number: int) -> ProblemName:
+def problem_name(number: int) -> ProblemName:
     return ProblemName(f"problem-{number:05}")
 
 
-def store_problem(store: Store, blobs: Blobs, number: int) -> Version:
-    name = name_of(number)
+def store_problem(store: Store, blobs: BlobStore, number: int) -> ProblemVersion:
+    name = problem_name(number)
     cases = tuple(
-        Case(stdin=content(f"{number} {n}\n".encode() * 20), expected=content(f"{n}\n".encode()))
-        for n in range(TESTS)
+        Case(
+            stdin=inline_content(f"{number} {n}\n".encode() * 20),
+            expected=inline_content(f"{n}\n".encode()),
+        )
+        for n in range(CASES_PER_PROBLEM)
     )
-    tests = TestSet(salt=name.encode(), cases=cases, groups=(TestGroup(number=TESTS),))
-    digest, size = blobs.put(packed(tests, lambda _: ()), LOCAL)
-    told = described(tests, Content(digest=digest, size=size), name, 1)
-    version = Version(
+    tests = TestSet(salt=name.encode(), cases=cases, groups=(TestGroup(number=CASES_PER_PROBLEM),))
+    digest, size = blobs.put(encode_pack(tests, lambda _: ()), OWNER)
+    case_pack = make_pack_ref(tests, Content(digest=digest, size=size), name, 1)
+    version = ProblemVersion(
         name=name,
         number=1,
-        owner=LOCAL,
+        owner=OWNER,
         created=store.now(),
         title=f"The problem of number {number}",
-        statement=content(b"Read two numbers and print the second.\n" * 20),
-        groups=(GroupOutline(points=TESTS, number=TESTS),),
-        tests=told,
+        statement=inline_content(b"Read two numbers and print the second.\n" * 20),
+        groups=(GroupSummary(points=CASES_PER_PROBLEM, number=CASES_PER_PROBLEM),),
+        tests=case_pack,
     )
-    store.keep(version_key(name, 1), encode(version))
-    store.keep(ENTRIES + name, encode(entry_of(version, None)))
+    store.put_if_absent(version_key(name, 1), encode(version))
+    store.put_if_absent(ENTRY_PREFIX + name, encode(build_entry(version, None)))
     return version
 
 
-def submission(number: int, version: Version) -> Task:
-    user = UserName(f"person-{number % PEOPLE:03}")
+def make_submission(number: int, version: ProblemVersion) -> Task:
+    user = UserName(f"person-{number % USERS:03}")
     task = succeeded(number, user=user)
     replica = task.replicas[0]
     result = replace(replica.result, points=float(number % 21)) if replica.result else None
@@ -76,16 +79,21 @@ def submission(number: int, version: Version) -> Task:
     return replace(task, spec=spec, replicas=(replace(replica, result=result),))
 
 
-def fill(data: str, number: int) -> None:
-    with opened(Settings(data=data)) as (store, blobs), ThreadPoolExecutor(16) as pool:
-        versions = list(pool.map(partial(store_problem, store, blobs), range(number)))
-        each = PEOPLE * ATTEMPTS
-        for at, version in enumerate(versions[:BOARD]):
-            store.add([submission(at * each + n, version) for n in range(each)])
+def fill_store(data: str, problem_count: int) -> None:
+    with open_storage(Settings(data=data)) as (store, blobs), ThreadPoolExecutor(16) as pool:
+        versions = list(pool.map(partial(store_problem, store, blobs), range(problem_count)))
+        submissions_per_problem = USERS * ATTEMPTS
+        for index, version in enumerate(versions[:SCOREBOARD_PROBLEMS]):
+            store.add(
+                [
+                    make_submission(index * submissions_per_problem + n, version)
+                    for n in range(submissions_per_problem)
+                ]
+            )
 
 
-def measured(name: str, call: Callable[[], object]) -> None:
-    """Print the first time of a call, and the median and the worst of those after it, in ms."""
+def print_latency(name: str, call: Callable[[], object]) -> None:
+    """Print the latency of the first call, and the median and maximum of later calls, in ms."""
     start = time.perf_counter()
     call()
     first, times = (time.perf_counter() - start) * 1000, []
@@ -93,37 +101,48 @@ def measured(name: str, call: Callable[[], object]) -> None:
         start = time.perf_counter()
         call()
         times.append((time.perf_counter() - start) * 1000)
-    found = f"{statistics.median(times):.0f} ms, at most {max(times):.0f} ms"
-    print(f"{name}: {found}, the first time {first:.0f} ms", flush=True)
+    summary = f"{statistics.median(times):.0f} ms, at most {max(times):.0f} ms"
+    print(f"{name}: {summary}, the first time {first:.0f} ms", flush=True)
 
 
-def main(number: int) -> None:
+def main(problem_count: int) -> None:
     with tempfile.TemporaryDirectory() as data:
         start = time.perf_counter()
-        fill(data, number)
-        print(f"{number} problems were written in {time.perf_counter() - start:.0f} s", flush=True)
-        with platform(data=data) as (url, _), Client(url, timeout=120) as client:
+        fill_store(data, problem_count)
+        print(
+            f"{problem_count} problems were written in {time.perf_counter() - start:.0f} s",
+            flush=True,
+        )
+        with start_server(data=data) as (url, _), Client(url, timeout=120) as client:
 
-            def page(path: str) -> Callable[[], object]:
+            def get_page(path: str) -> Callable[[], object]:
                 return lambda: client._http.request("GET", path, repeat=True).content  # any path
 
             api = "/api/v1/problems"
-            measured("the first 50", page(api))
-            measured("50 from the middle", page(f"{api}?cursor={name_of(number // 2)}"))
-            measured("the one with a word", page(f"{api}?text=number%20{number - 1}"))
-            measured("one problem", page(f"{api}/{name_of(7)}"))
-            measured(
-                f"scores of {PEOPLE} people in one problem", page(f"{api}/{name_of(7)}/scores")
+            print_latency("the first 50", get_page(api))
+            print_latency(
+                "50 from the middle", get_page(f"{api}?cursor={problem_name(problem_count // 2)}")
             )
-            people = [f"person-{n:03}" for n in range(PEOPLE)]
-            board = [name_of(n) for n in range(BOARD)]
-            client.change_course("board", people=people, problems=board)
+            print_latency(
+                "the one with a word", get_page(f"{api}?text=number%20{problem_count - 1}")
+            )
+            print_latency("one problem", get_page(f"{api}/{problem_name(7)}"))
+            print_latency(
+                f"scores of {USERS} people in one problem",
+                get_page(f"{api}/{problem_name(7)}/scores"),
+            )
+            people = [f"person-{n:03}" for n in range(USERS)]
+            board = [problem_name(n) for n in range(SCOREBOARD_PROBLEMS)]
+            client.update_course("board", people=people, problems=board)
             scores = "/courses/board/scores"
-            measured(f"scores of {PEOPLE} people in {BOARD} problems", page(f"/api/v1{scores}"))
-            measured("the same as a page", page(scores))
+            print_latency(
+                f"scores of {USERS} people in {SCOREBOARD_PROBLEMS} problems",
+                get_page(f"/api/v1{scores}"),
+            )
+            print_latency("the same as a page", get_page(scores))
             case = {"stdin": "1 2", "expected": "2"}
-            new = {"groups": [{"cases": [case] * TESTS}]}
-            measured("storing one more", lambda: client.put_problem("new", new))
+            new_problem = {"groups": [{"cases": [case] * CASES_PER_PROBLEM}]}
+            print_latency("storing one more", lambda: client.put_problem("new", new_problem))
 
 
 if __name__ == "__main__":

@@ -1,7 +1,7 @@
-"""Where the processor time of one echo task goes: by process, over a batch, user and system together.
+"""CPU time (user and system) per echo task, by process, measured over a batch.
 
-Programs are counted by the inits that reap them; all else by itself. Counts of processor time drift
-less than rates do while others use the machine, but they do drift: compare with the control.
+Task programs are accounted through the sandbox init processes that reap them. On a shared machine, CPU
+times drift less than rates, but they do drift: compare with the control.
 """
 
 from __future__ import annotations
@@ -15,69 +15,83 @@ from pathlib import Path
 import psutil
 
 from accord.client import Client
-from benchmarks.echo import BATCH, batch_rate, control, echo, platform
+from benchmarks.echo import (
+    ECHO_BATCH_SIZE,
+    measure_batch_rate,
+    measure_spawn_rate,
+    run_echo,
+    start_server,
+)
 
 ROUNDS = 3
 SERVICES = ("judicator", "executor", "gateway")
 
 
-def kind(process: psutil.Process) -> str:
-    """What a process of the platform is."""
-    words = process.cmdline()
-    named = next((name for name in SERVICES if name in words), None)
-    if named:
-        return named
-    if process.name() == "uwsgi" or any("uwsgi" in word for word in words):
+def classify_process(process: psutil.Process) -> str:
+    """Return the category under which a server process is reported."""
+    argv = process.cmdline()
+    service = next((name for name in SERVICES if name in argv), None)
+    if service:
+        return service
+    if process.name() == "uwsgi" or any("uwsgi" in word for word in argv):
         return "gateway"
-    inside = Path(f"/proc/{process.pid}/ns/pid").readlink() != Path("/proc/self/ns/pid").readlink()
-    return "inits" if inside else "others"
+    in_sandbox = (
+        Path(f"/proc/{process.pid}/ns/pid").readlink() != Path("/proc/self/ns/pid").readlink()
+    )
+    return "inits" if in_sandbox else "others"
 
 
-def used(boot: int) -> dict[str, float]:
-    """Seconds of processor time so far, by kind."""
-    found: dict[str, float] = defaultdict(float)
-    root = psutil.Process(boot)
+def cpu_seconds_by_category(boot_pid: int) -> dict[str, float]:
+    totals: dict[str, float] = defaultdict(float)
+    root = psutil.Process(boot_pid)
     for process in (root, *root.children(recursive=True)):
         try:
-            name, times = kind(process), process.cpu_times()
-        except (psutil.Error, OSError):  # it has ended meanwhile
+            name, times = classify_process(process), process.cpu_times()
+        except (psutil.Error, OSError):  # the process has exited
             continue
-        found[name] += times.user + times.system
+        totals[name] += times.user + times.system
         if name == "inits":
-            found["programs"] += times.children_user + times.children_system
-    own = os.times()
-    found["client"] = own.user + own.system
-    return found
+            totals["programs"] += times.children_user + times.children_system
+    client_times = os.times()
+    totals["client"] = client_times.user + client_times.system
+    return totals
 
 
 def main() -> None:
     rounds: list[dict[str, float]] = []
     ratios = []
     for _ in range(int(sys.argv[1]) if len(sys.argv) > 1 else ROUNDS):
-        before = control()
-        with platform() as (url, _):
-            boot = next(
+        control_rate = measure_spawn_rate()
+        with start_server() as (url, _):
+            boot_pid = next(
                 child.pid
                 for child in psutil.Process().children()
                 if "accord" in " ".join(child.cmdline())
             )
             with Client(url) as client:
-                echo(client, 0)
-            batch_rate(url)
-            start = used(boot)
-            achieved = batch_rate(url)
-            share = {name: spent - start[name] for name, spent in used(boot).items()}
-        rounds.append(share)
-        ratios.append(achieved / before)
-        each = {name: round(1000 * spent / BATCH, 3) for name, spent in share.items()}
-        total = 1000 * sum(share.values()) / BATCH
+                run_echo(client, 0)
+            measure_batch_rate(url)
+            start = cpu_seconds_by_category(boot_pid)
+            achieved = measure_batch_rate(url)
+            cpu_seconds = {
+                name: spent - start[name]
+                for name, spent in cpu_seconds_by_category(boot_pid).items()
+            }
+        rounds.append(cpu_seconds)
+        ratios.append(achieved / control_rate)
+        ms_per_task = {
+            name: round(1000 * spent / ECHO_BATCH_SIZE, 3) for name, spent in cpu_seconds.items()
+        }
+        total = 1000 * sum(cpu_seconds.values()) / ECHO_BATCH_SIZE
         print(
-            f"control {before:.0f}/s, {achieved:.0f} tasks/s, {total:.2f} ms a task: {each}",
+            f"control {control_rate:.0f}/s, {achieved:.0f} tasks/s, {total:.2f} ms a task: {ms_per_task}",
             flush=True,
         )
     print(f"median: ratio {statistics.median(ratios):.3f}")
     for name in sorted(set().union(*rounds)):
-        print(f"  {name:10} {statistics.median(1000 * r[name] / BATCH for r in rounds):.3f} ms")
+        print(
+            f"  {name:10} {statistics.median(1000 * r[name] / ECHO_BATCH_SIZE for r in rounds):.3f} ms"
+        )
 
 
 if __name__ == "__main__":

@@ -1,6 +1,6 @@
-"""A platform whose executors are simulated: they claim and report over Thrift and run nothing.
+"""A server with simulated executors, which claim and report over Thrift but run nothing.
 
-What is measured with them is the manager's path alone: HTTP, Thrift, the rules, the durable store.
+They isolate the scheduler path: HTTP, Thrift, the state machine and the durable store.
 """
 
 from __future__ import annotations
@@ -19,14 +19,14 @@ from pathlib import Path
 import psutil
 
 from accord.client import Client
-from accord.config import Settings, own_judicator
+from accord.config import Settings, local_judicator_address
 
-AUTHORITY = "ACCORD_BENCHMARK_AUTHORITY"
-"""In the environment: the folder with the authority of the cluster whose executors are simulated."""
+CA_DIR_VARIABLE = "ACCORD_BENCHMARK_AUTHORITY"
+"""The environment variable that names the directory of the cluster's certificate authority."""
 
 
-class Served:
-    """A platform of its own, with its real executor drained."""
+class BenchmarkServer:
+    """A temporary server whose real executor is drained."""
 
     def __init__(self, url: str, judicator: str, data: Path) -> None:
         self.url = url
@@ -34,33 +34,32 @@ class Served:
         self._data = data
 
     def pid_of(self, service: str) -> int:
-        """The process of a service."""
-        found: int = json.loads((self._data / "run" / f"{service}.pid").read_bytes())["pid"]
-        return found
+        pid: int = json.loads((self._data / "run" / f"{service}.pid").read_bytes())["pid"]
+        return pid
 
-    def resident(self, service: str) -> float:
-        """MiB of memory of a service's largest process: uWSGI's master is small, its worker is not."""
+    def resident_mib(self, service: str) -> float:
+        """Return the RSS of a service's largest process: uWSGI's master is small, but its worker is not."""
         process = psutil.Process(self.pid_of(service))
         family = [process, *process.children(recursive=True)]
         return max(p.memory_info().rss for p in family) / (1 << 20)
 
-    def processor(self) -> dict[str, float]:
-        """Seconds of processor time of each service so far, with what they have started."""
-        found = {}
+    def cpu_seconds(self) -> dict[str, float]:
+        """Return each service's CPU time so far, including its child processes."""
+        totals = {}
         for service in ("judicator", "gateway"):
             process = psutil.Process(self.pid_of(service))
             family = [process, *process.children(recursive=True)]
-            found[service] = sum(sum(p.cpu_times()[:2]) for p in family)
-        return found
+            totals[service] = sum(sum(p.cpu_times()[:2]) for p in family)
+        return totals
 
 
 @contextmanager
-def platform(where: str | None = None) -> Iterator[Served]:
-    """Bring one up."""
-    from accord.cli.admin.launcher import free_ports
+def start_drained_server(parent_dir: str | None = None) -> Iterator[BenchmarkServer]:
+    """Start a temporary server and drain its executor."""
+    from accord.cli.admin.launcher import find_free_ports
 
-    (port,) = free_ports(1)
-    with tempfile.TemporaryDirectory(dir=where) as data:
+    (port,) = find_free_ports(1)
+    with tempfile.TemporaryDirectory(dir=parent_dir) as data:
         argv = [sys.executable, "-m", "accord", "up", "--json", "--data", data]
         argv += ["--port", str(port)]
         process = subprocess.Popen(
@@ -71,41 +70,43 @@ def platform(where: str | None = None) -> Iterator[Served]:
             url = json.loads(process.stdout.readline())["url"]
             with Client(url) as client:
                 for executor in client.executors():
-                    client.steer(executor.name, "drain")
-            yield Served(url, own_judicator(Settings(data=data)), Path(data))
+                    client.control_executor(executor.name, "drain")
+            yield BenchmarkServer(url, local_judicator_address(Settings(data=data)), Path(data))
         finally:
             process.terminate()
             process.wait()
 
 
 @contextmanager
-def executors(
-    judicator: str, processes: int, each: int, vacant: int, name: str = "sim"
+def simulated_executors(
+    judicator: str, processes: int, per_process: int, slots: int, name: str = "sim"
 ) -> Iterator[None]:
-    """Simulated executors in processes of their own, until the end of the block."""
+    """Run simulated executors in child processes for the duration of the block."""
     context = multiprocessing.get_context("spawn")
     stop = context.Event()
-    running = [
-        context.Process(target=_serve, args=(judicator, f"{name}{n}", each, vacant, stop))
+    children = [
+        context.Process(
+            target=_run_executor_threads, args=(judicator, f"{name}{n}", per_process, slots, stop)
+        )
         for n in range(processes)
     ]
-    for process in running:
+    for process in children:
         process.start()
     try:
         yield
     finally:
         stop.set()
-        for process in running:
+        for process in children:
             process.join(20)
             process.kill()
 
 
-def _serve(judicator: str, name: str, each: int, vacant: int, stop: Event) -> None:
+def _run_executor_threads(judicator: str, name: str, count: int, slots: int, stop: Event) -> None:
     import threading
 
     threads = [
-        threading.Thread(target=_loop, args=(judicator, f"{name}-{n}", vacant, stop))
-        for n in range(each)
+        threading.Thread(target=_run_executor, args=(judicator, f"{name}-{n}", slots, stop))
+        for n in range(count)
     ]
     for thread in threads:
         thread.start()
@@ -113,42 +114,44 @@ def _serve(judicator: str, name: str, each: int, vacant: int, stop: Event) -> No
         thread.join()
 
 
-def _loop(judicator: str, name: str, vacant: int, stop: Event) -> None:
-    """Claim as much as there is room for, report it all as done, and again."""
-    executor = Simulated(judicator, name, vacant)
+def _run_executor(judicator: str, name: str, slots: int, stop: Event) -> None:
+    """Repeatedly claim tasks for all slots and report them as done."""
+    executor = SimulatedExecutor(judicator, name, slots)
     while not stop.is_set():
-        executor.step(1.0)
+        executor.claim_and_finish(1.0)
     executor.close()
 
 
-def dial_as(name: str):
-    """How that executor reaches judicators: by a certificate, where there is an authority."""
-    from accord.rpc.pool import PLAIN, secured
+def connector_for(name: str):
+    """Return the connector for an executor: TLS if a certificate authority is configured, else plain."""
+    from accord.rpc.pool import PLAINTEXT_DIALER, tls_dialer
 
-    folder = os.environ.get(AUTHORITY)
-    if not folder:
-        return PLAIN
-    from tests.support.certified import certified
+    ca_dir = os.environ.get(CA_DIR_VARIABLE)
+    if not ca_dir:
+        return PLAINTEXT_DIALER
+    from tests.support.tls_credentials import issue_credentials
 
-    from accord.tls.authority import authority_in
+    from accord.tls.authority import load_authority
 
-    made = certified(authority_in(Path(folder)), Path(folder, "simulated"), "executor", name)
-    return secured(made.client)
+    credentials = issue_credentials(
+        load_authority(Path(ca_dir)), Path(ca_dir, "simulated"), "executor", name
+    )
+    return tls_dialer(credentials.client_context)
 
 
-class Simulated:
-    """One simulated executor."""
+class SimulatedExecutor:
+    """An executor that reports results without running anything."""
 
-    def __init__(self, judicator: str, name: str, vacant: int) -> None:
+    def __init__(self, judicator: str, name: str, slots: int) -> None:
         from accord.core.model.ids import ExecutorName, RegistrationId
-        from accord.core.model.result import Result, StepResult, Verdict, content
+        from accord.core.model.result import Result, StepResult, Verdict, inline_content
         from accord.core.scheduling.executor import ExecutorInfo, Isolation
         from accord.rpc.client import RemoteJudicator
 
-        dial = dial_as(name)
+        dial = connector_for(name)
         self._polls = RemoteJudicator(lambda: [judicator], dial=dial)
         self._pushes = RemoteJudicator(lambda: [judicator], dial=dial)
-        self._vacant = vacant
+        self._slots = slots
         self._sequence = 0
         self._info = ExecutorInfo(
             name=ExecutorName(name),
@@ -157,44 +160,43 @@ class Simulated:
             languages={"cpp": "g++", "python": "3", "c": "gcc"},
             cores=64,
             memory=1 << 40,
-            slots=vacant,
+            slots=slots,
             isolation=Isolation(level="bwrap+cgv2"),
         )
-        self._end = Result(
+        self._default_result = Result(
             verdict=Verdict.OK,
-            execute=StepResult(exit_code=0, wall_time=0.001, stdout=content(b"hello\n")),
+            execute=StepResult(exit_code=0, wall_time=0.001, stdout=inline_content(b"hello\n")),
         )
         self._report(poll=False, hello=self._info)
 
-    def step(self, wait: float) -> int:
-        """Claim, then report what was claimed as done; how many that were."""
-        given = self.claim(self._vacant, wait)
-        self.finish(given)
-        return len(given)
+    def claim_and_finish(self, wait: float) -> int:
+        """Claim tasks, report them as done, and return their number."""
+        assignments = self.claim(self._slots, wait)
+        self.finish(assignments)
+        return len(assignments)
 
-    def claim(self, vacant: int, wait: float = 0.0):
-        """What a poll is assigned."""
-        return self._report(poll=True, vacant=vacant, wait=wait).assign
+    def claim(self, free_slots: int, wait: float = 0.0):
+        """Poll once and return the assignments."""
+        return self._report(poll=True, vacant=free_slots, wait=wait).assign
 
-    def finish(self, given, end=None) -> None:
-        """Report them as done; ``end`` returns the result of each."""
-        from accord.ports.reports import Finished
+    def finish(self, assignments, make_result=None) -> None:
+        """Report assignments as done. ``make_result`` supplies each result."""
+        from accord.ports.reports import FinishedReplica
 
-        ends = tuple(
-            Finished(
+        completions = tuple(
+            FinishedReplica(
                 task=a.task.id,
                 number=a.number,
                 registration=a.registration,
-                end=end() if end else self._end,
+                end=make_result() if make_result else self._default_result,
             )
-            for a in given
+            for a in assignments
         )
-        if ends:
-            stored = self._report(poll=False, complete=ends).stored
-            assert len(stored) == len(ends)
+        if completions:
+            stored = self._report(poll=False, complete=completions).stored
+            assert len(stored) == len(completions)
 
-    def beat(self) -> None:
-        """A sign of life."""
+    def heartbeat(self) -> None:
         self._report(poll=False)
 
     def _report(self, *, poll: bool, **fields):

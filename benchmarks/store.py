@@ -1,11 +1,10 @@
-"""How fast a store is: ``python -m benchmarks.store [--mongodb] [WAITING ...]``.
+"""Store performance: ``python -m benchmarks.store [--mongodb] [WAITING ...]``.
 
-The embedded one, or with ``--mongodb`` that of a cluster, on a replica set of three on this machine.
+Measures the embedded store or, with ``--mongodb``, a local three-member replica set.
 
-Prints, for each number of waiting tasks: the rates of claims (find, then apply), of results and
-of adds, in tasks a second, all durable, by threads of one process as in a judicator; and what
-one query takes, in milliseconds. The control is how often a second a small write is synced to
-the same disk.
+For each number of pending tasks, prints the durable rates of claims (find, then apply), results and
+inserts in tasks per second, from threads of one process as in a judicator. Also prints query latencies in
+milliseconds. The control is the rate of small synced writes to the same disk.
 """
 
 from __future__ import annotations
@@ -23,11 +22,11 @@ from pathlib import Path
 import msgspec
 from rich.console import Console
 from rich.table import Table
-from tests.support import servers
+from tests.support import mongodb_server
 from tests.support.samples import ended, running, task
 
 from accord.clock import SystemClock, SystemIds
-from accord.core.lifecycle.status import Query, Status
+from accord.core.lifecycle.status import Status, TaskQuery
 from accord.core.model.ids import ExecutorName
 from accord.core.model.task import NEVER, Task
 from accord.ports.store import Store
@@ -35,12 +34,12 @@ from accord.stores.mongodb.store import MongoStore
 from accord.stores.sqlite import SqliteStore
 
 ROUNDS = 3
-SAMPLE = 4_000
-"""Tasks that each rate is measured on; a quarter of those that wait where these are fewer."""
+MAX_SAMPLE_TASKS = 4_000
+"""Each rate is measured on this many tasks, or on a quarter of the pending tasks if that is fewer."""
 
 
-class Bench:
-    """A filled store and what is measured on it."""
+class StoreBenchmark:
+    """The measurements on one store."""
 
     def __init__(self, store: Store, threads: int, batch: int, sample: int) -> None:
         self.store = store
@@ -49,63 +48,69 @@ class Bench:
         self.batch = batch
         self.ids = SystemIds()
 
-    def new(self, count: int) -> list[Task]:
+    def make_tasks(self, count: int) -> list[Task]:
         now = time.time()
         return [
-            task(id=self.ids.task(now), add_time=now, transition_time=now + 1e6, name=f"task {n}")
+            task(
+                id=self.ids.new_task_id(now),
+                add_time=now,
+                transition_time=now + 1e6,
+                name=f"task {n}",
+            )
             for n in range(count)
         ]
 
     def fill(self, count: int) -> float:
-        """Add tasks; how many a second, by one thread in calls of 1,000."""
-        began = time.perf_counter()
-        for at in range(0, count, 1000):
-            self.store.add(self.new(min(1000, count - at)))
-        return count / (time.perf_counter() - began)
+        """Add tasks from one thread, 1,000 per call. Return tasks per second."""
+        start = time.perf_counter()
+        for offset in range(0, count, 1000):
+            self.store.add(self.make_tasks(min(1000, count - offset)))
+        return count / (time.perf_counter() - start)
 
-    def rate(self, work: Callable[[], int], total: int) -> float:
-        """Call ``work``, which says how many it did, from all threads until the total is done."""
+    def measure_rate(self, work: Callable[[], int], total: int) -> float:
+        """Call ``work`` from all threads until its return values add up to ``total``. Return the rate."""
         done, lock = 0, threading.Lock()
 
         def loop() -> None:
             nonlocal done
             while done < total:
-                some = work()
+                count = work()
                 with lock:
-                    done += some
+                    done += count
 
-        began = time.perf_counter()
+        start = time.perf_counter()
         threads = [threading.Thread(target=loop) for _ in range(self.threads)]
         for thread in threads:
             thread.start()
         for thread in threads:
             thread.join()
-        return done / (time.perf_counter() - began)
+        return done / (time.perf_counter() - start)
 
-    def claims(self) -> tuple[float, list[Task]]:
-        """Claims a second, and what was claimed. Each thread skips what others look at, as the
-        judicator does by handing out work under a lock.
+    def measure_claims(self) -> tuple[float, list[Task]]:
+        """Return claims per second and the claimed tasks.
+
+        Like the judicator, it hands out candidates under a lock, so that threads skip each other's tasks.
         """
-        classes = self.store.queues()
+        queues = self.store.queues()
         won: list[Task] = []
         lock = threading.Lock()
-        looked_at: set[str] = set()
+        in_progress: set[str] = set()
 
         def claim() -> int:
             with lock:
-                found = self.store.claimable(classes, self.batch, [*looked_at])  # type: ignore[list-item]  # ids
-                looked_at.update(t.id for t in found)
+                candidates = self.store.claimable_tasks(queues, self.batch, [*in_progress])  # type: ignore[list-item]  # ids
+                in_progress.update(t.id for t in candidates)
             replica = running("e1")
-            claimed = [msgspec.structs.replace(t, replicas=(replica,)) for t in found]
-            taken = self.store.apply(claimed)
+            claimed = [msgspec.structs.replace(t, replicas=(replica,)) for t in candidates]
+            applied = self.store.apply(claimed)
             with lock:
-                looked_at.difference_update(t.id for t in found)
-                won.extend(t for t, ok in zip(claimed, taken, strict=True) if ok)
-            return sum(taken)
+                in_progress.difference_update(t.id for t in candidates)
+                won.extend(t for t, ok in zip(claimed, applied, strict=True) if ok)
+            return sum(applied)
 
-        return self.rate(claim, self.sample), won
+        return self.measure_rate(claim, self.sample), won
 
-    def results(self, claimed: Sequence[Task]) -> float:
+    def measure_results(self, claimed: Sequence[Task]) -> float:
         replica = ended()
         done = [
             msgspec.structs.replace(
@@ -113,97 +118,100 @@ class Bench:
             )
             for t in claimed
         ]
-        portions = self.portions(done)
+        chunks = self.split_into_chunks(done)
         lock = threading.Lock()
 
         def report() -> int:
             with lock:
-                portion = next(portions, None)
-            return sum(self.store.apply(portion)) if portion else 1
+                chunk = next(chunks, None)
+            return sum(self.store.apply(chunk)) if chunk else 1
 
-        return self.rate(report, len(done))
+        return self.measure_rate(report, len(done))
 
-    def adds(self) -> float:
-        portions = self.portions(self.new(self.sample))
+    def measure_inserts(self) -> float:
+        chunks = self.split_into_chunks(self.make_tasks(self.sample))
         lock = threading.Lock()
 
         def add() -> int:
             with lock:
-                portion = next(portions, None)
-            return len(self.store.add(portion)) if portion else 1
+                chunk = next(chunks, None)
+            return len(self.store.add(chunk)) if chunk else 1
 
-        return self.rate(add, self.sample)
+        return self.measure_rate(add, self.sample)
 
-    def portions(self, tasks: list[Task]) -> Iterator[list[Task]]:
-        return (tasks[at : at + self.batch] for at in range(0, len(tasks), self.batch))
+    def split_into_chunks(self, tasks: list[Task]) -> Iterator[list[Task]]:
+        return (tasks[offset : offset + self.batch] for offset in range(0, len(tasks), self.batch))
 
-    def queries(self) -> dict[str, float]:
-        """Milliseconds of one call, the median of some."""
+    def measure_queries(self) -> dict[str, float]:
+        """Return the median latency of each query, in milliseconds."""
         store, now = self.store, time.time()
-        classes = store.queues()
-        somewhere = store.search(Query(limit=1)).items[0].id
+        queues = store.queues()
+        task_id = store.search(TaskQuery(limit=1)).items[0].id
         calls: dict[str, Callable[[], object]] = {
             "queues": store.queues,
-            "claimable(1)": lambda: store.claimable(classes, 1),
-            "claimable(100)": lambda: store.claimable(classes, 100),
-            "due": lambda: store.due(now, 100),
-            "next_due": store.next_due,
-            "held_by": lambda: store.held_by(ExecutorName("e2")),
+            "claimable(1)": lambda: store.claimable_tasks(queues, 1),
+            "claimable(100)": lambda: store.claimable_tasks(queues, 100),
+            "due": lambda: store.due_tasks(now, 100),
+            "next_due": store.next_due_time,
+            "held_by": lambda: store.tasks_held_by(ExecutorName("e2")),
             "counts": store.counts,
-            "list, newest": lambda: store.search(Query()),
-            "list, by status": lambda: store.search(Query(status=(Status.PENDING,))),
-            "list, by name": lambda: store.search(Query(text="task 77")),
-            "list, by a name that is not": lambda: store.search(Query(text="nowhere")),
-            "get": lambda: store.get([somewhere]),
+            "list, newest": lambda: store.search(TaskQuery()),
+            "list, by status": lambda: store.search(TaskQuery(status=(Status.PENDING,))),
+            "list, by name": lambda: store.search(TaskQuery(text="task 77")),
+            "list, by an unknown name": lambda: store.search(TaskQuery(text="nowhere")),
+            "get": lambda: store.get([task_id]),
         }
-        return {name: self.milliseconds(call) for name, call in calls.items()}
+        return {name: self.median_call_ms(call) for name, call in calls.items()}
 
     @staticmethod
-    def milliseconds(call: Callable[[], object]) -> float:
+    def median_call_ms(call: Callable[[], object]) -> float:
         times = []
         for _ in range(5):
-            began = time.perf_counter()
+            start = time.perf_counter()
             call()
-            times.append(time.perf_counter() - began)
+            times.append(time.perf_counter() - start)
         return statistics.median(times) * 1000
 
 
-def syncs(folder: Path) -> float:
-    """How often a second 4 KiB are appended and synced."""
-    with (folder / "control").open("wb", buffering=0) as file:
-        began = time.perf_counter()
+def measure_sync_rate(directory: Path) -> float:
+    """Return synced 4 KiB appends per second."""
+    with (directory / "control").open("wb", buffering=0) as file:
+        start = time.perf_counter()
         for _ in range(200):
             file.write(b"x" * 4096)
             os.fdatasync(file.fileno())
-        return 200 / (time.perf_counter() - began)
+        return 200 / (time.perf_counter() - start)
 
 
 @contextmanager
-def opened(where: str | None, *, mongodb: bool) -> Iterator[tuple[Store, Path]]:
-    """A new store, and the directory that it is in."""
-    with tempfile.TemporaryDirectory(prefix="accord-bench-", dir=where) as name:
-        folder = Path(name)
+def open_store(parent_dir: str | None, *, mongodb: bool) -> Iterator[tuple[Store, Path]]:
+    """Yield a new store and its directory."""
+    with tempfile.TemporaryDirectory(prefix="accord-bench-", dir=parent_dir) as name:
+        directory = Path(name)
         if not mongodb:
-            store: Store = SqliteStore(folder / "accord.db", SystemClock())
-            yield store, folder
+            store: Store = SqliteStore(directory / "accord.db", SystemClock())
+            yield store, directory
             store.close()
             return
-        with servers.replica_set(folder) as replica_set:
+        with mongodb_server.replica_set(directory) as replica_set:
             store = MongoStore(replica_set.client, SystemClock())
-            yield store, folder
+            yield store, directory
             store.close()
 
 
-def measure(waiting: int, options: argparse.Namespace) -> dict[str, float]:
-    with opened(options.where, mongodb=options.mongodb) as (store, folder):
-        sample = min(SAMPLE, waiting // (ROUNDS + 1))
-        bench = Bench(store, options.threads, options.batch, sample)
-        figures = {"control, syncs/s": syncs(folder), "fill, tasks/s": bench.fill(waiting)}
-        rounds = [bench.claims() for _ in range(ROUNDS)]
+def measure(pending_count: int, options: argparse.Namespace) -> dict[str, float]:
+    with open_store(options.where, mongodb=options.mongodb) as (store, directory):
+        sample = min(MAX_SAMPLE_TASKS, pending_count // (ROUNDS + 1))
+        bench = StoreBenchmark(store, options.threads, options.batch, sample)
+        figures = {
+            "control, syncs/s": measure_sync_rate(directory),
+            "fill, tasks/s": bench.fill(pending_count),
+        }
+        rounds = [bench.measure_claims() for _ in range(ROUNDS)]
         figures["claims/s"] = statistics.median(rate for rate, _ in rounds)
-        figures["results/s"] = statistics.median(bench.results(won) for _, won in rounds)
-        figures["adds/s"] = bench.adds()
-        figures |= {f"{name}, ms": value for name, value in bench.queries().items()}
+        figures["results/s"] = statistics.median(bench.measure_results(won) for _, won in rounds)
+        figures["adds/s"] = bench.measure_inserts()
+        figures |= {f"{name}, ms": value for name, value in bench.measure_queries().items()}
         return figures
 
 
@@ -211,12 +219,12 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0] if __doc__ else "")
     parser.add_argument("waiting", nargs="*", type=int, default=[20_000, 100_000])
     parser.add_argument("--threads", type=int, default=4)
-    parser.add_argument("--batch", type=int, default=20, help="tasks of one call")
+    parser.add_argument("--batch", type=int, default=20, help="tasks per call")
     parser.add_argument("--where", help="a directory on the disk to measure")
     parser.add_argument("--mongodb", action="store_true", help="measure the store of a cluster")
     options = parser.parse_args()
     columns = [measure(n, options) for n in options.waiting]
-    table = Table("", *[f"{n:,} waiting" for n in options.waiting])
+    table = Table("", *[f"{n:,} pending" for n in options.waiting])
     for name in columns[0]:
         table.add_row(name, *[f"{column[name]:,.1f}" for column in columns])
     Console().print(table)

@@ -1,8 +1,8 @@
-"""Writes the tables of the reference that follow from the code, between their markers.
+"""Generates the reference tables from the code.
 
-``python docs/generate.py`` rewrites them; ``--check`` only says (exit code 1) which are out of date.
-A page holds ``<!-- table: NAME -->`` and ``<!-- end -->``; what lies between is ours. The sample of a
-configuration file is ours as a whole.
+``python docs/generate.py`` rewrites them; ``--check`` only lists outdated pages and exits with 1.
+Everything between ``<!-- markdown_table: NAME -->`` and ``<!-- end -->`` is generated, as is the whole sample
+configuration file.
 """
 
 from __future__ import annotations
@@ -21,21 +21,21 @@ from accord.cli import settings
 from accord.core.model import errors, failures, languages, limits
 from accord.entrypoints import gateway_apps
 from accord.entrypoints.cli import build_app
-from accord.gateway.api.intake.schemas import schemas
+from accord.gateway.api.intake.schemas import request_schemas
 from accord.metrics import catalog
 
-DOCS = Path(__file__).parent
-SAMPLE = DOCS / "reference" / "accord.toml"
+DOCS_DIR = Path(__file__).parent
+SAMPLE_CONFIG_PATH = DOCS_DIR / "reference" / "accord.toml"
 
 
-def table(head: list[str], rows: list[list[str]]) -> str:
+def markdown_table(header: list[str], rows: list[list[str]]) -> str:
     """A Markdown table."""
-    lines = ["| " + " | ".join(row) + " |" for row in [head, ["---"] * len(head), *rows]]
+    lines = ["| " + " | ".join(row) + " |" for row in [header, ["---"] * len(header), *rows]]
     return "\n".join(lines)
 
 
-def spelled(value: object) -> str:
-    """A default as TOML would have it."""
+def format_default(value: object) -> str:
+    """Format a default value as TOML in a Markdown code span."""
     if isinstance(value, bool):
         return f"`{str(value).lower()}`"
     if isinstance(value, tuple):
@@ -43,46 +43,51 @@ def spelled(value: object) -> str:
     return f'`"{value}"`' if isinstance(value, str) else f"`{value}`"
 
 
-def configuration() -> str:
+def render_settings() -> str:
     """Every setting with its default and meaning."""
     parts = []
-    for group, found in itertools.groupby(settings.settings(), lambda one: one.group):
-        rows = [[f"`{one.name}`", spelled(one.default), one.meaning] for one in found]
+    for group, group_settings in itertools.groupby(
+        settings.iter_settings(), lambda setting: setting.group
+    ):
+        rows = [
+            [f"`{setting.name}`", format_default(setting.default), setting.description]
+            for setting in group_settings
+        ]
         title = f"### `[{group}]`\n\n" if group else ""
-        parts.append(title + table(["setting", "default", "meaning"], rows))
+        parts.append(title + markdown_table(["setting", "default", "meaning"], rows))
     return "\n\n".join(parts)
 
 
-def error_codes() -> str:
+def render_error_codes() -> str:
     """Every error with what it means."""
     rows = [
         [f"`{code}`", "yes" if cls.retry else "no", " ".join((cls.__doc__ or "").split())]
-        for code, cls in sorted(errors.all_errors().items())
+        for code, cls in sorted(errors.errors_by_code().items())
     ]
-    return table(["code", "worth repeating unchanged", "meaning"], rows)
+    return markdown_table(["code", "retryable", "meaning"], rows)
 
 
-def failure_codes() -> str:
-    """What fails as what, and by which code."""
+def render_failure_codes() -> str:
+    """The class and code of each recognized failure."""
     rows = [
         [
-            str(known.by),
-            _shown(known),
-            f"`{known.fails_as}`",
-            f"`{known.code}`",
-            known.meaning,
+            str(kind.source),
+            _format_failure_trigger(kind),
+            f"`{kind.failure_class}`",
+            f"`{kind.code}`",
+            kind.description,
         ]
-        for known in (*failures.FAILURES, failures.NETWORK_OFF)
+        for kind in (*failures.FAILURE_KINDS, failures.NETWORK_OFF)
     ]
-    return table(["told by", "which", "class", "code", "meaning"], rows)
+    return markdown_table(["detected by", "which", "class", "code", "meaning"], rows)
 
 
-def _shown(known: failures.FailureKind) -> str:
-    says = f", saying “{known.says}”" if known.says else ""
-    return f"`{known.what}`{says}"
+def _format_failure_trigger(kind: failures.FailureKind) -> str:
+    says = f", saying “{kind.message_contains}”" if kind.message_contains else ""
+    return f"`{kind.key}`{says}"
 
 
-def limit_values() -> str:
+def render_limits() -> str:
     """Defaults, caps and floors."""
     docs = config.field_docs(limits.Limits)
     rows = [
@@ -91,20 +96,20 @@ def limit_values() -> str:
             *(
                 str(getattr(x, f))
                 for x in (
-                    limits.EXECUTE_DEFAULTS,
-                    limits.COMPILE_DEFAULTS,
-                    limits.CAPS,
-                    limits.FLOORS,
+                    limits.DEFAULT_EXECUTE_LIMITS,
+                    limits.DEFAULT_COMPILE_LIMITS,
+                    limits.DEFAULT_MAX_LIMITS,
+                    limits.MIN_LIMITS,
                 )
             ),
             docs[f],
         ]
         for f in limits.Limits.__struct_fields__
     ]
-    return table(["limit", "execute", "compile", "cap", "floor", "meaning"], rows)
+    return markdown_table(["limit", "execute", "compile", "cap", "floor", "meaning"], rows)
 
 
-def presets() -> str:
+def render_languages() -> str:
     """The languages."""
     rows = [
         [
@@ -116,38 +121,40 @@ def presets() -> str:
         ]
         for p in languages.PRESETS.values()
     ]
-    return table(["language", "", "file", "compile", "run"], rows)
+    return markdown_table(["language", "", "file", "compile", "run"], rows)
 
 
-def metric_names() -> str:
-    """Every metric, by who offers it."""
+def render_metrics() -> str:
+    """Every metric, grouped by the service that exports it."""
     parts = []
-    for source, found in itertools.groupby(catalog.METRICS, lambda one: one.source):
+    for source, metrics in itertools.groupby(catalog.METRICS, lambda metric: metric.source):
         rows = [
             [f"`{m.name}`", m.kind.value, " ".join(f"`{label}`" for label in m.labels), m.help]
-            for m in found
+            for m in metrics
         ]
-        head = ["metric", "type", "labels", "meaning"]
-        parts.append(f"## Of {'an' if source[0] == 'e' else 'a'} {source}\n\n{table(head, rows)}")
+        header = ["metric", "type", "labels", "meaning"]
+        parts.append(
+            f"## Of {'an' if source[0] == 'e' else 'a'} {source}\n\n{markdown_table(header, rows)}"
+        )
     return "\n\n".join(parts)
 
 
-def commands() -> str:
-    """The command line, as its own help has it."""
-    return "\n\n".join(_of_group(typer.main.get_command(build_app()), "accord"))
+def render_commands() -> str:
+    """The CLI reference, from its help texts."""
+    return "\n\n".join(_render_command_group(typer.main.get_command(build_app()), "accord"))
 
 
-def _of_group(group: Any, path: str) -> list[str]:
+def _render_command_group(group: Any, path: str) -> list[str]:
     parts = []
     for name, command in group.commands.items():
         if hasattr(command, "commands"):
-            parts += _of_group(command, f"{path} {name}")
+            parts += _render_command_group(command, f"{path} {name}")
         elif not command.hidden:
-            parts.append(_of_command(command, f"{path} {name}"))
+            parts.append(_render_command(command, f"{path} {name}"))
     return parts
 
 
-def _of_command(command: Any, path: str) -> str:
+def _render_command(command: Any, path: str) -> str:
     arguments = [p for p in command.params if p.param_type_name == "argument"]
     usage = " ".join(p.name.upper() + ("…" if p.nargs != 1 else "") for p in arguments)
     rows = [
@@ -155,87 +162,101 @@ def _of_command(command: Any, path: str) -> str:
         for p in command.params
         if p.param_type_name == "option" and not p.hidden
     ]
-    about, *examples = re.split(r"\n\s*Examples?:", command.help or "")
-    shown = "".join(f"\n\n```sh\n{_plain(e)}\n```" for e in examples)
-    options = "\n\n" + table(["option", "meaning"], rows) if rows else ""
-    return f"## `{f'{path} {usage}'.strip()}`\n\n{about.strip()}{shown}{options}"
+    description, *examples = re.split(r"\n\s*Examples?:", command.help or "")
+    example_blocks = "".join(f"\n\n```sh\n{_strip_lines(e)}\n```" for e in examples)
+    options = "\n\n" + markdown_table(["option", "meaning"], rows) if rows else ""
+    return f"## `{f'{path} {usage}'.strip()}`\n\n{description.strip()}{example_blocks}{options}"
 
 
-def _plain(text: str) -> str:
+def _strip_lines(text: str) -> str:
     return "\n".join(line.strip() for line in text.splitlines() if line.strip())
 
 
-_BY_WORDS = {"Content", "Secret", "Limits", "BatchIn", "AxisIn", "TasksIn", "Edit"}
-"""Schemas that are told by words, or on pages of their own."""
-_OF_PROBLEMS = ("Problem", "Group", "Audience", "ProblemSubmission")
+_SCHEMAS_DOCUMENTED_ELSEWHERE = {
+    "Content",
+    "Secret",
+    "Limits",
+    "BatchIn",
+    "AxisIn",
+    "TasksIn",
+    "Edit",
+}
+"""Schemas that are described in prose or on their own pages."""
+_PROBLEM_SCHEMAS = ("Problem", "Group", "Audience", "ProblemSubmission")
 
 
-def task_fields() -> str:
-    """Everything that the document of a task may have."""
-    return _fields_of(
-        name for name in schemas(gateway_apps.APPS) if name not in {*_BY_WORDS, *_OF_PROBLEMS}
+def render_task_fields() -> str:
+    """Every field of a task spec."""
+    return _render_schemas(
+        name
+        for name in request_schemas(gateway_apps.APPS)
+        if name not in {*_SCHEMAS_DOCUMENTED_ELSEWHERE, *_PROBLEM_SCHEMAS}
     )
 
 
-def problem_fields() -> str:
-    """Everything that the document of a problem, or of a submission to one, may have."""
-    own = "|".join(name.lower() for name in _OF_PROBLEMS)
-    return re.sub(rf"\(#(?!(?:{own})\))", "(tasks.md#", _fields_of(_OF_PROBLEMS))
+def render_problem_fields() -> str:
+    """Every field of a problem and of a submission."""
+    local_anchors = "|".join(name.lower() for name in _PROBLEM_SCHEMAS)
+    return re.sub(rf"\(#(?!(?:{local_anchors})\))", "(tasks.md#", _render_schemas(_PROBLEM_SCHEMAS))
 
 
-def _fields_of(names: Iterable[str]) -> str:
+def _render_schemas(names: Iterable[str]) -> str:
     """The fields of documents, from the schemas of the API."""
-    found, parts = schemas(gateway_apps.APPS), []
+    all_schemas, parts = request_schemas(gateway_apps.APPS), []
     for name in names:
-        schema = found[name]
-        about = " ".join(schema.get("description", "").split())
+        schema = all_schemas[name]
+        description = " ".join(schema.get("description", "").split())
         rows = [
-            [f"`{field}`", _value(value), value.get("description", "")]
+            [f"`{field}`", _describe_type(value), value.get("description", "")]
             for field, value in schema["properties"].items()
         ]
-        fields = f"\n\n{table(['field', 'value', 'meaning'], rows)}" if rows else ""
-        parts.append(f"## {name}\n\n{about}{fields}")
+        fields = f"\n\n{markdown_table(['field', 'value', 'meaning'], rows)}" if rows else ""
+        parts.append(f"## {name}\n\n{description}{fields}")
     return "\n\n".join(parts)
 
 
-_KINDS = {"string": "text", "integer": "whole number", "boolean": "true or false"}
+_JSON_TYPE_NAMES = {"string": "string", "integer": "integer", "boolean": "true or false"}
 
 
-def _value(schema: dict[str, Any]) -> str:
-    """What may stand in a field, in a few words."""
+def _describe_type(schema: dict[str, Any]) -> str:
+    """Describe a JSON schema's type in a few words."""
     if "$ref" in schema:
         name = schema["$ref"].rpartition("/")[2]
         page = {"Content": "#contents", "Limits": "limits.md", "Secret": "#secrets"}
         return f"[{name}]({page.get(name, f'#{name.lower()}')})"
-    if any_ := schema.get("anyOf"):
-        told = [_value(each) for each in any_ if each.get("type") != "null"]
-        return " or ".join(dict.fromkeys(told))
-    if known := schema.get("enum"):
-        return " or ".join(f"`{each}`" for each in known if each != "")
+    if any_of := schema.get("anyOf"):
+        alternatives = [_describe_type(option) for option in any_of if option.get("type") != "null"]
+        return " or ".join(dict.fromkeys(alternatives))
+    if enum_values := schema.get("enum"):
+        return " or ".join(f"`{option}`" for option in enum_values if option != "")
     kind = schema.get("type", "anything")
     if kind == "array":
-        return f"list of {_value(schema['items'])}" if schema.get("items") else "list"
+        return f"list of {_describe_type(schema['items'])}" if schema.get("items") else "list"
     if kind == "object":
-        inner = schema.get("additionalProperties")
-        return f"object of {_value(inner)}" if isinstance(inner, dict) else "object"
-    return _KINDS.get(kind, kind)
+        value_schema = schema.get("additionalProperties")
+        return (
+            f"object of {_describe_type(value_schema)}"
+            if isinstance(value_schema, dict)
+            else "object"
+        )
+    return _JSON_TYPE_NAMES.get(kind, kind)
 
 
 TABLES: dict[str, Callable[[], str]] = {
-    "task": task_fields,
-    "problem": problem_fields,
-    "commands": commands,
-    "configuration": configuration,
-    "errors": error_codes,
-    "failures": failure_codes,
-    "limits": limit_values,
-    "languages": presets,
-    "metrics": metric_names,
+    "task": render_task_fields,
+    "problem": render_problem_fields,
+    "commands": render_commands,
+    "configuration": render_settings,
+    "errors": render_error_codes,
+    "failures": render_failure_codes,
+    "limits": render_limits,
+    "languages": render_languages,
+    "metrics": render_metrics,
 }
 
 
 def regenerate(text: str) -> str:
-    """The page with its tables as the code has them."""
+    """Return the page with its generated tables updated."""
 
     def fill(match: re.Match[str]) -> str:
         return f"<!-- table: {match[1]} -->\n{TABLES[match[1]]()}\n<!-- end -->"
@@ -246,16 +267,16 @@ def regenerate(text: str) -> str:
 def main(arguments: list[str]) -> int:
     """Rewrite, or check."""
     stale = []
-    for page in [*sorted(DOCS.rglob("*.md")), SAMPLE]:
+    for page in [*sorted(DOCS_DIR.rglob("*.md")), SAMPLE_CONFIG_PATH]:
         text = page.read_text(encoding="utf-8") if page.exists() else ""
-        fresh = settings.sample() if page == SAMPLE else regenerate(text)
+        fresh = settings.sample_config() if page == SAMPLE_CONFIG_PATH else regenerate(text)
         if fresh != text:
             stale.append(page)
             if "--check" not in arguments:
                 page.write_text(fresh, encoding="utf-8")
     for page in stale:
         state = "out of date" if "--check" in arguments else "rewritten"
-        sys.stdout.write(f"{page.relative_to(DOCS)}: {state}\n")
+        sys.stdout.write(f"{page.relative_to(DOCS_DIR)}: {state}\n")
     return 1 if stale and "--check" in arguments else 0
 
 

@@ -1,6 +1,6 @@
-"""Takes the pictures of the website for README and docs: python docs/screenshots.py [FOLDER].
+"""Takes the screenshots for the README and the docs: python docs/screenshots.py [DIRECTORY].
 
-It starts a platform of its own, runs some programs, and needs Chromium (make deps-system).
+Starts a temporary server and runs some programs. Requires Chromium (make deps-system).
 """
 
 from __future__ import annotations
@@ -16,54 +16,59 @@ from playwright.sync_api import Browser, sync_playwright
 
 from accord.client import Client
 
-SIZE: Any = {"width": 1200, "height": 720}
-SQUARES = "for n in range(1, 9):\n    print(n, n * n if n != 6 else n * 7)\n"
-SIMULATION = """import random, sys, time
+VIEWPORT: Any = {"width": 1200, "height": 720}
+SQUARES_SOURCE = "for n in range(1, 9):\n    print(n, n * n if n != 6 else n * 7)\n"
+SIMULATION_SOURCE = """import random, sys, time
 time.sleep(random.expovariate(0.7))
 sys.exit(random.random() < 0.1)
 """
 
 
-def main(folder: Path) -> None:
-    """Write the pictures into the folder."""
+def main(directory: Path) -> None:
+    """Write the screenshots to ``directory``."""
     with tempfile.TemporaryDirectory() as data:
         argv = [sys.executable, "-m", "accord", "up", "--json", "--port", "0", "--data", data]
         with subprocess.Popen([*argv, "--slots", "8"], stdout=subprocess.PIPE, text=True) as accord:
             try:
                 url = json.loads(next(iter(accord.stdout or ())))["url"]
                 with sync_playwright() as playwright:
-                    take(
-                        playwright.chromium.launch(executable_path="/usr/bin/chromium"), url, folder
+                    take_screenshots(
+                        playwright.chromium.launch(executable_path="/usr/bin/chromium"),
+                        url,
+                        directory,
                     )
             finally:
                 accord.terminate()
 
 
-def take(browser: Browser, url: str, folder: Path) -> None:
-    """Run programs, and take a picture of each page that shows them best."""
-    page = browser.new_page(base_url=url, viewport=SIZE)
+def take_screenshots(browser: Browser, url: str, directory: Path) -> None:
+    """Run sample programs and capture the pages that show them."""
+    page = browser.new_page(base_url=url, viewport=VIEWPORT)
     page.set_default_timeout(120_000)
     page.goto("/submit")
     page.locator("form[data-ready]").wait_for()
     page.get_by_role("button", name="Run", exact=True).click()
     page.locator("#verdict").wait_for()
-    page.screenshot(path=folder / "run.png")
+    page.screenshot(path=directory / "run.png")
     with Client(url) as client:
-        answer = "".join(f"{n} {n * n}\n" for n in range(1, 9))
-        checked = {"type": "lines", "text": answer}
-        wrong = client.run(SQUARES, language="python", name="squares", expected=checked)
-        page.goto(f"/tasks/{wrong.id}")
-        page.screenshot(path=folder / "task.png")
+        expected_text = "".join(f"{n} {n * n}\n" for n in range(1, 9))
+        expected = {"type": "lines", "text": expected_text}
+        wrong_task = client.run(
+            SQUARES_SOURCE, language="python", name="squares", expected=expected
+        )
+        page.goto(f"/tasks/{wrong_task.id}")
+        page.screenshot(path=directory / "task.png")
         runs = [
-            client.submit(SIMULATION, language="python", name=f"simulation {n}") for n in range(360)
+            client.submit(SIMULATION_SOURCE, language="python", name=f"simulation {n}")
+            for n in range(360)
         ]
         client.wait(runs[310].id)
         page.goto("/")
-        page.screenshot(path=folder / "home.png")
+        page.screenshot(path=directory / "home.png")
         client.wait(runs[-1].id)
         page.emulate_media(color_scheme="dark")
         page.goto("/tasks")
-        page.screenshot(path=folder / "tasks.png")
+        page.screenshot(path=directory / "tasks.png")
 
 
 if __name__ == "__main__":

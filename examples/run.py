@@ -1,6 +1,6 @@
-"""Run the examples beside this file, and compare the end of each with its ``example.toml``.
+"""Runs the examples in this directory and compares each result with its ``example.toml``.
 
-This is ``make run``. It starts a platform, shows the results in a table, and on a terminal keeps serving.
+This is ``make run``. It starts a server, prints a table of results and, on a terminal, keeps serving.
 """
 
 from __future__ import annotations
@@ -21,45 +21,45 @@ from typing import Annotated, Any
 import msgspec
 from typer import Argument, Exit, Option, Typer
 
-from accord.apps.problems.push import pushed
-from accord.boot.signals import Signals
-from accord.boot.uwsgi import is_free
-from accord.cli.admin.launcher import Platform, free_ports, private_platform
-from accord.cli.connection import load_settings, tell
-from accord.cli.errors import CliError, guarded
+from accord.apps.problems.push import push_package
+from accord.boot.signals import ShutdownSignalHandler
+from accord.boot.uwsgi import is_port_free
+from accord.cli.admin.launcher import Launcher, find_free_ports, temporary_server
+from accord.cli.connection import load_settings, print_progress
+from accord.cli.errors import CliError, run_with_error_handling
 from accord.cli.options import Data
 from accord.cli.output import print_table
-from accord.cli.user.run import score
-from accord.cli.user.tasks import agreement
+from accord.cli.user.run import format_score
+from accord.cli.user.tasks import format_agreement
 from accord.client import Batch, Client, Task, read_package, spec
 from accord.clock import SystemClock
 from accord.core.model.units import format_seconds, format_size
 
 
-class Expect(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """The end that a program must have."""
+class ExpectedTask(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """The expected result of a task."""
 
     status: str
     verdict: str
     first_line: str | None = None
     agree: str | None = None
-    """The results that agree, as in ``2 of 2``."""
+    """The number of agreeing results, as in ``2 of 2``."""
     score: str | None = None
     """The points of its cases, as in ``7 of 10 points``."""
 
 
-class ExpectBatch(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """The end that a batch must have."""
+class ExpectedBatch(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """The expected result of a batch."""
 
     status: str
     counts: dict[str, int]
     """The numbers of its tasks, by status."""
     finish: str
-    """The status of its finishing task."""
+    """The status of its reduce task."""
     first_line: str | None = None
-    """The first line that the finishing task prints."""
+    """The first line that the reduce task prints."""
     kept: tuple[str, ...] = ()
-    """Files that the finishing task must keep."""
+    """The output files that the reduce task must produce."""
 
 
 class ExampleProgram(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -75,42 +75,42 @@ class ExampleProgram(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_f
     outputs: tuple[str, ...] = ()
     limits: dict[str, float | int] = {}
     redundancy: dict[str, Any] = {}
-    """The redundancy, in the words of the API."""
+    """As in the API."""
     check: dict[str, Any] = {}
     expected: dict[str, Any] = {}
     cases: tuple[dict[str, Any], ...] = ()
-    """The inputs and what it must print for them, in the words of the API."""
+    """Test cases, as in the API."""
 
-    def asked(self, folder: Path) -> dict[str, Any]:
-        """Return what a client submits for it. Its files lie in ``folder``."""
+    def submit_arguments(self, directory: Path) -> dict[str, Any]:
+        """Return the keyword arguments for ``Client.submit``, reading files from ``directory``."""
         fields = ExampleProgram.__struct_fields__
-        found = {name: value for name in fields if (value := getattr(self, name))}
+        arguments = {name: value for name in fields if (value := getattr(self, name))}
         if self.archive:
-            found["archive"] = zipped(folder, self.archive)
-        files = {name: found[name] for name in ("source", "stdin") if name in found}
-        return found | {name: (folder / file).read_bytes() for name, file in files.items()}
+            arguments["archive"] = zip_files(directory, self.archive)
+        files = {name: arguments[name] for name in ("source", "stdin") if name in arguments}
+        return arguments | {name: (directory / file).read_bytes() for name, file in files.items()}
 
 
-class Example(ExampleProgram, frozen=True, kw_only=True, forbid_unknown_fields=True):
+class TaskExample(ExampleProgram, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """An ``example.toml`` of one program; see the README beside the examples."""
 
     title: str
-    expect: Expect
+    expect: ExpectedTask
 
 
-class ExampleBatch(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """A batch: a template, its parameters, and the task that gets all results."""
+class BatchDefinition(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """A batch: a template, its parameters and a reduce task."""
 
     template: ExampleProgram
     parameters: dict[str, dict[str, list[float | int | str]]]
     finish: ExampleProgram
 
-    def asked(self, folder: Path) -> dict[str, Any]:
-        """Return what a client submits for it."""
+    def submit_arguments(self, directory: Path) -> dict[str, Any]:
+        """Return the keyword arguments for ``Client.create_batch``."""
         return {
-            "template": spec(**self.template.asked(folder)),
+            "template": spec(**self.template.submit_arguments(directory)),
             "parameters": self.parameters,
-            "finish": spec(**self.finish.asked(folder)),
+            "finish": spec(**self.finish.submit_arguments(directory)),
         }
 
 
@@ -118,55 +118,57 @@ class BatchExample(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
     """An ``example.toml`` of a batch."""
 
     title: str
-    batch: ExampleBatch
-    expect: ExpectBatch
+    batch: BatchDefinition
+    expect: ExpectedBatch
 
 
-class ExpectLines(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+class ExpectedLines(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """The lines that a client must print."""
 
     lines: tuple[str, ...]
 
 
 class ClientExample(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """An ``example.toml`` of a program that uses the API, and is run on this side of it."""
+    """An ``example.toml`` of a script that runs locally and calls the API."""
 
     title: str
     client: str
-    """The name of the program. It is in Python, and its argument is the address of a platform."""
+    """The file name of a Python script that takes the server's URL as its argument."""
     network: bool = False
     """True if its tasks use the network."""
-    expect: ExpectLines
+    expect: ExpectedLines
 
 
-class ExpectPrograms(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """The end of a problem package."""
+class ExpectedSubmissions(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """The expected result of a problem package."""
 
     programs: int
-    """The number of its programs, all of which must end as their folders say."""
+    """The number of example submissions. Each must get the verdict that its directory names."""
 
 
 class ProblemExample(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """An ``example.toml`` of a problem package: the folder in which it lies."""
+    """An ``example.toml`` in the directory of a problem package."""
 
     title: str
     problem: str
     """The name that the problem gets."""
-    expect: ExpectPrograms
+    expect: ExpectedSubmissions
 
 
-AnyExample = Example | BatchExample | ClientExample | ProblemExample
+AnyExample = TaskExample | BatchExample | ClientExample | ProblemExample
 
 
-def load_examples(folder: Path) -> dict[str, AnyExample]:
-    """Return the examples below ``folder``, by name. Raises CliError, naming the file to correct."""
-    found = {path.parent.name: _load(path) for path in sorted(folder.glob("*/example.toml"))}
-    if not found:
-        raise CliError(f"There are no examples in {folder}.")
-    return found
+def load_examples(directory: Path) -> dict[str, AnyExample]:
+    """Return the examples under ``directory``, by name. Raises CliError, naming the invalid file."""
+    loaded = {
+        path.parent.name: _load_example(path) for path in sorted(directory.glob("*/example.toml"))
+    }
+    if not loaded:
+        raise CliError(f"There are no examples in {directory}.")
+    return loaded
 
 
-def _load(path: Path) -> AnyExample:
+def _load_example(path: Path) -> AnyExample:
     try:
         document = tomllib.loads(path.read_text(encoding="utf-8"))
         kinds: dict[str, type[AnyExample]] = {
@@ -174,33 +176,32 @@ def _load(path: Path) -> AnyExample:
             "client": ClientExample,
             "problem": ProblemExample,
         }
-        kind = next((kinds[name] for name in kinds if name in document), Example)
+        kind = next((kinds[name] for name in kinds if name in document), TaskExample)
         return msgspec.convert(document, kind)
     except (tomllib.TOMLDecodeError, msgspec.ValidationError) as error:
         raise CliError(f"{path}: {error}") from error
 
 
-def zipped(folder: Path, names: Sequence[str]) -> bytes:
+def zip_files(directory: Path, names: Sequence[str]) -> bytes:
     """Return these files as a zip."""
-    packed = io.BytesIO()
-    with zipfile.ZipFile(packed, "w", zipfile.ZIP_DEFLATED) as archive:
+    buffer = io.BytesIO()
+    with zipfile.ZipFile(buffer, "w", zipfile.ZIP_DEFLATED) as archive:
         for name in names:
-            archive.write(folder / name, name)
-    return packed.getvalue()
+            archive.write(directory / name, name)
+    return buffer.getvalue()
 
 
-LONGEST = 120.0
-"""Seconds that an example may take, waiting included."""
-LONGEST_BATCH = 600.0
-"""The same, for a batch of many tasks."""
-SKIPPED = 77
-"""The exit code of a client that cannot do its work here, and says why."""
-_NETWORK: Mapping[str, Mapping[str, Any]] = {
+EXAMPLE_TIMEOUT_SECONDS = 120.0
+"""Includes the time in the queue."""
+BATCH_TIMEOUT_SECONDS = 600.0
+SKIP_EXIT_CODE = 77
+"""A client script exits with this code, after printing the reason, if it cannot run here."""
+_NETWORK_SETTINGS: Mapping[str, Mapping[str, Any]] = {
     "policy": {"network_allowed": True},
     "sandbox": {"network": True, "network_unguarded": True},
-    "executor": {"first_uid": 205_000},  # boxes of the other platform have the usual ones
+    "executor": {"first_uid": 205_000},  # the main server's sandboxes use the default UIDs
 }
-"""Settings of a platform whose tasks may use the network. It runs our own examples and nothing else."""
+"""Settings that give tasks network access, for a server that runs only these examples."""
 _COLUMNS = ("", "example", "status", "verdict", "time", "memory", "first line of output")
 
 
@@ -209,17 +210,17 @@ class ExampleResult(msgspec.Struct, frozen=True, kw_only=True):
 
     name: str
     as_expected: bool
-    wanted: str
-    """The end that it must have, in words."""
+    expectation: str
+    """A description of the expected result."""
     status: str
     verdict: str
     seconds: float | None
     memory: int | None = None
     first_line: str = ""
     page: str = ""
-    """The path on the site of a result that is worth a look."""
-    skipped: str = ""
-    """The reason why it could not run here; empty if it ran."""
+    """The URL path of a web page that shows the result, if any."""
+    skip_reason: str = ""
+    """Empty if the example ran."""
 
 
 def examples(
@@ -231,205 +232,236 @@ def examples(
         int, Option(help="The port of the website. If it is in use, a free one is taken.")
     ] = 7000,
 ) -> None:
-    """Start a platform, run the examples on it, and show their results."""
-    found = load_examples(folder)
-    platform = Platform(_settings(data or Path("data"), port), tell)
-    ended = threading.Event()
+    """Start a server, run the examples on it, and show their results."""
+    loaded = load_examples(folder)
+    server = Launcher(_server_settings(data or Path("data"), port), print_progress)
+    stop_requested = threading.Event()
 
-    def end() -> None:
-        ended.set()
-        platform.ask_stop()
+    def request_stop() -> None:
+        stop_requested.set()
+        server.request_stop()
 
-    with platform.logging(), Signals(first=end, again=platform.hurry):
+    with (
+        server.log_to_data_dir(),
+        ShutdownSignalHandler(on_first=request_stop, on_repeat=server.force_stop),
+    ):
         try:
-            tell(f"Starting Accord in {platform.layout.data}")
-            platform.start()
-            code = 1 if ended.is_set() else _run(platform.url, folder, found, ended)
-            if not ended.is_set():
-                print(f"\nThe website is at {platform.url}", flush=True)
-                _keep_serving(ended)
+            print_progress(f"Starting Accord in {server.layout.data}")
+            server.start()
+            exit_code = (
+                1
+                if stop_requested.is_set()
+                else _run_all(server.url, folder, loaded, stop_requested)
+            )
+            if not stop_requested.is_set():
+                print(f"\nThe website is at {server.url}", flush=True)
+                _keep_serving(stop_requested)
         finally:
-            platform.stop()
-    raise Exit(code)
+            server.stop()
+    raise Exit(exit_code)
 
 
-def _settings(data: Path, port: int) -> Any:
-    if not is_free("127.0.0.1", port):
-        taken, port = port, free_ports(3)[0]  # the debug service takes the last
-        tell(f"Port {taken} is in use, so the port is {port}")
+def _server_settings(data: Path, port: int) -> Any:
+    if not is_port_free("127.0.0.1", port):
+        taken, port = port, find_free_ports(3)[0]  # the debug service takes the last
+        print_progress(f"Port {taken} is in use, so the port is {port}")
     return load_settings(None, data, {"gateway": {"port": port}})
 
 
-def _run(url: str, folder: Path, found: Mapping[str, AnyExample], ended: threading.Event) -> int:
-    """Run them all and print the table; the exit code."""
+def _run_all(
+    url: str, directory: Path, loaded: Mapping[str, AnyExample], stop_requested: threading.Event
+) -> int:
+    """Run all examples, print the table and return the exit code."""
     with Client(url) as client:
-        waiting = [begin(client, folder / name, name, found[name]) for name in _order(found)]
+        waiters = [
+            start_example(client, directory / name, name, loaded[name])
+            for name in _submission_order(loaded)
+        ]
         outcomes: list[ExampleResult] = []
-        for wait in waiting:
-            if ended.is_set():
+        for wait in waiters:
+            if stop_requested.is_set():
                 return 1
             outcomes.append(wait())
-            tell(f"{len(outcomes)}/{len(found)} {outcomes[-1].name}: {outcomes[-1].status}")
-    _print(url, outcomes)
-    wrong = [outcome for outcome in outcomes if not outcome.as_expected]
-    for outcome in wrong:
-        tell(f"{outcome.name} should have ended as {outcome.wanted}")
-    return 1 if wrong else 0
+            print_progress(
+                f"{len(outcomes)}/{len(loaded)} {outcomes[-1].name}: {outcomes[-1].status}"
+            )
+    _print_results(url, outcomes)
+    unexpected = [outcome for outcome in outcomes if not outcome.as_expected]
+    for outcome in unexpected:
+        print_progress(f"{outcome.name} should have ended as {outcome.expectation}")
+    return 1 if unexpected else 0
 
 
-def _order(found: Mapping[str, AnyExample]) -> list[str]:
-    """Batches behind tasks, which would wait for all of theirs; clients last, by themselves."""
-    kinds = (Example, ProblemExample, BatchExample, ClientExample)
-    return sorted(found, key=lambda name: (kinds.index(type(found[name])), name))
+def _submission_order(loaded: Mapping[str, AnyExample]) -> list[str]:
+    """Order single tasks before batches, which would delay them. Client scripts run last, alone."""
+    kinds = (TaskExample, ProblemExample, BatchExample, ClientExample)
+    return sorted(loaded, key=lambda name: (kinds.index(type(loaded[name])), name))
 
 
-def begin(
-    client: Client, folder: Path, name: str, example: AnyExample
+def start_example(
+    client: Client, directory: Path, name: str, example: AnyExample
 ) -> Callable[[], ExampleResult]:
-    """Submit an example, and return a function that waits for its end."""
+    """Submit an example, and return a function that waits for its result."""
     if isinstance(example, BatchExample):
-        batch = client.create_batch(name=name, **example.batch.asked(folder))
-        return lambda: of_batch(client, example, client.wait_batch(batch.id, LONGEST_BATCH))
+        batch = client.create_batch(name=name, **example.batch.submit_arguments(directory))
+        return lambda: evaluate_batch(
+            client, example, client.wait_batch(batch.id, BATCH_TIMEOUT_SECONDS)
+        )
     if isinstance(example, ClientExample):
-        return lambda: of_client(client.url, example, folder)
+        return lambda: run_client_example(client.url, example, directory)
     if isinstance(example, ProblemExample):
-        return lambda: of_problem(client, example, folder)
-    task = client.submit(name=name, **example.asked(folder))
-    return lambda: of_task(example, client.wait(task.id, LONGEST))
+        return lambda: run_problem_example(client, example, directory)
+    task = client.submit(name=name, **example.submit_arguments(directory))
+    return lambda: evaluate_task(example, client.wait(task.id, EXAMPLE_TIMEOUT_SECONDS))
 
 
-def of_task(example: Example, task: Task) -> ExampleResult:
-    """Return the result of an example from its done task."""
-    wanted, line = example.expect, _first_line(task)
-    agreed = agreement(task)
-    ended = (task.status, task.verdict) == (wanted.status, wanted.verdict)
-    agree = wanted.agree is None or agreed == f"{wanted.agree} agree"
-    made = score(task)
+def evaluate_task(example: TaskExample, task: Task) -> ExampleResult:
+    """Compare a finished task with the example's expectation."""
+    expected, line = example.expect, _first_line(task)
+    agreement_text = format_agreement(task)
+    status_matches = (task.status, task.verdict) == (expected.status, expected.verdict)
+    agreement_matches = expected.agree is None or agreement_text == f"{expected.agree} agree"
+    score_text = format_score(task)
     return ExampleResult(
         name=task.name,
-        as_expected=ended
-        and agree
-        and wanted.first_line in (None, line)
-        and wanted.score in (None, made),
-        wanted=f"{wanted.status}, {wanted.verdict}{_with_agreement(wanted.agree)}"
-        f"{f', {wanted.score}' if wanted.score else ''}"
-        f"{_with_line(wanted.first_line)}",
+        as_expected=status_matches
+        and agreement_matches
+        and expected.first_line in (None, line)
+        and expected.score in (None, score_text),
+        expectation=f"{expected.status}, {expected.verdict}{_agreement_suffix(expected.agree)}"
+        f"{f', {expected.score}' if expected.score else ''}"
+        f"{_first_line_suffix(expected.first_line)}",
         status=task.status,
-        verdict=", ".join(word for word in (task.verdict or task.reason, agreed, made) if word),
+        verdict=", ".join(
+            word for word in (task.verdict or task.reason, agreement_text, score_text) if word
+        ),
         seconds=task.wall_time,
         memory=task.peak_memory,
         first_line=line,
     )
 
 
-def of_batch(client: Client, example: BatchExample, batch: Batch) -> ExampleResult:
-    """Return the result of an example from its done batch. Its finishing task counts as well."""
-    wanted, finish = example.expect, client.get(batch.finish_task) if batch.finish_task else None
-    line = _first_line(finish) if finish else ""
-    kept = {str(file["name"]) for file in finish.outputs} if finish else set()
-    ended = (batch.status, batch.counts, batch.finish_status) == (
-        wanted.status,
-        wanted.counts,
-        wanted.finish,
+def evaluate_batch(client: Client, example: BatchExample, batch: Batch) -> ExampleResult:
+    """Compare a finished batch and its reduce task with the example's expectation."""
+    expected, reduce_task = (
+        example.expect,
+        client.get(batch.finish_task) if batch.finish_task else None,
     )
-    whole = kept >= {f"outputs/{name}" for name in wanted.kept}
+    line = _first_line(reduce_task) if reduce_task else ""
+    output_files = {str(file["name"]) for file in reduce_task.outputs} if reduce_task else set()
+    status_matches = (batch.status, batch.counts, batch.finish_status) == (
+        expected.status,
+        expected.counts,
+        expected.finish,
+    )
+    has_all_files = output_files >= {f"outputs/{name}" for name in expected.kept}
     return ExampleResult(
         name=batch.name,
-        as_expected=ended and whole and wanted.first_line in (None, line),
-        wanted=f"{wanted.status}, {_counted(wanted.counts)}, its finishing task as {wanted.finish} "
-        f"with {', '.join(wanted.kept)}{_with_line(wanted.first_line)}",
+        as_expected=status_matches and has_all_files and expected.first_line in (None, line),
+        expectation=f"{expected.status}, {_format_counts(expected.counts)}, "
+        f"its reduce task as {expected.finish} "
+        f"with {', '.join(expected.kept)}{_first_line_suffix(expected.first_line)}",
         status=batch.status,
-        verdict=_counted(batch.counts),
-        seconds=_between(batch.created, batch.done_time),
+        verdict=_format_counts(batch.counts),
+        seconds=_seconds_between(batch.created, batch.done_time),
         first_line=line,
         page=f"/batches/{batch.id}",
     )
 
 
-def of_problem(client: Client, example: ProblemExample, folder: Path) -> ExampleResult:
-    """Store a problem package, and return how its own programs were judged."""
+def run_problem_example(client: Client, example: ProblemExample, directory: Path) -> ExampleResult:
+    """Upload a problem package and check the verdicts of its example submissions."""
     clock = SystemClock()
-    began = clock.monotonic()
-    _, trials = pushed(
-        client, example.problem, read_package(folder), {"everybody": True}, anyway=True
+    start = clock.monotonic()
+    _, trials = push_package(
+        client, example.problem, read_package(directory), {"everybody": True}, force=True
     )
-    wrong = [f"{one.name} is: {one.found}" for one in trials if not one.passed]
-    number = example.expect.programs
+    mismatches = [f"{trial.name} is: {trial.actual}" for trial in trials if not trial.passed]
+    expected_count = example.expect.programs
     return ExampleResult(
-        name=folder.name,
-        as_expected=not wrong and len(trials) == number,
-        wanted=f"a problem whose {number} programs are judged as their folders say. {'; '.join(wrong)}",
-        status="failed" if wrong else "success",
-        verdict=f"{len(trials) - len(wrong)} of {number} programs judged right",
-        seconds=clock.monotonic() - began,
+        name=directory.name,
+        as_expected=not mismatches and len(trials) == expected_count,
+        expectation=(
+            f"a problem whose {expected_count} programs are judged as their folders say. "
+            f"{'; '.join(mismatches)}"
+        ),
+        status="failed" if mismatches else "success",
+        verdict=f"{len(trials) - len(mismatches)} of {expected_count} programs judged right",
+        seconds=clock.monotonic() - start,
         page=f"/problems/{example.problem}",
     )
 
 
-def of_client(url: str, example: ClientExample, folder: Path) -> ExampleResult:
-    """Run a client, and return the result of its example."""
+def run_client_example(url: str, example: ClientExample, directory: Path) -> ExampleResult:
+    """Run a client script and compare its output with the example's expectation."""
     clock = SystemClock()
-    with _platform_for(url, example) as (address, token):
-        began = clock.monotonic()
-        argv = [sys.executable, str(folder / example.client), address]
+    with _server_for(url, example) as (server_url, token):
+        start = clock.monotonic()
+        argv = [sys.executable, str(directory / example.client), server_url]
         env = {**os.environ, "ACCORD_TOKEN": token}
-        done = subprocess.run(
-            argv, capture_output=True, text=True, check=False, timeout=LONGEST, env=env
+        process = subprocess.run(
+            argv,
+            capture_output=True,
+            text=True,
+            check=False,
+            timeout=EXAMPLE_TIMEOUT_SECONDS,
+            env=env,
         )
-    lines = (done.stdout or done.stderr).splitlines()
-    skipped = done.returncode == SKIPPED
+    lines = (process.stdout or process.stderr).splitlines()
+    skipped = process.returncode == SKIP_EXIT_CODE
     return ExampleResult(
-        name=folder.name,
-        as_expected=skipped or (done.returncode == 0 and tuple(lines) == example.expect.lines),
-        wanted=f"a client that prints {list(example.expect.lines)}, not {lines}",
-        status="skipped" if skipped else "failed" if done.returncode else "success",
+        name=directory.name,
+        as_expected=skipped or (process.returncode == 0 and tuple(lines) == example.expect.lines),
+        expectation=f"a client that prints {list(example.expect.lines)}, not {lines}",
+        status="skipped" if skipped else "failed" if process.returncode else "success",
         verdict="",
-        seconds=clock.monotonic() - began,
+        seconds=clock.monotonic() - start,
         first_line=lines[0] if lines else "",
-        skipped=" ".join(lines) if skipped else "",
+        skip_reason=" ".join(lines) if skipped else "",
     )
 
 
-def _platform_for(url: str, example: ClientExample) -> AbstractContextManager[tuple[str, str]]:
-    """Return the address and the token of the platform that a client uses. That at ``url`` gives no network
-    to tasks, so another one is started for a client that needs it, unless the administrator has settings
-    for the network.
+def _server_for(url: str, example: ClientExample) -> AbstractContextManager[tuple[str, str]]:
+    """Return a context manager for the URL and token that a client script should use.
+
+    The server at ``url`` denies network access, so a script that needs it gets a temporary server. Network
+    settings in the environment take precedence over ours.
     """
     if not example.network:
         return nullcontext((url, os.environ.get("ACCORD_TOKEN", "")))
-    said = any(
+    has_network_settings = any(
         name.startswith(("ACCORD_POLICY_NETWORK", "ACCORD_SANDBOX_NETWORK")) for name in os.environ
     )
-    return private_platform({} if said else _NETWORK)
+    return temporary_server({} if has_network_settings else _NETWORK_SETTINGS)
 
 
 def _first_line(task: Task) -> str:
-    """Of its output, or of the compiler's where there is none."""
-    shown = task.stdout or task.compile_stderr or task.stderr
-    return shown.splitlines()[0] if shown else ""
+    """Return the first line of stdout, falling back to the compiler's stderr and then to stderr."""
+    output = task.stdout or task.compile_stderr or task.stderr
+    return output.splitlines()[0] if output else ""
 
 
-def _with_agreement(agree: str | None) -> str:
+def _agreement_suffix(agree: str | None) -> str:
     return f", {agree} agree" if agree is not None else ""
 
 
-def _with_line(line: str | None) -> str:
+def _first_line_suffix(line: str | None) -> str:
     return f", first line {line!r}" if line is not None else ""
 
 
-def _counted(counts: Mapping[str, int]) -> str:
-    """Statuses with their numbers, for people.
+def _format_counts(counts: Mapping[str, int]) -> str:
+    """Format task counts by status.
 
-    >>> _counted({"success": 63, "failed": 1})
+    >>> _format_counts({"success": 63, "failed": 1})
     '63 success, 1 failed'
     """
     return ", ".join(f"{number} {status}" for status, number in counts.items())
 
 
-def _between(begin: str, end: str) -> float | None:
-    """Seconds from one ISO time to another; None where the other has not come.
+def _seconds_between(begin: str, end: str) -> float | None:
+    """Return the seconds between two ISO 8601 times, or None if ``end`` is empty.
 
-    >>> _between("2026-01-31T12:00:00.500000Z", "2026-01-31T12:00:03.000000Z")
+    >>> _seconds_between("2026-01-31T12:00:00.500000Z", "2026-01-31T12:00:03.000000Z")
     2.5
     """
     if not end:
@@ -438,10 +470,10 @@ def _between(begin: str, end: str) -> float | None:
     return (last - first).total_seconds()
 
 
-def _print(url: str, outcomes: Sequence[ExampleResult]) -> None:
+def _print_results(url: str, outcomes: Sequence[ExampleResult]) -> None:
     rows = [
         (
-            "-" if outcome.skipped else "✓" if outcome.as_expected else "✗",
+            "-" if outcome.skip_reason else "✓" if outcome.as_expected else "✗",
             outcome.name,
             outcome.status,
             outcome.verdict,
@@ -454,8 +486,8 @@ def _print(url: str, outcomes: Sequence[ExampleResult]) -> None:
     print()
     print_table(_COLUMNS, rows)
     for outcome in outcomes:
-        if outcome.skipped:
-            print(f"\n{outcome.name} was skipped. {outcome.skipped}")
+        if outcome.skip_reason:
+            print(f"\n{outcome.name} was skipped. {outcome.skip_reason}")
     pages = [outcome for outcome in outcomes if outcome.page]
     if pages:
         print()
@@ -463,13 +495,13 @@ def _print(url: str, outcomes: Sequence[ExampleResult]) -> None:
         print(f"The result of {outcome.name} is at {url}{outcome.page}")
 
 
-def _keep_serving(ended: threading.Event) -> None:
+def _keep_serving(stop_requested: threading.Event) -> None:
     if sys.stdout.isatty() and sys.stdin.isatty():
         print("Press Ctrl-C to stop it.", flush=True)
-        ended.wait()
+        stop_requested.wait()
 
 
 if __name__ == "__main__":
     app = Typer(add_completion=False, pretty_exceptions_enable=False)
     app.command()(examples)
-    sys.exit(guarded(app))
+    sys.exit(run_with_error_handling(app))

@@ -1,4 +1,4 @@
-"""What all tiers share: options, and how tests are spread over workers. Fixtures are in the tiers."""
+"""Options and xdist scheduling for all test tiers. Fixtures live in each tier's conftest."""
 
 from __future__ import annotations
 
@@ -23,14 +23,14 @@ if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    """``--update`` lets the stories say what the cluster says now."""
+    """Add ``--update``, which rewrites the story files with the current behavior."""
     parser.addoption(
         "--update", action="store_true", help="rewrite tests/unit/judicator/stories/*.txt"
     )
 
 
 def pytest_pycollect_makeitem(obj: object) -> list[pytest.Item] | None:
-    """Accord has classes such as ``Tests``. They are not tests of ours."""
+    """Do not collect Accord's own structs whose names start with ``Test``."""
     is_struct = isinstance(obj, type) and issubclass(obj, msgspec.Struct)
     return [] if is_struct else None
 
@@ -55,7 +55,7 @@ def _rank_tier(item: pytest.Item) -> int:
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_makereport() -> Generator[None, pytest.TestReport, pytest.TestReport]:
-    """What a test printed may hold names that are no text; such a report would not reach us."""
+    """Escape surrogates in captured output (from non-UTF-8 names), which xdist cannot transmit."""
     report = yield
     report.sections = [
         (name, text.encode("utf-8", "backslashreplace").decode()) for name, text in report.sections

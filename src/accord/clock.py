@@ -1,4 +1,7 @@
-"""Time and chance of this machine, which nothing else reads, and threads that repeat a step."""
+"""The system clock and random IDs, plus helpers for polling and background loops.
+
+No other module reads the machine's time or randomness directly.
+"""
 
 from __future__ import annotations
 
@@ -11,20 +14,20 @@ from datetime import UTC, datetime
 from typing import TypeVar
 
 from accord import logs
-from accord.core.model.failures import doubled
-from accord.core.model.ids import BatchId, TaskId, TokenId, ulid
+from accord.core.model.failures import exponential_delay
+from accord.core.model.ids import BatchId, TaskId, TokenId, encode_ulid
 from accord.ports.clock import Clock
 
-_Asked = TypeVar("_Asked")
-_Answer = TypeVar("_Answer")
+_Item = TypeVar("_Item")
+_Result = TypeVar("_Result")
 _MIN_POLL_SECONDS, _MAX_POLL_SECONDS = 0.02, 0.2
-"""Bounds of the pause in ``until``. It grows with the time waited, since some polls are expensive."""
-_OF_MEMBERS = 35
-"""Bits of an id in which the tasks of a batch differ (``core.model.ids.member``)."""
+"""The polling interval grows with the time waited, since some polls are expensive."""
+_BATCH_MEMBER_BITS = 35
+"""The low bits of an ID, which distinguish the tasks of a batch."""
 
 
 class SystemClock:
-    """The clock of this machine (port ``Clock``)."""
+    """The ``Clock`` implementation that uses real time."""
 
     def now(self) -> float:
         """Return seconds since the epoch; may jump when the machine's clock is set."""
@@ -34,76 +37,79 @@ class SystemClock:
         return time.monotonic()
 
     def wait(self, condition: threading.Condition, timeout: float | None) -> bool:
-        """Wait on a held condition. False where time ran out."""
+        """Wait on a condition whose lock is held. Return False on timeout."""
         return condition.wait(timeout)
 
     def wait_event(self, event: threading.Event, timeout: float | None) -> bool:
-        """Wait for an event. Whether it is set."""
+        """Wait for an event, and return whether it is set."""
         return event.wait(timeout)
 
 
 class SystemIds:
-    """Names made of time and the kernel's randomness (port ``Ids``)."""
+    """Generates IDs from the time and the kernel's randomness. Thread-safe."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._last = 0
+        self._last_task = 0
         self._last_batch = 0
 
-    def task(self, now: float) -> TaskId:
-        """Return a new ULID, greater than all before it of this process."""
-        fresh = (int(now * 1000) << 80) | secrets.randbits(80)
+    def new_task_id(self, now: float) -> TaskId:
+        """Return a new ULID, greater than all earlier task IDs from this process."""
+        candidate = (int(now * 1000) << 80) | secrets.randbits(80)
         with self._lock:
-            self._last = max(fresh, self._last + 1)
-            value = self._last
-        return TaskId(ulid(value))
+            self._last_task = max(candidate, self._last_task + 1)
+            value = self._last_task
+        return TaskId(encode_ulid(value))
 
-    def batch(self, now: float) -> BatchId:
-        """Return a new ULID that begins otherwise than those of all other batches."""
-        fresh = (int(now * 1000) << 80) | secrets.randbits(80)
+    def new_batch_id(self, now: float) -> BatchId:
+        """Return a new ULID whose prefix differs from that of every other batch."""
+        candidate = (int(now * 1000) << 80) | secrets.randbits(80)
         with self._lock:
-            self._last_batch = max(fresh, self._last_batch + (1 << _OF_MEMBERS))
+            self._last_batch = max(candidate, self._last_batch + (1 << _BATCH_MEMBER_BITS))
             value = self._last_batch
-        return BatchId(ulid(value))
+        return BatchId(encode_ulid(value))
 
-    def random(self) -> str:
-        """Return 128 random bits, as text."""
+    def random_string(self) -> str:
+        """Return 128 random bits in hex."""
         return secrets.token_hex(16)
 
-    def token(self) -> tuple[TokenId, str]:
+    def new_token(self) -> tuple[TokenId, str]:
         """Return a token's id (64 random bits) and its secret (256 random bits, safe in a URL)."""
         return TokenId(secrets.token_hex(8)), secrets.token_urlsafe(32)
 
     def jitter(self) -> float:
-        """Return a random number from 0 up to 1, 53 bits of it."""
+        """Return a random number in [0, 1) with 53 bits of precision."""
         return secrets.randbits(53) / (1 << 53)
 
 
-def ask_all(
-    ask: Callable[[_Asked], _Answer], those: Sequence[_Asked], patience: float
-) -> list[_Answer | None]:
-    """Ask all at once, and return their answers; None for each that takes longer than ``patience`` seconds.
+def map_with_timeout(
+    function: Callable[[_Item], _Result], items: Sequence[_Item], timeout: float
+) -> list[_Result | None]:
+    """Call ``function`` on all items concurrently. A call that exceeds ``timeout`` seconds yields None.
 
-    Looking up the name of a machine that is gone has no time limit of its own, and cannot be stopped.
+    Such calls are abandoned, not stopped: a DNS lookup for a vanished host has no timeout and cannot be
+    interrupted.
     """
-    threads = ThreadPoolExecutor(max_workers=max(1, len(those)), thread_name_prefix="ask")
+    pool = ThreadPoolExecutor(max_workers=max(1, len(items)), thread_name_prefix="ask")
     try:
-        asked = [threads.submit(ask, one) for one in those]
-        wait(asked, patience)
-        return [one.result() if one.done() else None for one in asked]
+        futures = [pool.submit(function, item) for item in items]
+        wait(futures, timeout)
+        return [future.result() if future.done() else None for future in futures]
     finally:
-        threads.shutdown(wait=False)
+        pool.shutdown(wait=False)
 
 
-FIRST_PAUSE = 0.1
-LONGEST_PAUSE = 5.0
-"""Seconds between two attempts of a step that fails: the first pause, doubled up to the longest."""
+INITIAL_BACKOFF_SECONDS = 0.1
+MAX_LOOP_BACKOFF_SECONDS = 5.0
 
-_log = logs.get("loop")
+_log = logs.get_logger("loop")
 
 
-class Loop:
-    """A thread that repeats a step, which returns the seconds until the next one. Errors are logged."""
+class BackgroundLoop:
+    """A thread that repeatedly calls ``step``, which returns the seconds until the next call.
+
+    Exceptions are logged, and the step is retried with exponential backoff.
+    """
 
     def __init__(self, name: str, step: Callable[[], float], clock: Clock) -> None:
         self.name = name
@@ -111,54 +117,56 @@ class Loop:
         self.failures = 0
         self._step = step
         self._clock = clock
-        self._changed = threading.Condition()
+        self._condition = threading.Condition()
         self._thread: threading.Thread | None = None
         self._stopped = False
-        self._kicked = False
+        self._wake_requested = False
 
     def start(self) -> None:
-        with self._changed:
+        with self._condition:
             if self._thread is None and not self._stopped:
                 self._thread = threading.Thread(target=self._run, name=self.name, daemon=True)
                 self._thread.start()
 
     def stop(self) -> None:
-        with self._changed:
+        with self._condition:
             self._stopped = True
-            self._changed.notify_all()
+            self._condition.notify_all()
             thread = self._thread
         if thread is not None and thread is not threading.current_thread():
             thread.join()
 
-    def kick(self) -> None:
-        """Let the next step begin at once."""
-        with self._changed:
-            self._kicked = True
-            self._changed.notify_all()
+    def wake(self) -> None:
+        """Run the next step immediately."""
+        with self._condition:
+            self._wake_requested = True
+            self._condition.notify_all()
 
     def _run(self) -> None:
-        failed = 0
+        consecutive_failures = 0
         while not self._stopped:
             try:
                 pause = self._step()
                 self.passes += 1
-                failed = 0
-            except Exception as error:  # noqa: BLE001  # the one supervised place: see the module
+                consecutive_failures = 0
+            except Exception as error:  # noqa: BLE001  # the loop must survive any failed step
                 self.failures += 1
-                failed += 1
-                pause = doubled(failed, FIRST_PAUSE, LONGEST_PAUSE)
-                self._complain(error, pause)
-            self._pause(pause)
+                consecutive_failures += 1
+                pause = exponential_delay(
+                    consecutive_failures, INITIAL_BACKOFF_SECONDS, MAX_LOOP_BACKOFF_SECONDS
+                )
+                self._log_failure(error, pause)
+            self._sleep(pause)
 
-    def _complain(self, error: Exception, pause: float) -> None:
+    def _log_failure(self, error: Exception, pause: float) -> None:
         extra = {"action": "step_failed", "loop": self.name, "pause": pause}
         _log.warning("A step failed and will be repeated", extra=extra, exc_info=error)
 
-    def _pause(self, seconds: float) -> None:
-        with self._changed:
-            if seconds > 0 and not self._kicked and not self._stopped:
-                self._clock.wait(self._changed, seconds)
-            self._kicked = False
+    def _sleep(self, seconds: float) -> None:
+        with self._condition:
+            if seconds > 0 and not self._wake_requested and not self._stopped:
+                self._clock.wait(self._condition, seconds)
+            self._wake_requested = False
 
 
 def format_timestamp(seconds: float) -> str:
@@ -170,20 +178,23 @@ def format_timestamp(seconds: float) -> str:
     return datetime.fromtimestamp(seconds, UTC).isoformat(timespec="seconds")
 
 
-def until(
-    question: Callable[[], _Answer | None],
+def poll_until(
+    probe: Callable[[], _Result | None],
     seconds: float = 20.0,
-    what: str = "",
+    description: str = "",
     clock: Clock = SystemClock(),
-) -> _Answer:
-    """Return the first true answer. Raises TimeoutError where none came in time; ``what`` was waited for."""
-    began = clock.monotonic()
+) -> _Result:
+    """Call ``probe`` until it returns a truthy value, and return that.
+
+    Raises TimeoutError, mentioning ``description``, after ``seconds``.
+    """
+    started = clock.monotonic()
     while True:
-        answer = question()
-        if answer:
-            return answer
-        waited = clock.monotonic() - began
+        result = probe()
+        if result:
+            return result
+        waited = clock.monotonic() - started
         if waited >= seconds:
-            raise TimeoutError(f"not within {seconds:g} s: {what or question}")
+            raise TimeoutError(f"not within {seconds:g} s: {description or probe}")
         pause = min(max(_MIN_POLL_SECONDS, waited / 20), _MAX_POLL_SECONDS)
         clock.wait_event(threading.Event(), pause)

@@ -1,7 +1,7 @@
-"""Settings: one group per concern, each field with its unit, default and reason.
+"""Settings, grouped by component.
 
-A file (TOML), the environment (``ACCORD_GROUP_FIELD``) and the command line (``--group-field``) say
-the same things; the later wins. ``load`` merges them and checks the whole once.
+A TOML file, the environment (``ACCORD_GROUP_FIELD``) and the command line (``--group-field``) can all set
+the same values, in increasing order of precedence. ``load`` merges and validates them.
 """
 
 from __future__ import annotations
@@ -22,32 +22,32 @@ import msgspec
 
 from accord.core.model.errors import Invalid
 from accord.core.model.languages import PRESETS
-from accord.core.model.limits import CAPS, Limits
+from accord.core.model.limits import DEFAULT_MAX_LIMITS, Limits
 from accord.core.model.policy import Policy
 from accord.core.model.spec import ISOLATION_LEVELS
-from accord.core.scheduling.executor import FASTEST, base_of
-from accord.core.scheduling.reputation import MOST_ASKED, AuditPolicy, TrustPolicy
+from accord.core.scheduling.executor import MAX_BENCHMARK, toolchain_language
+from accord.core.scheduling.reputation import MAX_AUDIT_SAMPLE, AuditPolicy, TrustPolicy
 from accord.ports.sandbox import Mount
 
-_ADDRESS = re.compile(r"(\[[0-9a-fA-F:.]+\]|[^\s:/=,\[\]]+):[0-9]{1,5}")
-_MEMBER = re.compile(r"[^\s=,]+=" + _ADDRESS.pattern)
-_ORIGIN = re.compile(r"https?://[^/\s]+")
-_POOL = re.compile(r"[a-z]([a-z0-9-]{0,38}[a-z0-9])?")
-_TARGET = re.compile(r"([a-z0-9-]+/)?[A-Za-z0-9][A-Za-z0-9._-]*")
-_TOOLCHAIN = re.compile(r"[a-z]+@[A-Za-z0-9][A-Za-z0-9._-]{0,31}")
+_ADDRESS_PATTERN = re.compile(r"(\[[0-9a-fA-F:.]+\]|[^\s:/=,\[\]]+):[0-9]{1,5}")
+_ETCD_MEMBER_PATTERN = re.compile(r"[^\s=,]+=" + _ADDRESS_PATTERN.pattern)
+_ORIGIN_PATTERN = re.compile(r"https?://[^/\s]+")
+_POOL_NAME_PATTERN = re.compile(r"[a-z]([a-z0-9-]{0,38}[a-z0-9])?")
+_SCALER_TARGET_PATTERN = re.compile(r"([a-z0-9-]+/)?[A-Za-z0-9][A-Za-z0-9._-]*")
+_TOOLCHAIN_NAME_PATTERN = re.compile(r"[a-z]+@[A-Za-z0-9][A-Za-z0-9._-]{0,31}")
 
 
-def misconfigured(message: str) -> Invalid:
-    """Return the error for settings with which Accord cannot work."""
+def config_error(message: str) -> Invalid:
+    """Return the error to raise for invalid settings."""
     return Invalid(message, field="configuration")
 
 
-POLICY = Policy(retry_jitter=0.2)
-"""The default of ``policy``. The core itself adds no random pauses, so that its tests are exact."""
+DEFAULT_POLICY = Policy(retry_jitter=0.2)
+"""``Policy`` itself defaults to no jitter, so that tests of the core are deterministic."""
 
 
 class JudicatorSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """The judicator's process."""
+    """Settings of the judicator (the scheduler)."""
 
     name: str = "judicator"
     """The name of the judicator in the cluster."""
@@ -61,30 +61,33 @@ class JudicatorSettings(msgspec.Struct, frozen=True, kw_only=True):
     join: bool = False
     """Let other machines join ``accord up`` and run its tasks. ``accord up --join`` sets it."""
     lease: float = 15.0
-    """An executor is lost after so many seconds without a report."""
+    """Seconds without a report after which an executor is considered lost."""
     reconnect: float = 3.0
-    """An executor is lost after so many seconds without a connection."""
+    """Seconds without a connection after which an executor is considered lost."""
     term: float = 10.0
-    """Seconds after which a leader that does not answer is replaced."""
+    """Seconds after which an unresponsive leader is replaced."""
     sweep: float = 1.0
-    """The longest pause between two runs of a background job of the leader, in seconds."""
+    """The maximum interval between runs of the leader's periodic jobs, in seconds."""
     finish_bytes: int = 256 << 20
-    """The highest number of bytes of results that a finishing task gets."""
+    """The maximum size of the results passed to a reduce task, in bytes."""
     blob_grace: float = 86400.0
     """Seconds after which an uploaded blob is deleted if no task uses it."""
     upload_space: int = 16 << 30
-    """Bytes on disk for uploads that are not finished. One user can use half of them, so this also limits
-    the size of an upload. Executors have as many again for results."""
+    """Disk space for unfinished uploads, in bytes. One user can use half of it, which also limits the size
+    of an upload. Executors get the same amount again for results.
+    """
     user_storage: int = 0
-    """Bytes that one user can store: tasks, results and files together. 0: a quarter of the disk."""
+    """The storage quota per user for tasks, results and files, in bytes. 0: a quarter of the disk."""
     disk_reserve: int = 0
-    """Bytes on disk that are kept for results, logs and deleting. New tasks are refused if less is free. 0: a
-    twentieth of the disk, at most 1 GiB."""
+    """Disk space reserved for results, logs and deletions, in bytes. New tasks are rejected if less is
+    free. 0: 5% of the disk, at most 1 GiB.
+    """
     webhooks: tuple[str, ...] = ()
-    """Addresses that webhooks of tasks and batches can call, with all below them, such as
-    ``https://example.org/hooks/``. Empty: none."""
+    """The URL prefixes that webhooks of tasks and batches may call, such as
+    ``https://example.org/hooks/``. Empty: none.
+    """
     weakest_isolation: str = "bwrap+poll"
-    """The weakest isolation that is allowed for tasks that do not ask for one."""
+    """The minimum isolation level for tasks that do not specify one."""
     metrics_port: int = 0
     """The port for the metrics of this process. 0: no metrics."""
     metrics_host: str = "127.0.0.1"
@@ -92,21 +95,22 @@ class JudicatorSettings(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class LanguageSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """One more version of a language."""
+    """An additional toolchain for a language."""
 
     name: str
     """The name of the language, ``@``, and the version: ``python@3.12``."""
     mounts: tuple[str, ...] = ()
-    """Directories of the host that its tasks can read. Programs in them, or in their ``bin``, come first
-    on PATH. ``~`` is the home directory of the executor."""
+    """Host directories that its tasks can read. They and their ``bin`` subdirectories come first on PATH.
+    ``~`` is the executor's home directory.
+    """
     env: Mapping[str, str] = {}
-    """More environment variables."""
+    """Additional environment variables."""
     probe: tuple[str, ...] = ()
-    """The command that prints the version in its first line. Empty: the usual command of the language."""
+    """The command that prints the version on its first line. Empty: the language's default."""
 
 
 class ExecutorSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """The executor's process."""
+    """Settings of the executor (the worker)."""
 
     name: str = ""
     """The name of the executor. It must be unique in the cluster. Empty: the name of the host."""
@@ -117,21 +121,21 @@ class ExecutorSettings(msgspec.Struct, frozen=True, kw_only=True):
     tags: tuple[str, ...] = ()
     """Tags, such as ``gpu``. Tasks can ask for them."""
     poll: float = 5.0
-    """How long a request for tasks waits if there are none, in seconds."""
+    """How long a poll waits when no tasks are pending, in seconds."""
     drain: float = 30.0
     """Seconds that running tasks get to finish after SIGTERM. Other executors then run the rest."""
     first_uid: int = 200_000
-    """If the executor runs as root, slot n uses this user id plus n. Judges use the same plus 1,000."""
+    """If the executor runs as root, slot n runs under this UID plus n. Checkers add another 1,000."""
     lease: float = 15.0
-    """Must be the same as the lease of the judicator, in seconds."""
+    """Must match the judicator's lease, in seconds."""
     cache_bytes: int = 1 << 30
     """Bytes on disk for the cache of inputs and compiled programs. 0: no cache."""
     environment_bytes: int = 4 << 30
-    """Bytes on disk for the environments of tasks. What was used longest ago makes room."""
+    """Disk space for task environments, in bytes. The least recently used are evicted first."""
     languages: tuple[LanguageSettings, ...] = ()
-    """More versions of languages; see docs/howto/toolchains.md."""
+    """Additional toolchains; see docs/howto/toolchains.md."""
     benchmark: float = 0.0
-    """The speed of one core, for credit. A typical core has 1. 0: the executor measures it at its start."""
+    """The relative speed of one core, used for credit. A typical core is 1. 0: measure it at startup."""
     metrics_port: int = 0
     """The port for the metrics of this process. 0: no metrics."""
     metrics_host: str = "127.0.0.1"
@@ -139,45 +143,49 @@ class ExecutorSettings(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class SandboxSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """The box."""
+    """Settings of the sandbox."""
 
     kind: str = "auto"
-    """The kind of box: ``bwrap``, ``bwrap-root`` or ``landlock``. ``auto`` takes the first of these that
-    works here. ``unsafe-none`` runs programs without a box: they can do everything that their user
-    can do."""
+    """The sandbox backend: ``bwrap``, ``bwrap-root`` or ``landlock``. ``auto`` picks the first that works
+    on this machine. ``unsafe-none`` runs programs without a sandbox, with all the privileges of their
+    user.
+    """
     bwrap: str = ""
-    """The path of bubblewrap. Empty: search PATH, then use the one that came with the package."""
+    """The path of bubblewrap. Empty: search PATH, then use the bundled copy."""
     scratch: str = ""
-    """The directory for boxes of the kinds ``landlock`` and ``unsafe-none``. Every user must be able to
-    create folders there. Empty: the directory for temporary files."""
+    """The directory for ``landlock`` and ``unsafe-none`` sandboxes. It must be writable by all users.
+    Empty: the system's temporary directory.
+    """
     mounts: tuple[Mount, ...] = ()
-    """More directories of the host that all boxes can see, such as toolchains or data."""
+    """Additional host directories that are visible in every sandbox, such as toolchains or data."""
     network: bool = False
-    """Allow the network for tasks that ask for it (``policy.network_allowed`` must be on too). The
-    executor starts only if a firewall protects the platform from such tasks."""
+    """Give network access to tasks that request it (``policy.network_allowed`` must be on too). The
+    executor starts only if a firewall protects the cluster from such tasks.
+    """
     network_unguarded: bool = False
-    """Start without this protection. A program with network can then take over the platform."""
+    """Start without that firewall. A program with network access can then take over the cluster."""
     cgroup: str = "auto"
     """How memory and CPU time are measured: ``auto``, ``v2``, ``v1`` or ``poll``."""
     warm: bool = True
-    """Start Python programs as forks of a Python that has started in their box. This takes a third of the
-    time."""
+    """Start Python programs by forking an interpreter that is already running in their sandbox. This takes
+    a third of the time.
+    """
     archive_bytes: int = 512 << 20
-    """The highest number of bytes of an unpacked zip file."""
+    """The maximum unpacked size of a zip file, in bytes."""
     archive_entries: int = 20_000
-    """The highest number of files and folders in a zip file."""
+    """The maximum number of files and directories in a zip file."""
     kept_files: int = 1_000
-    """The highest number of files that one replica can keep."""
+    """The maximum number of output files per replica."""
     kept_bytes: int = 256 << 20
-    """The highest number of bytes of all kept files of one replica."""
+    """The maximum total size of a replica's output files, in bytes."""
 
 
-_HELD = 1024
-DOORS = ("sandboxfusion", "piston", "judge0", "mcp")
+_MAX_HELD_REQUESTS_PER_PROCESS = 1024
+COMPAT_APIS = ("sandboxfusion", "piston", "judge0", "mcp")
 
 
 class GatewaySettings(msgspec.Struct, frozen=True, kw_only=True):
-    """The gateway's process."""
+    """Settings of the gateway (the HTTP server)."""
 
     host: str = "127.0.0.1"
     """The address to listen on for the website and the API. Other machines need a token."""
@@ -186,59 +194,65 @@ class GatewaySettings(msgspec.Struct, frozen=True, kw_only=True):
     processes: int = 1
     """The number of worker processes."""
     concurrency: int = 500
-    """How many requests one process handles at the same time. With tokens, one user can use a fifth of
-    them. If there are more connections, whoever has the most loses the oldest ones."""
+    """The maximum number of concurrent requests per process. With tokens, one user can use a fifth of
+    them. Beyond the limit, the client with the most connections loses its oldest ones.
+    """
     tokens: bool = False
-    """Users need a token. This is always on if other machines can reach the gateway."""
+    """Require an API token. Always on if other machines can reach the gateway."""
     tls: bool = False
-    """Use HTTPS with a certificate that Accord makes for itself. Browsers warn about it once."""
+    """Serve HTTPS with a self-signed certificate. Browsers warn about it once."""
     certificate: str = ""
-    """The file with the certificate for HTTPS, as PEM. If it is replaced, the new one is used within a
-    minute."""
+    """The PEM file with the HTTPS certificate. A replaced file is picked up within a minute."""
     key: str = ""
     """The file with the private key of the certificate. Empty: it is in the same file."""
     largest_body: int = 64 << 20
-    """The largest request in bytes. Larger ones get the status 413. A JSON document has at most 4 MiB."""
+    """The maximum request body size, in bytes. Larger requests get status 413. JSON bodies are limited to
+    4 MiB.
+    """
     doors: tuple[str, ...] = ()
-    """APIs of other services that run code, for programs that use these: ``sandboxfusion``, ``piston``,
-    ``judge0`` and ``mcp``."""
+    """The compatible APIs to serve, for clients of other code execution services: ``sandboxfusion``,
+    ``piston``, ``judge0`` and ``mcp``.
+    """
     origins: tuple[str, ...] = ()
-    """Other websites whose pages can use the API with a token, such as ``https://editor.example.org``."""
+    """The origins whose pages may call the API with a token (CORS), such as
+    ``https://editor.example.org``.
+    """
     debug: bool = True
-    """Start the debug service: the same API for administrators, with more details in its answers."""
+    """Start the debug service: the same API for administrators, with more detail in its responses."""
     debug_host: str = "127.0.0.1"
     """The address to listen on for the debug service. Other machines need a token."""
     debug_port: int = 0
     """The port of the debug service. 0: the port of the website plus two."""
 
     @property
-    def secure(self) -> bool:
-        """True if browsers reach the website by HTTPS."""
+    def uses_https(self) -> bool:
+        """True if the website is served over HTTPS."""
         return self.tls or bool(self.certificate)
 
     @property
-    def fronted(self) -> bool:
-        """True if another process takes the connections (``gateway.proxy``)."""
-        return self.secure or bool(self.doors)
+    def uses_proxy(self) -> bool:
+        """True if a proxy process accepts the connections (``gateway.proxy``)."""
+        return self.uses_https or bool(self.doors)
 
     @property
-    def held(self) -> int:
-        """How many requests of doors may wait at the same time, in addition to ``concurrency``."""
-        return _HELD * self.processes if "sandboxfusion" in self.doors else 0
+    def max_held_requests(self) -> int:
+        """How many requests to compatible APIs may wait at the same time, in addition to ``concurrency``."""
+        return (
+            _MAX_HELD_REQUESTS_PER_PROCESS * self.processes if "sandboxfusion" in self.doors else 0
+        )
 
 
 class NodeSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """A node of a cluster: which machine it is to the others."""
+    """A node's identity and membership in a cluster."""
 
     role: str = ""
-    """``judicator``, ``executor`` or ``gateway``. ``accord node`` sets it. Empty: the whole platform on
-    this machine."""
+    """``judicator``, ``executor`` or ``gateway``. ``accord node`` sets it. Empty: a single-machine server."""
     name: str = ""
     """The name of the node. It must be unique in the cluster. Empty: the name of the host."""
     host: str = ""
     """The name or address at which other nodes reach this one. Empty: the name of the host."""
     leave_on_stop: bool = False
-    """Leave the cluster forever when the node is stopped."""
+    """Leave the cluster permanently when the node is stopped."""
     join: str = ""
     """The join token for the first start, or the path of a file that has it. ``accord token create --node
     ROLE`` creates one."""
@@ -246,31 +260,34 @@ class NodeSettings(msgspec.Struct, frozen=True, kw_only=True):
     """Addresses of judicators as ``host:port``. Empty: those in the join token, and later those that the
     node knows."""
     authority: str = ""
-    """The folder with the certificate authority of ``accord cluster init``, for judicators that start at
-    the same time. Empty: it is in the data directory."""
+    """The directory with the certificate authority from ``accord cluster init``, for judicators that start
+    at the same time. Empty: it is in the data directory.
+    """
     certificate_days: float = 90.0
     """How long certificates of nodes are valid, in days. Nodes renew them after two thirds of this time."""
     tls: bool = True
-    """Use TLS between nodes. Without TLS, a cluster works only on one machine, and every user of this machine
-    can do everything in it."""
+    """Use TLS between nodes. Without it, a cluster is limited to one machine, and every local user has
+    full access.
+    """
 
 
 class EtcdSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """The node's etcd: a member on judicators, a gateway to the members elsewhere. A judicator that is told
-    of no other begins a cluster of its own.
+    """The node's etcd: a member on judicators, and a gateway to the members elsewhere. A judicator with no
+    configured peers starts a new cluster.
     """
 
     program: str = ""
     """The path of etcd. Empty: search PATH, then use the extra ``cluster-test``."""
     client_port: int = 2379
-    """The port for clients. On gateways, only their own machine can use it."""
+    """The client port. On gateways, it accepts local connections only."""
     peer_port: int = 2380
     """The port for other members of etcd."""
     members: tuple[str, ...] = ()
-    """All first judicators as ``name=host:peer_port``. The list must be the same on each of them."""
+    """The initial judicators, as ``name=host:peer_port``. The list must be the same on each of them."""
     join: tuple[str, ...] = ()
-    """Addresses of judicators as ``host:client_port``. One that answers is enough. With this setting, the
-    node never starts a new cluster."""
+    """Addresses of judicators as ``host:client_port``. One reachable address is enough. With this setting,
+    the node never starts a new cluster.
+    """
     discover: str = ""
     """A DNS name with the addresses of all judicators. They must use the same ports."""
     initial_size: int = 0
@@ -279,7 +296,7 @@ class EtcdSettings(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class MongodbSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """The mongod of a judicator's node."""
+    """Settings of the mongod on a judicator node."""
 
     program: str = ""
     """The path of mongod. Empty: search PATH, then use the extra ``cluster-test``."""
@@ -290,50 +307,53 @@ class MongodbSettings(msgspec.Struct, frozen=True, kw_only=True):
     key: str = ""
     """A file with the key that all members share. Empty: the first member creates a key."""
     patience: float = 20.0
-    """How long the first members wait for the other ones at the start, in seconds. Later members join the
-    running cluster."""
+    """How long the initial members wait for each other at startup, in seconds. Later members join the
+    running cluster.
+    """
     replace_after: float = 60.0
-    """A new member can replace a member that has not answered for so many seconds."""
+    """Seconds after which a new member may replace an unresponsive one."""
     hung: float = 30.0
-    """MongoDB is restarted if it has not answered for so many seconds."""
+    """Seconds after which an unresponsive MongoDB is restarted."""
 
 
-class Pool(msgspec.Struct, frozen=True, kw_only=True):
-    """The settings of a pool."""
+class PoolSettings(msgspec.Struct, frozen=True, kw_only=True):
+    """Settings of an autoscaled pool of executors."""
 
     name: str
     """The unique name of the pool. The names of its executors begin with it."""
     scaler: str = "local"
-    """``local`` starts processes on this machine. ``kubernetes`` and ``swarm`` use a cluster. With ``none``,
-    another program such as KEDA reads the wanted number, and starts and stops the executors."""
+    """``local`` starts processes on this machine. ``kubernetes`` and ``swarm`` use a cluster. With
+    ``none``, an external autoscaler such as KEDA reads the desired size, and starts and stops the
+    executors.
+    """
     target: str = ""
     """The Deployment of ``kubernetes`` as ``NAMESPACE/NAME``, or the service that ``swarm`` copies. Empty:
     the name of the pool, in the namespace of the judicator."""
     slots: int = 0
     """Slots of each ``local`` executor. 0: like ``executor.slots``."""
     minimum: int = 0
-    """The number of executors that stay if there are no tasks."""
+    """The number of executors to keep when there are no tasks."""
     maximum: int = 1
-    """The highest number of executors, including drained ones."""
+    """The maximum number of executors, including drained ones."""
     cooldown: float = 60.0
     """Seconds to wait before executors are stopped."""
     patience: float = 300.0
     """Seconds to wait for a new or lost executor before another one is started."""
     tasks_per_slot: int = 1
-    """Start a new slot for so many waiting tasks. Use a higher number for short tasks."""
+    """The number of pending tasks for which one slot is added. Use a higher number for short tasks."""
     dry_run: bool = False
     """Only show the decisions, and do not start or stop executors."""
 
 
 class ScalingSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """Executors that come and go with the work."""
+    """Settings for autoscaling executors."""
 
-    pools: tuple[Pool, ...] = ()
+    pools: tuple[PoolSettings, ...] = ()
     """The pools of executors that Accord starts and stops; see docs/howto/scale.md."""
 
 
 class Settings(msgspec.Struct, frozen=True, kw_only=True):
-    """All of them."""
+    """All settings."""
 
     data: str = ""
     """The data directory. Empty: ``$XDG_DATA_HOME/accord``."""
@@ -346,48 +366,48 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     executor: ExecutorSettings = ExecutorSettings()
     sandbox: SandboxSettings = SandboxSettings()
     gateway: GatewaySettings = GatewaySettings()
-    caps: Limits = CAPS
-    """The highest limits that tasks can ask for."""
-    policy: Policy = POLICY
+    caps: Limits = DEFAULT_MAX_LIMITS
+    """The maximum limits that tasks can request."""
+    policy: Policy = DEFAULT_POLICY
     trust: TrustPolicy = TrustPolicy()
-    """Rules for the trust in executors."""
+    """Executor reputation: quotas, quarantine and spot checks."""
     audits: AuditPolicy = AuditPolicy()
-    """Rules for audits of executors that gave wrong results."""
+    """Audits of executors that returned wrong results."""
     scaling: ScalingSettings = ScalingSettings()
 
 
 def load(path: Path | None, env: Mapping[str, str], overrides: Mapping[str, Any]) -> Settings:
-    """Merge file, environment and overrides, and check the whole. Raises Invalid, naming the setting."""
+    """Merge and validate the file, the environment and the overrides. Raises Invalid, naming the setting."""
     layers = [("the environment", _from_env(env)), ("the command line", overrides)]
     if path is not None:
-        layers.insert(0, (str(path), _read(path)))
+        layers.insert(0, (str(path), _read_file(path)))
     values: dict[str, Any] = {}
     for source, layer in layers:
-        _check(source, layer)
+        _check_layer(source, layer)
         _merge(values, layer)
-    if "caps" in values:  # a cap that is set leaves the others, which are not Limits' own defaults
-        values["caps"] = msgspec.structs.asdict(CAPS) | values["caps"]
+    if "caps" in values:  # unset caps must default to CAPS, not to the defaults of Limits
+        values["caps"] = msgspec.structs.asdict(DEFAULT_MAX_LIMITS) | values["caps"]
     if "policy" in values:  # likewise
-        values["policy"] = {"retry_jitter": POLICY.retry_jitter} | values["policy"]
+        values["policy"] = {"retry_jitter": DEFAULT_POLICY.retry_jitter} | values["policy"]
     settings = msgspec.convert(values, Settings, strict=False)
     if settings.judicator.weakest_isolation not in ISOLATION_LEVELS:
-        known = ", ".join(ISOLATION_LEVELS)
-        raise misconfigured(f"judicator.weakest_isolation must be one of {known}.")
+        choices = ", ".join(ISOLATION_LEVELS)
+        raise config_error(f"judicator.weakest_isolation must be one of {choices}.")
     if settings.executor.lease > settings.judicator.lease:
-        raise misconfigured(
+        raise config_error(
             f"executor.lease ({settings.executor.lease:g}) must not be more than judicator.lease "
-            f"({settings.judicator.lease:g}), else executors are lost between two signs of life."
+            f"({settings.judicator.lease:g}), or executors would be lost between two reports."
         )
     if settings.judicator.socket and not settings.judicator.socket.startswith("/"):
-        raise misconfigured("judicator.socket must be a path that begins with /.")
+        raise config_error("judicator.socket must be a path that begins with /.")
     if settings.gateway.debug_port == settings.gateway.port:
-        raise misconfigured("gateway.debug_port must be another than gateway.port.")
-    if unknown := set(settings.gateway.doors) - set(DOORS):
-        known = ", ".join(DOORS)
-        raise misconfigured(f"gateway.doors: {min(unknown)!r} must be one of {known}.")
+        raise config_error("gateway.debug_port must differ from gateway.port.")
+    if unknown := set(settings.gateway.doors) - set(COMPAT_APIS):
+        choices = ", ".join(COMPAT_APIS)
+        raise config_error(f"gateway.doors: {min(unknown)!r} must be one of {choices}.")
     for origin in settings.gateway.origins:
-        if not _ORIGIN.fullmatch(origin):
-            raise misconfigured(
+        if not _ORIGIN_PATTERN.fullmatch(origin):
+            raise config_error(
                 f"gateway.origins: {origin!r} must look like https://editor.example.org."
             )
     _check_trust(settings)
@@ -398,113 +418,123 @@ def load(path: Path | None, env: Mapping[str, str], overrides: Mapping[str, Any]
     return settings
 
 
-SCALERS = {"local": "", "kubernetes": "kubernetes", "swarm": "docker", "none": ""}
-"""The scalers that may start a pool's executors, each with the module that it needs."""
+SCALER_MODULES = {"local": "", "kubernetes": "kubernetes", "swarm": "docker", "none": ""}
+"""Maps each scaler to the Python module that it requires, if any."""
 
 
 def _check_pools(settings: Settings) -> None:
     names = [pool.name for pool in settings.scaling.pools]
     for pool in settings.scaling.pools:
-        wrong = _wrong_of_pool(pool, in_cluster=bool(settings.node.role))
+        problem = _pool_problem(pool, in_cluster=bool(settings.node.role))
         if names.count(pool.name) > 1:
-            wrong = "there are two of that name"
-        if wrong:
-            raise misconfigured(f"scaling.pools, {pool.name!r}: {wrong}.")
+            problem = "there are two of that name"
+        if problem:
+            raise config_error(f"scaling.pools, {pool.name!r}: {problem}.")
 
 
-def _wrong_of_pool(pool: Pool, *, in_cluster: bool) -> str:
-    """Return what is wrong with a pool, for a person; empty if nothing is."""
-    if not _POOL.fullmatch(pool.name):
-        return "name must be at most 40 small letters, digits and -, and begin with a letter"
-    if pool.scaler not in SCALERS:
-        return f"scaler must be one of {', '.join(SCALERS)}"
+def _pool_problem(pool: PoolSettings, *, in_cluster: bool) -> str:
+    """Describe what is wrong with a pool's settings, or return an empty string."""
+    if not _POOL_NAME_PATTERN.fullmatch(pool.name):
+        return "name must be at most 40 lowercase letters, digits and -, and begin with a letter"
+    if pool.scaler not in SCALER_MODULES:
+        return f"scaler must be one of {', '.join(SCALER_MODULES)}"
     if not 0 <= pool.minimum <= pool.maximum:
         return "minimum must lie between 0 and maximum"
     if pool.cooldown < 0 or pool.patience <= 0 or pool.slots < 0:
         return "cooldown and slots must not be negative, and patience must be more than 0"
     if pool.tasks_per_slot < 1:
         return "tasks_per_slot must be at least 1"
-    if pool.target and not (pool.scaler in _TARGETS and _TARGET.fullmatch(pool.target)):
+    if pool.target and not (
+        pool.scaler in _ORCHESTRATOR_SCALERS and _SCALER_TARGET_PATTERN.fullmatch(pool.target)
+    ):
         return (
-            "target is a Deployment or service, as NAME or NAMESPACE/NAME, for those scalers alone"
+            "target is a Deployment or service, as NAME or NAMESPACE/NAME, for kubernetes or swarm"
         )
     if in_cluster and pool.scaler == "local":
         return (
-            "the scaler local is for a platform of one machine (accord up). In a cluster start more "
-            "nodes, or choose another scaler"
+            "the scaler local is for a single-machine server (accord up). In a cluster, start more "
+            "nodes or choose another scaler"
         )
-    if SCALERS[pool.scaler] and importlib.util.find_spec(SCALERS[pool.scaler]) is None:
+    if (
+        SCALER_MODULES[pool.scaler]
+        and importlib.util.find_spec(SCALER_MODULES[pool.scaler]) is None
+    ):
         return f"its scaler needs a client. Install it: pip install 'accord[{pool.scaler}]'"
     return ""
 
 
-def check_alone(settings: Settings) -> None:
-    """Raise Invalid where a platform of one machine has pools that only a cluster can have."""
+def check_single_machine(settings: Settings) -> None:
+    """Raise Invalid if a single-machine server has a pool whose scaler requires a cluster."""
     for pool in settings.scaling.pools:
-        if pool.scaler in _TARGETS:
-            raise misconfigured(
+        if pool.scaler in _ORCHESTRATOR_SCALERS:
+            raise config_error(
                 f"scaling.pools, {pool.name!r}: the scaler {pool.scaler} is for a cluster: no other machine "
                 "reaches the judicator of accord up. Start judicators with accord node, or choose the scaler "
                 "local."
             )
 
 
-_TARGETS = ("kubernetes", "swarm")
-"""Scalers that are told what to scale."""
+_ORCHESTRATOR_SCALERS = ("kubernetes", "swarm")
+"""The scalers that take a ``target``."""
 
 
-def _check_languages(given: Sequence[LanguageSettings]) -> None:
-    names = [one.name for one in given]
+def _check_languages(languages: Sequence[LanguageSettings]) -> None:
+    names = [language.name for language in languages]
     for name in names:
-        if not _TOOLCHAIN.fullmatch(name) or base_of(name) not in PRESETS:
-            raise misconfigured(
+        if not _TOOLCHAIN_NAME_PATTERN.fullmatch(name) or toolchain_language(name) not in PRESETS:
+            raise config_error(
                 f"executor.languages: {name!r} must be a language, @, and letters, digits or dots, "
                 "such as python@3.12."
             )
         if names.count(name) > 1:
-            raise misconfigured(f"executor.languages has {name} twice.")
+            raise config_error(f"executor.languages has {name} twice.")
 
 
 def _check_node(node: NodeSettings) -> None:
-    for given in node.judicators:
-        if not _ADDRESS.fullmatch(given):
-            raise misconfigured(f"node.judicators: {given!r} must look like 10.0.0.1:7001.")
+    for judicator_address in node.judicators:
+        if not _ADDRESS_PATTERN.fullmatch(judicator_address):
+            raise config_error(
+                f"node.judicators: {judicator_address!r} must look like 10.0.0.1:7001."
+            )
     if not node.certificate_days > 0:
-        raise misconfigured("node.certificate_days must be more than 0.")
+        raise config_error("node.certificate_days must be more than 0.")
 
 
 def _check_etcd(etcd: EtcdSettings) -> None:
-    forms = {"members": (_MEMBER, "n1=10.0.0.1:2380"), "join": (_ADDRESS, "10.0.0.1:2379")}
-    for name, (form, example) in forms.items():
-        for given in getattr(etcd, name):
-            if not form.fullmatch(given):
-                raise misconfigured(f"etcd.{name}: {given!r} must look like {example}.")
+    formats = {
+        "members": (_ETCD_MEMBER_PATTERN, "n1=10.0.0.1:2380"),
+        "join": (_ADDRESS_PATTERN, "10.0.0.1:2379"),
+    }
+    for name, (pattern, example) in formats.items():
+        for entry in getattr(etcd, name):
+            if not pattern.fullmatch(entry):
+                raise config_error(f"etcd.{name}: {entry!r} must look like {example}.")
     if etcd.members and (etcd.join or etcd.discover):
-        raise misconfigured(
-            "etcd.members is for judicators that begin together. Leave it out where etcd.join or "
-            "etcd.discover says how the others are found."
+        raise config_error(
+            "etcd.members is for judicators that start a cluster together. Omit it if etcd.join or "
+            "etcd.discover is set."
         )
     if etcd.initial_size and not etcd.discover:
-        raise misconfigured("etcd.initial_size needs etcd.discover.")
+        raise config_error("etcd.initial_size needs etcd.discover.")
 
 
 def _check_trust(settings: Settings) -> None:
     trust, benchmark = settings.trust, settings.executor.benchmark
     for name in ("daily_quota", "quarantine_after"):
         if getattr(trust, name) < 1:
-            raise misconfigured(f"trust.{name} must be at least 1.")
+            raise config_error(f"trust.{name} must be at least 1.")
     if not 0 <= trust.check_floor <= 1:
-        raise misconfigured("trust.check_floor must lie between 0 and 1.")
-    if not 0 <= settings.audits.sample <= MOST_ASKED:
-        raise misconfigured(f"audits.sample must lie between 0 and {MOST_ASKED}.")
-    if not 0 <= benchmark <= FASTEST:
-        raise misconfigured(f"executor.benchmark must lie between 0 and {FASTEST:g}.")
+        raise config_error("trust.check_floor must lie between 0 and 1.")
+    if not 0 <= settings.audits.sample <= MAX_AUDIT_SAMPLE:
+        raise config_error(f"audits.sample must lie between 0 and {MAX_AUDIT_SAMPLE}.")
+    if not 0 <= benchmark <= MAX_BENCHMARK:
+        raise config_error(f"executor.benchmark must lie between 0 and {MAX_BENCHMARK:g}.")
 
 
 @functools.lru_cache(maxsize=256)  # each request asks
 @functools.lru_cache(maxsize=64)  # a gateway asks at each request
 def is_loopback(host: str) -> bool:
-    """Return whether only this machine can reach what listens at ``host``.
+    """Return whether ``host`` is reachable only from this machine.
 
     >>> [is_loopback(h) for h in ("127.0.0.1", "[::1]", "localhost", "0.0.0.0", "example.org")]
     [True, True, True, False, False]
@@ -515,11 +545,12 @@ def is_loopback(host: str) -> bool:
         return host == "localhost"
 
 
-def debug_service(gateway: GatewaySettings) -> GatewaySettings | None:
-    """Return the debug service of a gateway as a gateway of its own; None where there is to be none. It
-    needs tokens wherever the site does.
+def debug_service_settings(gateway: GatewaySettings) -> GatewaySettings | None:
+    """Return the gateway settings for the debug service, or None if it is disabled.
 
-    >>> found = debug_service(GatewaySettings(host="10.0.0.1", port=80))
+    It requires tokens whenever the website does.
+
+    >>> found = debug_service_settings(GatewaySettings(host="10.0.0.1", port=80))
     >>> found.host, found.port, found.tokens
     ('127.0.0.1', 82, True)
     """
@@ -534,54 +565,56 @@ def debug_service(gateway: GatewaySettings) -> GatewaySettings | None:
     )
 
 
-def reachable(host: str) -> str:
-    """Return the host by which this machine reaches what listens on ``host``.
+def local_connect_host(host: str) -> str:
+    """Return the host to connect to in order to reach a local server that listens on ``host``.
 
-    >>> reachable("0.0.0.0"), reachable("::"), reachable("10.1.2.3")
+    >>> local_connect_host("0.0.0.0"), local_connect_host("::"), local_connect_host("10.1.2.3")
     ('127.0.0.1', '::1', '10.1.2.3')
     """
     return {"0.0.0.0": "127.0.0.1", "::": "::1", "localhost": "127.0.0.1"}.get(host, host)  # noqa: S104  # compared, not bound
 
 
-def address(host: str, port: int) -> str:
-    """Return ``host:port``, with brackets around an address of IPv6.
+def format_address(host: str, port: int) -> str:
+    """Return ``host:port``, with brackets around an IPv6 address.
 
-    >>> address("::1", 7001)
+    >>> format_address("::1", 7001)
     '[::1]:7001'
     """
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
 def network_url(settings: GatewaySettings) -> str:
-    """Return the site's URL for other machines where it listens on all addresses; empty where it does not, or
-    this machine has no network.
+    """Return the website's URL for other machines. Empty unless it listens on all addresses and there is a
+    network.
     """
     if settings.host not in ("0.0.0.0", "::"):  # noqa: S104  # compared, not bound
         return ""
-    host = network_address(six=":" in settings.host)
-    scheme = "https" if settings.secure else "http"
-    return f"{scheme}://{address(host, settings.port)}" if host else ""
+    host = outbound_ip_address(ipv6=":" in settings.host)
+    scheme = "https" if settings.uses_https else "http"
+    return f"{scheme}://{format_address(host, settings.port)}" if host else ""
 
 
-def network_address(*, six: bool = False) -> str:
-    """Return the address of this machine on its way to others; empty if it has no network."""
-    with socket.socket(socket.AF_INET6 if six else socket.AF_INET, socket.SOCK_DGRAM) as probe:
+def outbound_ip_address(*, ipv6: bool = False) -> str:
+    """Return the source address of this machine's outgoing traffic, or an empty string if it has no
+    network.
+    """
+    with socket.socket(socket.AF_INET6 if ipv6 else socket.AF_INET, socket.SOCK_DGRAM) as probe:
         try:
-            probe.connect(("2001:db8::1" if six else "192.0.2.1", 9))  # which sends nothing
+            probe.connect(("2001:db8::1" if ipv6 else "192.0.2.1", 9))  # UDP: only picks a route
         except OSError:
             return ""
         return str(probe.getsockname()[0])
 
 
-def own_judicator(settings: Settings) -> str:
-    """Return the address at which this machine reaches its own judicator: a path, in a cluster ``host:port``.
+def local_judicator_address(settings: Settings) -> str:
+    """Return the address of this machine's judicator: a socket path or, in a cluster, ``host:port``.
 
-    >>> own_judicator(Settings(data="/data"))
+    >>> local_judicator_address(Settings(data="/data"))
     '/data/run/judicator.socket'
     """
     judicator = settings.judicator
     if settings.node.role:
-        return address(reachable(judicator.host), judicator.port)
+        return format_address(local_connect_host(judicator.host), judicator.port)
     return judicator.socket or str(Path(settings.data) / "run" / "judicator.socket")
 
 
@@ -589,111 +622,123 @@ def dump(settings: Settings) -> str:
     return msgspec.json.format(msgspec.json.encode(settings), indent=2).decode()
 
 
-def _read(path: Path) -> dict[str, Any]:
+def _read_file(path: Path) -> dict[str, Any]:
     try:
         text = path.read_text(encoding="utf-8")
         parsed = msgspec.json.decode(text) if path.suffix == ".json" else tomllib.loads(text)
     except OSError as error:
-        raise misconfigured(f"Cannot read {path}: {error.strerror}.") from error
+        raise config_error(f"Cannot read {path}: {error.strerror}.") from error
     except (tomllib.TOMLDecodeError, msgspec.DecodeError, UnicodeDecodeError) as error:
-        raise misconfigured(f"{path} cannot be parsed: {error}.") from error
+        raise config_error(f"{path} cannot be parsed: {error}.") from error
     if not isinstance(parsed, dict):
-        raise misconfigured(f"{path} must hold a table.")
+        raise config_error(f"{path} must hold a table.")
     return parsed
 
 
-def _check(source: str, layer: Mapping[str, Any]) -> None:
-    """Raise Invalid where a setting is unknown or has a wrong value; every setting may be absent."""
-    unknown = _unknown(layer, Settings)
+def _check_layer(source: str, layer: Mapping[str, Any]) -> None:
+    """Raise Invalid if a setting is unknown or has an invalid value. All settings are optional."""
+    unknown = _find_unknown_setting(layer, Settings)
     if unknown:
-        raise misconfigured(f"There is no setting {unknown}, which is in {source}.")
+        raise config_error(f"There is no setting {unknown}, which is in {source}.")
     try:
         msgspec.convert(layer, Settings, strict=False)
     except msgspec.ValidationError as error:
-        raise misconfigured(f"The configuration in {source} is not valid: {error}.") from error
+        raise config_error(f"The configuration in {source} is not valid: {error}.") from error
 
 
-def _unknown(values: Mapping[str, Any], kind: type[msgspec.Struct]) -> str | None:
-    """Return the first name in ``values`` that ``kind`` does not have, None where it has them all."""
-    known = {field.name: field.type for field in msgspec.structs.fields(kind)}
+def _find_unknown_setting(
+    values: Mapping[str, Any], struct_type: type[msgspec.Struct]
+) -> str | None:
+    """Return the dotted name of the first setting that ``struct_type`` does not define, or None."""
+    field_types = {field.name: field.type for field in msgspec.structs.fields(struct_type)}
     for name, value in values.items():
-        if name not in known:
+        if name not in field_types:
             return name
-        kind_of = known[name]
+        field_type = field_types[name]
         parts = value if isinstance(value, list) else [value]
-        if get_origin(kind_of) is tuple:
-            kind_of = get_args(kind_of)[0]
-        for part in parts if _is_group(kind_of) else ():
-            below = _unknown(part, kind_of) if isinstance(part, Mapping) else None
-            if below:
-                return f"{name}.{below}"
+        if get_origin(field_type) is tuple:
+            field_type = get_args(field_type)[0]
+        for part in parts if _is_group(field_type) else ():
+            nested_name = (
+                _find_unknown_setting(part, field_type) if isinstance(part, Mapping) else None
+            )
+            if nested_name:
+                return f"{name}.{nested_name}"
     return None
 
 
-def _is_group(kind: Any) -> bool:
-    return isinstance(kind, type) and issubclass(kind, msgspec.Struct)
+def _is_group(type_: Any) -> bool:
+    return isinstance(type_, type) and issubclass(type_, msgspec.Struct)
 
 
 def _from_env(env: Mapping[str, str]) -> dict[str, Any]:
-    found: dict[str, Any] = {}
+    values: dict[str, Any] = {}
     for field in msgspec.structs.fields(Settings):
         prefix = f"ACCORD_{field.name.upper()}"
         if not _is_group(field.type):
             if prefix in env:
-                found[field.name] = env[prefix]
+                values[field.name] = env[prefix]
             continue
-        kinds = {one.name: one.type for one in msgspec.structs.fields(field.type)}
+        field_types = {setting.name: setting.type for setting in msgspec.structs.fields(field.type)}
         for variable, value in env.items():
             if variable.startswith(prefix + "_"):
                 name = variable[len(prefix) + 1 :].lower()
-                found.setdefault(field.name, {})[name] = from_text(kinds.get(name), value)
-    return found
+                values.setdefault(field.name, {})[name] = parse_setting(
+                    field_types.get(name), value
+                )
+    return values
 
 
-def from_text(kind: Any, text: str) -> Any:
-    """Return the value that the text of a variable or an option stands for, if the setting has that type.
+def parse_setting(type_: Any, text: str) -> Any:
+    """Parse the value of an environment variable or option for a setting of the given type.
 
-    A list of words is separated by commas, a list of tables is JSON; of the rest ``load`` makes
-    numbers and such.
+    Lists of strings are comma-separated, and lists of tables are JSON. Other values are returned unchanged
+    for ``load`` to convert.
 
-    >>> from_text(tuple[str, ...], "lab, gpu"), from_text(tuple[str, ...], ""), from_text(int, "7")
-    (['lab', 'gpu'], [], '7')
+    >>> parse_setting(tuple[str, ...], "lab, gpu")
+    ['lab', 'gpu']
+    >>> parse_setting(tuple[str, ...], "")
+    []
+    >>> parse_setting(int, "7")
+    '7'
     """
-    if get_origin(kind) is not tuple:
+    if get_origin(type_) is not tuple:
         return text
-    if get_args(kind)[0] is str:
+    if get_args(type_)[0] is str:
         return [word.strip() for word in text.split(",") if word.strip()]
     try:
         return msgspec.json.decode(text or "[]")
     except msgspec.DecodeError as error:
-        raise misconfigured(
+        raise config_error(
             f"{text!r} is not valid JSON, which this setting needs here: {error}."
         ) from error
 
 
-def _merge(into: dict[str, Any], more: Mapping[str, Any]) -> None:
-    for key, value in more.items():
-        if isinstance(value, Mapping) and isinstance(into.get(key), dict):
-            _merge(into[key], value)
+def _merge(target: dict[str, Any], overrides: Mapping[str, Any]) -> None:
+    for key, value in overrides.items():
+        if isinstance(value, Mapping) and isinstance(target.get(key), dict):
+            _merge(target[key], value)
         else:
-            into[key] = dict(value) if isinstance(value, Mapping) else value
+            target[key] = dict(value) if isinstance(value, Mapping) else value
 
 
 def field_docs(type_: type[msgspec.Struct]) -> dict[str, str]:
-    """Return the docstring under each field of a struct, on one line; empty where there is none."""
-    found: dict[str, str] = {}
+    """Return each struct field's docstring on one line, or an empty string if it has none."""
+    docs: dict[str, str] = {}
     for cls in reversed(type_.__mro__[: type_.__mro__.index(msgspec.Struct)]):
-        body = _classes(str(sys.modules[cls.__module__].__file__))[cls.__name__].body
+        body = _parse_class_definitions(str(sys.modules[cls.__module__].__file__))[
+            cls.__name__
+        ].body
         for node, following in zip(body, [*body[1:], None], strict=True):
             if isinstance(node, ast.AnnAssign) and isinstance(node.target, ast.Name):
                 text = ""
                 if isinstance(following, ast.Expr) and isinstance(following.value, ast.Constant):
                     text = " ".join(str(following.value.value).split())
-                found[node.target.id] = text
-    return found
+                docs[node.target.id] = text
+    return docs
 
 
 @functools.cache
-def _classes(path: str) -> dict[str, ast.ClassDef]:
+def _parse_class_definitions(path: str) -> dict[str, ast.ClassDef]:
     tree = ast.parse(Path(path).read_text(encoding="utf-8"))
     return {node.name: node for node in tree.body if isinstance(node, ast.ClassDef)}

@@ -1,4 +1,4 @@
-"""A backend of joblib, so that ``n_jobs`` of scikit-learn and others uses the machines of a platform.
+"""A joblib backend that runs the parallel jobs of scikit-learn and other libraries on a cluster.
 
     import accord.joblib
     from joblib import parallel_config
@@ -6,7 +6,7 @@
     with parallel_config("accord"):
         search.fit(X, y)
 
-``parallel_config("accord", url=..., limits=...)`` takes what ``accord.futures.Executor`` takes.
+``parallel_config("accord", url=..., limits=...)`` takes the arguments of ``accord.futures.Executor``.
 """
 
 from __future__ import annotations
@@ -29,8 +29,8 @@ from accord.futures import Executor
 
 __all__ = ["AccordBackend"]
 
-_FEWEST = 2
-"""Joblib calls the functions itself where a backend says that it has room for one."""
+_MIN_JOBS = 2
+"""Joblib runs the functions locally if a backend reports only one job."""
 
 
 class AccordBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc]  # joblib has no types
@@ -39,7 +39,7 @@ class AccordBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[mis
     supports_retrieve_callback = True
     default_n_jobs = -1
     MIN_IDEAL_BATCH_DURATION = 2.0
-    """Seconds. Python and its packages start anew for each task."""
+    """In seconds. High, because each task starts Python and imports its packages again."""
     MAX_IDEAL_BATCH_DURATION = 20.0
 
     def __init__(self, nesting_level: int | None = None, **options: Any) -> None:
@@ -48,17 +48,19 @@ class AccordBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[mis
         self._executor: Executor | None = None
 
     def effective_n_jobs(self, n_jobs: int | None) -> int:
-        """Return how many calls can run at the same time. -1 stands for all slots of the platform."""
+        """Return the number of concurrent calls. -1 means all slots of the cluster."""
         if n_jobs == 0:
             raise ValueError("n_jobs == 0 in Parallel has no meaning")
         if n_jobs is not None and n_jobs > 0:
             return n_jobs
         with Client(self._options.get("url"), self._options.get("token")) as client:
-            slots = sum(one.slots for one in client.executors() if one.state == "online")
-        return max(_FEWEST, slots + 1 + (n_jobs or -1))
+            slots = sum(
+                executor.slots for executor in client.executors() if executor.state == "online"
+            )
+        return max(_MIN_JOBS, slots + 1 + (n_jobs or -1))
 
     def configure(self, n_jobs: int = 1, parallel: Any = None, **_: Any) -> int:
-        """Prepare a call of ``Parallel``. With ``n_jobs=1`` it runs here, as with all backends."""
+        """Prepare a ``Parallel`` call. With ``n_jobs=1`` it runs locally, as with all backends."""
         if n_jobs == 1:
             raise FallbackToBackend(SequentialBackend(nesting_level=self.nesting_level))
         self.parallel = parallel
@@ -68,9 +70,9 @@ class AccordBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[mis
     def submit(
         self, func: Callable[[], Any], callback: Callable[[Future[Any]], None] | None = None
     ) -> Future[Any]:
-        """Return the future result of some calls."""
+        """Schedule a batch of calls and return its future."""
         if self._executor is None:
-            raise RuntimeError("The backend was ended. Make another Parallel.")
+            raise RuntimeError("The backend has been terminated. Create a new Parallel.")
         future = self._executor.submit(operator.call, func)
         if callback is not None:
             future.add_done_callback(callback)
@@ -81,13 +83,13 @@ class AccordBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[mis
         return out.result()
 
     def abort_everything(self, ensure_ready: bool = True) -> None:  # noqa: FBT001, FBT002  # joblib's
-        """Cancel all calls, also those that run."""
+        """Cancel all calls, including running ones."""
         if self._executor is not None:
             self._executor.abort()
             self._executor = Executor(**self._options) if ensure_ready else None
 
     def terminate(self) -> None:
-        """End the batch."""
+        """Wait for outstanding calls and close the batch."""
         if self._executor is not None:
             self._executor.shutdown()
             self._executor = None

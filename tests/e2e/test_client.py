@@ -1,4 +1,4 @@
-"""``accord.client`` against a real platform: what a user's program can rely on."""
+"""``accord.client`` against a real server: what user code can rely on."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def test_a_program_runs_and_its_result_is_typed(client):
     assert isinstance(task.peak_memory, int)
 
 
-def test_every_way_to_say_what_runs(client):
+def test_run_accepts_all_task_options(client):
     files = {"main.sh": "cat part; read line; echo $line $1 $NAME", "part": b"\xff\x00"}
     task = client.run(
         files, language="bash", stdin="typed\n", args=["arg"], env={"NAME": "env"}, name="all",
@@ -33,29 +33,29 @@ def test_every_way_to_say_what_runs(client):
     assert client.run(execute="echo $((1+1))").stdout == "2\n"
 
 
-def test_bytes_that_are_no_text_go_in_and_come_out_whole(client):
-    odd = bytes(range(256)) * 500
+def test_binary_input_and_output_round_trip(client):
+    data = bytes(range(256)) * 500
     script = "cat; echo kept > out.txt; ln -s out.txt link.txt"
-    task = client.run(execute=script, stdin=odd, outputs=["*.txt"])
-    assert client.file(task.id, "stdout") == odd
-    assert client.file(task.id, "stdout", start=len(odd) - 3) == odd[-3:]
-    assert client.file(task.id, "stdout", start=len(odd)) == b""
+    task = client.run(execute=script, stdin=data, outputs=["*.txt"])
+    assert client.file(task.id, "stdout") == data
+    assert client.file(task.id, "stdout", start=len(data) - 3) == data[-3:]
+    assert client.file(task.id, "stdout", start=len(data)) == b""
     assert client.file(task.id, task.outputs[0]["name"]) == b"kept\n"
     assert (len(task.outputs), task.outputs_dropped) == (1, ["link.txt"])
 
 
-def test_events_tell_states_and_output_and_can_be_resumed(client):
+def test_events_report_status_and_output_and_can_be_resumed(client):
     source = "for n in 1 2 3; do echo $n; sleep 0.3; done"
     task = client.submit(source, language="bash")
-    seen, cursor = [], ""
+    events, cursor = [], ""
     for event in client.events(task.id):
-        seen.append(event)
+        events.append(event)
         cursor = event.id or cursor
-        if cursor and any(e.kind == "output" for e in seen):
+        if cursor and any(e.kind == "output" for e in events):
             break
     rest = list(client.events(task.id, after=cursor))
     assert rest[-1].kind == "done"
-    output: dict[int, bytes] = {e.offset: e.data for e in [*seen, *rest] if e.stream == "stdout"}
+    output: dict[int, bytes] = {e.offset: e.data for e in [*events, *rest] if e.stream == "stdout"}
     assert b"".join(output[at] for at in sorted(output)) == b"1\n2\n3\n"
     states = [e.task.status for e in rest if e.task]
     assert states[-1] == "success"
@@ -69,33 +69,33 @@ def test_a_repeated_submission_with_its_key_is_the_same_task(client):
     assert refused.value.code == "key_reused"
 
 
-def test_cancel_is_proved_and_told(client):
+def test_cancel_stops_open_task_and_conflicts_on_finished_one(client):
     task = client.submit(execute="sleep 300")
     client.cancel(task.id)
     assert client.wait(task.id, 20).status == "cancelled"
-    done = client.run(execute="true")
+    finished = client.run(execute="true")
     with pytest.raises(Conflict):
-        client.cancel(done.id)
+        client.cancel(finished.id)
 
 
-def test_a_wait_that_takes_too_long_says_so(client):
+def test_wait_raises_timeout_error(client):
     task = client.submit(execute="sleep 300")
     with pytest.raises(TimeoutError, match=task.id):
         client.wait(task.id, 0.2)
     client.cancel(task.id)
 
 
-def test_lists_come_page_by_page_and_only_as_far_as_wanted(client):
+def test_list_supports_filter_order_and_limit(client):
     ids = [client.submit(execute=f"echo {n}", labels={"set": "paged"}).id for n in range(5)]
     assert [t.id for t in client.list(label="set:paged")] == ids[::-1]
     assert [t.id for t in client.list(label="set:paged", order="oldest", limit=2)] == ids[:2]
-    for id_ in ids:
-        client.wait(id_)
+    for task_id in ids:
+        client.wait(task_id)
     client.purge(ids[0])
     assert len(list(client.list(label="set:paged"))) == 4
 
 
-def test_errors_are_told_apart_by_class_and_name_the_field(client):
+def test_errors_have_distinct_classes_and_name_the_field(client):
     with pytest.raises(Invalid) as refused:
         client.submit("x", language="cobol")
     assert refused.value.field == "language"
@@ -110,7 +110,7 @@ def test_errors_are_told_apart_by_class_and_name_the_field(client):
         Client("http://127.0.0.1:9").health()
 
 
-def test_it_explains(client):
+def test_explain_and_retry_a_failed_task(client):
     task = client.run(execute="exit 3")
     assert "3" in client.explain(task.id)
     assert client.retry(task.id).raw["retry_of"] == task.id
@@ -118,25 +118,27 @@ def test_it_explains(client):
 
 def test_importing_it_loads_neither_http_nor_the_rest_of_accord():
     code = "import sys, accord.client; print(*sys.modules)"
-    done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
-    loaded = set(done.stdout.split())
+    result = subprocess.run(
+        [sys.executable, "-c", code], capture_output=True, text=True, check=True
+    )
+    loaded = set(result.stdout.split())
     assert "http.client" not in loaded
     ours = {name for name in loaded if name.startswith("accord.")}
     assert all(name.startswith("accord.client") for name in ours)
 
 
-def test_a_result_has_a_certificate_and_the_cluster_a_key(client):
+def test_result_has_an_attestation_and_cluster_a_public_key(client):
     task = client.run("print(6 * 7)", language="python")
-    assert task.id.encode() in client.certificate(task.id)
+    assert task.id.encode() in client.attestation(task.id)
     assert client.cluster_key().startswith("-----BEGIN PUBLIC KEY-----")
     assert client.cluster_key() == client.cluster_key()
     endless = client.submit("while True: pass", language="python")
     with pytest.raises(Conflict, match=r"pending|running|fetching"):
-        client.certificate(endless.id)
+        client.attestation(endless.id)
     client.cancel(endless.id)
 
 
-def test_a_task_waits_for_another_and_finds_its_files(platform, client):
+def test_a_task_waits_for_another_and_finds_its_files(server, client):
     first = client.submit("cat > a.txt", language="bash", outputs=["*.txt"], live_input=True)
     second = client.submit("echo $(($(cat in/a.txt) * 7))", language="bash", after=[
         {"id": first.id, "folder": "in"}
@@ -144,7 +146,7 @@ def test_a_task_waits_for_another_and_finds_its_files(platform, client):
     third = client.submit("exit 1", language="bash", after=second.id)
     last = client.submit("echo never", language="bash", after=third.id)
     assert first.id in client.explain(second.id)
-    httpx.post(f"{platform.url}/api/v1/tasks/{first.id}/stdin?close=true", content=b"6")
+    httpx.post(f"{server.url}/api/v1/tasks/{first.id}/stdin?close=true", content=b"6")
     assert client.wait(second.id).stdout == "42\n"
     assert client.wait(last.id).reason == "dependency_failed"
     assert f"{third.id} ended as run failed" in client.explain(last.id)
@@ -156,7 +158,7 @@ def test_a_list_of_tasks_may_be_larger_than_a_request(client):
     assert (batch.name, client.wait_batch(batch.id).counts["success"]) == ("large", 25)
 
 
-TALK = r"""
+BINARY_WRITER = r"""
 import os, sys, time
 out = b"\xff\xfe" + "ünï→".encode() * 5000 + bytes(range(256)) * 100
 for at in range(0, len(out), 7001):  # cuts characters in two
@@ -166,25 +168,30 @@ for at in range(0, len(out), 7001):  # cuts characters in two
 """
 
 
-OUT = b"\xff\xfe" + "ünï→".encode() * 5000 + bytes(range(256)) * 100
+EXPECTED_STDOUT = b"\xff\xfe" + "ünï→".encode() * 5000 + bytes(range(256)) * 100
 
 
-ERR = b"".join(b"\x80%d\n" % at for at in range(0, len(OUT), 7001))
+EXPECTED_STDERR = b"".join(b"\x80%d\n" % at for at in range(0, len(EXPECTED_STDOUT), 7001))
 
 
-def test_events_bring_every_byte_in_order_while_the_program_runs(platform, client):
-    id_ = platform.submit(language="python", source=TALK + "sys.stdin.read()", live_input=True)
+def test_events_bring_every_byte_in_order_while_the_program_runs(server, client):
+    task_id = server.submit(
+        language="python", source=BINARY_WRITER + "sys.stdin.read()", live_input=True
+    )
     streams = {"stdout": b"", "stderr": b""}
-    for event in client.events(id_):
+    for event in client.events(task_id):
         if event.kind == "output":
             assert event.offset == len(streams[event.stream])
             streams[event.stream] += event.data
-            if streams == {"stdout": OUT, "stderr": ERR}:  # it cannot end before this
-                httpx.post(f"{platform.url}/api/v1/tasks/{id_}/stdin?close=true")
-    assert client.get(id_).status == "success"
-    assert client.file(id_, "stdout") == OUT
+            if streams == {
+                "stdout": EXPECTED_STDOUT,
+                "stderr": EXPECTED_STDERR,
+            }:  # it cannot end before this
+                httpx.post(f"{server.url}/api/v1/tasks/{task_id}/stdin?close=true")
+    assert client.get(task_id).status == "success"
+    assert client.file(task_id, "stdout") == EXPECTED_STDOUT
 
 
-def test_logs_followed_are_byte_exact(platform):
-    followed = accord(platform, "logs", "-f", platform.submit(language="python", source=TALK))
-    assert (followed.stdout, followed.stderr) == (OUT, ERR)
+def test_logs_followed_are_byte_exact(server):
+    followed = accord(server, "logs", "-f", server.submit(language="python", source=BINARY_WRITER))
+    assert (followed.stdout, followed.stderr) == (EXPECTED_STDOUT, EXPECTED_STDERR)

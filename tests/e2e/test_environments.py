@@ -1,4 +1,4 @@
-"""Python packages that users bring along: made by the command line, seen by programs."""
+"""User-supplied Python packages: created with the CLI, imported by programs."""
 
 from __future__ import annotations
 
@@ -13,16 +13,16 @@ from pathlib import Path
 import pytest
 
 from accord.client import Client, NotFound
-from accord.client.environments import target_of
+from accord.client.environments import detect_target
 from accord.futures import Executor
 from tests.support.command_line import accord
-from tests.support.platforms import RunningPlatform
+from tests.support.running_server import RunningServer
 
-TELLS = "import tiny; print(tiny.version, tiny.__file__)"
+PRINT_VERSION = "import tiny; print(tiny.version, tiny.__file__)"
 
 
-def put(client: Client, version: str) -> None:
-    """Keep an environment with a package that tells its version."""
+def put_environment(client: Client, version: str) -> None:
+    """Store an environment with a package that exposes its version."""
     data = f"version = {version!r}".encode()
     archive = io.BytesIO()
     with tarfile.open(fileobj=archive, mode="w:gz") as tar:
@@ -33,7 +33,7 @@ def put(client: Client, version: str) -> None:
     client.put_environment("sci", archive, "3.11")
 
 
-ABOUT = "tiny-1.0.dist-info"
+DIST_INFO = "tiny-1.0.dist-info"
 
 
 @pytest.fixture
@@ -42,38 +42,38 @@ def wheel(tmp_path: Path) -> Path:
     path = tmp_path / "tiny-1.0-py3-none-any.whl"
     with zipfile.ZipFile(path, "w") as file:
         file.writestr("tiny/__init__.py", "version = '1.0'")
-        file.writestr(f"{ABOUT}/METADATA", "Metadata-Version: 2.1\nName: tiny\nVersion: 1.0\n")
-        file.writestr(f"{ABOUT}/WHEEL", "Wheel-Version: 1.0\nRoot-Is-Purelib: true\n")
-        file.writestr(f"{ABOUT}/RECORD", "tiny/__init__.py,,\n")
+        file.writestr(f"{DIST_INFO}/METADATA", "Metadata-Version: 2.1\nName: tiny\nVersion: 1.0\n")
+        file.writestr(f"{DIST_INFO}/WHEEL", "Wheel-Version: 1.0\nRoot-Is-Purelib: true\n")
+        file.writestr(f"{DIST_INFO}/RECORD", "tiny/__init__.py,,\n")
     return path
 
 
-def test_packages_are_installed_here_and_imported_there(
-    platform: RunningPlatform, client: Client, tmp_path: Path, wheel: Path
+def test_packages_installed_locally_are_importable_in_the_sandbox(
+    server: RunningServer, client: Client, tmp_path: Path, wheel: Path
 ) -> None:
     (tmp_path / "requirements.txt").write_text(str(wheel))
-    made = accord(platform, "env", "create", "made", "-r", "requirements.txt", cwd=tmp_path)
-    assert (made.returncode, made.stdout) == (0, b"made\n"), made.stderr
-    task = client.run(TELLS, language="python", environment="made")
+    result = accord(server, "env", "create", "made", "-r", "requirements.txt", cwd=tmp_path)
+    assert (result.returncode, result.stdout) == (0, b"made\n"), result.stderr
+    task = client.run(PRINT_VERSION, language="python", environment="made")
     assert task.stdout == "1.0 /env/tiny/__init__.py\n", task.stderr
 
 
-def test_a_task_keeps_the_environment_that_it_came_with(client: Client) -> None:
-    put(client, "1.0")
-    first = client.run(TELLS, language="python", environment="sci")
-    put(client, "2.0")
+def test_retry_keeps_the_original_environment_version(client: Client) -> None:
+    put_environment(client, "1.0")
+    first = client.run(PRINT_VERSION, language="python", environment="sci")
+    put_environment(client, "2.0")
     assert client.wait(client.retry(first.id).id).stdout.startswith("1.0 ")
-    assert client.run(TELLS, language="python", environment="sci").stdout.startswith("2.0 ")
+    assert client.run(PRINT_VERSION, language="python", environment="sci").stdout.startswith("2.0 ")
 
 
 def test_an_environment_is_read_only_and_for_tasks_that_name_it(client: Client) -> None:
-    put(client, "1.0")
+    put_environment(client, "1.0")
     writes = client.run("open('/env/x', 'w')", language="python", environment="sci")
     assert "Read-only file system" in writes.stderr
-    assert "No module named" in client.run(TELLS, language="python").stderr
+    assert "No module named" in client.run(PRINT_VERSION, language="python").stderr
     client.delete_environment("sci")
     with pytest.raises(NotFound, match="accord env create"):
-        client.submit(TELLS, language="python", environment="sci")
+        client.submit(PRINT_VERSION, language="python", environment="sci")
 
 
 @pytest.mark.parametrize(
@@ -86,12 +86,12 @@ def test_an_environment_is_read_only_and_for_tasks_that_name_it(client: Client) 
     ids=lambda argv: argv[0],
 )
 def test_commands_name_an_environment(
-    platform: RunningPlatform, client: Client, tmp_path: Path, argv: tuple[str, ...]
+    server: RunningServer, client: Client, tmp_path: Path, argv: tuple[str, ...]
 ) -> None:
-    put(client, "1.0")
-    (tmp_path / "tells.py").write_text(TELLS)
-    done = accord(platform, *argv, "--environment", "sci", cwd=tmp_path)
-    assert done.returncode == 0, done.stderr
+    put_environment(client, "1.0")
+    (tmp_path / "tells.py").write_text(PRINT_VERSION)
+    result = accord(server, *argv, "--environment", "sci", cwd=tmp_path)
+    assert result.returncode == 0, result.stderr
 
 
 def version() -> str:
@@ -100,14 +100,14 @@ def version() -> str:
     return str(tiny.version)
 
 
-def test_functions_have_an_environment_too(platform: RunningPlatform, client: Client) -> None:
-    put(client, "3.0")
-    with Executor(platform.url, environment="sci") as executor:
+def test_functions_have_an_environment_too(server: RunningServer, client: Client) -> None:
+    put_environment(client, "3.0")
+    with Executor(server.url, environment="sci") as executor:
         assert executor.submit(version).result(100) == "3.0"
 
 
 def test_functions_find_the_packages_of_their_caller(
-    platform: RunningPlatform,
+    server: RunningServer,
     client: Client,
     tmp_path: Path,
     wheel: Path,
@@ -116,25 +116,25 @@ def test_functions_find_the_packages_of_their_caller(
 ) -> None:
     packages = tmp_path / "site-packages"
     shutil.unpack_archive(wheel, packages, "zip")
-    (packages / ABOUT / "direct_url.json").write_text(json.dumps({"url": wheel.as_uri()}))
+    (packages / DIST_INFO / "direct_url.json").write_text(json.dumps({"url": wheel.as_uri()}))
     monkeypatch.syspath_prepend(packages)
     before = client.environments()
-    with Executor(platform.url) as executor:
+    with Executor(server.url) as executor:
         assert executor.submit(len, "needs none").result(100) == 10
         assert client.environments() == before
         assert list(executor.map(lambda _: version(), range(3))) == ["1.0"] * 3
     assert "Accord installs tiny" in capfd.readouterr().err
-    made = client.environments()
-    assert len(made) == len(before) + 1
-    with Executor(platform.url) as executor:  # that of the next run finds it there
+    after = client.environments()
+    assert len(after) == len(before) + 1
+    with Executor(server.url) as executor:  # that of the next run finds it there
         assert executor.submit(version).result(100) == "1.0"
-    assert (client.environments(), capfd.readouterr().err) == (made, "")
-    with Executor(platform.url, environment=None) as executor:
+    assert (client.environments(), capfd.readouterr().err) == (after, "")
+    with Executor(server.url, environment=None) as executor:
         assert isinstance(executor.submit(version).exception(100), ModuleNotFoundError)
 
 
-def test_packages_are_for_the_processors_of_the_executors(
+def test_packages_target_the_executors_architecture(
     client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("accord.client.environments._OWN_MACHINE", "that of a laptop")
-    assert target_of(client).machine == os.uname().machine
+    monkeypatch.setattr("accord.client.environments._LOCAL_MACHINE", "that of a laptop")
+    assert detect_target(client).machine == os.uname().machine

@@ -1,4 +1,4 @@
-"""Python functions on the platform, by the interface of concurrent.futures."""
+"""Running Python functions remotely through the concurrent.futures interface."""
 
 from __future__ import annotations
 
@@ -17,168 +17,166 @@ import pytest
 
 from accord.client import Client, Invalid
 from accord.futures import Executor, RemoteFuture, TaskFailed
-from tests.support.platforms import RunningPlatform, clean_env
-from tests.support.waiting import until
+from tests.support.running_server import RunningServer, clean_env
+from tests.support.waiting import poll_until
 
-PATIENCE = 120.0
+TIMEOUT_SECONDS = 120.0
 
 
 @pytest.fixture(scope="module")
-def executor(platform: RunningPlatform) -> Iterator[Executor]:
-    with Executor(platform.url, files={"given.txt": "from the caller"}) as opened:
+def executor(server: RunningServer) -> Iterator[Executor]:
+    with Executor(server.url, files={"given.txt": "from the caller"}) as opened:
         yield opened
 
 
-class Odd(Exception):
-    """Of this module, which no executor has."""
+class OddNumberError(Exception):
+    """Defined in this module, which no executor can import."""
 
     def __init__(self, number: int) -> None:
         super().__init__(f"{number} is odd")
         self.number = number
 
 
-def halved(number: int) -> int:
+def halve(number: int) -> int:
     if number % 2:
-        raise Odd(number)
+        raise OddNumberError(number)
     return number // 2
 
 
-def test_a_call_has_its_result_and_what_it_printed(
-    executor: Executor, platform: RunningPlatform
-) -> None:
-    def told(*args: int, **kwargs: int) -> tuple[int, str]:
+def test_call_returns_result_and_captures_stdout(executor: Executor, server: RunningServer) -> None:
+    def add_and_print(*args: int, **kwargs: int) -> tuple[int, str]:
         sys.stdout.write("printed there")
         return sum(args) + sum(kwargs.values()), Path("given.txt").read_text()
 
-    future = executor.submit(told, 1, 2, three=3)
-    assert future.result(PATIENCE) == (6, "from the caller")
+    future = executor.submit(add_and_print, 1, 2, three=3)
+    assert future.result(TIMEOUT_SECONDS) == (6, "from the caller")
     assert future.done()
     assert not future.cancel()
-    with Client(platform.url) as client:
+    with Client(server.url) as client:
         assert client.get(future.task).stdout == "printed there"
 
 
 def test_map_keeps_the_order_whatever_the_size_of_chunks(executor: Executor) -> None:
     expected = [n // 2 for n in range(0, 40, 2)]
     for size in (1, 7, 100):
-        assert list(executor.map(halved, range(0, 40, 2), chunksize=size)) == expected
+        assert list(executor.map(halve, range(0, 40, 2), chunksize=size)) == expected
     assert list(executor.map(max, [1, 5], [4, 2, 9])) == [4, 5]
-    assert list(executor.map(halved, [])) == []
+    assert list(executor.map(halve, [])) == []
     with pytest.raises(ValueError, match="chunksize"):
-        executor.map(halved, [1], chunksize=0)
+        executor.map(halve, [1], chunksize=0)
 
 
-def test_map_keeps_no_result_that_was_taken(executor: Executor) -> None:
-    for made in executor.map(Odd, range(4), chunksize=2):
-        seen = weakref.ref(made)
-        del made
-        assert seen() is None
+def test_map_releases_consumed_results(executor: Executor) -> None:
+    for result in executor.map(OddNumberError, range(4), chunksize=2):
+        reference = weakref.ref(result)
+        del result
+        assert reference() is None
 
 
-ENDS = """
+EXITING_PROGRAM = """
 from accord.futures import Executor
 
 Executor().submit(pow, 2, 5).add_done_callback(lambda done: print(done.result()))
 """
 
 
-def test_a_program_that_ends_waits_for_its_calls(platform: RunningPlatform) -> None:
-    argv = [sys.executable, "-c", ENDS]
-    env = clean_env(ACCORD_URL=platform.url)
-    done = subprocess.run(argv, env=env, capture_output=True, timeout=PATIENCE, check=True)
-    assert (done.stdout, done.stderr) == (b"32\n", b"")
+def test_exiting_program_waits_for_its_calls(server: RunningServer) -> None:
+    argv = [sys.executable, "-c", EXITING_PROGRAM]
+    env = clean_env(ACCORD_URL=server.url)
+    result = subprocess.run(argv, env=env, capture_output=True, timeout=TIMEOUT_SECONDS, check=True)
+    assert (result.stdout, result.stderr) == (b"32\n", b"")
 
 
-def test_an_exception_is_raised_here_with_its_traceback_from_there(executor: Executor) -> None:
-    results = executor.map(halved, [4, 3, 8])
+def test_exception_is_reraised_with_remote_traceback(executor: Executor) -> None:
+    results = executor.map(halve, [4, 3, 8])
     assert next(results) == 2
-    with pytest.raises(Odd) as caught:
+    with pytest.raises(OddNumberError) as caught:
         next(results)
     assert caught.value.number == 3
     assert "in halved" in str(caught.value.__cause__)
 
 
-def lasts(seconds: float) -> None:
+def block_for(seconds: float) -> None:
     threading.Event().wait(seconds)
 
 
-def test_calls_are_completed_as_they_end(platform: RunningPlatform) -> None:
-    executor = Executor(platform.url)
+def test_futures_complete_independently_of_submission_order(server: RunningServer) -> None:
+    executor = Executor(server.url)
     try:
-        slow = executor.submit(lasts, 600)
-        quick = executor.submit(halved, 2)
+        slow = executor.submit(block_for, 600)
+        quick = executor.submit(halve, 2)
         both: list[RemoteFuture[Any]] = [slow, quick]
-        ended, left = wait(both, PATIENCE, FIRST_COMPLETED)
-        assert (ended, left) == ({quick}, {slow})
+        done, not_done = wait(both, TIMEOUT_SECONDS, FIRST_COMPLETED)
+        assert (done, not_done) == ({quick}, {slow})
         with pytest.raises(TimeoutError):
             slow.result(0)
     finally:
         executor.abort()
 
 
-def test_a_cancelled_call_ends_on_the_platform_too(platform: RunningPlatform) -> None:
-    seen = threading.Event()
-    with Client(platform.url) as client, Executor(platform.url) as executor:
+def test_cancelled_call_is_cancelled_on_the_server(server: RunningServer) -> None:
+    callback_called = threading.Event()
+    with Client(server.url) as client, Executor(server.url) as executor:
         older = {one.id for one in client.batches()}
-        futures = [executor.submit(lasts, 600) for _ in range(12)]
-        (batch,) = until(
+        futures = [executor.submit(block_for, 600) for _ in range(12)]
+        (batch,) = poll_until(
             lambda: [b for b in client.batches() if b.id not in older and b.total == len(futures)],
-            what="every call is a task",
+            description="every call is a task",
         )
-        futures[-1].add_done_callback(lambda _: seen.set())
+        futures[-1].add_done_callback(lambda _: callback_called.set())
         assert futures[-1].cancel()
-        assert seen.wait(PATIENCE)
+        assert callback_called.wait(TIMEOUT_SECONDS)
         with pytest.raises(CancelledError):
             futures[-1].result(0)
         executor.shutdown(wait=False, cancel_futures=True)
         client.cancel_batch(batch.id)  # those that run already
-        for future in as_completed(futures, PATIENCE):
+        for future in as_completed(futures, TIMEOUT_SECONDS):
             assert future.cancelled() or isinstance(future.exception(), TaskFailed)
         with pytest.raises(RuntimeError, match="after shutdown"):
-            executor.submit(halved, 2)
+            executor.submit(halve, 2)
     assert client.batch(batch.id).done
 
 
-def test_large_arguments_and_results_travel(executor: Executor) -> None:
+def test_large_arguments_and_results_round_trip(executor: Executor) -> None:
     data = os.urandom(3 << 20)
-    assert executor.submit(lambda given: given[::-1], data).result(PATIENCE) == data[::-1]
+    assert executor.submit(lambda given: given[::-1], data).result(TIMEOUT_SECONDS) == data[::-1]
 
 
-def test_who_ends_without_a_result_says_why(executor: Executor) -> None:
+def test_call_without_a_result_raises_the_cause(executor: Executor) -> None:
     died = executor.submit(os._exit, 7)
-    odd = executor.submit(threading.Lock)
+    unpicklable = executor.submit(threading.Lock)
     with pytest.raises(TaskFailed, match=r"exit code 7.*Task 0"):
-        died.result(PATIENCE)
+        died.result(TIMEOUT_SECONDS)
     with pytest.raises(TypeError, match="result of the function cannot be pickled"):
-        odd.result(PATIENCE)
+        unpicklable.result(TIMEOUT_SECONDS)
     with pytest.raises(TypeError, match="pickle"):
-        executor.submit(halved, threading.Lock())
+        executor.submit(halve, threading.Lock())
 
 
-def test_what_the_platform_refuses_is_told_by_each_call(platform: RunningPlatform) -> None:
-    with Executor(platform.url, limits={"wall": -1}) as executor:
-        refused = executor.submit(halved, 2)
+def test_server_rejection_is_raised_by_the_future(server: RunningServer) -> None:
+    with Executor(server.url, limits={"wall": -1}) as executor:
+        refused = executor.submit(halve, 2)
         with pytest.raises(Invalid, match="wall"):
-            refused.result(PATIENCE)
+            refused.result(TIMEOUT_SECONDS)
 
 
-def test_the_caller_is_told_why_nothing_begins(
-    platform: RunningPlatform, monkeypatch: pytest.MonkeyPatch
+def test_caller_is_warned_why_calls_stay_pending(
+    server: RunningServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("accord.client.batch_watcher._PATIENCE", 0.0)
-    monkeypatch.setattr(sys, "stderr", said := io.StringIO())
-    executor = Executor(platform.url, requires={"tags": ["quantum"]})
+    monkeypatch.setattr("accord.client.batch_watcher._EXPLAIN_AFTER_SECONDS", 0.0)
+    monkeypatch.setattr(sys, "stderr", stderr := io.StringIO())
+    executor = Executor(server.url, requires={"tags": ["quantum"]})
     try:
-        executor.submit(halved, 2)
-        until(lambda: "quantum" in said.getvalue(), what="the reason is told")
+        executor.submit(halve, 2)
+        poll_until(lambda: "quantum" in stderr.getvalue(), description="the reason is printed")
     finally:
         executor.abort()
 
 
-def test_a_module_travels_also_from_a_folder_that_is_called_accord(
+def test_module_is_uploaded_from_a_directory_named_accord(
     executor: Executor, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (tmp_path / "accord").mkdir()
     (tmp_path / "accord" / "my_model.py").write_text("def answer(): return 42")
     monkeypatch.syspath_prepend(tmp_path / "accord")
-    assert executor.submit(__import__("my_model").answer).result(PATIENCE) == 42
+    assert executor.submit(__import__("my_model").answer).result(TIMEOUT_SECONDS) == 42

@@ -1,4 +1,4 @@
-"""Grading a program by test cases, and by the checkers on the page of checks as they stand there."""
+"""Grading with test cases, and with the example checkers exactly as the docs show them."""
 
 from __future__ import annotations
 
@@ -42,96 +42,94 @@ void quitf(int code, const char* format, ...) {
     exit(code);
 }
 """
-"""As much of testlib as the example needs. It answers as the real one does."""
+"""The part of testlib that the example needs. It behaves like the real one."""
 
 
-def judged(platform, folder: Path, program: str, *options: str, given: str, answer: str) -> str:
-    """Return the status and what was wrong, as the command line tells them."""
+def grade(server, folder: Path, program: str, *options: str, given: str, answer: str) -> str:
+    """Grade a program on one test case. Return the status and feedback that the CLI prints."""
     tests = folder / "tests"
     tests.mkdir(exist_ok=True)
     (tests / "1.in").write_text(given)
     (tests / "1.out").write_text(answer)
     submitted = ("submit", "-", "-l", "python", "--cases", str(tests), "--wait", *options)
-    done = accord(platform, *submitted, stdin=program.encode(), COLUMNS="200")
-    return " ".join((done.stdout + done.stderr).decode().split())
+    result = accord(server, *submitted, stdin=program.encode(), COLUMNS="200")
+    return " ".join((result.stdout + result.stderr).decode().split())
 
 
-def test_a_program_of_ones_own_judges(platform, tmp_path):
+def test_custom_checker_decides_the_verdict(server, tmp_path):
     (tmp_path / "same_words.py").write_text(SAME_WORDS)
-    how = ("--checker", str(tmp_path / "same_words.py"))
+    options = ("--checker", str(tmp_path / "same_words.py"))
     cases = {"given": "", "answer": "a b"}
-    assert "success 1 of 1" in judged(platform, tmp_path, "print('b a')", *how, **cases)
-    assert "these are not the same 2 words" in judged(platform, tmp_path, "", *how, **cases)
+    assert "success 1 of 1" in grade(server, tmp_path, "print('b a')", *options, **cases)
+    assert "these are not the same 2 words" in grade(server, tmp_path, "", *options, **cases)
 
 
 @pytest.mark.parametrize("protocol", ["testlib", "kattis"])
-def test_checkers_that_exist_already_judge(platform, tmp_path, protocol):
-    folder = tmp_path / "sum"
-    folder.mkdir()
+def test_testlib_and_kattis_checkers_work(server, tmp_path, protocol):
+    directory = tmp_path / "sum"
+    directory.mkdir()
     if protocol == "testlib":
-        (folder / "checker.cpp").write_text(TESTLIB_CHECKER)
-        (folder / "testlib.h").write_text(TESTLIB)
+        (directory / "checker.cpp").write_text(TESTLIB_CHECKER)
+        (directory / "testlib.h").write_text(TESTLIB)
     else:
-        (folder / "validator.py").write_text(VALIDATOR)
-    how = ("--checker", str(folder), "--protocol", protocol)
+        (directory / "validator.py").write_text(VALIDATOR)
+    options = ("--checker", str(directory), "--protocol", protocol)
     cases = {"given": "7", "answer": ""}
-    assert "success 1 of 1" in judged(platform, tmp_path, "print(3, 4)", *how, **cases)
-    said = {
+    assert "success 1 of 1" in grade(server, tmp_path, "print(3, 4)", *options, **cases)
+    feedback = {
         "testlib": "3 and 5 make 8, not 7",
         "kattis": "these are not two numbers that make 7",
     }
-    assert said[protocol] in judged(platform, tmp_path, "print(3, 5)", *how, **cases)
+    assert feedback[protocol] in grade(server, tmp_path, "print(3, 5)", *options, **cases)
 
 
-def test_a_program_and_an_interactor_talk(platform, tmp_path):
+def test_program_communicates_with_interactor(server, tmp_path):
     (tmp_path / "interactor.py").write_text(INTERACTOR)
-    how = ("--interactor", str(tmp_path / "interactor.py"))
+    options = ("--interactor", str(tmp_path / "interactor.py"))
     cases = {"given": "7", "answer": "37"}
-    assert "success 1 of 1" in judged(platform, tmp_path, GUESSING, *how, **cases)
+    assert "success 1 of 1" in grade(server, tmp_path, GUESSING, *options, **cases)
     asking = "for _ in range(7): print(1, flush=True), input()"
-    said = judged(platform, tmp_path, asking, *how, **cases)
-    assert "wrong_answer 0 of 1" in said
-    assert "the number was not found in 7 attempts" in said
+    output = grade(server, tmp_path, asking, *options, **cases)
+    assert "wrong_answer 0 of 1" in output
+    assert "the number was not found in 7 attempts" in output
 
 
-def test_cases_of_a_folder_are_judged_and_shown_with_their_points(platform, tmp_path):
+def test_cases_from_a_directory_are_graded_with_points(server, tmp_path):
     for name, text in {"1.in": "1 2", "1.out": "3", "2.in": "2 2", "2.out": "5"}.items():
         (tmp_path / name).write_text(text)
     source = b"print(sum(map(int, input().split())))"
     submitted = ("submit", "-", "-l", "python", "--cases", str(tmp_path), "--wait")
-    done = accord(platform, *submitted, stdin=source)
-    assert b"wrong_answer 1 of 2 points" in done.stdout, done.stderr
-    assert b"Line 1 differs: expected 5, got 4." in b" ".join(done.stdout.split())
-    assert done.returncode == 1
+    result = accord(server, *submitted, stdin=source)
+    assert b"wrong_answer 1 of 2 points" in result.stdout, result.stderr
+    assert b"Line 1 differs: expected 5, got 4." in b" ".join(result.stdout.split())
+    assert result.returncode == 1
 
 
-def test_an_output_of_another_form_exits_1_and_says_where(platform):
+def test_format_error_exits_1_and_names_the_position(server):
     check = '{"type": "sequence", "pattern": "page(\\\\d+)"}'
-    done = accord(platform, "run", "-", "-l", "bash", "--check", check, stdin=b"echo page1 page3")
-    assert done.returncode == 1
-    assert b"accord: format error: 2 is missing" in done.stderr
+    result = accord(server, "run", "-", "-l", "bash", "--check", check, stdin=b"echo page1 page3")
+    assert result.returncode == 1
+    assert b"accord: format error: 2 is missing" in result.stderr
 
 
-NUMBER = 120
+CASE_COUNT = 120
 
 
-WRONG = 115
+FAILING_CASE = 115
 
 
-def test_a_folder_with_many_tests_is_judged_and_the_failed_ones_come_first(
-    platform, tmp_path: Path
-) -> None:
-    for number in range(NUMBER):
+def test_many_cases_are_graded_and_failures_listed_first(server, tmp_path: Path) -> None:
+    for number in range(CASE_COUNT):
         (tmp_path / f"{number}.in").write_text(f"{number}\n")
-        (tmp_path / f"{number}.ans").write_text("?" if number == WRONG else f"{number}\n")
+        (tmp_path / f"{number}.ans").write_text("?" if number == FAILING_CASE else f"{number}\n")
     submitted = ("submit", "-", "-l", "bash", "--cases", str(tmp_path), "--wait")
-    done = accord(platform, *submitted, stdin=b"cat", COLUMNS="200")
-    said = done.stdout.decode()
-    assert f"wrong_answer {NUMBER - 1} of {NUMBER} points" in said, done.stderr
-    assert f"100 of {NUMBER} cases" in said
-    with Client(platform.url) as client:
-        task = client.get(said.split()[0])
-        assert task.cases[0].name == str(WRONG)
-        assert [case.name for case in client.cases(task.id)] == [str(n) for n in range(NUMBER)]
-        assert [case.name for case in client.cases(task.id, failed=True)] == [str(WRONG)]
-        assert client.file(task.id, f"cases/{NUMBER}/stdin") == b"%d\n" % (NUMBER - 1)
+    result = accord(server, *submitted, stdin=b"cat", COLUMNS="200")
+    output = result.stdout.decode()
+    assert f"wrong_answer {CASE_COUNT - 1} of {CASE_COUNT} points" in output, result.stderr
+    assert f"100 of {CASE_COUNT} cases" in output
+    with Client(server.url) as client:
+        task = client.get(output.split()[0])
+        assert task.cases[0].name == str(FAILING_CASE)
+        assert [case.name for case in client.cases(task.id)] == [str(n) for n in range(CASE_COUNT)]
+        assert [case.name for case in client.cases(task.id, failed=True)] == [str(FAILING_CASE)]
+        assert client.file(task.id, f"cases/{CASE_COUNT}/stdin") == b"%d\n" % (CASE_COUNT - 1)

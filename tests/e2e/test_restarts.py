@@ -1,4 +1,4 @@
-"""Services of a platform are stopped and killed; no task is lost and no process stays."""
+"""Services are stopped and killed; no task is lost and no process is left behind."""
 
 from __future__ import annotations
 
@@ -12,20 +12,20 @@ import sys
 import pytest
 
 from accord.client import Client
-from tests.support.platforms import SERVICES, RunningPlatform, clean_env
-from tests.support.waiting import until
+from tests.support.running_server import SERVICES, RunningServer, clean_env
+from tests.support.waiting import poll_until
 
 
 @pytest.fixture(scope="module")
 def own_platform(tmp_path_factory):
-    running = RunningPlatform(tmp_path_factory.mktemp("restarts") / "data")
+    running = RunningServer(tmp_path_factory.mktemp("restarts") / "data")
     yield running
     running.stop()
 
 
 @pytest.fixture
 def own(own_platform):
-    """A platform that a test may stop or kill. It is whole and idle when the test begins."""
+    """A server that a test may stop or kill. It is healthy and idle when the test starts."""
     own_platform.restore()
     return own_platform
 
@@ -37,10 +37,10 @@ def client(own):
 
 
 @pytest.mark.parametrize("service", SERVICES)
-def test_a_killed_service_comes_back_and_work_goes_on(own, service):
+def test_killed_service_restarts_and_work_continues(own, service):
     running = own.submit(execute={"command": "sleep 1; echo done"})
-    former = own.kill(service)
-    own.wait_replaced(service, former)
+    old_pid = own.kill(service)
+    own.wait_replaced(service, old_pid)
     own.wait_healthy()
     fresh = own.submit(execute={"command": ["/bin/echo", "after"]})
     assert own.wait_done(running)["stdout"] == "done\n"
@@ -51,22 +51,22 @@ def test_a_killed_service_comes_back_and_work_goes_on(own, service):
 def test_a_stop_leaves_no_process_and_keeps_every_task(own, number):
     ids = [own.submit(execute={"command": f"sleep 0.2; echo {n}"}) for n in range(6)]
     assert own.stop(number) == 0
-    assert not own.left()
+    assert not own.surviving_processes()
     assert not list((own.data / "run").glob("*.pid"))
     own.start()
-    assert [own.wait_done(id_)["stdout"] for id_ in ids] == [f"{n}\n" for n in range(6)]
+    assert [own.wait_done(task_id)["stdout"] for task_id in ids] == [f"{n}\n" for n in range(6)]
 
 
-def test_a_killed_boot_takes_its_children_along_and_the_next_one_serves(own):
-    id_ = own.submit(execute={"command": "sleep 1; echo done"})
+def test_tasks_survive_a_killed_boot(own):
+    task_id = own.submit(execute={"command": "sleep 1; echo done"})
     own.kill("boot")
     own.start()
     own.wait_healthy()
-    assert own.wait_done(id_)["stdout"] == "done\n"
+    assert own.wait_done(task_id)["stdout"] == "done\n"
 
 
-def test_a_killed_boot_leaves_nothing_for_long(own):
-    own.note_processes()
+def test_children_of_a_killed_boot_exit(own):
+    own.record_processes()
     own.kill("boot")
     own.wait_gone(60)
 
@@ -90,7 +90,7 @@ def test_maintain_keeps_boot_from_restarting_a_service(own):
     with holding:
         assert holding.stderr is not None
         assert "is kept stopped" in holding.stderr.readline()
-        until(lambda: "gateway is held for maintenance" in own.said)
+        poll_until(lambda: "gateway is held for maintenance" in own.stderr)
         assert "gateway" not in own.pids()
         assert own.get("/api/v1/health")[0] == 0
         holding.send_signal(signal.SIGINT)
@@ -99,13 +99,13 @@ def test_maintain_keeps_boot_from_restarting_a_service(own):
 
 def test_a_wait_outlives_a_restart_of_the_gateway(own, client):
     task = client.submit(execute="sleep 2; echo late")
-    former = own.kill("gateway")
+    old_pid = own.kill("gateway")
     assert client.wait(task.id, 60).stdout == "late\n"
-    own.wait_replaced("gateway", former)
+    own.wait_replaced("gateway", old_pid)
 
 
-class Interrupted(io.BytesIO):
-    """A file in whose middle something happens once; ``starts`` are the places from which it was read."""
+class InterruptedFile(io.BytesIO):
+    """A file that calls back once, halfway through. ``starts`` lists the offsets that reads started from."""
 
     def __init__(self, data, happen):
         super().__init__(data)
@@ -123,9 +123,9 @@ class Interrupted(io.BytesIO):
         return super().read(size)
 
 
-def test_an_upload_goes_on_where_the_gateway_was_killed(own, client):
+def test_upload_resumes_after_gateway_is_killed(own, client):
     data = os.urandom(40 << 20)
-    file = Interrupted(data, lambda: own.kill("gateway"))
+    file = InterruptedFile(data, lambda: own.kill("gateway"))
     blob = client.upload(file)
     assert blob == {"sha256": hashlib.sha256(data).hexdigest()}
     assert file.starts[0] == 0

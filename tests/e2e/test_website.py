@@ -1,4 +1,4 @@
-"""The website as a person meets it: a real browser, a real platform, a program that runs."""
+"""The website as a user sees it: a real browser, a real server and a running program."""
 
 from __future__ import annotations
 
@@ -14,14 +14,14 @@ from playwright.sync_api import Browser, Page, expect
 
 import accord
 from accord.client import Batch, Client, Conflict, NotFound, spec
-from tests.support.absent import absent
 from tests.support.browser import SHARED_HOST
-from tests.support.platforms import RunningPlatform
+from tests.support.missing_dependency import skip_missing_dependency
+from tests.support.running_server import RunningServer
 
 EDITOR = Path(accord.__file__).parent / "gateway/web/static/editor.js"
 
 # It prints, then goes on when the test cancels or its input ends: no sleep decides what is seen.
-LIVE = """
+LIVE_PROGRAM = """
 import sys, time
 print("first <b>line</b>", flush=True)
 print("a warning", file=sys.stderr, flush=True)
@@ -56,7 +56,7 @@ def test_a_program_is_submitted_and_its_result_is_seen(page: Page) -> None:
 
 def test_the_editor_indents_and_takes_the_language_of_a_file(page: Page, tmp_path: Path) -> None:
     if not EDITOR.exists():
-        absent("The editor is not built. Install npm, then: make editor")
+        skip_missing_dependency("The editor is not built. Install npm, then: make editor")
     open_form(page)
     editor = page.get_by_role("textbox", name="Source code")
     editor.fill("for n in range(2):")
@@ -73,7 +73,7 @@ def test_the_editor_indents_and_takes_the_language_of_a_file(page: Page, tmp_pat
 
 
 def test_output_is_seen_while_the_program_runs_and_cancel_ends_it(page: Page) -> None:
-    submit(page, LIVE)
+    submit(page, LIVE_PROGRAM)
     live = page.locator("#live-output")
     live.get_by_text("first <b>line</b>").wait_for()
     live.get_by_text("a warning").wait_for()
@@ -91,7 +91,7 @@ def test_a_task_is_found_in_the_list(page: Page, client: Client) -> None:
     expect(page.locator("main")).to_contain_text("exit code 3")
 
 
-def test_a_wrong_form_keeps_what_was_typed(page: Page) -> None:
+def test_invalid_form_keeps_its_input(page: Page) -> None:
     open_form(page)
     page.get_by_label("Source").fill("\n  indented = 1\n")
     page.get_by_label("Time (s)").evaluate("field => { field.type = 'text'; field.value = 'soon' }")
@@ -100,9 +100,9 @@ def test_a_wrong_form_keeps_what_was_typed(page: Page) -> None:
     expect(page.locator("#source")).to_have_value("\n  indented = 1\n")
 
 
-def test_a_phone_shows_it_without_scrolling_sideways(page: Page, stuck: Batch) -> None:
+def test_pages_fit_a_phone_without_horizontal_scrolling(page: Page, stuck: Batch) -> None:
     page.set_viewport_size({"width": 360, "height": 740})
-    wider = "document.documentElement.scrollWidth - document.documentElement.clientWidth"
+    overflow = "document.documentElement.scrollWidth - document.documentElement.clientWidth"
     for path in (
         *(
             "/",
@@ -117,25 +117,25 @@ def test_a_phone_shows_it_without_scrolling_sideways(page: Page, stuck: Batch) -
         *(f"/batches/{stuck.id}", f"/tasks?batch={stuck.id}"),
     ):
         page.goto(path)
-        assert page.evaluate(wider) == 0, path
+        assert page.evaluate(overflow) == 0, path
 
 
-def test_the_examples_of_the_api_run_as_they_stand(page: Page) -> None:
+def test_api_examples_run_as_written(page: Page) -> None:
     page.goto("/api/start")
     for text in page.locator(".example").all_inner_texts():
         argv = [sys.executable, "-c", text] if text.startswith("from") else ["bash", "-c", text]
-        said = subprocess.run(argv, capture_output=True, text=True, check=True, timeout=100)
-        assert "42" in said.stdout, text
+        result = subprocess.run(argv, capture_output=True, text=True, check=True, timeout=100)
+        assert "42" in result.stdout, text
 
 
 def test_another_site_cannot_run_code_through_the_browser(
-    browser: Browser, platform: RunningPlatform
+    browser: Browser, server: RunningServer
 ) -> None:
-    before = httpx.get(f"{platform.url}/api/v1/tasks").json()["total"]
-    target = f"{platform.url}/execute?code=print(1)"
+    before = httpx.get(f"{server.url}/api/v1/tasks").json()["total"]
+    target = f"{server.url}/execute?code=print(1)"
     attack = f"""
         <img src="{target}"><iframe src="{target}"></iframe>
-        <form id="f" method="post" action="{platform.url}/submit" target="_self">
+        <form id="f" method="post" action="{server.url}/submit" target="_self">
         <input name="language" value="python"><input name="source" value="print(1)"></form>
         <script>fetch("{target}", {{mode: "no-cors"}}).finally(() => f.submit())</script>
     """
@@ -146,9 +146,9 @@ def test_another_site_cannot_run_code_through_the_browser(
             lambda route: route.fulfill(body=attack, content_type="text/html"),
         )
         evil.goto("http://evil.example/")
-        evil.wait_for_url(f"{platform.url}/submit")
+        evil.wait_for_url(f"{server.url}/submit")
         expect(evil.locator("body")).to_contain_text("another website")
-    assert httpx.get(f"{platform.url}/api/v1/tasks").json()["total"] == before
+    assert httpx.get(f"{server.url}/api/v1/tasks").json()["total"] == before
 
 
 def test_a_page_on_another_port_cannot_run_code_though_it_gets_the_cookie(
@@ -156,11 +156,11 @@ def test_a_page_on_another_port_cannot_run_code_though_it_gets_the_cookie(
 ) -> None:
     data = tmp_path / "data"
     argv = [sys.executable, "-m", "accord", "token", "create", "--data", str(data), "--user", "ann"]
-    made = subprocess.run(
+    created = subprocess.run(
         [*argv, "--role", "submitter"], capture_output=True, text=True, check=True
     )
-    secret = made.stdout.strip()
-    lab = RunningPlatform(data, ["--gateway-tokens"])
+    secret = created.stdout.strip()
+    lab = RunningServer(data, ["--gateway-tokens"])
     lab.start()
     try:
         _attack_from_another_port(browser, lab.url, secret)
@@ -190,17 +190,17 @@ def _attack_from_another_port(browser: Browser, url: str, secret: str) -> None:
         page.goto(mallory)
         page.wait_for_url(f"{site}/submit")
         assert "another website" in page.locator("body").inner_text()
-        assert any(secret in sent for sent in cookies), "the attack was none"
-        known = {"Authorization": f"Bearer {secret}"}
-        assert httpx.get(f"{url}/api/v1/tasks", headers=known).json()["total"] == 0
+        assert any(secret in sent for sent in cookies), "the attack did not send the cookie"
+        headers = {"Authorization": f"Bearer {secret}"}
+        assert httpx.get(f"{url}/api/v1/tasks", headers=headers).json()["total"] == 0
 
         page.goto(f"{site}/submit")
         page.get_by_role("button", name="Run", exact=True).click()
         page.locator("#answer").wait_for()
 
 
-def test_the_page_shows_what_comes_in_order_and_whole_characters(
-    page: Page, platform: RunningPlatform
+def test_live_output_is_ordered_and_never_splits_characters(
+    page: Page, server: RunningServer
 ) -> None:
     program = (
         "import os, time\n"
@@ -209,17 +209,17 @@ def test_the_page_shows_what_comes_in_order_and_whole_characters(
         " os.write(1, '→'.encode()[2:] + b'%d\\n' % at)\n"
         "time.sleep(60)\n"
     )
-    with Client(platform.url) as client:
+    with Client(server.url) as client:
         task = client.submit(program, language="python", live_input=True)
         page.goto(f"/tasks/{task.id}")
-        httpx.post(f"{platform.url}/api/v1/tasks/{task.id}/stdin", content=b"\n")
+        httpx.post(f"{server.url}/api/v1/tasks/{task.id}/stdin", content=b"\n")
         pane = page.locator("#live-output")
         pane.get_by_text("→199").wait_for()
         assert pane.text_content() == "".join(f"→{at}\n" for at in range(200))
         client.cancel(task.id)
 
 
-def test_lines_are_typed_on_the_page(page: Page) -> None:
+def test_live_input_is_typed_on_the_page(page: Page) -> None:
     page.goto("/submit")
     page.get_by_label("Language").select_option("python")
     program = "import sys\nfor name in sys.stdin: print('Hello', name.strip())\n"
@@ -237,27 +237,27 @@ def test_lines_are_typed_on_the_page(page: Page) -> None:
     assert output.text_content() == "Hello Ada\nHello Bob\n"
 
 
-MINUTES = 180_000  # milliseconds, for 64 programs to be compiled and run
+BATCH_TIMEOUT_MS = 180_000  # milliseconds, for 64 programs to be compiled and run
 
 
 STUCK = "import sys, time\nif {n} == 3: time.sleep(300)\nsys.exit({n} == 2)\n"
 
 
-def wait_until_over(page: Page) -> None:
-    """Until the page was loaded anew at the batch's end: what was there before goes away with it."""
-    page.get_by_text("It took").wait_for(timeout=MINUTES)
+def wait_for_batch_end(page: Page) -> None:
+    """Wait for the reload at the end of the batch, which replaces all earlier elements."""
+    page.get_by_text("It took").wait_for(timeout=BATCH_TIMEOUT_MS)
 
 
 @pytest.fixture
-def stuck(platform: RunningPlatform) -> Iterator[Batch]:
-    """A batch that has come as far as it comes by itself; cancelled afterwards."""
+def stuck(server: RunningServer) -> Iterator[Batch]:
+    """A batch in which all tasks but one have ended and that one hangs. Cancelled afterwards."""
     template = spec(execute=["python3", "-c", STUCK], limits={"wall": 300})
-    with Client(platform.url) as client:
+    with Client(server.url) as client:
         batch = client.create_batch(
             template=template, parameters={"n": {"range": [0, 4]}}, name="stuck"
         )
-        for now in client.batch_events(batch.id):
-            if now.counts == {"success": 2, "run_failed": 1, "running": 1}:
+        for progress in client.batch_events(batch.id):
+            if progress.counts == {"success": 2, "run_failed": 1, "running": 1}:
                 break
         yield batch
         with suppress(NotFound, Conflict):  # a test may have purged it, or cancelled it
@@ -265,17 +265,15 @@ def stuck(platform: RunningPlatform) -> Iterator[Batch]:
             client.wait_batch(batch.id, 30)
 
 
-def test_a_batch_is_cancelled_gone_on_with_and_purged_by_the_keyboard(
-    page: Page, stuck: Batch
-) -> None:
+def test_batch_is_cancelled_resumed_and_purged_by_keyboard(page: Page, stuck: Batch) -> None:
     page.goto(f"/batches/{stuck.id}")
     page.get_by_role("button", name="Cancel").press("Enter")
-    wait_until_over(page)
+    wait_for_batch_end(page)
     expect(page.locator("#status")).to_have_text("cancelled")
     page.get_by_role("button", name="Continue").press("Enter")
     page.locator("#status", has_text="running").wait_for()
     page.get_by_role("button", name="Cancel").press("Enter")
-    wait_until_over(page)
+    wait_for_batch_end(page)
     expect(page.locator("#status")).to_have_text("cancelled")
     page.get_by_text("Delete…").press("Enter")
     page.keyboard.press("Tab")

@@ -11,7 +11,7 @@ import pytest
 
 from accord.client import Client
 from tests.support.paths import ROOT
-from tests.support.platforms import RunningPlatform
+from tests.support.running_server import RunningServer
 
 
 def remove_apps(package: Path) -> None:
@@ -31,16 +31,16 @@ def remove_apps(package: Path) -> None:
 
 
 @pytest.fixture
-def kernel(tmp_path: Path) -> Iterator[RunningPlatform]:
+def kernel(tmp_path: Path) -> Iterator[RunningServer]:
     package = shutil.copytree(ROOT / "src" / "accord", tmp_path / "src" / "accord")
     remove_apps(package)
-    running = RunningPlatform(tmp_path / "data", PYTHONPATH=str(package.parent))
+    running = RunningServer(tmp_path / "data", PYTHONPATH=str(package.parent))
     running.start()
     yield running
     running.stop()
 
 
-def test_the_kernel_alone_runs_a_batch_with_a_quorum(kernel: RunningPlatform) -> None:
+def test_the_kernel_alone_runs_a_batch_with_a_quorum(kernel: RunningServer) -> None:
     assert kernel.get("/api/v1/problems")[0] == 404, "the copy serves, not the installed package"
     template = {
         "execute": {"command": "echo $(( {n} * {n} ))"},
@@ -50,6 +50,6 @@ def test_the_kernel_alone_runs_a_batch_with_a_quorum(kernel: RunningPlatform) ->
         batch = client.create_batch(template=template, parameters={"n": {"range": [1, 5]}})
         client.wait_batch(batch.id, timeout=90)
         tasks = [client.get(line["id"]) for line in client.batch_results(batch.id)]
-    assert [(task.status, task.agreeing, task.stdout) for task in tasks] == [
+    assert [(task.status, task.agreeing_count, task.stdout) for task in tasks] == [
         ("success", 2, f"{n * n}\n") for n in range(1, 5)
     ]

@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING
 import pytest
 
 if TYPE_CHECKING:
-    from tests.support.etcds import EtcdServer
-    from tests.support.servers import ReplicaSet
+    from tests.support.etcd_server import EtcdServer
+    from tests.support.mongodb_server import ReplicaSet
 
 _SHARED_SERVERS = {"etcd", "replica_set"}
 
@@ -23,7 +23,7 @@ def pytest_itemcollected(item: pytest.Item) -> None:
 @pytest.fixture(scope="package")
 def etcd(tmp_path_factory: pytest.TempPathFactory) -> Iterator[EtcdServer]:
     """A real etcd, shared by the tier. A test that kills one starts its own."""
-    from tests.support.etcds import EtcdServer
+    from tests.support.etcd_server import EtcdServer
 
     running = EtcdServer(tmp_path_factory.mktemp("etcd"))
     yield running
@@ -33,7 +33,7 @@ def etcd(tmp_path_factory: pytest.TempPathFactory) -> Iterator[EtcdServer]:
 @pytest.fixture(scope="package")
 def replica_set() -> Iterator[ReplicaSet]:
     """One real mongod as a replica set, shared by the tier."""
-    from tests.support import servers
+    from tests.support import mongodb_server
 
-    with servers.replica_set(members=1) as running:
+    with mongodb_server.replica_set(members=1) as running:
         yield running

@@ -1,1 +1,1 @@
-"""What tests work with: fake clocks, scripted boxes, sample values, and real servers to start."""
+"""Test support: fake clocks, scripted sandboxes, sample values and launchers for real servers."""

@@ -1,4 +1,4 @@
-"""The apps of a judicator that a test puts together by hand."""
+"""Apps for a judicator that a test assembles by hand."""
 
 from __future__ import annotations
 
@@ -8,13 +8,13 @@ from functools import partial
 from accord.apps.autoscale import judicator_extension as autoscale
 from accord.apps.autoscale.interface import Scaler
 from accord.apps.problems import judicator_extension as problems
-from accord.config import Pool, Settings
-from accord.judicator.extension import Extend
+from accord.config import PoolSettings, Settings
+from accord.judicator.extension import ExtensionFactory
 
 
 def judicator_apps(
-    pools: Sequence[Pool] = (), scalers: Mapping[str, Scaler] | None = None
-) -> list[Extend]:
+    pools: Sequence[PoolSettings] = (), scalers: Mapping[str, Scaler] | None = None
+) -> list[ExtensionFactory]:
     """Return all apps, with the test's scalers in place of real ones."""
     return [
         partial(problems.extend, Settings()),

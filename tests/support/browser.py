@@ -7,17 +7,17 @@ from pathlib import Path
 
 from playwright.sync_api import Browser, ConsoleMessage, Page, expect, sync_playwright
 
-from tests.support.absent import absent
-from tests.support.platforms import RunningPlatform
+from tests.support.missing_dependency import skip_missing_dependency
+from tests.support.running_server import RunningServer
 
 CHROMIUM = Path("/usr/bin/chromium")
 
 
 SHARED_HOST = "lab.test"
-"""A name of this machine that browsers do not know for it, as others use one in their network."""
+"""A host name that resolves to this machine but that the browser does not treat as localhost."""
 
 
-FLAGS = [
+CHROMIUM_FLAGS = [
     f"--host-resolver-rules=MAP {SHARED_HOST} 127.0.0.1",
     "--headless",
     "--no-sandbox",
@@ -30,33 +30,36 @@ FLAGS = [
 ]
 
 
-PATIENCE = 40_000  # milliseconds
+TIMEOUT_MILLISECONDS = 40_000  # milliseconds
 
 
 def launch_browser() -> Iterator[Browser]:
-    """Yield Chromium; where it is absent the tests are skipped, but fail under CI."""
+    """Yield Chromium. If it is missing, skip the test, or fail it under CI."""
     if not CHROMIUM.exists():
-        absent(f"{CHROMIUM} is not there. make deps-system installs it.")
-    expect.set_options(timeout=PATIENCE)
+        skip_missing_dependency(f"{CHROMIUM} is not there. make deps-system installs it.")
+    expect.set_options(timeout=TIMEOUT_MILLISECONDS)
     with sync_playwright() as playwright:
-        launched = playwright.chromium.launch(executable_path=CHROMIUM, args=FLAGS)
-        yield launched
-        launched.close()
+        browser = playwright.chromium.launch(executable_path=CHROMIUM, args=CHROMIUM_FLAGS)
+        yield browser
+        browser.close()
 
 
-def open_page(browser: Browser, platform: RunningPlatform) -> Iterator[Page]:
-    """Yield a page of the platform's site. Whatever the console says of an error fails the test."""
-    context = browser.new_context(base_url=platform.url)
-    context.set_default_timeout(PATIENCE)
-    opened = context.new_page()
+def open_page(browser: Browser, server: RunningServer) -> Iterator[Page]:
+    """Yield a page of the server's web UI. Any console error fails the test."""
+    context = browser.new_context(base_url=server.url)
+    context.set_default_timeout(TIMEOUT_MILLISECONDS)
+    page = context.new_page()
     errors: list[str] = []
-    opened.on("pageerror", lambda error: errors.append(str(error)))
-    opened.on("console", lambda said: errors.append(said.text) if _faulty(said) else None)
-    yield opened
+    page.on("pageerror", lambda error: errors.append(str(error)))
+    page.on(
+        "console",
+        lambda message: errors.append(message.text) if _is_script_error(message) else None,
+    )
+    yield page
     context.close()
     assert errors == []
 
 
-def _faulty(said: ConsoleMessage) -> bool:
-    """Whether a script or the policy failed; a refused form is told by its page."""
-    return said.type == "error" and not said.text.startswith("Failed to load resource")
+def _is_script_error(message: ConsoleMessage) -> bool:
+    """Whether a script or the security policy failed. HTTP errors, such as a rejected form, do not count."""
+    return message.type == "error" and not message.text.startswith("Failed to load resource")

@@ -1,10 +1,10 @@
-"""Values for tests: valid by default, any field overridden by keyword, any state can be built.
+"""Test value builders: valid by default, with any field overridable by keyword.
 
-A builder makes what its name says and nothing clever: a test shows by its keywords what matters
-to it. Times are seconds since the epoch; ``NOW`` is the moment at which tests begin.
+Builders have no hidden logic, so a test's keywords show what matters to it. Times are seconds since the
+epoch; tests start at ``NOW``.
 
-``replicas("S=a SV P")`` and ``a_task_of("S=a SV P", canonical=1)`` spell replicas by the codes of
-the scenario vectors; ``CODES`` lists them. What no code can say is said by keywords.
+``replicas("S=a SV P")`` and ``a_task_of("S=a SV P", canonical=1)`` build replicas from the codes of the
+scenario vectors, listed in ``CODES``. Use keywords for anything a code cannot express.
 """
 
 from __future__ import annotations
@@ -15,8 +15,8 @@ from typing import Any
 import msgspec
 
 from accord.core.model.ids import ExecutorName, RegistrationId, TaskId, UserName
-from accord.core.model.languages import preset
-from accord.core.model.limits import COMPILE_DEFAULTS, EXECUTE_DEFAULTS, MIB
+from accord.core.model.languages import get_preset
+from accord.core.model.limits import DEFAULT_COMPILE_LIMITS, DEFAULT_EXECUTE_LIMITS, MIB
 from accord.core.model.replica import Outcome, Replica, ReplicaState, Validity
 from accord.core.model.result import (
     Content,
@@ -25,7 +25,7 @@ from accord.core.model.result import (
     Result,
     StepResult,
     Verdict,
-    content,
+    inline_content,
 )
 from accord.core.model.spec import Redundancy, Source, Spec, Step
 from accord.core.model.task import NEVER, NewTask, Task
@@ -48,13 +48,13 @@ def a_task_id(number: int = 1) -> TaskId:
 
 def a_step(**changes: Any) -> Step:
     """An execute step: a program that says hello."""
-    fields: dict[str, Any] = {"command": ("/bin/echo", "hello"), "limits": EXECUTE_DEFAULTS}
+    fields: dict[str, Any] = {"command": ("/bin/echo", "hello"), "limits": DEFAULT_EXECUTE_LIMITS}
     return Step(**fields | changes)
 
 
 def a_compile_step(**changes: Any) -> Step:
     """A compile step."""
-    fields: dict[str, Any] = {"command": ("gcc", "main.c"), "limits": COMPILE_DEFAULTS}
+    fields: dict[str, Any] = {"command": ("gcc", "main.c"), "limits": DEFAULT_COMPILE_LIMITS}
     return Step(**fields | changes)
 
 
@@ -66,26 +66,26 @@ def a_spec(**changes: Any) -> Spec:
 
 
 def a_new_task(**changes: Any) -> NewTask:
-    """What a submitter sends."""
+    """A task submission."""
     fields: dict[str, Any] = {"user": UserName("alice"), "spec": a_spec()}
     return NewTask(**fields | changes)
 
 
 def a_step_result(stdout: bytes = b"hello\n", stderr: bytes = b"", **changes: Any) -> StepResult:
-    """What a step did: it ended well after a moment."""
+    """The result of a short, successful step."""
     fields: dict[str, Any] = {
         "exit_code": 0,
         "wall_time": 0.5,
         "cpu_time": 0.25,
         "peak_memory": 4 * MIB,
-        "stdout": content(stdout),
-        "stderr": content(stderr),
+        "stdout": inline_content(stdout),
+        "stderr": inline_content(stderr),
     }
     return StepResult(**fields | changes)
 
 
 def a_result(stdout: bytes = b"hello\n", **changes: Any) -> Result:
-    """A result of verdict ok with that output."""
+    """A result with verdict ok and this output."""
     fields: dict[str, Any] = {"verdict": Verdict.OK, "execute": a_step_result(stdout)}
     return Result(**fields | changes)
 
@@ -101,7 +101,7 @@ def a_replica(number: int = 0, **changes: Any) -> Replica:
     return Replica(**{"number": number, **changes})
 
 
-def sent(number: int = 0, **changes: Any) -> Replica:
+def a_sent_replica(number: int = 0, **changes: Any) -> Replica:
     """A replica in progress on executor ``e1``, registration ``s1``, due in 100 seconds."""
     fields: dict[str, Any] = {
         "state": ReplicaState.IN_PROGRESS,
@@ -113,8 +113,10 @@ def sent(number: int = 0, **changes: Any) -> Replica:
     return a_replica(number, **fields | changes)
 
 
-def over(number: int = 0, outcome: Outcome = Outcome.SUCCESS, **changes: Any) -> Replica:
-    """A replica that is over; a success has a result, a client_error its error class."""
+def a_finished_replica(
+    number: int = 0, outcome: Outcome = Outcome.SUCCESS, **changes: Any
+) -> Replica:
+    """A replica in state over. A success has a result; a client_error has an error class."""
     fields: dict[str, Any] = {"state": ReplicaState.OVER, "outcome": outcome, "over_time": NOW}
     if outcome is Outcome.SUCCESS:
         fields |= {"result": a_result(), "received_time": NOW, "started": True}
@@ -123,7 +125,7 @@ def over(number: int = 0, outcome: Outcome = Outcome.SUCCESS, **changes: Any) ->
         fields |= {"received_time": NOW}
     elif outcome in (Outcome.NO_REPLY, Outcome.DETACHED):
         fields |= {"error_class": ErrorClass.LOST, "started": True}
-    return sent(number, **fields | changes)
+    return a_sent_replica(number, **fields | changes)
 
 
 def a_task(**changes: Any) -> Task:
@@ -148,7 +150,7 @@ def a_task(**changes: Any) -> Task:
 # -- by the codes of the vectors ---------------------------------------------------------
 
 _SUCCESS = {"outcome": Outcome.SUCCESS}
-_UNSENT_FACTS: dict[str, Any] = dict.fromkeys(
+_UNSENT_FIELDS: dict[str, Any] = dict.fromkeys(
     ("executor", "registration", "sent_time", "report_deadline"), None
 )
 
@@ -172,38 +174,38 @@ CODES: dict[str, dict[str, Any]] = {
         "received_time": NOW,
         "result": a_result(),
     },
-    "CS": {"outcome": Outcome.COULDNT_SEND, **_UNSENT_FACTS},
-    "D": {"outcome": Outcome.DIDNT_NEED, **_UNSENT_FACTS},
+    "CS": {"outcome": Outcome.COULDNT_SEND, **_UNSENT_FIELDS},
+    "D": {"outcome": Outcome.DIDNT_NEED, **_UNSENT_FIELDS},
     "H": {"outcome": Outcome.DIDNT_NEED, "received_time": NOW},
 }
-"""What stands for a replica: U unsent, I unsent and held back (BOINC's inactive), P in progress and
-due in 100 seconds, S a success that nothing looked at, SV valid, SI invalid, SC inconclusive, SN
-not checked, SL too late, E client error, G aborted, N no reply, X detached, VE validate error, CS
-could not be sent, D not needed (never sent), H handed back.
+"""Replica codes: U unsent, I unsent and delayed (BOINC's inactive), P in progress and due in 100 seconds,
+S success not yet validated, SV valid, SI invalid, SC inconclusive, SN not checked, SL too late, E client
+error, G aborted, N no reply, X detached, VE validate error, CS could not be sent, D not needed (never
+sent), H handed back.
 """
 
 
 def a_coded_replica(number: int, code: str, **changes: Any) -> Replica:
-    """The replica that a code spells, on an executor of its own: ``e`` and its number.
+    """The replica for a code, on its own executor: ``e`` followed by its number.
 
-    ``S=a`` is a success whose standard output is ``a``; ``S!`` one whose result cannot be read.
+    ``S=a`` is a success whose stdout is ``a``; ``S!`` is one whose result is unreadable.
     """
     code, _, text = code.partition("=")
-    facts = dict(CODES[code.rstrip("!")])
+    fields = dict(CODES[code.rstrip("!")])
     if code.rstrip("!") in ("U", "I"):
-        return a_replica(number, **facts | changes)
+        return a_replica(number, **fields | changes)
     if text:
-        facts["result"] = a_result(text.encode())
+        fields["result"] = a_result(text.encode())
     if code.endswith("!"):
-        facts["result"] = None
-    where = {"executor": ExecutorName(f"e{number}")}
+        fields["result"] = None
+    placement = {"executor": ExecutorName(f"e{number}")}
     if code == "P":
-        return sent(number, **where | facts | changes)
-    return over(number, **where | facts | changes)
+        return a_sent_replica(number, **placement | fields | changes)
+    return a_finished_replica(number, **placement | fields | changes)
 
 
 def replicas(codes: str, **in_progress: Any) -> tuple[Replica, ...]:
-    """The replicas that the codes spell, numbered from 0. Keywords change those in progress."""
+    """The replicas for these codes, numbered from 0. Keywords apply to those in progress."""
     return tuple(
         a_coded_replica(number, code, **(in_progress if code == "P" else {}))
         for number, code in enumerate(codes.split())
@@ -211,8 +213,8 @@ def replicas(codes: str, **in_progress: Any) -> tuple[Replica, ...]:
 
 
 def a_task_of(codes: str, **changes: Any) -> Task:
-    """A task of those replicas, in whatever state, and of the vectors' policy: two of two, 3
-    errors, 6 successes, 6 in all, any number of lost ones, 100 seconds.
+    """A task with these replicas and the vectors' policy: a quorum of 2 out of 2, at most 3 errors, 6
+    successes and 6 replicas, any number of lost replicas, and a delay bound of 100 seconds.
     """
     fields: dict[str, Any] = {
         "min_quorum": 2,
@@ -225,36 +227,37 @@ def a_task_of(codes: str, **changes: Any) -> Task:
     return a_task(**fields | changes)
 
 
-def spelled(replica: Replica) -> str:
-    """The code of a replica, without its output: what ``a_coded_replica`` would make it of."""
+def replica_code(replica: Replica) -> str:
+    """Return a replica's code, without its output. The inverse of ``a_coded_replica``."""
     if replica.state is ReplicaState.UNSENT:
         return "I" if replica.not_before else "U"
     if replica.state is ReplicaState.IN_PROGRESS:
         return "P"
     if replica.outcome is Outcome.DIDNT_NEED:
         return "D" if replica.sent_time is None else "H"
-    wanted = {"outcome": replica.outcome, "validity": replica.validity}
+    expected = {"outcome": replica.outcome, "validity": replica.validity}
     if replica.outcome is not Outcome.SUCCESS:
-        del wanted["validity"]
+        del expected["validity"]
     return next(
         code
-        for code, facts in CODES.items()
-        if all(facts.get(k, Validity.INIT) == v for k, v in wanted.items()) and "outcome" in facts
+        for code, fields in CODES.items()
+        if all(fields.get(k, Validity.INIT) == v for k, v in expected.items())
+        and "outcome" in fields
     )
 
 
-def spelled_all(task: Task) -> str:
+def replica_codes(task: Task) -> str:
     """The codes of a task's replicas."""
-    return " ".join(spelled(r) for r in task.replicas)
+    return " ".join(replica_code(r) for r in task.replicas)
 
 
 def an_executor(name: str = "e1", **changes: Any) -> Executor:
-    """An online executor that can do c, cpp and python in the strongest box.
+    """An online executor that supports c, cpp and python at the strongest isolation level.
 
     Fields of ExecutorInfo may be given directly.
     """
     info = {k: changes.pop(k) for k in ExecutorInfo.__struct_fields__ if k in changes}
-    about: dict[str, Any] = {
+    info_defaults: dict[str, Any] = {
         "name": ExecutorName(name),
         "instance_key": f"key-{name}",
         "registration": RegistrationId("s1"),
@@ -265,24 +268,29 @@ def an_executor(name: str = "e1", **changes: Any) -> Executor:
         "isolation": Isolation(level="bwrap+cgv2"),
     }
     fields: dict[str, Any] = {"registered": NOW, "last_report": NOW}
-    return Executor(**fields | changes, info=changes.pop("info", ExecutorInfo(**about | info)))
+    return Executor(
+        **fields | changes, info=changes.pop("info", ExecutorInfo(**info_defaults | info))
+    )
 
 
-def fill(
+def spec_from_preset(
     language: str,
     source: Content | Source,
     *,
     stdin: Content | None = None,
     limits: Mapping[str, object] | None = None,
 ) -> Spec:
-    """The whole spec of a program in a language. A ``source`` that is one text gets the preset's file
-    name; ``limits`` are wishes over the defaults.
+    """The full spec of a program in a language.
+
+    A single-file ``source`` gets the preset's file name. ``limits`` override the defaults.
     """
-    chosen = preset(language)
-    run = msgspec.structs.replace(EXECUTE_DEFAULTS, **(limits or {}))
-    compiles = bool(chosen.compile)
-    step = Step(command=chosen.compile, limits=COMPILE_DEFAULTS) if compiles else None
+    language_preset = get_preset(language)
+    run_limits = msgspec.structs.replace(DEFAULT_EXECUTE_LIMITS, **(limits or {}))
+    compiles = bool(language_preset.compile)
+    step = (
+        Step(command=language_preset.compile, limits=DEFAULT_COMPILE_LIMITS) if compiles else None
+    )
     if isinstance(source, Content):
-        source = Source(files={chosen.file: source})
-    execute = Step(command=chosen.run, stdin=stdin, limits=run)
+        source = Source(files={language_preset.file: source})
+    execute = Step(command=language_preset.run, stdin=stdin, limits=run_limits)
     return Spec(language=language, source=source, compile=step, execute=execute)

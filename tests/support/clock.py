@@ -1,8 +1,7 @@
-"""A clock that moves by hand, and names that repeat: what tests use where services take a Clock
-and Ids.
+"""A manually advanced clock and deterministic ids, for services that take a Clock and Ids.
 
-A test that waits for a service to wait says ``clock.wait_for_waiters(1)``, then
-``clock.advance(5)``: whoever waited for 5 seconds or less comes back, and nobody slept.
+Call ``clock.wait_for_waiters(1)`` to wait until a service blocks, then ``clock.advance(5)``: every wait of
+5 seconds or less returns without any real sleep.
 """
 
 from __future__ import annotations
@@ -12,10 +11,10 @@ import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
-from accord.core.model.ids import BatchId, TaskId, TokenId, ulid
+from accord.core.model.ids import BatchId, TaskId, TokenId, encode_ulid
 
-PATIENCE = 30.0
-"""Real seconds after which waiting for a waiter fails: then the code under test is stuck."""
+WAITER_TIMEOUT_SECONDS = 30.0
+"""Real time after which the code under test is considered stuck."""
 
 
 class _Waiter:
@@ -26,10 +25,9 @@ class _Waiter:
 
 
 class FakeClock:
-    """Time that moves only by ``advance`` (port ``Clock``).
+    """A ``Clock`` that moves only through ``advance``.
 
-    A wait returns when it is notified, or when the clock has been moved to its deadline or
-    beyond. Waiting threads are real; the clock only decides when their time is over.
+    A wait returns when it is notified or the clock reaches its deadline. The waiting threads are real.
     """
 
     def __init__(self, now: float = 1_700_000_000.0) -> None:
@@ -49,7 +47,7 @@ class FakeClock:
             return self._monotonic
 
     def wait(self, condition: threading.Condition, timeout: float | None) -> bool:
-        """Wait on a held condition. False where the clock reached the deadline."""
+        """Wait on a held condition. Return False on timeout."""
 
         def wake() -> None:
             with condition:
@@ -61,7 +59,7 @@ class FakeClock:
         return not waiter.expired
 
     def wait_event(self, event: threading.Event, timeout: float | None) -> bool:
-        """Wait for an event. Whether it is set."""
+        """Wait for an event and return whether it is set."""
         # The event's own condition is the only place where both a set() and we can wake it.
         condition: threading.Condition = event._cond  # type: ignore[attr-defined]  # see above
 
@@ -95,63 +93,64 @@ class FakeClock:
 
     @property
     def waiters(self) -> int:
-        """How many threads wait on this clock; those whose time is over no longer count."""
+        """The number of threads waiting on this clock, excluding those that have timed out."""
         with self._changed:
             return len(self._waiters)
 
     def deadlines(self) -> list[float]:
-        """In how many seconds each waiter's time is over, soonest first; endless ones are inf."""
+        """Return each waiter's remaining seconds, ascending; inf for a wait without a timeout."""
         with self._changed:
             return sorted(w.deadline - self._monotonic for w in self._waiters)
 
-    def wait_for_waiters(self, count: int = 1, patience: float = PATIENCE) -> None:
+    def wait_for_waiters(self, count: int = 1, timeout: float = WAITER_TIMEOUT_SECONDS) -> None:
         """Return once at least that many threads wait on this clock. Raises TimeoutError."""
         with self._changed:
-            if not self._changed.wait_for(lambda: len(self._waiters) >= count, patience):
-                found = len(self._waiters)
-                raise TimeoutError(f"{count} waiters were expected on the clock, {found} came.")
+            if not self._changed.wait_for(lambda: len(self._waiters) >= count, timeout):
+                waiting = len(self._waiters)
+                raise TimeoutError(f"{count} waiters were expected on the clock, {waiting} came.")
 
-    def wait_for_wait(self, seconds: float, patience: float = PATIENCE) -> None:
-        """Return once a thread waits whose time is over in that many seconds from now.
+    def wait_for_wait(self, seconds: float, timeout: float = WAITER_TIMEOUT_SECONDS) -> None:
+        """Block until some thread's wait has exactly ``seconds`` left. Raises TimeoutError.
 
-        A test that gives the wait which it wants to meet an odd length knows that it has met that
-        one, whatever else waits on the clock. Raises TimeoutError.
+        Give a wait an unusual duration to distinguish it from all others on the clock.
         """
 
         def met() -> bool:
-            lefts = [w.deadline - self._monotonic for w in self._waiters]
-            return any(math.isclose(left, seconds, abs_tol=1e-6) for left in lefts)
+            remaining_times = [w.deadline - self._monotonic for w in self._waiters]
+            return any(
+                math.isclose(remaining, seconds, abs_tol=1e-6) for remaining in remaining_times
+            )
 
         with self._changed:
-            if not self._changed.wait_for(met, patience):
-                raise TimeoutError(f"Nobody came to wait for {seconds} seconds.")
+            if not self._changed.wait_for(met, timeout):
+                raise TimeoutError(f"No thread started a wait of {seconds} seconds.")
 
     def advance(self, seconds: float) -> None:
-        """Move the clock forward and bring back whoever's time is over.
+        """Move the clock forward and wake the waiters that time out.
 
-        The caller must not hold a condition that a waiter of another thread needs to go on.
+        The caller must not hold a condition that a waiter needs.
         """
         if seconds < 0:
             raise ValueError("advance moves forward; use set_now for a jump of the wall clock")
         with self._changed:
             self._now += seconds
             self._monotonic += seconds
-            over = [w for w in self._waiters if w.deadline <= self._monotonic]
-            for waiter in over:
+            expired = [w for w in self._waiters if w.deadline <= self._monotonic]
+            for waiter in expired:
                 waiter.expired = True
                 self._waiters.remove(waiter)
             self._changed.notify_all()
-        for waiter in over:  # outside of our lock: waking takes the waiter's own
+        for waiter in expired:  # outside of our lock: waking takes the waiter's own
             waiter.wake()
 
     def set_now(self, now: float) -> None:
-        """Let the wall clock jump, back too; ``monotonic`` and deadlines stay as they are."""
+        """Set the wall clock, possibly backwards. ``monotonic`` and deadlines are unaffected."""
         with self._changed:
             self._now = now
 
 
 class FakeIds:
-    """Names that come out the same in every run (port ``Ids``)."""
+    """Deterministic ``Ids``."""
 
     def __init__(self, jitter: float = 0.5) -> None:
         self._lock = threading.Lock()
@@ -164,27 +163,27 @@ class FakeIds:
             self._count += 1
             return self._count
 
-    def task(self, now: float) -> TaskId:
-        """A ULID of ``now`` and a counter; they rise strictly."""
+    def new_task_id(self, now: float) -> TaskId:
+        """A strictly increasing ULID built from ``now`` and a counter."""
         fresh = int(now * 1000) << 80
         with self._lock:
             self._last = max(fresh, self._last + 1)
-            return TaskId(ulid(self._last))
+            return TaskId(encode_ulid(self._last))
 
-    def batch(self, now: float) -> BatchId:
-        """A ULID of ``now`` and a counter, in what the ids of its tasks begin with."""
+    def new_batch_id(self, now: float) -> BatchId:
+        """A ULID built from ``now`` and a counter, both within the prefix that its task ids share."""
         value = (int(now * 1000) << 80) | (1 << 79) | (self._next() << 35)
-        return BatchId(ulid(value))
+        return BatchId(encode_ulid(value))
 
-    def random(self) -> str:
+    def random_string(self) -> str:
         """``random-1`` and so on."""
         return f"random-{self._next()}"
 
-    def token(self) -> tuple[TokenId, str]:
+    def new_token(self) -> tuple[TokenId, str]:
         """``token-1`` with its secret, and so on; one counter with ``random``."""
         number = self._next()
         return TokenId(f"token-{number}"), f"secret-{number:036d}"
 
     def jitter(self) -> float:
-        """The number that was given at the start."""
+        """The constant passed to the constructor."""
         return self._jitter

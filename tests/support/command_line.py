@@ -1,4 +1,4 @@
-"""The command line for tests that have a real platform."""
+"""Running the CLI against a real server."""
 
 from __future__ import annotations
 
@@ -15,64 +15,68 @@ from typing import IO
 
 import pytest
 
-from accord.cli.errors import guarded
+from accord.cli.errors import run_with_error_handling
 from accord.entrypoints import cli
-from tests.support.platforms import Site, clean_env
+from tests.support.running_server import GatewayClient, clean_env
 
 
 def accord(
-    platform: Site | None, *argv: str, stdin: bytes = b"", cwd: Path | None = None, **env: str
+    server: GatewayClient | None,
+    *argv: str,
+    stdin: bytes = b"",
+    cwd: Path | None = None,
+    **env: str,
 ) -> subprocess.CompletedProcess[bytes]:
-    """Run a command in this process, which saves the start of an interpreter.
+    """Run a command in this process, which avoids the interpreter's startup time.
 
-    Use ``start_accord`` where signals, pipes or child processes matter.
+    Use ``start_accord`` if signals, pipes or child processes matter.
     """
     with (
-        tempfile.TemporaryFile() as given,
+        tempfile.TemporaryFile() as stdin_file,
         tempfile.TemporaryFile() as out,
         tempfile.TemporaryFile() as err,
     ):
-        given.write(stdin)
-        given.seek(0)
-        with _redirect(given, out, err), pytest.MonkeyPatch.context() as patch:
+        stdin_file.write(stdin)
+        stdin_file.seek(0)
+        with _redirect(stdin_file, out, err), pytest.MonkeyPatch.context() as patch:
             for name in [name for name in os.environ if name.startswith("ACCORD_")]:
                 patch.delenv(name)
-            for name, value in _make_env(platform, env).items():
+            for name, value in _make_env(server, env).items():
                 patch.setenv(name, value)
             patch.chdir(cwd or Path.cwd())
             patch.setattr(sys, "argv", ["accord", *argv])
             # A command replaces the signal and log handlers of its process.
             patch.setattr("signal.signal", lambda *_: None)
             patch.setattr(logging.getLogger(), "handlers", [])
-            code = guarded(cli.run)
+            code = run_with_error_handling(cli.run)
         out.seek(0)
         err.seek(0)
         return subprocess.CompletedProcess(argv, code, out.read(), err.read())
 
 
-def start_accord(platform: Site | None, *argv: str, **env: str) -> subprocess.Popen[bytes]:
+def start_accord(server: GatewayClient | None, *argv: str, **env: str) -> subprocess.Popen[bytes]:
     """Start a command as a process whose three streams are pipes."""
     return subprocess.Popen(
         [sys.executable, "-m", "accord", *argv],
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
         stderr=subprocess.PIPE,
-        env=_make_env(platform, env),
+        env=_make_env(server, env),
     )
 
 
 def run_accord(
-    platform: Site | None, *argv: str, stdin: bytes = b"", **env: str
+    server: GatewayClient | None, *argv: str, stdin: bytes = b"", **env: str
 ) -> subprocess.CompletedProcess[bytes]:
-    """Run a command as a process, to its end."""
+    """Run a command in a subprocess and wait for it."""
     command = [sys.executable, "-m", "accord", *argv]
     return subprocess.run(
-        command, input=stdin, capture_output=True, timeout=100, env=_make_env(platform, env)
+        command, input=stdin, capture_output=True, timeout=100, env=_make_env(server, env)
     )
 
 
-def _make_env(platform: Site | None, more: dict[str, str]) -> dict[str, str]:
-    return clean_env(**({"ACCORD_URL": platform.url} if platform else {}) | more)
+def _make_env(server: GatewayClient | None, extra: dict[str, str]) -> dict[str, str]:
+    return clean_env(**({"ACCORD_URL": server.url} if server else {}) | extra)
 
 
 @contextlib.contextmanager

@@ -1,6 +1,6 @@
-"""What a change of a task means for others, so that tests can speak of it and play the services.
+"""The effects that a task change implies, so that tests can assert on them and simulate the services.
 
-A judicator needs none of this: it compares the store with what each poll names.
+The judicator does not need these: it compares the store with the replicas listed in each poll.
 """
 
 from __future__ import annotations
@@ -8,11 +8,11 @@ from __future__ import annotations
 import msgspec
 
 from accord.core.lifecycle import state_machine
-from accord.core.lifecycle.events import Event, Judged, JudgingReturned, Lost
-from accord.core.lifecycle.state_machine import _concerns, _concerns_judging
+from accord.core.lifecycle.events import ComparisonReported, ComparisonReturned, Event, Lost
+from accord.core.lifecycle.state_machine import _affects_comparison, _affects_replica
 from accord.core.model.ids import ExecutorName, RegistrationId, TaskId
 from accord.core.model.policy import Policy
-from accord.core.model.replica import Judging, JudgingState, Outcome, Replica, ReplicaState
+from accord.core.model.replica import ComparisonRun, ComparisonState, Outcome, Replica, ReplicaState
 from accord.core.model.task import Task
 
 
@@ -30,11 +30,11 @@ class StopRun(msgspec.Struct, frozen=True, kw_only=True, tag=True):
     task: TaskId
     number: int
     judging: bool = False
-    """True if the number is that of a judging run."""
+    """True if ``number`` refers to a comparison run."""
 
 
-class JudgingReady(msgspec.Struct, frozen=True, kw_only=True, tag=True):
-    """A judging run became ready to be sent: wake the polls that could take it."""
+class ComparisonReady(msgspec.Struct, frozen=True, kw_only=True, tag=True):
+    """A comparison run became ready to be sent: wake the polls that could take it."""
 
     task: TaskId
 
@@ -45,7 +45,7 @@ class TaskEnded(msgspec.Struct, frozen=True, kw_only=True, tag=True):
     task: TaskId
 
 
-Effect = WorkReady | JudgingReady | StopRun | TaskEnded
+Effect = WorkReady | ComparisonReady | StopRun | TaskEnded
 
 
 class Decision(state_machine.Decision, frozen=True, kw_only=True):
@@ -56,26 +56,28 @@ class Decision(state_machine.Decision, frozen=True, kw_only=True):
 
 def decide(task: Task, event: Event, now: float, policy: Policy) -> Decision:
     """Return what ``lifecycle.decide`` does, and its effects."""
-    found = state_machine.decide(task, event, now, policy)
-    effects = () if found.task is task else _effects(task, found.task, event)
-    return Decision(task=found.task, refused=found.refused, effects=effects)
+    decision = state_machine.decide(task, event, now, policy)
+    effects = () if decision.task is task else _effects(task, decision.task, event)
+    return Decision(task=decision.task, refused=decision.refused, effects=effects)
 
 
 def _effects(before: Task, after: Task, event: Event) -> tuple[Effect, ...]:
-    """Return what others should be told, from the difference alone."""
+    """Derive the effects from the difference between two versions of a task."""
     effects: list[Effect] = []
-    was = {r.number: r for r in before.replicas}
-    if any(_ready(r) and not _ready(was.get(r.number)) for r in after.replicas):
+    previous = {r.number: r for r in before.replicas}
+    if any(_is_ready(r) and not _is_ready(previous.get(r.number)) for r in after.replicas):
         effects.append(WorkReady(task=after.id))
-    if _judging_ready(after) and not _judging_ready(before):
-        effects.append(JudgingReady(task=after.id))
-    effects += _stopped_judging(before, after, event)
-    newly_unwanted = _unwanted(after) and not _unwanted(before)
+    if _is_comparison_ready(after) and not _is_comparison_ready(before):
+        effects.append(ComparisonReady(task=after.id))
+    effects += _comparison_stop_effects(before, after, event)
+    newly_unwanted = _needs_no_more_results(after) and not _needs_no_more_results(before)
     for replica in after.replicas:
         if replica.executor is None or replica.registration is None:
             continue
         running = replica.state is ReplicaState.IN_PROGRESS
-        if (running and newly_unwanted) or _expired(was.get(replica.number), replica, event):
+        if (running and newly_unwanted) or _has_just_expired(
+            previous.get(replica.number), replica, event
+        ):
             effects.append(
                 StopRun(
                     executor=replica.executor,
@@ -89,49 +91,51 @@ def _effects(before: Task, after: Task, event: Event) -> tuple[Effect, ...]:
     return tuple(effects)
 
 
-def _ready(replica: Replica | None) -> bool:
+def _is_ready(replica: Replica | None) -> bool:
     return replica is not None and replica.sendable
 
 
-def _judging_ready(task: Task) -> bool:
+def _is_comparison_ready(task: Task) -> bool:
     return task.judging is not None and task.judging.sendable
 
 
-def _stopped_judging(before: Task, after: Task, event: Event) -> list[Effect]:
-    """Of a judging run that is out and not wanted any more, or was given up for its silence."""
-    was, now = before.judging, after.judging
-    if was is None or was.state is not JudgingState.IN_PROGRESS:
+def _comparison_stop_effects(before: Task, after: Task, event: Event) -> list[Effect]:
+    """Return a stop for an in-progress comparison run that is no longer needed or has timed out."""
+    previous, current = before.judging, after.judging
+    if previous is None or previous.state is not ComparisonState.IN_PROGRESS:
         return []
-    if isinstance(event, Judged | JudgingReturned) or _concerns_lost(event, was):
+    if isinstance(event, ComparisonReported | ComparisonReturned) or _is_loss_of(event, previous):
         return []
-    still = now is not None and now.state is JudgingState.IN_PROGRESS
-    if (still and not (_unwanted(after) and not _unwanted(before))) or not was.executor:
+    still_running = current is not None and current.state is ComparisonState.IN_PROGRESS
+    if (
+        still_running and not (_needs_no_more_results(after) and not _needs_no_more_results(before))
+    ) or not previous.executor:
         return []
     return [
         StopRun(
-            executor=was.executor,
-            registration=was.registration or RegistrationId(""),
+            executor=previous.executor,
+            registration=previous.registration or RegistrationId(""),
             task=after.id,
-            number=was.number,
+            number=previous.number,
             judging=True,
         )
     ]
 
 
-def _concerns_lost(event: Event, run: Judging) -> bool:
-    return isinstance(event, Lost) and _concerns_judging(event, run)
+def _is_loss_of(event: Event, run: ComparisonRun) -> bool:
+    return isinstance(event, Lost) and _affects_comparison(event, run)
 
 
-def _unwanted(task: Task) -> bool:
-    """F3: return whether what is in progress might as well stop. What arrives anyway is judged (V1)."""
+def _needs_no_more_results(task: Task) -> bool:
+    """F3: whether in-progress replicas may stop. A result that still arrives is validated (V1)."""
     return task.error_mask != 0 or task.canonical is not None
 
 
-def _expired(was: Replica | None, replica: Replica, event: Event) -> bool:
-    """Return whether it was just given up for its silence (T2), its executor being perhaps alive."""
+def _has_just_expired(previous: Replica | None, replica: Replica, event: Event) -> bool:
+    """Whether the replica has just missed its deadline (T2) while its executor may be alive."""
     return (
-        was is not None
-        and was.state is ReplicaState.IN_PROGRESS
+        previous is not None
+        and previous.state is ReplicaState.IN_PROGRESS
         and replica.outcome is Outcome.NO_REPLY
-        and not (isinstance(event, Lost) and _concerns(event, was))
+        and not (isinstance(event, Lost) and _affects_replica(event, previous))
     )

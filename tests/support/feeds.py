@@ -1,16 +1,16 @@
 """Reading a store's feed in tests."""
 
-from accord.ports.store import Feed, Notice
-from tests.support.waiting import until
+from accord.ports.store import ChangeFeed, ChangeNotice
+from tests.support.waiting import poll_until
 
 
-def told(feed: Feed, wanted: set[Notice]) -> list[Notice]:
-    """What a feed tells until all of these were among it."""
-    found: list[Notice] = []
+def read_feed_until(feed: ChangeFeed, expected: set[ChangeNotice]) -> list[ChangeNotice]:
+    """Read a feed until all expected notices have arrived, and return everything read."""
+    notices: list[ChangeNotice] = []
 
-    def all_came() -> bool:
-        found.extend(feed.next(1.0))
-        return wanted <= set(found)
+    def all_arrived() -> bool:
+        notices.extend(feed.next(1.0))
+        return expected <= set(notices)
 
-    until(all_came, 30, f"{wanted} of {found}")
-    return found
+    poll_until(all_arrived, 30, f"{expected} of {notices}")
+    return notices

@@ -1,4 +1,4 @@
-"""Any value of a type annotation of the ports, for property tests."""
+"""Hypothesis strategies for the type annotations of the ports."""
 
 from __future__ import annotations
 
@@ -14,14 +14,14 @@ from hypothesis import strategies as st
 
 from accord.core.model import ids
 
-TEXTS = st.text(st.characters(exclude_categories=["Cs"]), max_size=20)
+STRINGS = st.text(st.characters(exclude_categories=["Cs"]), max_size=20)
 NAMES = st.from_regex(r"[A-Za-z0-9][A-Za-z0-9._@-]{0,20}", fullmatch=True)
 HEX = st.integers(0, 2**256 - 1).map("{:064x}".format)  # one choice: digests are everywhere
 ULIDS = st.text("0123456789ABCDEFGHJKMNPQRSTVWXYZ", min_size=26, max_size=26)
 OPAQUE = st.text(string.ascii_letters, min_size=1, max_size=30)
 
 SCALARS: dict[Any, st.SearchStrategy[Any]] = {
-    str: TEXTS,
+    str: STRINGS,
     int: st.integers(-(2**31), 2**31 - 1),
     bool: st.booleans(),
     bytes: st.binary(max_size=50),
@@ -35,22 +35,22 @@ SCALARS: dict[Any, st.SearchStrategy[Any]] = {
     ids.RegistrationId: OPAQUE,
     ids.TokenId: OPAQUE,
 }
-_made: dict[Any, st.SearchStrategy[Any]] = dict(SCALARS)
+_strategy_cache: dict[Any, st.SearchStrategy[Any]] = dict(SCALARS)
 
 
 def values(hint: Any) -> st.SearchStrategy[Any]:
-    """Values of that annotation."""
-    if hint not in _made:
-        _made[hint] = st.deferred(lambda: _values(hint))
-    return _made[hint]
+    """Return a strategy for an annotation."""
+    if hint not in _strategy_cache:
+        _strategy_cache[hint] = st.deferred(lambda: _values(hint))
+    return _strategy_cache[hint]
 
 
 def _values(hint: Any) -> st.SearchStrategy[Any]:
     origin, args = typing.get_origin(hint), typing.get_args(hint)
     if hint is Any:
-        return st.none() | st.booleans() | TEXTS
+        return st.none() | st.booleans() | STRINGS
     if origin is typing.Annotated:
-        return _bounded(*args)
+        return _constrained_values(*args)
     if hint is types.NoneType:
         return st.none()
     if origin in (typing.Union, types.UnionType):
@@ -66,17 +66,17 @@ def _values(hint: Any) -> st.SearchStrategy[Any]:
     return st.builds(hint, **{f.name: _field(f) for f in msgspec.structs.fields(hint)})
 
 
-def _bounded(hint: Any, *notes: Any) -> st.SearchStrategy[Any]:
-    """Of an enum only what its bound allows. Other bounds are those of requests."""
+def _constrained_values(hint: Any, *annotations_: Any) -> st.SearchStrategy[Any]:
+    """Restrict an enum to its allowed members. Other constraints apply only to requests."""
     if not (isinstance(hint, type) and issubclass(hint, enum.Enum)):
         return values(hint)
-    words = [word for note in notes for word in note.extra["bound"]["enum"]]
-    return st.sampled_from([hint(word) for word in words])
+    allowed = [value for annotation in annotations_ for value in annotation.extra["bound"]["enum"]]
+    return st.sampled_from([hint(value) for value in allowed])
 
 
 def _field(field: msgspec.structs.FieldInfo) -> st.SearchStrategy[Any]:
-    """Its default is as likely as all else: whole documents would be too large otherwise."""
-    any_ = values(field.type)
+    """Pick the default half of the time, which keeps whole documents small."""
+    strategy = values(field.type)
     if field.default is msgspec.NODEFAULT:
-        return any_
-    return st.just(field.default) | any_
+        return strategy
+    return st.just(field.default) | strategy

@@ -5,16 +5,23 @@ from __future__ import annotations
 from typing import Any
 
 from accord.core.lifecycle.batch import Batch, BatchSource
-from accord.core.model.ids import BatchId, ExecutorName, RegistrationId, TaskId, UserName, member
-from accord.core.model.limits import EXECUTE_DEFAULTS
+from accord.core.model.ids import (
+    BatchId,
+    ExecutorName,
+    RegistrationId,
+    TaskId,
+    UserName,
+    batch_task_id,
+)
+from accord.core.model.limits import DEFAULT_EXECUTE_LIMITS
 from accord.core.model.replica import Outcome, Replica, ReplicaState
 from accord.core.model.result import ErrorClass, Result, StepResult, Verdict
 from accord.core.model.spec import Spec, Step
 from accord.core.model.task import NEVER, ErrorMask, Task
 from accord.core.scheduling.executor import Executor, ExecutorInfo, Isolation
 
-START = 1_700_000_000.0
-"""When a FakeClock begins."""
+START_TIME = 1_700_000_000.0
+"""The initial time of a FakeClock."""
 
 
 def task_id(number: int) -> TaskId:
@@ -28,29 +35,30 @@ def batch_id(number: int) -> BatchId:
 
 
 def batch(number: int = 1, **changes: Any) -> Batch:
-    """The batch of that number, which still receives tasks."""
+    """The batch with this number, still open for tasks."""
     fields: dict[str, Any] = {
         "id": batch_id(number),
         "user": UserName("alice"),
         "source": BatchSource.LIST,
-        "created": START + number,
-        "changed": START + number,
+        "created": START_TIME + number,
+        "changed": START_TIME + number,
     }
     return Batch(**fields | changes)
 
 
 def task(number: int = 1, **changes: Any) -> Task:
-    """The task of that number, with one replica ready to be sent. ``language`` may be given. One
-    of a batch has the id of that place in it.
+    """The task with this number, with one replica ready to be sent.
+
+    ``language`` may be given directly. In a batch, ``number`` is its index and determines its id.
     """
     language = changes.pop("language", None)
-    step = Step(command=("/bin/echo", "hello"), limits=EXECUTE_DEFAULTS)
-    of = changes.get("batch")
+    step = Step(command=("/bin/echo", "hello"), limits=DEFAULT_EXECUTE_LIMITS)
+    parent_batch = changes.get("batch")
     fields: dict[str, Any] = {
-        "id": member(of, number) if of else task_id(number),
+        "id": batch_task_id(parent_batch, number) if parent_batch else task_id(number),
         "user": UserName("alice"),
         "spec": Spec(execute=step, language=language),
-        "add_time": START + number,
+        "add_time": START_TIME + number,
         "transition_time": NEVER,
         "replicas": (Replica(number=0),),
     }
@@ -64,7 +72,7 @@ def running(executor: str = "e1", number: int = 0, registration: str = "s1") -> 
         state=ReplicaState.IN_PROGRESS,
         executor=ExecutorName(executor),
         registration=RegistrationId(registration),
-        sent_time=START,
+        sent_time=START_TIME,
     )
 
 
@@ -76,7 +84,7 @@ def ended(number: int = 0, result: Result | None = None) -> Replica:
         outcome=Outcome.SUCCESS,
         executor=ExecutorName("e1"),
         registration=RegistrationId("s1"),
-        sent_time=START,
+        sent_time=START_TIME,
         result=result or Result(verdict=Verdict.OK, execute=StepResult(exit_code=0)),
     )
 
@@ -87,7 +95,7 @@ def succeeded(number: int = 1, **changes: Any) -> Task:
 
 
 def failed(number: int = 1, message: str = "No room.", **changes: Any) -> Task:
-    """A task that failed through its executors: a dead letter."""
+    """A task that failed because of executor errors: a dead letter."""
     replica = Replica(
         number=0,
         state=ReplicaState.OVER,
@@ -97,7 +105,7 @@ def failed(number: int = 1, message: str = "No room.", **changes: Any) -> Task:
     )
     mask = int(ErrorMask.TOO_MANY_ERRORS)
     return task(
-        number, **{"replicas": (replica,), "error_mask": mask, "done_time": START, **changes}
+        number, **{"replicas": (replica,), "error_mask": mask, "done_time": START_TIME, **changes}
     )
 
 
@@ -109,4 +117,6 @@ def executor(name: str = "e1", **changes: Any) -> Executor:
         registration=RegistrationId("s1"),
         isolation=Isolation(level="bwrap+cgv2"),
     )
-    return Executor(**{"info": info, "registered": START, "last_report": START, **changes})
+    return Executor(
+        **{"info": info, "registered": START_TIME, "last_report": START_TIME, **changes}
+    )

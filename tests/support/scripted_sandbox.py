@@ -1,8 +1,7 @@
-"""A sandbox that plays scripts in place of programs: the outside world of an executor's tests.
+"""A fake sandbox for executor tests, which plays scripted behavior instead of running programs.
 
-``ScriptedSandbox({"./main": Act(stdout=b"hi")})`` answers a command whose first word is ``./main``
-(for a shell command: whose script is that text). Nothing is run, and no path is touched: a box keeps
-its files in memory, so that a test can look at what was written.
+The script is chosen by a command's first word or, for a shell command, by its whole text. Files stay in
+memory, where a test can inspect them.
 """
 
 from __future__ import annotations
@@ -18,13 +17,13 @@ import msgspec
 
 from accord.core.model.errors import Invalid, SandboxError
 from accord.core.scheduling.executor import Isolation
-from accord.ports.sandbox import Command, Kept, Mount, ProgramFiles, Ran, Sink
+from accord.ports.sandbox import Command, CommandResult, Mount, OutputFile, OutputSink, ProgramFiles
 
 SIGKILL = 9
 
 
-class Act(msgspec.Struct, frozen=True, kw_only=True):
-    """What a scripted program does."""
+class ScriptedProgram(msgspec.Struct, frozen=True, kw_only=True):
+    """The behavior of one fake program."""
 
     stdout: bytes = b""
     stderr: bytes = b""
@@ -33,27 +32,33 @@ class Act(msgspec.Struct, frozen=True, kw_only=True):
     signal: int | None = None
     limit: str | None = None
     record: bytes = b""
-    """What it says by descriptor 3, where it is recorded."""
+    """What it writes to descriptor 3 if the command is recorded."""
     wall_time: float = 0.01
     files: Mapping[str, bytes] = {}
     """What it leaves in the work directory."""
     modes: Mapping[str, int] = {}
     """The permission bits of these files, where they are not 0o644."""
     folders: tuple[str, ...] = ()
-    """Empty folders that it leaves."""
+    """Empty directories that it leaves."""
     until: threading.Event | None = None
-    """Goes on until this is set, the run is stopped, or the box is killed."""
-    pieces: Callable[[], Iterable[bytes]] | None = None
-    """More stdout, asked for piece by piece; the maker may wait between them."""
+    """It runs until this is set, the run is stopped or the sandbox is killed."""
+    chunks: Callable[[], Iterable[bytes]] | None = None
+    """Additional stdout, produced chunk by chunk. The generator may block between chunks."""
     fails: Exception | None = None
-    """The box fails instead."""
+    """If set, the sandbox raises this instead of running the program."""
 
 
-class ScriptedBox:
-    """One box (port ``Box``)."""
+class ScriptedSandbox:
+    """An in-memory sandbox."""
 
     def __init__(
-        self, sandbox: ScriptedSandbox, slot: int, disk: int, user: str, *, network: bool = False
+        self,
+        provider: ScriptedSandboxProvider,
+        slot: int,
+        disk: int,
+        user: str,
+        *,
+        network: bool = False,
     ) -> None:
         self.slot = slot
         self.disk = disk
@@ -65,61 +70,67 @@ class ScriptedBox:
         self.commands: list[Command] = []
         self.closed = False
         self.kills = 0
-        self._sandbox = sandbox
+        self._provider = provider
         self._killed = threading.Event()
 
     def write(self, path: str, chunks: Iterable[bytes], mode: int = 0o644) -> None:
         """Keep the file in memory; Invalid for a path that leaves the work directory."""
-        self.files[_inside(path)] = b"".join(chunks)
+        self.files[_check_path(path)] = b"".join(chunks)
         self.modes[path] = mode
 
     def unpack(
         self, archive: Iterable[bytes], into: str = "", program: ProgramFiles | None = None
     ) -> None:
-        """Unpack into memory; Invalid for what is no zip or leaves the directory."""
+        """Unpack into memory. Raises Invalid for a non-zip or a path outside the directory."""
         try:
-            with zipfile.ZipFile(io.BytesIO(b"".join(archive))) as opened:
-                for name in opened.namelist():
-                    self.files[_inside(f"{into}/{name}".lstrip("/"))] = opened.read(name)
+            with zipfile.ZipFile(io.BytesIO(b"".join(archive))) as zip_file:
+                for name in zip_file.namelist():
+                    self.files[_check_path(f"{into}/{name}".lstrip("/"))] = zip_file.read(name)
         except zipfile.BadZipFile as error:
             raise Invalid(f"The archive is no zip: {error}.", field="source") from error
 
-    def run(self, command: Command, stdout: Sink, stderr: Sink, stop: threading.Event) -> Ran:
-        """Play the act of the command."""
+    def run(
+        self, command: Command, stdout: OutputSink, stderr: OutputSink, stop: threading.Event
+    ) -> CommandResult:
+        """Play the command's scripted program."""
         self.commands.append(command)
-        act = self._sandbox.act(command)
-        if act.fails is not None:
-            raise act.fails
-        _emit(act, command, stdout, stderr)
-        killed = self._wait(act.until, stop) or stop.is_set()
-        self.files.update(act.files)
-        self.modes.update(act.modes)
-        self.folders += act.folders
+        program = self._provider.program_for(command)
+        if program.fails is not None:
+            raise program.fails
+        _emit(program, command, stdout, stderr)
+        killed = self._wait(program.until, stop) or stop.is_set()
+        self.files.update(program.files)
+        self.modes.update(program.modes)
+        self.folders += program.folders
         if killed:
-            return Ran(signal=SIGKILL, wall_time=0.0, cpu_time=0.0, peak_memory=0, killed=True)
-        return Ran(
-            exit_code=None if act.signal is not None else act.exit_code,
-            signal=act.signal,
-            wall_time=act.wall_time,
-            cpu_time=act.wall_time,
+            return CommandResult(
+                signal=SIGKILL, wall_time=0.0, cpu_time=0.0, peak_memory=0, killed=True
+            )
+        return CommandResult(
+            exit_code=None if program.signal is not None else program.exit_code,
+            signal=program.signal,
+            wall_time=program.wall_time,
+            cpu_time=program.wall_time,
             peak_memory=1 << 20,
-            limit=act.limit,
-            record=act.record if command.recorded else b"",
+            limit=program.limit,
+            crash_record=program.record if command.record_crash else b"",
         )
 
     def save(self, max_files: int, max_bytes: int) -> Iterator[bytes]:
-        """All files, modes and folders."""
+        """Serialize all files, modes and directories."""
         if len(self.files) > max_files or sum(map(len, self.files.values())) > max_bytes:
             raise Invalid("The work directory cannot be copied: it is too large.", field="source")
         yield msgspec.msgpack.encode((self.files, self.modes, self.folders))
 
-    def restore(self, saved: int) -> None:
-        """Have what another box saved."""
-        with os.fdopen(os.dup(saved), "rb") as file:
+    def restore(self, snapshot_fd: int) -> None:
+        """Load what another sandbox saved."""
+        with os.fdopen(os.dup(snapshot_fd), "rb") as file:
             self.files, self.modes, self.folders = msgspec.msgpack.decode(file.read())
 
-    def collect(self, globs: Sequence[str], max_files: int, max_bytes: int) -> Iterator[Kept | str]:
-        """Files of memory that match; those over the caps by name only."""
+    def collect(
+        self, globs: Sequence[str], max_files: int, max_bytes: int
+    ) -> Iterator[OutputFile | str]:
+        """Yield the matching files; those over the limits by name only."""
         files, size = 0, 0
         for path, data in sorted(self.files.items()):
             if not any(fnmatch(path, glob) for glob in globs):
@@ -128,38 +139,38 @@ class ScriptedBox:
             if files > max_files or size > max_bytes:
                 yield path
             else:
-                yield Kept(path=path, size=len(data), chunks=iter([data]))
+                yield OutputFile(path=path, size=len(data), chunks=iter([data]))
 
     def kill(self) -> None:
-        """End the act that is being played."""
+        """Stop the program that is being played."""
         self.kills += 1
         self._killed.set()
-        self._sandbox.wake()
+        self._provider.wake()
 
     def close(self) -> None:
-        """Close it; raises what the sandbox was told that closing raises."""
+        """Close the sandbox. Raises the provider's ``close_fails`` if it is set."""
         self._killed.set()
         self.closed = True
-        self._sandbox.on_close()
+        self._provider.on_close()
 
     def _wait(self, until: threading.Event | None, stop: threading.Event) -> bool:
         if until is None:
             return self._killed.is_set()
         while not (until.is_set() or stop.is_set() or self._killed.is_set()):
-            self._sandbox.pause()
+            self._provider.pause()
         return self._killed.is_set()
 
 
-class ScriptedSandbox:
-    """Makes scripted boxes (port ``Sandbox``). ``boxes`` are all that it made."""
+class ScriptedSandboxProvider:
+    """Creates scripted sandboxes and keeps all of them for inspection."""
 
     def __init__(
         self,
-        acts: Mapping[str, Act | Callable[[Command], Act]],
+        acts: Mapping[str, ScriptedProgram | Callable[[Command], ScriptedProgram]],
         isolation: Isolation | None = None,
     ) -> None:
         self.acts = dict(acts)
-        self.boxes: list[ScriptedBox] = []
+        self.boxes: list[ScriptedSandbox] = []
         self.open_fails: Exception | None = None
         self.close_fails: SandboxError | None = None
         self.closed = False
@@ -168,16 +179,15 @@ class ScriptedSandbox:
 
     @property
     def python(self) -> str:
-        """A name for acts."""
+        """The command name under which to script Python programs."""
         return "python3"
 
     @property
-    def recorder(self) -> str:
-        """A folder that nobody looks into."""
+    def recorder_dir(self) -> str:
+        """A placeholder directory that is never read."""
         return "/recorder"
 
     def isolation(self) -> Isolation:
-        """What was given."""
         return self._isolation
 
     def open(
@@ -188,46 +198,46 @@ class ScriptedSandbox:
         user: str = "",
         *,
         network: bool = False,
-        saved: int | None = None,
-        preloads: str = "",
-    ) -> ScriptedBox:
-        """A new box; raises ``open_fails`` where it is set."""
+        snapshot_fd: int | None = None,
+        preload_module: str = "",
+    ) -> ScriptedSandbox:
+        """Create a sandbox. Raises ``open_fails`` if it is set."""
         if self.open_fails is not None:
             raise self.open_fails
         with self._changed:
-            if any(box.slot == slot and not box.closed for box in self.boxes):
-                raise SandboxError(f"Slot {slot} has a box already.")
-            box = ScriptedBox(self, slot, disk, user, network=network)
-            if saved is not None:
-                box.restore(saved)
-            self.boxes.append(box)
+            if any(sandbox.slot == slot and not sandbox.closed for sandbox in self.boxes):
+                raise SandboxError(f"Slot {slot} already has a sandbox.")
+            sandbox = ScriptedSandbox(self, slot, disk, user, network=network)
+            if snapshot_fd is not None:
+                sandbox.restore(snapshot_fd)
+            self.boxes.append(sandbox)
             self._changed.notify_all()
-        return box
+        return sandbox
 
     def close(self) -> None:
-        """Note that it was closed."""
+        """Record the call."""
         self.closed = True
 
     # -- for boxes and tests -------------------------------------------------------------
 
-    def act(self, command: Command) -> Act:
-        """The act of a command; SandboxError where none was given, which fails the test."""
+    def program_for(self, command: Command) -> ScriptedProgram:
+        """Return a command's scripted program. Raises SandboxError if the test gave none."""
         shell = command.argv[:2] == ("bash", "-c")
-        found = self.acts.get(command.argv[2] if shell else command.argv[0])
-        if found is None:
+        program = self.acts.get(command.argv[2] if shell else command.argv[0])
+        if program is None:
             raise SandboxError(f"No act for {command.argv}.")
         with self._changed:
             self._changed.notify_all()
-        return found if isinstance(found, Act) else found(command)
+        return program if isinstance(program, ScriptedProgram) else program(command)
 
     def on_close(self) -> None:
-        """A box is being closed."""
+        """Called when a sandbox is closed."""
         self.wake()
         if self.close_fails is not None:
             raise self.close_fails
 
     def wake(self) -> None:
-        """Something changed for whoever waits."""
+        """Wake all waiting threads."""
         with self._changed:
             self._changed.notify_all()
 
@@ -236,31 +246,35 @@ class ScriptedSandbox:
         with self._changed:
             self._changed.wait(0.01)
 
-    def wait_for(self, true: Callable[[ScriptedSandbox], bool], patience: float = 30.0) -> None:
-        """Return once ``true`` of this sandbox. Raises TimeoutError."""
+    def wait_for(
+        self, predicate: Callable[[ScriptedSandboxProvider], bool], patience: float = 30.0
+    ) -> None:
+        """Block until the predicate holds for this provider. Raises TimeoutError."""
         with self._changed:
-            if not self._changed.wait_for(lambda: true(self), patience):
-                raise TimeoutError("The boxes did not come to what was waited for.")
+            if not self._changed.wait_for(lambda: predicate(self), patience):
+                raise TimeoutError("The sandboxes did not reach the expected state.")
 
     @property
     def runs(self) -> list[tuple[str, ...]]:
-        """The argv of every command that was run, box by box."""
-        return [command.argv for box in self.boxes for command in box.commands]
+        """The argv of every command that was run, ordered by sandbox."""
+        return [command.argv for sandbox in self.boxes for command in sandbox.commands]
 
 
-def _emit(act: Act, command: Command, stdout: Sink, stderr: Sink) -> None:
-    if act.stdout:
-        stdout(act.stdout)
-    if act.stderr:
-        stderr(act.stderr)
-    if act.echo_stdin and command.stdin is not None:
-        while piece := os.read(command.stdin, 65536):
-            stdout(piece)
-    for piece in act.pieces() if act.pieces else ():
-        stdout(piece)
+def _emit(
+    program: ScriptedProgram, command: Command, stdout: OutputSink, stderr: OutputSink
+) -> None:
+    if program.stdout:
+        stdout(program.stdout)
+    if program.stderr:
+        stderr(program.stderr)
+    if program.echo_stdin and command.stdin is not None:
+        while chunk := os.read(command.stdin, 65536):
+            stdout(chunk)
+    for chunk in program.chunks() if program.chunks else ():
+        stdout(chunk)
 
 
-def _inside(path: str) -> str:
+def _check_path(path: str) -> str:
     if not path or path.startswith("/") or ".." in path.split("/"):
         raise Invalid(f"{path!r} leaves the work directory.", field="source")
     return path

@@ -1,7 +1,6 @@
-"""A gateway for tests: the real application on the real judicator, over the memory adapters.
+"""A gateway for tests: the real application and judicator on in-memory adapters.
 
-No program runs: a test plays the executor by ``take`` and ``finish``, through the same reports
-that a real one sends.
+No program runs. A test plays the executor with ``take`` and ``finish``, which send real reports.
 """
 
 from __future__ import annotations
@@ -18,7 +17,7 @@ from werkzeug.test import TestResponse
 from accord.apps.problems.client import ProblemStub
 from accord.apps.problems.course_model import CourseChange
 from accord.clock import SystemClock, SystemIds
-from accord.config import GatewaySettings, Pool, SandboxSettings, Settings
+from accord.config import GatewaySettings, PoolSettings, SandboxSettings, Settings
 from accord.core.model.ids import ExecutorName, RegistrationId, TaskId, TokenId, UserName
 from accord.core.model.replica import Phase
 from accord.core.model.result import Failure, Result
@@ -26,18 +25,18 @@ from accord.core.model.user import Role, Token
 from accord.core.scheduling.executor import ExecutorInfo, Isolation
 from accord.entrypoints.gateway_apps import APPS
 from accord.gateway.app import make_app
-from accord.judicator.daemons.assimilator import Append
+from accord.judicator.daemons.assimilator import AppendAssimilator
 from accord.judicator.service import JudicatorService
 from accord.judicator.signing import StoreSigner
-from accord.ports.reports import Assignment, Finished, Held, Report
+from accord.ports.reports import Assignment, FinishedReplica, HeldReplica, Report
 from accord.ports.store import Chunk
 from tests.support.apps import judicator_apps
-from tests.support.certified import Shifted
 from tests.support.memory.blobs import MemoryBlobs
 from tests.support.memory.registry import MemoryRegistry
 from tests.support.memory.store import MemoryStore
+from tests.support.tls_credentials import OffsetClock
 
-BASE = "http://127.0.0.1:7000"
+BASE_URL = "http://127.0.0.1:7000"
 
 
 class Executor:
@@ -49,7 +48,7 @@ class Executor:
         self.registration = RegistrationId(f"registration-of-{name}")
         self.languages = {"python": "Python 3.11.2", "cpp": "g++ 12.2.0"}
         self._sequence = 0
-        self._held: dict[tuple[TaskId, int], Held] = {}
+        self._held: dict[tuple[TaskId, int], HeldReplica] = {}
 
     def _report(self, **fields: Any) -> Any:
         hello = self._info() if self._sequence == 0 else None
@@ -78,20 +77,23 @@ class Executor:
 
     def take(self, wait: float = 20.0) -> Assignment:
         """The next replica to run."""
-        orders = self._report(poll=True, vacant=1, wait=wait, holds=tuple(self._held.values()))
-        found: Assignment = orders.assign[0]
-        key = (found.task.id, found.number)
-        self._held[key] = Held(task=key[0], number=key[1], registration=found.registration)
-        return found
+        response = self._report(poll=True, vacant=1, wait=wait, holds=tuple(self._held.values()))
+        assignment: Assignment = response.assign[0]
+        key = (assignment.task.id, assignment.number)
+        self._held[key] = HeldReplica(
+            task=key[0], number=key[1], registration=assignment.registration
+        )
+        return assignment
 
     def cancelled(self) -> list[tuple[TaskId, int]]:
-        """What is to be killed."""
-        orders = self._report(poll=True, wait=20.0, holds=tuple(self._held.values()))
-        return list(orders.cancel)
+        """Poll and return the replicas that the judicator wants killed."""
+        response = self._report(poll=True, wait=20.0, holds=tuple(self._held.values()))
+        return list(response.cancel)
 
-    def at(self, job: Assignment, phase: Phase) -> None:
-        """Report progress."""
-        held = Held(task=job.task.id, number=job.number, registration=job.registration, phase=phase)
+    def report_phase(self, job: Assignment, phase: Phase) -> None:
+        held = HeldReplica(
+            task=job.task.id, number=job.number, registration=job.registration, phase=phase
+        )
         self._held[(job.task.id, job.number)] = held
         self._report(poll=False, progress=(held,))
 
@@ -103,8 +105,8 @@ class Executor:
     def finish(
         self, job: Assignment, end: Result | Failure | None, *, killed: bool = False
     ) -> None:
-        """Report the end."""
-        done = Finished(
+        """Report a replica's outcome."""
+        finished = FinishedReplica(
             task=job.task.id,
             number=job.number,
             registration=job.registration,
@@ -112,7 +114,7 @@ class Executor:
             killed=killed,
         )
         self._held.pop((job.task.id, job.number), None)
-        self._report(poll=False, complete=(done,))
+        self._report(poll=False, complete=(finished,))
 
 
 class Site:
@@ -123,7 +125,7 @@ class Site:
         judicator: JudicatorService,
         settings: Settings,
         store: MemoryStore,
-        clock: Shifted,
+        clock: OffsetClock,
         apps: bool = True,
     ) -> None:
         self.judicator = judicator
@@ -135,18 +137,18 @@ class Site:
         self.executor = Executor(judicator)
 
     def pass_time(self, seconds: float) -> None:
-        """Let a run have lasted so long; not as long as a lease."""
+        """Advance the judicator's clock to give a run a duration. Stay below the lease time."""
         self._clock.ahead += seconds
 
     def call(self, method: str, path: str, **options: Any) -> TestResponse:
-        """A request as a client on this machine makes it."""
+        """Send a request from localhost."""
         token = options.pop("token", None)
         if token:
             options["headers"] = {
                 **options.get("headers", {}),
                 "Authorization": f"Bearer {token}",
             }
-        return self.client.open(path, method=method, base_url=BASE, **options)
+        return self.client.open(path, method=method, base_url=BASE_URL, **options)
 
     def get(self, path: str, **options: Any) -> TestResponse:
         """GET."""
@@ -157,16 +159,16 @@ class Site:
         return self.call("POST", path, **options)
 
     def submit(self, token: str | None = None, **document: Any) -> dict[str, Any]:
-        """Submit a task that keeps all its files; by default a Python program."""
+        """Submit a task that collects all its output files; by default a Python program."""
         document = document or {"language": "python", "source": "print(6*7)"}
         document = {"outputs": ["**"], **document}
         response = self.post("/api/v1/tasks", json=document, token=token)
         assert response.status_code == 201, response.text
-        found: dict[str, Any] = response.json or {}
-        return found
+        task: dict[str, Any] = response.json or {}
+        return task
 
     def token(self, user: str, role: Role, course: str = "") -> str:
-        """A fresh token; perhaps one that a course gave."""
+        """Create a token, optionally issued by a course, and return its secret."""
         secret = f"secret-of-{user}-{role}"
         if course:
             ProblemStub(self.judicator.channel).change_course(
@@ -188,10 +190,10 @@ class Site:
 
 @contextmanager
 def a_site(
-    folder: Path, pools: Sequence[Pool] = (), *, apps: bool = True, **gateway: Any
+    directory: Path, pools: Sequence[PoolSettings] = (), *, apps: bool = True, **gateway: Any
 ) -> Iterator[Site]:
-    """A running site; ``gateway`` overrides its settings. Without ``apps`` it is the kernel alone."""
-    clock = Shifted()
+    """Yield a running site. ``gateway`` overrides settings; ``apps=False`` leaves only the kernel."""
+    clock = OffsetClock()
     settings = Settings(
         gateway=GatewaySettings(**{"largest_body": 4 << 20, **gateway}),
         sandbox=SandboxSettings(archive_bytes=1 << 20, archive_entries=100),
@@ -204,8 +206,8 @@ def a_site(
         clock=clock,
         ids=SystemIds(),
         signer=StoreSigner(store),
-        spool=folder,
-        handlers={"append": Append(folder / "endings")},
+        spool=directory,
+        assimilators={"append": AppendAssimilator(directory / "endings")},
         apps=judicator_apps(pools) if apps else (),
     )
     judicator.start()

@@ -1,4 +1,4 @@
-"""Messages as thriftpy2 writes and reads them: a second opinion, which also sends what we never would."""
+"""Messages encoded and decoded by thriftpy2: a reference that can also send what we never would."""
 
 from __future__ import annotations
 

@@ -1,5 +1,5 @@
-"""A bounded poll, for what real processes give no signal of: that of the product."""
+"""Re-exports Accord's polling helper, for waiting on real processes that send no notification."""
 
-from accord.clock import until
+from accord.clock import poll_until
 
-__all__ = ["until"]
+__all__ = ["poll_until"]

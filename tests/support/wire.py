@@ -4,17 +4,17 @@ from __future__ import annotations
 
 from accord.apps.autoscale.interface import PoolCalls
 from accord.apps.problems.interface import CourseCalls, ProblemCalls
-from accord.ports.calls import calls_of
+from accord.ports.calls import remote_calls_of
 from accord.ports.judicator import Judicator
 from accord.rpc import dispatch
 from accord.rpc.methods import methods_by_name
 
 PROTOCOLS: tuple[type, ...] = (Judicator, ProblemCalls, CourseCalls, PoolCalls)
-CALLS = [call for protocol in PROTOCOLS for call in calls_of(protocol)]
+CALLS = [call for protocol in PROTOCOLS for call in remote_calls_of(protocol)]
 SERVICES = list(dict.fromkeys(call.service for call in CALLS))
 METHODS = methods_by_name(CALLS)
 
 
 def parse(message: bytes) -> dispatch.RpcRequest:
     """Parse a request as a server with all apps does."""
-    return dispatch.parse(message, METHODS)
+    return dispatch.parse_request(message, METHODS)

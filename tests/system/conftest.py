@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.platforms import RunningPlatform
+from tests.support.running_server import RunningServer
 from tests.system import docker_engine
 from tests.system.scenes import Stage
 
@@ -35,9 +35,9 @@ def pytest_itemcollected(item: pytest.Item) -> None:
 
 
 @pytest.fixture(scope="module")
-def platform(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningPlatform]:
+def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningServer]:
     """``accord up`` for one module, which may kill its services."""
-    running = RunningPlatform(tmp_path_factory.mktemp("platform") / "data")
+    running = RunningServer(tmp_path_factory.mktemp("server") / "data")
     running.start()
     yield running
     running.stop()

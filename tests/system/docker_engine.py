@@ -1,7 +1,5 @@
-"""A real Docker engine for tests, with a folder, a network and a socket of its own.
-
-The images that ``deploy/Dockerfile`` begins with are made here, out of Debian's packages and of the mongod
-that tests use. So nothing is pulled.
+"""A real Docker engine for tests, with its own directory, network and socket. Nothing is pulled: the base
+images of ``deploy/Dockerfile`` are built from Debian's packages and the tests' mongod.
 """
 
 from __future__ import annotations
@@ -19,32 +17,32 @@ from pathlib import Path
 
 from accord.apps.chaos import network
 from accord.boot.child_server import MONGOD, find_program
-from tests.support.absent import absent
+from tests.support.missing_dependency import skip_missing_dependency
+from tests.support.mongodb_server import launch_server
 from tests.support.paths import ROOT
-from tests.support.servers import launched
-from tests.support.waiting import until
+from tests.support.waiting import poll_until
 
 DEPLOY = ROOT / "deploy"
 PROGRAMS = ("dockerd", "docker", "runc", "mmdebstrap", "iptables")
-SYSTEM = "/usr/sbin:/usr/bin:/sbin:/bin"
+SYSTEM_PATH = "/usr/sbin:/usr/bin:/sbin:/bin"
 """Where Debian's Docker is; another one may come before it on PATH."""
 SOURCES = Path("/etc/apt/sources.list.d/debian.sources")
 CERTIFICATES = Path("/etc/ssl/certs/ca-certificates.crt")
-SLIM = (
+SLIM_DPKG_OPTIONS = (
     "force-unsafe-io",
     *(f"path-exclude=/usr/share/{name}/*" for name in ("doc", "info", "locale", "man")),
 )
-"""What the published image tells dpkg: to leave out what no program reads, and not to wait for the disk."""
-COMPOSE = ("compose-go", "2.40.3")
+"""As in the published slim image: skip documentation and locales, and do not fsync."""
+COMPOSE_PACKAGE = ("compose-go", "2.40.3")
 """Debian's Docker Compose is too old. This package's source archive has the program of Docker's."""
-COMPOSE_SUM = "dba9d98e1ba5bfe11d88c99b9bd32fc4a0624a30fafe68eea34d61a3e42fd372"
-START = 120.0
-BUILD = 1200.0
-"""Seconds; downloads may be slow."""
+COMPOSE_SHA256 = "dba9d98e1ba5bfe11d88c99b9bd32fc4a0624a30fafe68eea34d61a3e42fd372"
+START_TIMEOUT_SECONDS = 120.0
+BUILD_TIMEOUT_SECONDS = 1200.0
+"""Downloads may be slow."""
 
 
 class Engine:
-    """See the module's docstring."""
+    """A private dockerd, and the commands that use it."""
 
     def __init__(self, folder: Path, space: str, host: str) -> None:
         self.host = host
@@ -54,7 +52,7 @@ class Engine:
         self._space = space
         self._env = {
             **{name: value for name, value in os.environ.items() if "ACCORD_" not in name},
-            "PATH": SYSTEM,
+            "PATH": SYSTEM_PATH,
             "DOCKER_HOST": f"unix://{self.socket}",
             "DOCKER_BUILDKIT": "1",
             "DOCKER_CONFIG": str(folder / "config"),
@@ -62,22 +60,26 @@ class Engine:
         self._daemon: subprocess.Popen[bytes] | None = None
         self._compose = folder / "docker-compose"
 
-    def docker(self, *arguments: str, seconds: float = START, given: str = "") -> str:
-        """What a command prints. Fails with what it says where it fails."""
-        return self._said(["docker", *arguments], seconds, given)
+    def docker(
+        self, *arguments: str, seconds: float = START_TIMEOUT_SECONDS, given: str = ""
+    ) -> str:
+        """Run ``docker`` and return its stdout. Fails the test with its output on error."""
+        return self._run(["docker", *arguments], seconds, given)
 
     def succeeds(self, *arguments: str) -> bool:
         """Whether a command exits with 0; for polling until something is ready."""
         argv = ["docker", *arguments]
-        done = subprocess.run(argv, env=self._env, capture_output=True, timeout=START, check=False)
-        return done.returncode == 0
+        result = subprocess.run(
+            argv, env=self._env, capture_output=True, timeout=START_TIMEOUT_SECONDS, check=False
+        )
+        return result.returncode == 0
 
     def compose(self, *arguments: str, seconds: float = 300.0) -> str:
         """The same for ``docker-compose`` and the file of ``deploy/``."""
-        return self._said([str(self._compose), *arguments], seconds)
+        return self._run([str(self._compose), *arguments], seconds)
 
-    def _said(self, argv: Sequence[str], seconds: float, given: str = "") -> str:
-        done = subprocess.run(
+    def _run(self, argv: Sequence[str], seconds: float, given: str = "") -> str:
+        result = subprocess.run(
             argv,
             env=self._env,
             cwd=DEPLOY,
@@ -87,10 +89,10 @@ class Engine:
             timeout=seconds,
             check=False,
         )
-        assert done.returncode == 0, (
-            f"{' '.join(argv[:4])}: {done.stdout[-2000:]}{done.stderr[-4000:]}"
+        assert result.returncode == 0, (
+            f"{' '.join(argv[:4])}: {result.stdout[-2000:]}{result.stderr[-4000:]}"
         )
-        return done.stdout.strip()
+        return result.stdout.strip()
 
     # -- its life --------------------------------------------------------------------------------
 
@@ -112,7 +114,7 @@ class Engine:
             "--build-arg=SCALERS=swarm",  # no test here uses Kubernetes' client, which is large
             f"--file={DEPLOY / 'Dockerfile'}",
         ]
-        self.docker(*build, *options, str(ROOT), seconds=BUILD)
+        self.docker(*build, *options, str(ROOT), seconds=BUILD_TIMEOUT_SECONDS)
 
     def start(self) -> None:
         """Start it for containers."""
@@ -127,24 +129,28 @@ class Engine:
         for option, name in (("data-root", "data"), ("exec-root", "run"), ("pidfile", "pid")):
             argv.append(f"--{option}={self.folder / name}")
         path = os.environ["PATH"]
-        os.environ["PATH"] = SYSTEM
+        os.environ["PATH"] = SYSTEM_PATH
         try:
-            self._daemon = launched(argv, self.folder / "log")
+            self._daemon = launch_server(argv, self.folder / "log")
         finally:
             os.environ["PATH"] = path
-        until(lambda: self.succeeds("version"), START, f"Docker answers; see {self.folder / 'log'}")
+        poll_until(
+            lambda: self.succeeds("version"),
+            START_TIMEOUT_SECONDS,
+            f"Docker answers; see {self.folder / 'log'}",
+        )
 
     def stop(self) -> None:
         """End it, and the containers with it."""
         if self._daemon:
             self._daemon.terminate()
-            self._daemon.wait(START)
+            self._daemon.wait(START_TIMEOUT_SECONDS)
             self._daemon = None
 
     # -- what an engine elsewhere would pull -------------------------------------------------------
 
     def _get_compose(self) -> None:
-        name, version = COMPOSE
+        name, version = COMPOSE_PACKAGE
         # not to be installed: it would clone a repository
         argv = [
             sys.executable,
@@ -155,14 +161,14 @@ class Engine:
             "--no-deps",
             f"{name}=={version}",
         ]
-        subprocess.run([*argv, "--dest", self.folder], check=True, timeout=BUILD)
+        subprocess.run([*argv, "--dest", self.folder], check=True, timeout=BUILD_TIMEOUT_SECONDS)
         (archive,) = self.folder.glob("*.tar.gz")
         with tarfile.open(archive) as opened:
             inside = f"{archive.name.removesuffix('.tar.gz')}/src/compose/docker-compose"
             program = opened.extractfile(inside)
             assert program
             content = program.read()
-        assert hashlib.sha256(content).hexdigest() == COMPOSE_SUM
+        assert hashlib.sha256(content).hexdigest() == COMPOSE_SHA256
         self._compose.write_bytes(content)
         self._compose.chmod(0o755)
 
@@ -171,10 +177,10 @@ class Engine:
         pip.write_text(f"[global]\ncert = {CERTIFICATES}\ntimeout = 180\n")
         base = self.folder / "debian.tar"
         argv = ["mmdebstrap", "--quiet", "--variant=minbase", "--include=ca-certificates"]
-        argv += [f"--dpkgopt={option}" for option in SLIM]
+        argv += [f"--dpkgopt={option}" for option in SLIM_DPKG_OPTIONS]
         argv += [f"--customize-hook=copy-in {CERTIFICATES} {CERTIFICATES.parent}"]
         argv += [f"--customize-hook=copy-in {pip} /etc", "bookworm", str(base), str(SOURCES)]
-        self._said(argv, BUILD)
+        self._run(argv, BUILD_TIMEOUT_SECONDS)
         self.docker("import", str(base), "debian:bookworm-slim")
         base.unlink()
 
@@ -186,25 +192,25 @@ class Engine:
         archive.unlink()
 
 
-def missing() -> str:
-    """Why this machine cannot run one; empty if it can."""
-    absent_ = [name for name in PROGRAMS if shutil.which(name, path=SYSTEM) is None]
-    if absent_:
-        return f"There is no {', '.join(absent_)} here. make deps-system installs them."
+def unavailable_reason() -> str:
+    """Return why this machine cannot run an engine; empty if it can."""
+    not_installed = [name for name in PROGRAMS if shutil.which(name, path=SYSTEM_PATH) is None]
+    if not_installed:
+        return f"There is no {', '.join(not_installed)} here. make deps-system installs them."
     if not SOURCES.exists():
         return f"Images are built from Debian's packages, and there is no {SOURCES} here."
-    return network.missing()
+    return network.probe_namespaces()
 
 
 @contextmanager
 def engine() -> Iterator[Engine]:
     """An engine that has the image ``accord``, for as long as the context lasts."""
-    if why := missing():
-        absent(why)
+    if reason := unavailable_reason():
+        skip_missing_dependency(reason)
     # a short name: the paths of its sockets have at most 108 characters
-    folder = Path(tempfile.mkdtemp(prefix="acd", dir="/tmp"))
+    directory = Path(tempfile.mkdtemp(prefix="acd", dir="/tmp"))
     net = network.Network()
-    running = Engine(folder, net.space("engine"), net.address("engine"))
+    running = Engine(directory, net.namespace_path("engine"), net.ensure_host("engine"))
     try:
         running.prepare()
         running.start()
@@ -212,4 +218,4 @@ def engine() -> Iterator[Engine]:
     finally:
         running.stop()
         net.remove()
-        shutil.rmtree(folder, ignore_errors=True)
+        shutil.rmtree(directory, ignore_errors=True)

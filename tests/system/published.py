@@ -1,7 +1,6 @@
-"""The APIs of Kubernetes and of the Docker Engine, as their makers published them, and servers that refuse
-whatever these do not describe.
-
-The documents come with Debian's packages of both projects' sources; ``make deps-system`` takes them out.
+"""The published API specifications of Kubernetes and the Docker Engine, and fake servers that reject any
+request outside them. The specifications come from Debian's source packages; ``make deps-system`` extracts
+them.
 """
 
 from __future__ import annotations
@@ -19,7 +18,7 @@ from typing import Any, NamedTuple
 import jsonschema
 import yaml
 
-from tests.support.absent import absent
+from tests.support.missing_dependency import skip_missing_dependency
 
 APIS = Path("/usr/local/share/accord-apis/usr/share/gocode/src")
 KUBERNETES = APIS / "k8s.io/kube-openapi/test/integration/testdata/aggregator/openapi.json"
@@ -27,12 +26,12 @@ DOCKER = APIS / "github.com/docker/docker/api/swagger.yaml"
 VERBS = ("get", "put", "post", "delete", "patch", "head")
 
 
-class Refused(Exception):
+class UndocumentedRequest(Exception):
     """A request that the document does not describe."""
 
 
 class Operation(NamedTuple):
-    """What a request was recognised as."""
+    """A request, matched to an operation of the specification."""
 
     path: str
     """With the names of its parameters, as the document has it."""
@@ -43,7 +42,7 @@ class Operation(NamedTuple):
     body: Any
 
 
-class Document:
+class ApiSpec:
     """A published description (OpenAPI 2.0)."""
 
     def __init__(self, path: Path) -> None:
@@ -55,38 +54,46 @@ class Document:
             for name in self.all["paths"]
         ]
 
-    def recognise(self, verb: str, url: str, kind: str, body: bytes) -> Operation:
-        """What the request asks for. Raises Refused."""
+    def match_request(self, verb: str, url: str, content_type: str, body: bytes) -> Operation:
+        """Match a request to an operation. Raises UndocumentedRequest."""
         path, _, query = url.partition("?")
-        found = [(match, name) for form, name in self._paths if (match := form.fullmatch(path))]
-        found.sort(key=lambda one: len(one[0].groupdict()))  # /services/create is no /services/{id}
-        at = next((one for one in found if verb in self.all["paths"][one[1]]), None)
-        if at is None:
-            raise Refused(f"{verb} {path} is not described")
-        match, name = at
+        matches = [
+            (match, name) for pattern, name in self._paths if (match := pattern.fullmatch(path))
+        ]
+        matches.sort(
+            key=lambda candidate: len(candidate[0].groupdict())
+        )  # /services/create is no /services/{id}
+        best = next(
+            (candidate for candidate in matches if verb in self.all["paths"][candidate[1]]), None
+        )
+        if best is None:
+            raise UndocumentedRequest(f"{verb} {path} is not described")
+        match, name = best
         item = self.all["paths"][name]
         parameters = [
-            self._resolved(p)
+            self._resolve(p)
             for p in (*item.get("parameters", ()), *item[verb].get("parameters", ()))
         ]
-        asked = dict(urllib.parse.parse_qsl(query, keep_blank_values=True))
+        query_values = dict(urllib.parse.parse_qsl(query, keep_blank_values=True))
         known = {p["name"] for p in parameters if p["in"] == "query"}
-        if not asked.keys() <= known:
-            raise Refused(f"{verb} {name} has no parameter {sorted(asked.keys() - known)}")
-        takes = next((p["schema"] for p in parameters if p["in"] == "body"), None)
+        if not query_values.keys() <= known:
+            raise UndocumentedRequest(
+                f"{verb} {name} has no parameter {sorted(query_values.keys() - known)}"
+            )
+        body_schema = next((p["schema"] for p in parameters if p["in"] == "body"), None)
         value = json.loads(body) if body else None
-        if value is not None and takes is None:
-            raise Refused(f"{verb} {name} takes no body")
+        if value is not None and body_schema is None:
+            raise UndocumentedRequest(f"{verb} {name} takes no body")
         if value is not None:
             consumes = item[verb].get("consumes") or self.all.get("consumes", [])
-            if kind not in consumes and "*/*" not in consumes:
-                raise Refused(f"{verb} {name} does not take {kind}")
+            if content_type not in consumes and "*/*" not in consumes:
+                raise UndocumentedRequest(f"{verb} {name} does not take {content_type}")
             if verb == "patch":  # its fields are those of what it changes
-                takes = item["patch"]["responses"]["200"]["schema"]
-            self._check(value, takes, name, whole=verb != "patch")
-        return Operation(name, verb, match.groupdict(), asked, value)
+                body_schema = item["patch"]["responses"]["200"]["schema"]
+            self._check(value, body_schema, name, whole=verb != "patch")
+        return Operation(name, verb, match.groupdict(), query_values, value)
 
-    def _resolved(self, schema: Any) -> Any:
+    def _resolve(self, schema: Any) -> Any:
         while "$ref" in schema:
             schema = functools.reduce(
                 lambda at, key: at[key], schema["$ref"][2:].split("/"), self.all
@@ -94,12 +101,12 @@ class Document:
         return schema
 
     def _check(self, value: Any, schema: Any, where: str, *, whole: bool) -> None:
-        """Raise Refused for unknown fields, at any depth, and for wrong types."""
+        """Raise UndocumentedRequest for unknown fields, at any depth, and for wrong types."""
         if whole:
             rules = {**schema, "definitions": self.all["definitions"]}
             for error in jsonschema.Draft4Validator(rules).iter_errors(value):
-                raise Refused(f"{where}{error.json_path[1:]}: {error.message}")
-        schema = self._resolved(schema)
+                raise UndocumentedRequest(f"{where}{error.json_path[1:]}: {error.message}")
+        schema = self._resolve(schema)
         if isinstance(value, list):
             for part in value:
                 self._check(part, schema.get("items", {}), f"{where}[]", whole=False)
@@ -108,12 +115,12 @@ class Document:
         fields, others = self._fields(schema)
         for name, part in value.items():
             if name not in fields and others is None:
-                raise Refused(f"{where} has no field {name}")
+                raise UndocumentedRequest(f"{where} has no field {name}")
             self._check(part, fields.get(name, others), f"{where}.{name}", whole=False)
 
     def _fields(self, schema: Any) -> tuple[dict[str, Any], Any]:
         """The fields of an object, and what any others are; None where there are no others."""
-        schema = self._resolved(schema)
+        schema = self._resolve(schema)
         fields, others = dict(schema.get("properties", {})), schema.get("additionalProperties")
         for part in schema.get("allOf", ()):
             more, beyond = self._fields(part)
@@ -123,26 +130,26 @@ class Document:
 
 
 @functools.cache
-def document(path: Path) -> Document:
-    """That description; the test is skipped where it is not there."""
+def load_spec(path: Path) -> ApiSpec:
+    """Load a specification. Skips the test if it is not installed."""
     if not path.exists():
-        absent("The published APIs are missing. make deps-system installs them.")
-    return Document(path)
+        skip_missing_dependency("The published APIs are missing. make deps-system installs them.")
+    return ApiSpec(path)
 
 
-Answer = tuple[int, Any]
+Response = tuple[int, Any]
 
 
-class Server:
-    """Serves an API that a test plays, at ``url``. ``play`` answers what was recognised with status and
-    document; None: nothing, for as long as the caller waits. What is not described is answered with 400 and
-    kept in ``refused``, which a test is to find empty.
+class FakeApiServer:
+    """Serves a fake API at ``url``. ``play`` returns the status and body for a valid request, or None to
+    never respond. Invalid requests get a 400 and are recorded in ``refused``, which tests expect to be
+    empty.
     """
 
-    def __init__(self, path: Path, play: Callable[[Operation], Answer | None]) -> None:
+    def __init__(self, path: Path, play: Callable[[Operation], Response | None]) -> None:
         self.refused: list[str] = []
         self.seen: list[Operation] = []
-        self._document, self._play = document(path), play
+        self._document, self._play = load_spec(path), play
         self._ended = threading.Event()
         outer = self
 
@@ -152,13 +159,13 @@ class Server:
             def _serve(self) -> None:
                 body = self.rfile.read(int(self.headers.get("Content-Length") or 0))
                 kind = (self.headers.get("Content-Type") or "").partition(";")[0]
-                answer = outer._answer(self.command.lower(), self.path, kind, body)
-                if answer is None:
+                response = outer._respond(self.command.lower(), self.path, kind, body)
+                if response is None:
                     outer._ended.wait(60)
                     self.close_connection = True
                     return
-                data = b"" if answer[1] is None else json.dumps(answer[1]).encode()
-                self.send_response(answer[0])
+                data = b"" if response[1] is None else json.dumps(response[1]).encode()
+                self.send_response(response[0])
                 self.send_header("Content-Type", "application/json")
                 self.send_header("Content-Length", str(len(data)))
                 self.end_headers()
@@ -177,10 +184,10 @@ class Server:
         )
         self._thread.start()
 
-    def _answer(self, verb: str, url: str, kind: str, body: bytes) -> Answer | None:
+    def _respond(self, verb: str, url: str, kind: str, body: bytes) -> Response | None:
         try:
-            operation = self._document.recognise(verb, url, kind, body)
-        except Refused as error:
+            operation = self._document.match_request(verb, url, kind, body)
+        except UndocumentedRequest as error:
             self.refused.append(str(error))
             return 400, {"message": str(error)}
         self.seen.append(operation)

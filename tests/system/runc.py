@@ -12,20 +12,20 @@ import sys
 from pathlib import Path
 
 
-def described(arguments: list[str]) -> Path | None:
+def find_process_spec(arguments: list[str]) -> Path | None:
     """The file that describes the process to start."""
     if {"create", "run"} & set(arguments):
-        given = arguments.index("--bundle") + 1 if "--bundle" in arguments else None
-        return Path(arguments[given] if given else ".", "config.json")
+        index = arguments.index("--bundle") + 1 if "--bundle" in arguments else None
+        return Path(arguments[index] if index else ".", "config.json")
     if "exec" in arguments and "--process" in arguments:
         return Path(arguments[arguments.index("--process") + 1])
     return None
 
 
-def soften(path: Path) -> None:
+def clamp_limits(path: Path) -> None:
     """Ask for no more than this machine can give."""
-    found = json.loads(path.read_text())
-    process = found.get("process", found)
+    config = json.loads(path.read_text())
+    process = config.get("process", config)
     if process.get("oomScoreAdj") is not None:
         own = int(Path("/proc/self/oom_score_adj").read_text())
         process["oomScoreAdj"] = max(process["oomScoreAdj"], own)
@@ -33,10 +33,10 @@ def soften(path: Path) -> None:
         hard = resource.getrlimit(getattr(resource, limit["type"]))[1]
         if hard != resource.RLIM_INFINITY:
             limit["hard"], limit["soft"] = min(limit["hard"], hard), min(limit["soft"], hard)
-    path.write_text(json.dumps(found))
+    path.write_text(json.dumps(config))
 
 
 if __name__ == "__main__":
-    if there := described(sys.argv[1:]):
-        soften(there)
+    if there := find_process_spec(sys.argv[1:]):
+        clamp_limits(there)
     os.execv("/usr/sbin/runc", ["runc", *sys.argv[1:]])  # noqa: S606 - there is nothing for a shell to do

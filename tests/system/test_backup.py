@@ -1,4 +1,4 @@
-"""A backup takes no more memory, however much there is."""
+"""Backup and restore use bounded memory, however much data there is."""
 
 from __future__ import annotations
 
@@ -10,17 +10,16 @@ from pathlib import Path
 import pytest
 
 from accord.config import Settings
-from accord.stores.factory import opened
-from tests.support.platforms import clean_env
+from accord.stores.factory import open_storage
+from tests.support.running_server import clean_env
 from tests.support.samples import succeeded, task
 
 MILLION = 1_000_000
-MOST = 300 << 10
-"""Kilobytes of resident memory."""
+MAX_RESIDENT_KIB = 300 << 10
 
 
-def memory_of(*arguments: str) -> int:
-    """The most kilobytes that a command had in memory, which must succeed."""
+def peak_memory_kib(*arguments: str) -> int:
+    """Run a command, which must succeed, and return its peak resident memory."""
     process = subprocess.Popen([sys.executable, "-m", "accord", *arguments], env=clean_env())
     _, status, usage = os.wait4(process.pid, 0)
     process.returncode = os.waitstatus_to_exitcode(status)
@@ -31,9 +30,9 @@ def memory_of(*arguments: str) -> int:
 @pytest.mark.soak
 @pytest.mark.timeout(0)
 def test_a_million_tasks_pass_through_little_memory(tmp_path: Path) -> None:
-    with opened(Settings(data=str(tmp_path / "old"))) as (store, _):
+    with open_storage(Settings(data=str(tmp_path / "old"))) as (store, _):
         for first in range(0, MILLION, 2000):
             store.add([succeeded(n) if n % 2 else task(n) for n in range(first, first + 2000)])
     file = str(tmp_path / "backup")
-    assert memory_of("backup", file, "--data", str(tmp_path / "old")) < MOST
-    assert memory_of("restore", file, "--data", str(tmp_path / "new")) < MOST
+    assert peak_memory_kib("backup", file, "--data", str(tmp_path / "old")) < MAX_RESIDENT_KIB
+    assert peak_memory_kib("restore", file, "--data", str(tmp_path / "new")) < MAX_RESIDENT_KIB

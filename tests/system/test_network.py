@@ -9,10 +9,10 @@ import tomllib
 import pytest
 
 from tests.support.paths import ROOT
-from tests.support.platforms import RunningPlatform, clean_env
+from tests.support.running_server import RunningServer, clean_env
 
 CRAWLER = ROOT / "examples" / "comic_crawler"
-GIVEN = {
+NETWORK_ENV = {
     "ACCORD_POLICY_NETWORK_ALLOWED": "true",
     "ACCORD_SANDBOX_NETWORK": "true",
     "ACCORD_SANDBOX_NETWORK_UNGUARDED": "true",
@@ -21,14 +21,14 @@ GIVEN = {
 
 @pytest.fixture(scope="module")
 def connected(tmp_path_factory):
-    """A platform whose tasks may use the network."""
-    running = RunningPlatform(tmp_path_factory.mktemp("platform") / "data", **GIVEN)
+    """A server whose tasks may use the network."""
+    running = RunningServer(tmp_path_factory.mktemp("server") / "data", **NETWORK_ENV)
     running.start()
     yield running
     running.stop()
 
 
-def test_a_task_has_the_machine_s_network_where_that_is_allowed_and_given(connected):
+def test_task_has_network_only_if_allowed_and_requested(connected):
     [executor] = connected.get("/api/v1/executors")[1]["items"]
     assert executor["network"]
     program = (
@@ -36,15 +36,15 @@ def test_a_task_has_the_machine_s_network_where_that_is_allowed_and_given(connec
         f"try: print(r.urlopen('{connected.url}/api/v1/health').status)\n"
         "except OSError: print('none')"
     )
-    for network, said in ((True, "200\n"), (False, "none\n")):
+    for network, expected in ((True, "200\n"), (False, "none\n")):
         document = {"language": "python", "source": program, "network": network}
-        id_ = connected.post("/api/v1/tasks", document)[1]["id"]
-        task = connected.get(f"/api/v1/tasks/{id_}?wait=60")[1]
-        assert (task["stdout"], task["spec"]["network"]) == (said, network)
+        task_id = connected.post("/api/v1/tasks", document)[1]["id"]
+        task = connected.get(f"/api/v1/tasks/{task_id}?wait=60")[1]
+        assert (task["stdout"], task["spec"]["network"]) == (expected, network)
 
 
-def test_a_crawler_s_outputs_are_checked_and_its_network_failures_tried_again(connected):
-    done = subprocess.run(
+def test_crawler_outputs_are_checked_and_network_failures_retried(connected):
+    result = subprocess.run(
         [sys.executable, CRAWLER / "crawl.py", connected.url],
         capture_output=True,
         text=True,
@@ -52,10 +52,10 @@ def test_a_crawler_s_outputs_are_checked_and_its_network_failures_tried_again(co
         env=clean_env(),
     )
     expected = tomllib.loads((CRAWLER / "example.toml").read_text())["expect"]["lines"]
-    assert (done.stdout.splitlines(), done.stderr, done.returncode) == (expected, "", 0)
+    assert (result.stdout.splitlines(), result.stderr, result.returncode) == (expected, "", 0)
 
     newest = connected.get("/api/v1/tasks?limit=2")[1]["items"]
-    again, lacking = (connected.get(f"/api/v1/tasks/{one['id']}")[1] for one in newest)
-    assert (lacking["status"], lacking["finding"]["where"]) == ("format_error", "line 3")
-    assert "network_fail" in [replica["error"] for replica in again["replicas"]]
-    assert again["status"] == "success"
+    retried, malformed = (connected.get(f"/api/v1/tasks/{item['id']}")[1] for item in newest)
+    assert (malformed["status"], malformed["finding"]["where"]) == ("format_error", "line 3")
+    assert "network_fail" in [replica["error"] for replica in retried["replicas"]]
+    assert retried["status"] == "success"

@@ -1,4 +1,4 @@
-"""Other accounts of the machine are strangers: of ``accord up`` they reach the website alone."""
+"""Other local accounts are untrusted: they can reach only the website of ``accord up``."""
 
 from __future__ import annotations
 
@@ -11,76 +11,90 @@ import psutil
 import pytest
 
 from accord.client import Client
-from tests.support.platforms import RunningPlatform, clean_env
-from tests.support.served import PONG, remote, serving
-from tests.support.strangers import needs_root, open_folder, stranger
+from tests.support.other_user import needs_root, public_directory, try_as_other_user
+from tests.support.rpc_helpers import PING_RESPONSE, remote_client, serving
+from tests.support.running_server import RunningServer, clean_env
 
 
 @pytest.fixture(scope="module")
-def running() -> Iterator[RunningPlatform]:
-    """A platform whose data directory is longer than a socket's address may be."""
-    with open_folder() as folder:
-        data = folder / ("a" * 100) / ("b" * 100)
+def running() -> Iterator[RunningServer]:
+    """A server whose data directory path is longer than a Unix socket address may be."""
+    with public_directory() as directory:
+        data = directory / ("a" * 100) / ("b" * 100)
         data.parent.mkdir()
-        made = RunningPlatform(data)
-        made.start()
-        made.wait_healthy()
-        yield made
-        made.stop()
+        server = RunningServer(data)
+        server.start()
+        server.wait_healthy()
+        yield server
+        server.stop()
 
 
-def processes(running: RunningPlatform) -> list[psutil.Process]:
+def processes(running: RunningServer) -> list[psutil.Process]:
     """All that belong to it."""
     boot = psutil.Process(running.pids()["boot"])
     return [boot, *boot.children(recursive=True)]
 
 
-def test_it_works_in_a_directory_with_a_long_name(running: RunningPlatform) -> None:
+def test_it_works_in_a_directory_with_a_long_name(running: RunningServer) -> None:
     with Client(running.url) as client:
         assert client.run(execute="echo hello").stdout == "hello\n"
 
 
-def test_nothing_but_the_website_listens_for_others(running: RunningPlatform) -> None:
-    found = [one for process in processes(running) for one in process.net_connections("all")]
-    ports = {one.laddr.port for one in found if one.status == psutil.CONN_LISTEN}
+def test_nothing_but_the_website_listens_for_others(running: RunningServer) -> None:
+    connections = [
+        connection
+        for process in processes(running)
+        for connection in process.net_connections("all")
+    ]
+    ports = {
+        connection.laddr.port
+        for connection in connections
+        if connection.status == psutil.CONN_LISTEN
+    }
     assert ports == {int(url.rpartition(":")[2]) for url in (running.url, running.debug_url)}
-    paths = {str(one.laddr) for one in found if one.family == 1 and one.laddr}
+    paths = {
+        str(connection.laddr)
+        for connection in connections
+        if connection.family == 1 and connection.laddr
+    }
     assert {path for path in paths if not path.startswith("/")} == set()  # abstract names
 
 
 @needs_root
-def test_others_reach_neither_its_files_nor_its_judicator(running: RunningPlatform) -> None:
+def test_others_reach_neither_its_files_nor_its_judicator(running: RunningServer) -> None:
     own = [running.data, *running.data.rglob("*")]
-    shown = (
+    libraries = (
         running.data / "executor" / "libraries"
-    )  # to boxes: only what compilers make of their own files
-    seen = {path for path in own if path.lstat().st_mode & 0o077 and not path.is_socket()}
-    assert {path for path in seen if path != shown and shown not in path.parents} == set()
-    assert stranger("open", shown) == "PermissionError"
+    )  # mounted in sandboxes: only what compilers make of their own files
+    accessible = {path for path in own if path.lstat().st_mode & 0o077 and not path.is_socket()}
+    assert {
+        path for path in accessible if path != libraries and libraries not in path.parents
+    } == set()
+    assert try_as_other_user("open", libraries) == "PermissionError"
     judicator = running.data / "run" / "judicator.socket"
     assert judicator.is_socket()
-    assert stranger("open", running.data) == "PermissionError"
-    for folder in (running.data, judicator.parent):
-        folder.chmod(0o711)  # so that the socket itself must refuse
-    assert stranger("connect", judicator) == "PermissionError"
+    assert try_as_other_user("open", running.data) == "PermissionError"
+    for directory in (running.data, judicator.parent):
+        directory.chmod(0o711)  # so that the socket itself must refuse
+    assert try_as_other_user("connect", judicator) == "PermissionError"
     judicator.chmod(0o666)
-    assert stranger("connect", judicator) == ""
+    assert try_as_other_user("connect", judicator) == ""
 
 
 def test_a_port_for_the_judicator_is_refused_with_what_to_do(tmp_path: Path) -> None:
     argv = [sys.executable, "-m", "accord", "up", "--port", "0", "--data", str(tmp_path)]
-    asked = [*argv, "--judicator-host", "192.0.2.1"]
-    done = subprocess.run(asked, capture_output=True, text=True, env=clean_env(), timeout=60)
-    assert done.returncode == 1
-    assert "Add --join" in done.stderr
+    command = [*argv, "--judicator-host", "192.0.2.1"]
+    result = subprocess.run(command, capture_output=True, text=True, env=clean_env(), timeout=60)
+    assert result.returncode == 1
+    assert "Add --join" in result.stderr
 
 
 @needs_root
-def test_only_its_owner_reaches_it_also_in_a_folder_of_all():
-    with open_folder() as folder, serving(address=str(folder / "socket")) as server:
+def test_only_the_owner_can_connect_even_in_a_world_writable_directory():
+    with public_directory() as directory, serving(address=str(directory / "socket")) as server:
         path = Path(server.address)
-        assert stranger("connect", path) == "PermissionError"
-        with remote(server.address) as owner:
-            assert owner.ping() == PONG
+        assert try_as_other_user("connect", path) == "PermissionError"
+        with remote_client(server.address) as owner:
+            assert owner.ping() == PING_RESPONSE
         path.chmod(0o666)
-        assert stranger("connect", path) == ""  # so it was the mode that kept it out
+        assert try_as_other_user("connect", path) == ""  # so it was the mode that kept it out

@@ -8,16 +8,16 @@ from typing import Any
 
 import pytest
 from axe_playwright_python.sync_playwright import Axe
-from examples.run import BatchExample, begin, load_examples, of_batch
+from examples.run import BatchExample, evaluate_batch, load_examples, start_example
 from msgspec.structs import replace
 from playwright.sync_api import Browser, Page, Route, expect
 
 from accord.client import Batch, Client, spec
 from tests.e2e import test_website
-from tests.e2e.test_website import MINUTES, open_form, wait_until_over
+from tests.e2e.test_website import BATCH_TIMEOUT_MS, open_form, wait_for_batch_end
 from tests.support.browser import launch_browser, open_page
 from tests.support.paths import ROOT
-from tests.support.platforms import RunningPlatform
+from tests.support.running_server import RunningServer
 
 stuck = test_website.stuck
 
@@ -28,26 +28,24 @@ def browser() -> Iterator[Browser]:
 
 
 @pytest.fixture
-def page(browser: Browser, platform: RunningPlatform) -> Iterator[Page]:
-    yield from open_page(browser, platform)
+def page(browser: Browser, server: RunningServer) -> Iterator[Page]:
+    yield from open_page(browser, server)
 
 
-@pytest.mark.timeout(600)  # thirty pages, each looked through by a thousand rules
-def test_every_page_is_for_those_who_do_not_see_or_use_a_mouse_too(
-    browser: Browser, platform: RunningPlatform
-) -> None:
-    with Client(platform.url) as client:
+@pytest.mark.timeout(600)  # thirty pages, each checked against a thousand rules
+def test_every_page_passes_accessibility_checks(browser: Browser, server: RunningServer) -> None:
+    with Client(server.url) as client:
         wrong = client.run(
             "print(1)\nprint(3)", language="python", expected={"type": "lines", "text": "1\n2\n"}
         )
         raised = client.run("print(1 / 0)", language="python")
     names = ("", "submit", "tasks", "batches", "problems", "courses", "dead", "executors", "pools")
     tasks = (f"tasks/{wrong.id}", f"tasks/{raised.id}", f"tasks/{wrong.id}/retry")
-    found = []
+    failures = []
     for scheme in ("light", "dark"):
-        with browser.new_context(base_url=platform.url, color_scheme=scheme) as context:
+        with browser.new_context(base_url=server.url, color_scheme=scheme) as context:
             page = context.new_page()
-            # Live parts must stand still while they are looked through.
+            # Live parts must stand still while they are checked.
             page.add_init_script("window.fetch = () => new Promise(() => {})")
             for path in (
                 *names,
@@ -61,14 +59,17 @@ def test_every_page_is_for_those_who_do_not_see_or_use_a_mouse_too(
             ):
                 page.goto(f"/{path}")
                 violations = Axe().run(page).response["violations"]
-                found += [(scheme, path, one["id"], one["nodes"][0]["html"]) for one in violations]
-    assert found == []
+                failures += [
+                    (scheme, path, violation["id"], violation["nodes"][0]["html"])
+                    for violation in violations
+                ]
+    assert failures == []
 
 
 EXAMPLES = ROOT / "examples"
 
 
-WRONG: list[dict[str, Any]] = [
+WRONG_EXPECTATIONS: list[dict[str, Any]] = [
     {"status": "cancelled"},
     {"counts": {"success": 63}},
     {"finish": "run_failed"},
@@ -78,23 +79,25 @@ WRONG: list[dict[str, Any]] = [
 
 
 def test_the_mandelbrot_example_is_seen_to_grow_and_ends_as_a_picture(
-    page: Page, platform: RunningPlatform
+    page: Page, server: RunningServer
 ) -> None:
     example = load_examples(EXAMPLES)["mandelbrot"]
     assert isinstance(example, BatchExample)
-    with Client(platform.url) as client:
-        wait = begin(client, EXAMPLES / "mandelbrot", "mandelbrot", example)
+    with Client(server.url) as client:
+        wait = start_example(client, EXAMPLES / "mandelbrot", "mandelbrot", example)
         (batch,) = client.batches(text="mandelbrot")
         page.goto(f"/batches/{batch.id}")
         page.evaluate("window.neverLoadedAnew = true")
-        page.locator("[role=progressbar]:not([aria-valuenow='0'])").wait_for(timeout=MINUTES)
+        page.locator("[role=progressbar]:not([aria-valuenow='0'])").wait_for(
+            timeout=BATCH_TIMEOUT_MS
+        )
         assert page.evaluate("window.neverLoadedAnew")
         outcome = wait()
         assert outcome.as_expected, outcome
-        for wrong in WRONG:
+        for wrong in WRONG_EXPECTATIONS:
             other = replace(example, expect=replace(example.expect, **wrong))
-            assert not of_batch(client, other, client.batch(batch.id)).as_expected
-    wait_until_over(page)
+            assert not evaluate_batch(client, other, client.batch(batch.id)).as_expected
+    wait_for_batch_end(page)
     picture = page.get_by_role("img", name="mandelbrot.png")
     assert picture.evaluate("image => image.decode().then(() => image.naturalWidth)") == 768
     expect(page.locator("#status")).to_have_text("done")
@@ -102,25 +105,25 @@ def test_the_mandelbrot_example_is_seen_to_grow_and_ends_as_a_picture(
     expect(page.get_by_role("link", name="64 success")).to_be_visible()
 
 
-def test_what_is_drawn_live_is_what_the_server_would_draw(
-    browser: Browser, page: Page, platform: RunningPlatform, stuck: Batch
+def test_live_updates_match_server_rendering(
+    browser: Browser, page: Page, server: RunningServer, stuck: Batch
 ) -> None:
-    with browser.new_context(base_url=platform.url, java_script_enabled=False) as context:
+    with browser.new_context(base_url=server.url, java_script_enabled=False) as context:
         plain = context.new_page()
         plain.goto(f"/batches/{stuck.id}")
         served = plain.locator("[role=progressbar]").evaluate("bar => bar.outerHTML")
         numbers = plain.locator("#live ul").inner_text()
         why = plain.locator("#why").inner_text()
 
-    def emptied(route: Route) -> None:
+    def serve_stale(route: Route) -> None:
         response = route.fetch()
         body = response.text()
-        for told in ('aria-valuenow="3"', 'width="500"', ">2</span> success", why):
-            assert told in body
-            body = body.replace(told, re.sub(r"\d+", "1", told))
+        for fragment in ('aria-valuenow="3"', 'width="500"', ">2</span> success", why):
+            assert fragment in body
+            body = body.replace(fragment, re.sub(r"\d+", "1", fragment))
         route.fulfill(response=response, body=body)
 
-    page.route(f"**/batches/{stuck.id}", emptied)
+    page.route(f"**/batches/{stuck.id}", serve_stale)
     page.goto(f"/batches/{stuck.id}")
     page.locator("[aria-valuenow='3']").wait_for()
     assert page.locator("[role=progressbar]").evaluate("bar => bar.outerHTML") == served
@@ -146,8 +149,8 @@ def test_a_quorum_is_asked_for_and_agreement_is_seen_also_on_a_phone(page: Page)
     expect(rows.filter(has_text="result of the task")).to_have_count(1)
     expect(page.locator("main")).to_contain_text("2 of 2 must agree")
     page.set_viewport_size({"width": 360, "height": 740})
-    wider = "document.documentElement.scrollWidth - document.documentElement.clientWidth"
-    assert page.evaluate(wider) == 0
+    overflow = "document.documentElement.scrollWidth - document.documentElement.clientWidth"
+    assert page.evaluate(overflow) == 0
     with page.expect_download() as download:
         rows.first.get_by_role("link").click()
     assert float(download.value.path().read_text()) == pytest.approx(1)
@@ -162,10 +165,10 @@ def test_failing_parameters_lead_to_their_task(page: Page, stuck: Batch) -> None
     page.wait_for_url(f"**/batches/{stuck.id}")
 
 
-def test_the_list_lives_and_takes_several_statuses_and_times_of_the_readers_zone(
-    browser: Browser, platform: RunningPlatform
+def test_task_list_updates_live_and_filters_by_status_and_local_time(
+    browser: Browser, server: RunningServer
 ) -> None:
-    with browser.new_context(base_url=platform.url, timezone_id="Asia/Tokyo") as context:
+    with browser.new_context(base_url=server.url, timezone_id="Asia/Tokyo") as context:
         page = context.new_page()
         page.goto("/tasks?text=comes+later")
         page.get_by_label("Added after").fill("2020-01-01T09:00")
@@ -175,14 +178,14 @@ def test_the_list_lives_and_takes_several_statuses_and_times_of_the_readers_zone
         page.get_by_role("button", name="Show").click()
         page.wait_for_url(lambda url: "since=2020-01-01T00%3A00" in url)
         expect(page.get_by_label("Added after")).to_have_value("2020-01-01T09:00")
-        with Client(platform.url) as client:
+        with Client(server.url) as client:
             for code in (0, 1):
                 client.submit(f"raise SystemExit({code})", language="python", name="comes later")
         expect(page.locator("#list").get_by_text("comes later")).to_have_count(2)
 
 
-def test_the_lists_follow_while_somebody_looks(page: Page, platform: RunningPlatform) -> None:
-    with Client(platform.url) as client:
+def test_batch_page_updates_without_reload(page: Page, server: RunningServer) -> None:
+    with Client(server.url) as client:
         batch = client.create_batch(tasks=[], open=True, name="open")
         page.clock.install()
         page.goto(f"/batches/{batch.id}")
@@ -193,7 +196,7 @@ def test_the_lists_follow_while_somebody_looks(page: Page, platform: RunningPlat
         page.locator("#first").get_by_role("link", name="a later one").wait_for()
         assert page.evaluate("window.neverLoadedAnew")
         client.close_batch(batch.id)
-        wait_until_over(page)
+        wait_for_batch_end(page)
         expect(page.locator("#status")).to_have_text("done")
 
 

@@ -65,9 +65,9 @@ def pytest_runtest_call() -> Generator[None, None, None]:
 
 @pytest.fixture(scope="package", autouse=True)
 def _cheap_gateways() -> Iterator[None]:
-    """Pages show source code without colours, as when Pygments' process does not answer in time."""
+    """Disable syntax highlighting, as if the Pygments process had timed out."""
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(highlight, "_by_pygments", lambda *_: None)
+        patch.setattr(highlight, "_try_highlight", lambda *_: None)
         share_compiled_code(patch)
         yield
 
@@ -75,19 +75,19 @@ def _cheap_gateways() -> Iterator[None]:
 @pytest.fixture
 def site(tmp_path: Path) -> Iterator[Site]:
     """A gateway on loopback without tokens."""
-    with a_site(tmp_path) as found:
-        yield found
+    with a_site(tmp_path) as test_site:
+        yield test_site
 
 
 @pytest.fixture
 def guarded(tmp_path: Path) -> Iterator[Site]:
-    """A gateway that wants tokens."""
-    with a_site(tmp_path, tokens=True) as found:
-        yield found
+    """A gateway that requires tokens."""
+    with a_site(tmp_path, tokens=True) as test_site:
+        yield test_site
 
 
 @pytest.fixture(scope="module")
 def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
     """A gateway for requests that change nothing, one for a whole module."""
-    with a_site(tmp_path_factory.mktemp("spool")) as found:
-        yield found
+    with a_site(tmp_path_factory.mktemp("spool")) as test_site:
+        yield test_site

@@ -1,19 +1,19 @@
-"""Threads that ask others."""
+"""Concurrent calls with a timeout."""
 
 from threading import Event
 
-from accord.clock import ask_all
+from accord.clock import map_with_timeout
 
 
-def test_one_that_does_not_answer_holds_no_answer_back():
-    end = Event()
+def test_unresponsive_peer_does_not_delay_other_responses():
+    release = Event()
 
     def ask(name):
         if name == "gone":
-            end.wait()
+            release.wait()
         return name.upper()
 
     try:
-        assert ask_all(ask, ["here", "gone", "there"], 1.0) == ["HERE", None, "THERE"]
+        assert map_with_timeout(ask, ["here", "gone", "there"], 1.0) == ["HERE", None, "THERE"]
     finally:
-        end.set()
+        release.set()

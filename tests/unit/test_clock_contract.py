@@ -1,4 +1,4 @@
-"""The clocks and makers of names keep the port's contract."""
+"""Every clock and id generator satisfies its port's contract."""
 
 import threading
 
@@ -6,8 +6,8 @@ import pytest
 
 from accord.clock import SystemClock, SystemIds
 from tests.support.clock import FakeClock, FakeIds
+from tests.support.concurrency import in_background
 from tests.support.suites.clock_suite import ClockSuite, IdsSuite
-from tests.support.together import in_background
 
 
 class TestSystemClock(ClockSuite):
@@ -28,7 +28,7 @@ class TestFakeClock(ClockSuite):
         self.clock.wait_for_waiters(1)
         self.clock.advance(seconds)
 
-    def test_it_moves_by_hand_only(self):
+    def test_moves_only_when_advanced(self):
         before = (self.clock.now(), self.clock.monotonic())
         assert (self.clock.now(), self.clock.monotonic()) == before
         self.clock.advance(1.5)
@@ -36,11 +36,11 @@ class TestFakeClock(ClockSuite):
         with pytest.raises(ValueError, match="forward"):
             self.clock.advance(-1)
 
-    def test_set_now_moves_the_wall_clock_alone(self):
+    def test_set_now_moves_only_the_wall_clock(self):
         self.clock.set_now(5.0)
         assert (self.clock.now(), self.clock.monotonic()) == (5.0, 0.0)
 
-    def test_waits_end_one_by_one_as_their_time_comes(self):
+    def test_waits_time_out_in_deadline_order(self):
         def wait(seconds):
             return self.clock.wait_event(threading.Event(), seconds)
 
@@ -54,7 +54,7 @@ class TestFakeClock(ClockSuite):
         assert long() is False
         assert self.clock.waiters == 0
 
-    def test_others_on_a_condition_wait_on_when_the_time_of_one_is_over(self):
+    def test_one_timeout_does_not_wake_other_waiters_on_a_condition(self):
         condition = threading.Condition()
         ready: list[bool] = []
 
@@ -73,27 +73,27 @@ class TestFakeClock(ClockSuite):
             condition.notify_all()
         assert long() is True
 
-    def test_nobody_who_waits_is_told_of(self):
+    def test_wait_for_waiters_times_out_without_waiters(self):
         with pytest.raises(TimeoutError, match="1 waiters were expected"):
-            self.clock.wait_for_waiters(1, patience=0)
+            self.clock.wait_for_waiters(1, timeout=0)
 
 
 class TestSystemIds(IdsSuite):
     def make_ids(self):
         return SystemIds()
 
-    def test_two_processes_make_different_names(self):
+    def test_two_generators_produce_different_ids(self):
         one, other = SystemIds(), SystemIds()
-        assert one.task(1.0) != other.task(1.0)
-        assert one.random() != other.random()
-        assert one.token() != other.token()
+        assert one.new_task_id(1.0) != other.new_task_id(1.0)
+        assert one.random_string() != other.random_string()
+        assert one.new_token() != other.new_token()
 
 
 class TestFakeIds(IdsSuite):
     def make_ids(self):
         return FakeIds()
 
-    def test_names_repeat_in_every_run(self):
+    def test_ids_are_deterministic(self):
         one, other = FakeIds(), FakeIds()
-        assert one.task(1.0) == other.task(1.0)
-        assert (one.random(), one.token()) == (other.random(), other.token())
+        assert one.new_task_id(1.0) == other.new_task_id(1.0)
+        assert (one.random_string(), one.new_token()) == (other.random_string(), other.new_token())

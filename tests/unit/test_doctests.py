@@ -1,4 +1,4 @@
-"""The examples in docstrings are true."""
+"""Run the doctests."""
 
 import doctest
 import importlib
@@ -16,6 +16,6 @@ MODULES = [
 
 
 @pytest.mark.parametrize("name", [*MODULES, "examples.run"])
-def test_the_examples_of_a_module_hold(name):
+def test_module_doctests_pass(name):
     module = importlib.import_module(name)
     assert doctest.testmod(module, verbose=False, optionflags=doctest.ELLIPSIS).failed == 0

@@ -1,1 +1,4 @@
-"""The supervisor of a node: ``supervisor`` has all services, ``service_monitor`` one, ``process`` a run."""
+"""Boot, the process supervisor of a node.
+
+``supervisor`` manages all services, ``service_monitor`` one service, and ``process`` one run of it.
+"""

@@ -1,4 +1,4 @@
-"""The folders, files and locks of the data directory."""
+"""The layout and locks of the data directory."""
 
 from __future__ import annotations
 
@@ -14,139 +14,142 @@ from accord.boot import pidfile
 from accord.boot.pidfile import PidFile
 from accord.config import Settings
 
-_OTHERS = ("assimilated", "etcd", "executor", "mongodb", "node", "pools", "store")
-"""Folders of the data directory that the services make."""
+_SERVICE_SUBDIRS = ("assimilated", "etcd", "executor", "mongodb", "node", "pools", "store")
+"""Subdirectories that the services create."""
 
 
-def make_private(folder: Path) -> None:
-    """Make a folder that only its owner can open, also where it exists with wider rights.
+def make_private_dir(directory: Path) -> None:
+    """Create a directory that only its owner can access, or tighten the permissions of an existing one.
 
-    A folder that belongs to another account, such as a volume, or that all accounts share, such as /tmp,
-    stays as it is.
+    A directory that belongs to another user (a volume) or is shared by all users (/tmp) is left unchanged.
     """
-    folder.mkdir(parents=True, exist_ok=True, mode=0o700)
-    about = folder.stat()
-    ours = os.geteuid() in (0, about.st_uid) and not about.st_mode & stat.S_ISVTX
-    if ours and about.st_mode & 0o077:
-        folder.chmod(about.st_mode & 0o700)
+    directory.mkdir(parents=True, exist_ok=True, mode=0o700)
+    info = directory.stat()
+    is_ours = os.geteuid() in (0, info.st_uid) and not info.st_mode & stat.S_ISVTX
+    if is_ours and info.st_mode & 0o077:
+        directory.chmod(info.st_mode & 0o700)
 
 
-def _shut(path: Path, owner: int) -> None:
-    """Take other accounts' rights to a folder or file of that owner.
+def _restrict_to_owner(path: Path, owner: int) -> None:
+    """Remove group and other permissions from a file or directory that belongs to the uid ``owner``.
 
-    Root may do this in a folder of an ordinary user, who must not have it change a file of somebody else by a
-    link. So it is done by a descriptor, to whatever that shows.
+    Root may run this in an ordinary user's directory. Using an O_NOFOLLOW descriptor keeps that user from
+    redirecting the chmod with a symlink.
     """
-    with contextlib.suppress(FileNotFoundError):  # a service that runs has removed it
-        handle = os.open(path, os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC)
+    with contextlib.suppress(FileNotFoundError):  # a running service removed it
+        fd = os.open(path, os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC)
         try:
-            about = os.fstat(handle)
-            kind = stat.S_ISDIR(about.st_mode) or stat.S_ISREG(about.st_mode)
-            if kind and about.st_uid == owner and about.st_mode & 0o077:
-                Path(f"/proc/self/fd/{handle}").chmod(about.st_mode & 0o700)
+            info = os.fstat(fd)
+            is_file_or_dir = stat.S_ISDIR(info.st_mode) or stat.S_ISREG(info.st_mode)
+            if is_file_or_dir and info.st_uid == owner and info.st_mode & 0o077:
+                Path(f"/proc/self/fd/{fd}").chmod(info.st_mode & 0o700)
         finally:
-            os.close(handle)
+            os.close(fd)
 
 
-class Layout(msgspec.Struct, frozen=True):
-    """The folders and files of one platform."""
+class DataLayout(msgspec.Struct, frozen=True):
+    """The paths within one data directory."""
 
     data: Path
 
     @property
-    def run(self) -> Path:
+    def run_dir(self) -> Path:
         """Pid files, locks and generated configuration."""
         return self.data / "run"
 
     @property
-    def logs(self) -> Path:
+    def log_dir(self) -> Path:
         """One log for each service, and Boot's own."""
         return self.data / "logs"
 
-    def make(self) -> None:
-        """Make the folders, and make private what there is: programs, secrets and keys are in it.
+    def create_dirs(self) -> None:
+        """Create the directories and make existing ones private: they hold programs, secrets and keys.
 
-        Every command calls this before it opens the store or starts something.
+        Every command calls this before it opens the store or starts a service.
         """
-        there = [folder for name in _OTHERS if (folder := self.data / name).is_dir()]
-        make_private(self.data)
+        existing = [
+            directory for name in _SERVICE_SUBDIRS if (directory := self.data / name).is_dir()
+        ]
+        make_private_dir(self.data)
         owner = os.geteuid() or self.data.stat().st_uid
-        for folder in (self.run, self.logs, *there):
-            folder.mkdir(exist_ok=True, mode=0o700)
-            for path in (folder, *folder.iterdir()):
-                _shut(path, owner)
+        for directory in (self.run_dir, self.log_dir, *existing):
+            directory.mkdir(exist_ok=True, mode=0o700)
+            for path in (directory, *directory.iterdir()):
+                _restrict_to_owner(path, owner)
 
     def pid_file(self, service: str) -> PidFile:
-        return PidFile(self.run / f"{service}.pid")
+        return PidFile(self.run_dir / f"{service}.pid")
 
     def lock(self, service: str) -> FileLock:
-        return FileLock(self.run / f"{service}.lock")
+        return FileLock(self.run_dir / f"{service}.lock")
 
-    def sign(self, service: str) -> Path:
-        """Return a file that the service touches every few seconds while it works."""
-        return self.run / f"{service}.alive"
+    def heartbeat_file(self, service: str) -> Path:
+        """Return the file that a healthy service touches every few seconds."""
+        return self.run_dir / f"{service}.alive"
 
-    def log(self, service: str) -> Path:
-        return self.logs / f"{service}.log"
+    def log_file(self, service: str) -> Path:
+        return self.log_dir / f"{service}.log"
 
-    def config(self, service: str) -> Path:
-        return self.run / f"{service}.json"
+    def config_file(self, service: str) -> Path:
+        return self.run_dir / f"{service}.json"
 
     @property
-    def address(self) -> Path:
-        """The file with the running platform's URL."""
-        return self.run / "url"
+    def url_file(self) -> Path:
+        """The file that holds the running server's URL."""
+        return self.run_dir / "url"
 
 
-def set_aside(folder: Path) -> Path:
-    """Rename a server's folder, so that it can begin anew. Return the new path."""
+def move_aside(directory: Path) -> Path:
+    """Rename a server's data directory to ``former-N`` so that it starts empty. Return the new path."""
     number = 1
-    while (kept := folder.with_name(f"former-{number}")).exists():
+    while (backup := directory.with_name(f"former-{number}")).exists():
         number += 1
-    return folder.rename(kept)
+    return directory.rename(backup)
 
 
 class FileLock:
-    """An exclusive lock on a file, which the kernel frees when the process ends."""
+    """An exclusive file lock. The kernel releases it when the process exits."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
-        self._handle: int | None = None
+        self._fd: int | None = None
 
     def acquire(self, *, wait: bool = False) -> bool:
-        """Take the lock, where ``wait`` as soon as it is free; whether it was taken."""
-        self.release()  # a lock of our own must not be waited for
-        handle = os.open(self._path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+        """Take the lock, blocking if ``wait`` is true. Return whether it was acquired."""
+        self.release()  # waiting for our own lock would deadlock
+        fd = os.open(self._path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         try:
-            fcntl.flock(handle, fcntl.LOCK_EX | (0 if wait else fcntl.LOCK_NB))
+            fcntl.flock(fd, fcntl.LOCK_EX | (0 if wait else fcntl.LOCK_NB))
         except BlockingIOError:
-            os.close(handle)
+            os.close(fd)
             return False
         except BaseException:
-            os.close(handle)
+            os.close(fd)
             raise
-        self._handle = handle
+        self._fd = fd
         return True
 
     def release(self) -> None:
-        """Give it back; may be called twice. The file stays: removing it would split the lock."""
-        if self._handle is not None:
-            os.close(self._handle)
-            self._handle = None
+        """Release the lock. Idempotent. The file stays: after an unlink, two processes could lock
+        different inodes.
+        """
+        if self._fd is not None:
+            os.close(self._fd)
+            self._fd = None
 
 
-HOST = "127.0.0.1"
+LOOPBACK_HOST = "127.0.0.1"
 
 
 class LocalNode(msgspec.Struct, frozen=True):
-    """One node of the cluster: its folder, and the settings that it is started with."""
+    """A cluster node on this machine: its data directory and its settings."""
 
-    folder: Path
+    data_dir: Path
     settings: Settings
 
     @property
     def name(self) -> str:
-        """As the others know it."""
+        """The node's name in the cluster."""
         return self.settings.node.name
 
     @property
@@ -155,33 +158,33 @@ class LocalNode(msgspec.Struct, frozen=True):
         return self.settings.node.role
 
     @property
-    def layout(self) -> Layout:
-        return Layout(self.folder)
+    def layout(self) -> DataLayout:
+        return DataLayout(self.data_dir)
 
     @property
-    def boot(self) -> pidfile.Identity | None:
-        """Its Boot, where that runs."""
-        return self.layout.pid_file("boot").running()
+    def boot_process(self) -> pidfile.ProcessIdentity | None:
+        """The node's Boot process, or None if it is not running."""
+        return self.layout.pid_file("boot").read_if_alive()
 
     @property
     def state(self) -> str:
         """``ready``, ``starting`` or ``stopped``."""
-        if self.boot is None:
+        if self.boot_process is None:
             return "stopped"
-        return "ready" if self.layout.address.exists() else "starting"
+        return "ready" if self.layout.url_file.exists() else "starting"
 
     @property
-    def etcd(self) -> str:
-        """``host:port`` at which its etcd serves clients."""
+    def etcd_address(self) -> str:
+        """The ``host:port`` on which the node's etcd serves clients."""
         return f"{self.settings.node.host}:{self.settings.etcd.client_port}"
 
 
-class Placement:
-    """Places the nodes of a cluster: here side by side on this machine."""
+class NodePlacement:
+    """Decides where the nodes of a cluster run. By default, all run directly on this machine."""
 
-    def home(self, name: str, role: str) -> str:  # noqa: ARG002  # others tell them apart
-        return HOST
+    def host_for(self, name: str, role: str) -> str:  # noqa: ARG002  # used by subclasses
+        return LOOPBACK_HOST
 
-    def within(self, node: LocalNode, argv: list[str]) -> list[str]:  # noqa: ARG002  # see above
-        """Return the command that runs ``argv`` where the node belongs."""
+    def wrap_command(self, node: LocalNode, argv: list[str]) -> list[str]:  # noqa: ARG002  # see above
+        """Return a command that runs ``argv`` in the node's environment."""
         return argv

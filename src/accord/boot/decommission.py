@@ -1,6 +1,6 @@
-"""Take a node out of its cluster for good, or have it go on alone.
+"""Remove a node from its cluster permanently, or recover the cluster from one surviving node.
 
-Any process of the machine may ask for it, and again if it broke off.
+Any local process may call these functions, and may retry them after an interruption.
 """
 
 from __future__ import annotations
@@ -11,21 +11,20 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 
 from accord.boot import pidfile
-from accord.boot.data_dir import Layout
+from accord.boot.data_dir import DataLayout
 from accord.config import Settings
 from accord.core.model.errors import Invalid, NotFound, Unavailable
 from accord.ports.clock import Clock
 
-STOP = 60.0
-"""Seconds for a service to stop."""
+STOP_TIMEOUT_SECONDS = 60.0
 
 
 @contextmanager
-def left(settings: Settings, layout: Layout) -> Iterator[None]:
-    """Have the node deregistered; within, it is to be stopped, since it serves no more.
+def leave_cluster(settings: Settings, layout: DataLayout) -> Iterator[None]:
+    """Deregister the node. It no longer serves, so stop it inside the ``with`` block.
 
-    Raises Invalid where it is the only judicator, Unavailable where fewer than a majority of the others
-    work; the node then goes on.
+    Raises Invalid if it is the only judicator, and Unavailable if fewer than a majority of the others are
+    healthy. In both cases the node keeps running.
     """
     if settings.node.role != "judicator":
         yield
@@ -48,43 +47,45 @@ def left(settings: Settings, layout: Layout) -> Iterator[None]:
         lock.release()
 
 
-def remove(settings: Settings, name: str) -> None:
+def remove_dead_judicator(settings: Settings, name: str) -> None:
     """Remove the dead judicator ``name``. Raises NotFound, Unavailable, Invalid if it is alive."""
     if settings.node.role != "judicator":
         raise Invalid("Only judicators can remove other nodes. Run the command on one of them.")
     from accord.boot import etcd
     from accord.boot.mongodb import decommission as mongodb
 
-    with suppress(NotFound):  # an earlier attempt may have ended between the two
-        mongodb.remove(settings, name)
-    etcd.remove(settings, name)
+    with suppress(NotFound):  # an earlier attempt may have stopped between the two removals
+        mongodb.remove_dead_member(settings, name)
+    etcd.remove_dead_member(settings, name)
 
 
-def stop_service(layout: Layout, service: str) -> None:
-    """Stop a service whose lock is held. Raises Unavailable where it does not end."""
-    running = layout.pid_file(service).running()
-    if running:
-        pidfile.send(running, signal.SIGTERM)
-        if not pidfile.wait_gone(running, STOP):
-            raise Unavailable(f"{service} (pid {running.pid}) does not stop. See its log.")
+def stop_service(layout: DataLayout, service: str) -> None:
+    """Send SIGTERM to a service and wait. Boot restarts it unless its lock is held. Raises Unavailable on
+    timeout.
+    """
+    identity = layout.pid_file(service).read_if_alive()
+    if identity:
+        pidfile.send_signal(identity, signal.SIGTERM)
+        if not pidfile.wait_for_exit(identity, STOP_TIMEOUT_SECONDS):
+            raise Unavailable(f"{service} (pid {identity.pid}) does not stop. See its log.")
 
 
-PATIENCE = 120.0
-"""Seconds for each of the two servers to work again alone."""
-_PAUSE = 0.5
-_SETTLED = 6.0
-"""Seconds after which MongoDB's members know that a primary is gone."""
+RECOVERY_TIMEOUT_SECONDS = 120.0
+"""Applies to etcd and to MongoDB separately."""
+_POLL_SECONDS = 0.5
+_PRIMARY_LOSS_DETECTION_SECONDS = 6.0
+"""Time that MongoDB's members need to notice that the primary is gone."""
 
 
-def go_on_alone(settings: Settings, layout: Layout, clock: Clock) -> None:
-    """Make this node's etcd and MongoDB a cluster of one, with all their data.
+def force_single_node_cluster(settings: Settings, layout: DataLayout, clock: Clock) -> None:
+    """Reconfigure this node's etcd and MongoDB as single-member clusters, keeping their data.
 
-    Neither does that by itself: a node that cannot reach the others cannot know whether they are gone, so a
-    person says so. What only the others had is lost. That is at most what they acknowledged in their last
-    moments, since this node is sent everything that a majority has.
+    This is never automatic: a node cannot tell a partition from dead peers, so an operator must decide.
+    Data that only the other nodes had is lost. That is at most their last acknowledged writes, because
+    everything that a majority has is replicated to this node.
 
-    Raises Invalid where it is no judicator, or the cluster has a majority; Unavailable where they do not
-    come to work.
+    Raises Invalid if this node is not a judicator or the cluster still has a majority, and Unavailable if
+    recovery times out.
     """
     from accord.boot import etcd
     from accord.boot.mongodb import decommission as mongodb
@@ -93,32 +94,34 @@ def go_on_alone(settings: Settings, layout: Layout, clock: Clock) -> None:
         raise Invalid(
             "Only judicators have the data of the cluster. Run the command on one of them."
         )
-    if etcd.ready(settings) and mongodb.has_primary(settings):
+    if etcd.is_ready(settings) and mongodb.has_primary(settings):
         raise Invalid(
             "Most judicators work, so this is not needed. To remove a judicator that has failed, run: accord "
             "leave --dead NAME"
         )
-    if not etcd.ready(settings):
-        etcd.forget_others(settings)
+    if not etcd.is_ready(settings):
+        etcd.force_single_member(settings)
         stop_service(layout, "etcd")  # Boot starts it again
-        _wait(lambda: etcd.ready(settings), clock, layout, "etcd")
-    if _lacks(lambda: mongodb.has_primary(settings), clock):
-        mongodb.forget_others(settings)
-    _wait(lambda: mongodb.has_primary(settings), clock, layout, "mongodb")
+        _wait_until_ready(lambda: etcd.is_ready(settings), clock, layout, "etcd")
+    if _becomes_false(lambda: mongodb.has_primary(settings), clock):
+        mongodb.force_single_member(settings)
+    _wait_until_ready(lambda: mongodb.has_primary(settings), clock, layout, "mongodb")
 
 
-def _lacks(there: Callable[[], bool], clock: Clock) -> bool:
-    until = clock.monotonic() + _SETTLED
-    while there():
-        if clock.monotonic() >= until:
+def _becomes_false(condition: Callable[[], bool], clock: Clock) -> bool:
+    deadline = clock.monotonic() + _PRIMARY_LOSS_DETECTION_SECONDS
+    while condition():
+        if clock.monotonic() >= deadline:
             return False
-        clock.wait_event(threading.Event(), _PAUSE)
+        clock.wait_event(threading.Event(), _POLL_SECONDS)
     return True
 
 
-def _wait(works: Callable[[], bool], clock: Clock, layout: Layout, service: str) -> None:
-    until = clock.monotonic() + PATIENCE
-    while not works():
-        if clock.monotonic() >= until:
-            raise Unavailable(f"{service} does not work yet. See {layout.log(service)}.")
-        clock.wait_event(threading.Event(), _PAUSE)
+def _wait_until_ready(
+    is_ready: Callable[[], bool], clock: Clock, layout: DataLayout, service: str
+) -> None:
+    deadline = clock.monotonic() + RECOVERY_TIMEOUT_SECONDS
+    while not is_ready():
+        if clock.monotonic() >= deadline:
+            raise Unavailable(f"{service} does not work yet. See {layout.log_file(service)}.")
+        clock.wait_event(threading.Event(), _POLL_SECONDS)

@@ -1,4 +1,4 @@
-"""Get a node's certificate, and renew it in time (see ``docs/explanation/nodes.md``)."""
+"""Obtain a node's certificate and renew it before it expires (see ``docs/explanation/nodes.md``)."""
 
 from __future__ import annotations
 
@@ -12,67 +12,75 @@ import msgspec
 import psutil
 
 from accord import logs
-from accord.config import Settings, is_loopback, misconfigured
+from accord.config import Settings, config_error, is_loopback
 from accord.core.cluster import join_token, node_identity
 from accord.core.cluster.node_identity import EXECUTOR, JUDICATOR, Peer
 from accord.core.model.errors import AccordError, Forbidden, Invalid, NameTaken, Unavailable
 from accord.ports.clock import Clock
-from accord.ports.nodes import Application
-from accord.ports.registry import Member
+from accord.ports.nodes import CertificateRequest
+from accord.ports.registry import RegisteredJudicator
 from accord.rpc.client import RemoteJudicator
 from accord.rpc.discovery import KnownNodes
-from accord.rpc.pool import secured
+from accord.rpc.pool import tls_dialer
 from accord.tls.authority import (
-    LENIENCE,
-    Authority,
-    authority_in,
-    fingerprint,
-    holder_of,
-    make_authority,
-    new_key,
-    request_for,
-    validity,
+    BACKDATE_SECONDS,
+    CertificateAuthority,
+    ca_fingerprint,
+    certificate_peer,
+    create_authority,
+    create_signing_request,
+    generate_key,
+    load_authority,
+    validity_period,
 )
-from accord.tls.credentials import Credentials, credentials_of, folder_of, trusting, unknown
+from accord.tls.credentials import (
+    Credentials,
+    client_context_trusting,
+    credentials_of,
+    node_directory,
+    unverified_client_context,
+)
 
-_DAY = 86400.0
-PAUSE = 0.2
-"""Seconds between two attempts to join: the judicators may be starting too."""
-LONGEST_PAUSE = 3600.0
-"""Seconds between two looks whether a certificate is to be renewed."""
-_RETRY = 60.0
-"""Seconds after an attempt to renew that failed, at most."""
+_SECONDS_PER_DAY = 86400.0
+JOIN_RETRY_SECONDS = 0.2
+"""Short, because the judicators may be starting at the same time."""
+MAX_RENEWAL_CHECK_SECONDS = 3600.0
+_MAX_RENEWAL_RETRY_SECONDS = 60.0
 
-_log = logs.get("trust")
+_log = logs.get_logger("trust")
 replace = msgspec.structs.replace
 
 
-def certificate_of_machine(settings: Settings, clock: Clock) -> NodeCertificate:
-    """Return the certificate by which other machines know ``accord up``, with an authority of its own."""
-    folder = folder_of(settings)
-    if not Credentials(folder).authority_key.exists():
-        make_authority(folder, clock.now())
+def standalone_certificate_manager(settings: Settings, clock: Clock) -> NodeCertificateManager:
+    """Return the certificate manager for ``accord up``, creating its own CA on first use."""
+    directory = node_directory(settings)
+    if not Credentials(directory).ca_key.exists():
+        create_authority(directory, clock.now())
     host = settings.node.host or "localhost"
     node = replace(settings.node, role=JUDICATOR, name=settings.judicator.name, host=host)
-    return NodeCertificate(replace(settings, node=node), clock, lambda: ())
+    return NodeCertificateManager(replace(settings, node=node), clock, lambda: ())
 
 
-def node_of(settings: Settings) -> Peer:
-    """Return the role and name by which the others know a node. Raises Invalid."""
+def node_peer(settings: Settings) -> Peer:
+    """Return the role and name that identify this node to others. Raises Invalid."""
     node = settings.node
-    return node_identity.peer(
+    return node_identity.validate_peer(
         node.role, settings.executor.name if node.role == EXECUTOR else node.name
     )
 
 
-class NodeCertificate:
-    """The certificate of one node. ``judicators`` finds them once it has one; ``notify`` tells a person."""
+class NodeCertificateManager:
+    """Obtains and renews one node's certificate.
+
+    ``judicators`` lists the judicators once the node has a certificate. ``notify`` receives messages for
+    the operator.
+    """
 
     def __init__(
         self,
         settings: Settings,
         clock: Clock,
-        judicators: Callable[[], Sequence[Member]],
+        judicators: Callable[[], Sequence[RegisteredJudicator]],
         notify: Callable[[str], None] = lambda _: None,
     ) -> None:
         self._settings = settings
@@ -81,118 +89,127 @@ class NodeCertificate:
         self._notify = notify
         self._credentials = credentials_of(settings)
         self._stop = threading.Event()
-        self._thread = threading.Thread(target=self._renew_in_time, name="trust", daemon=True)
+        self._thread = threading.Thread(target=self._renewal_loop, name="trust", daemon=True)
 
-    def begin(self) -> Settings:
-        """Get a certificate; return the settings with what was learned. Raises Invalid, Forbidden."""
+    def start(self) -> Settings:
+        """Obtain a certificate and start renewing it. Return the settings plus any etcd members learned.
+
+        Raises Invalid for bad settings, and Forbidden if the node may not join.
+        """
         settings, credentials = self._settings, self._credentials
         if credentials is None:
-            _check_alone(settings)
+            _check_plaintext_allowed(settings)
             return settings
-        peer = node_of(settings)
+        peer = node_peer(settings)
         if peer.role == JUDICATOR:
-            _take_authority(settings, credentials)
-        if not self._belongs(peer, credentials):
+            _import_ca(settings, credentials)
+        if not self._is_enrolled(peer, credentials):
             self._join(peer, credentials)
         elif settings.node.join:
-            self._join_again(peer, credentials)
+            self._rejoin(peer, credentials)
         if self._stop.is_set():
             return settings
         if peer.role == JUDICATOR:
-            self._certify_myself(peer, credentials)
+            self._issue_own_certificate(peer, credentials)
         self._thread.start()
-        return _told(settings)
+        return _with_known_etcd_members(settings)
 
     def stop(self) -> None:
-        """End; may be called twice, and before ``begin``."""
+        """Stop renewing. Idempotent, and safe to call before ``start``."""
         self._stop.set()
         if self._thread.ident is not None:
             self._thread.join()
 
-    def ask_stop(self) -> None:
+    def request_stop(self) -> None:
         self._stop.set()
 
     # -- judicators ----------------------------------------------------------------------
 
-    def _certify_myself(self, peer: Peer, credentials: Credentials) -> None:
-        """Make a new certificate, if the present one is not as it should be or ends soon."""
-        authority, now = authority_in(credentials.folder), self._clock.now()
-        hosts = _hosts(self._settings)
-        if credentials.node.exists() and credentials.revoked.exists():
-            there = credentials.node.read_bytes()
-            if authority.vouches(peer, hosts, there) and now < _renewal(there):
+    def _issue_own_certificate(self, peer: Peer, credentials: Credentials) -> None:
+        """Issue a new certificate if the current one is missing, does not match, or is due for renewal."""
+        authority, now = load_authority(credentials.directory), self._clock.now()
+        hosts = _certificate_hosts(self._settings)
+        if credentials.node_pem.exists() and credentials.crl_pem.exists():
+            current = credentials.node_pem.read_bytes()
+            if authority.would_issue(peer, hosts, current) and now < _renewal_time(current):
                 return
-        key = new_key()
-        lifetime = self._settings.node.certificate_days * _DAY
-        request = request_for(key)
+        key = generate_key()
+        lifetime = self._settings.node.certificate_days * _SECONDS_PER_DAY
+        request = create_signing_request(key)
         certificate = authority.issue(peer, request, hosts, now, lifetime)
-        files = dict(credentials.trust(authority.certificates))
-        if not credentials.revoked.exists():
-            files[credentials.revoked] = authority.revocation_list({}, now)
-        credentials.install({**files, credentials.node: key + certificate})
+        files = dict(credentials.ca_files(authority.certificates))
+        if not credentials.crl_pem.exists():
+            files[credentials.crl_pem] = authority.revocation_list({}, now)
+        credentials.install({**files, credentials.node_pem: key + certificate})
         _log.info("This node has created its certificate", extra={"action": "certified"})
 
-    # -- the others ----------------------------------------------------------------------
+    # -- other nodes ---------------------------------------------------------------------
 
-    def _belongs(self, peer: Peer, credentials: Credentials) -> bool:
-        """Return whether it has what it needs: a judicator the authority, others a certificate that holds."""
+    def _is_enrolled(self, peer: Peer, credentials: Credentials) -> bool:
+        """Return whether the node has the CA key (judicators) or a valid certificate (other roles)."""
         if peer.role == JUDICATOR:
-            return credentials.authority_key.exists()
-        if not credentials.node.exists():
+            return credentials.ca_key.exists()
+        if not credentials.node_pem.exists():
             return False
-        there = credentials.node.read_bytes()
-        holder = holder_of(there)
-        ours = holder is not None and (holder.role, holder.name) == (peer.role, peer.name)
-        return ours and self._clock.now() < validity(there)[1]
+        current = credentials.node_pem.read_bytes()
+        holder = certificate_peer(current)
+        matches_node = holder is not None and (holder.role, holder.name) == (peer.role, peer.name)
+        return matches_node and self._clock.now() < validity_period(current)[1]
 
-    def _join_again(self, peer: Peer, credentials: Credentials) -> None:
-        """Join by a token that is new to this node: its certificate may have been revoked."""
-        used = credentials.folder / _JOINED
+    def _rejoin(self, peer: Peer, credentials: Credentials) -> None:
+        """Join again if the token is new to this node, whose certificate may have been revoked."""
+        last_token_file = credentials.directory / _USED_TOKEN_FILE
         try:
-            name = join_token.read(token_in(self._settings)).name
-        except Invalid as error:  # the file may have been removed once it had served
-            _go_on(error)
+            token_id = join_token.decode_unverified(read_join_token(self._settings)).name
+        except Invalid as error:  # the file may have been deleted after use
+            _log_rejoin_skipped(error)
             return
-        if used.exists() and used.read_text(encoding="ascii") == name:
+        if last_token_file.exists() and last_token_file.read_text(encoding="ascii") == token_id:
             return
         try:
             self._join(peer, credentials)
-        except (Forbidden, NameTaken) as refused:
-            _go_on(refused)
-            credentials.install({used: name.encode()})
+        except (Forbidden, NameTaken) as refusal:
+            _log_rejoin_skipped(refusal)
+            credentials.install({last_token_file: token_id.encode()})
 
     def _join(self, peer: Peer, credentials: Credentials) -> None:
-        """Get the first certificate; returns without one where it is to stop."""
-        text = token_in(self._settings)
-        if not text:
-            raise Invalid(_no_token(self._settings, had_one=credentials.node.exists()))
-        token = join_token.read(text)
+        """Request the first certificate, retrying until it succeeds or a stop is requested."""
+        token_text = read_join_token(self._settings)
+        if not token_text:
+            raise Invalid(
+                _missing_token_message(
+                    self._settings, had_certificate=credentials.node_pem.exists()
+                )
+            )
+        token = join_token.decode_unverified(token_text)
         addresses = self._settings.node.judicators or token.judicators
         if not addresses:
             raise Invalid(
                 "The join token has no address of a judicator. Give one: --node-judicators HOST:PORT"
             )
-        key = _kept_key(credentials)
-        said = ""
+        key = _load_or_create_join_key(credentials)
+        last_error = ""
         while not self._stop.is_set():
             try:
-                certificates = _authority_at(addresses, token.authority)
-                self._ask(peer, credentials, key, addresses, certificates, text)
+                certificates = _fetch_ca_certificates(addresses, token.authority)
+                self._request_certificate(
+                    peer, credentials, key, addresses, certificates, token_text
+                )
             except Unavailable as error:
-                if error.message != said:
-                    said = error.message
+                if error.message != last_error:
+                    last_error = error.message
                     tried = error.fields.get("tried")
-                    extra = {"action": "waiting", "why": said, "tried": tried}
+                    extra = {"action": "waiting", "why": last_error, "tried": tried}
                     _log.info("Waiting for a judicator", extra=extra)
-                    self._notify(_unreached(error, addresses))
+                    self._notify(_unreachable_message(error, addresses))
             else:
-                (credentials.folder / _KEY).unlink()
-                credentials.install({credentials.folder / _JOINED: token.name.encode()})
+                (credentials.directory / _JOIN_KEY_FILE).unlink()
+                credentials.install({credentials.directory / _USED_TOKEN_FILE: token.name.encode()})
                 _log.info("This node has joined", extra={"action": "joined"})
                 return
-            self._clock.wait_event(self._stop, PAUSE)
+            self._clock.wait_event(self._stop, JOIN_RETRY_SECONDS)
 
-    def _ask(
+    def _request_certificate(
         self,
         peer: Peer,
         credentials: Credentials,
@@ -201,64 +218,74 @@ class NodeCertificate:
         certificates: bytes = b"",
         token: str = "",
     ) -> None:
-        """One application, and what it gives written down."""
+        """Send one certificate request and install the result."""
         trusted = certificates.decode()
-        context = (lambda: trusting(trusted)) if token else credentials.client
-        judicators = RemoteJudicator(lambda: addresses, dial=secured(context))
+        context = (
+            (lambda: client_context_trusting(trusted)) if token else credentials.client_context
+        )
+        judicators = RemoteJudicator(lambda: addresses, dial=tls_dialer(context))
         try:
-            given = judicators.certify(
-                Application(
+            response = judicators.issue_certificate(
+                CertificateRequest(
                     role=peer.role,
                     name=peer.name,
-                    request=request_for(key),
-                    hosts=tuple(_hosts(self._settings)) if peer.role == JUDICATOR else (),
+                    request=create_signing_request(key),
+                    hosts=tuple(_certificate_hosts(self._settings))
+                    if peer.role == JUDICATOR
+                    else (),
                     token=token,
                 )
             )
         finally:
             judicators.close()
-        files = {**credentials.trust(given.authority), credentials.node: key + given.certificate}
-        if given.keys:
-            authority = Authority(given.authority, given.keys)
-            files[credentials.revoked] = authority.revocation_list({}, self._clock.now())
-            files[credentials.authority_key] = given.keys
+        files = {
+            **credentials.ca_files(response.authority),
+            credentials.node_pem: key + response.certificate,
+        }
+        if response.keys:
+            authority = CertificateAuthority(response.authority, response.keys)
+            files[credentials.crl_pem] = authority.revocation_list({}, self._clock.now())
+            files[credentials.ca_key] = response.keys
         credentials.install(files)
-        KnownNodes(judicators=tuple(addresses), etcd=given.etcd).keep(credentials.folder)
+        KnownNodes(judicators=tuple(addresses), etcd=response.etcd).save(credentials.directory)
 
     # -- renewing ------------------------------------------------------------------------
 
-    def _renew_in_time(self) -> None:
-        pause = 0.0
-        while not self._clock.wait_event(self._stop, pause):
-            pause = self.look()
+    def _renewal_loop(self) -> None:
+        delay = 0.0
+        while not self._clock.wait_event(self._stop, delay):
+            delay = self.renew_if_due()
 
-    def look(self) -> float:
-        """Renew the certificate where it is time; seconds until the next look."""
+    def renew_if_due(self) -> float:
+        """Renew the certificate if it is due. Return the seconds until the next check."""
         credentials = self._credentials
-        assert credentials is not None  # noqa: S101  # else there is no thread
-        there = credentials.node.read_bytes()
-        left = _renewal(there) - self._clock.now()
-        if left > 0:
-            return min(left, LONGEST_PAUSE)
-        peer = node_of(self._settings)
+        assert credentials is not None  # noqa: S101  # the thread only runs with TLS
+        current = credentials.node_pem.read_bytes()
+        remaining = _renewal_time(current) - self._clock.now()
+        if remaining > 0:
+            return min(remaining, MAX_RENEWAL_CHECK_SECONDS)
+        peer = node_peer(self._settings)
         try:
             if peer.role == JUDICATOR:
-                self._certify_myself(peer, credentials)
+                self._issue_own_certificate(peer, credentials)
             else:
                 addresses = [member.address for member in self._judicators()]
-                self._ask(peer, credentials, new_key(), addresses)
+                self._request_certificate(peer, credentials, generate_key(), addresses)
         except (AccordError, OSError) as error:
             _log.warning(
                 "The certificate could not be renewed",
                 extra={"action": "not_renewed", "why": str(error)},
             )
-            return min(_RETRY, self._settings.node.certificate_days * _DAY / 20)
+            return min(
+                _MAX_RENEWAL_RETRY_SECONDS,
+                self._settings.node.certificate_days * _SECONDS_PER_DAY / 20,
+            )
         _log.info("The certificate was renewed", extra={"action": "renewed"})
         return 0.0
 
 
-def _unreached(error: Unavailable, addresses: Sequence[str]) -> str:
-    """Return what a person can do if no judicator lets the node in now."""
+def _unreachable_message(error: Unavailable, addresses: Sequence[str]) -> str:
+    """Return advice for the operator when no judicator accepts the join request."""
     if "certificate" in error.message or "tried" not in error.fields:
         return error.message.rstrip(".")
     return (
@@ -267,113 +294,122 @@ def _unreached(error: Unavailable, addresses: Sequence[str]) -> str:
     )
 
 
-_KEY = "joining.key"
-"""The key of a node that is about to join: a lost answer is asked for again with the same one."""
-_JOINED = "joined"
-"""The id of the token by which it did."""
+_JOIN_KEY_FILE = "joining.key"
+"""Holds the key of a joining node, so that a request whose response was lost is retried with the same key."""
+_USED_TOKEN_FILE = "joined"
+"""Holds the id of the last join token used."""
 
 
-def _go_on(error: AccordError) -> None:
+def _log_rejoin_skipped(error: AccordError) -> None:
     extra = {"action": "not_joined_again", "why": error.message}
     _log.info("This node uses its old certificate", extra=extra)
 
 
-def _authority_at(addresses: Sequence[str], expected: bytes) -> bytes:
-    """Return the authority of the cluster there, which must fit the token: anybody may answer."""
-    judicators = RemoteJudicator(lambda: addresses, dial=secured(unknown))
+def _fetch_ca_certificates(addresses: Sequence[str], expected_fingerprint: bytes) -> bytes:
+    """Fetch the cluster's CA certificates and verify them against the token: the server is
+    unauthenticated.
+    """
+    judicators = RemoteJudicator(lambda: addresses, dial=tls_dialer(unverified_client_context))
     try:
-        found = judicators.authority()
+        certificates = judicators.authority()
     finally:
         judicators.close()
-    if fingerprint(found) != expected:
+    if ca_fingerprint(certificates) != expected_fingerprint:
         raise Forbidden(
             f"The join token is for another cluster than the one at {', '.join(addresses)}. Check the "
             "addresses. If they are right, somebody may intercept the connection."
         )
-    return found
+    return certificates
 
 
-def _check_alone(settings: Settings) -> None:
+def _check_plaintext_allowed(settings: Settings) -> None:
     if settings.node.role and not is_loopback(settings.node.host):
-        raise misconfigured(
-            "node.tls can be off only if node.host is a loopback address. Otherwise, everybody who reaches "
-            "the ports of a node could do everything."
+        raise config_error(
+            "node.tls can be off only if node.host is a loopback address. Otherwise, anyone who can "
+            "reach the node's ports would have full access."
         )
 
 
-def _take_authority(settings: Settings, credentials: Credentials) -> None:
-    """Copy the authority from where the settings say that it is, on the first start."""
-    given = settings.node.authority
-    if given and not credentials.authority_key.exists():
-        found = authority_in(Path(given))
-        files = {**credentials.trust(found.certificates), credentials.authority_key: found.keys}
+def _import_ca(settings: Settings, credentials: Credentials) -> None:
+    """On first start, copy the CA from the directory in ``node.authority``."""
+    ca_dir = settings.node.authority
+    if ca_dir and not credentials.ca_key.exists():
+        authority = load_authority(Path(ca_dir))
+        files = {**credentials.ca_files(authority.certificates), credentials.ca_key: authority.keys}
         credentials.install(files)
 
 
-def token_in(settings: Settings) -> str:
-    """Return the join token that the settings have, or the file that they name. Raises Invalid."""
-    given = settings.node.join
-    if not given or join_token.is_join_token(given):
-        return given
+def read_join_token(settings: Settings) -> str:
+    """Return the token in ``node.join``, or in the file that it names. Raises Invalid."""
+    token_or_path = settings.node.join
+    if not token_or_path or join_token.is_join_token(token_or_path):
+        return token_or_path
     try:
-        return Path(given).read_text(encoding="ascii").strip()
+        return Path(token_or_path).read_text(encoding="ascii").strip()
     except (OSError, UnicodeDecodeError) as error:
         raise Invalid(
-            f"node.join must be a join token, or a file with a join token, not {given}."
+            f"node.join must be a join token, or a file with a join token, not {token_or_path}."
         ) from error
 
 
-def _no_token(settings: Settings, *, had_one: bool) -> str:
+def _missing_token_message(settings: Settings, *, had_certificate: bool) -> str:
     role = settings.node.role
-    join = (
+    join_hint = (
         f"create a token on the machine of a judicator (accord token create --node {role}) and "
         "start this node with --node-join TOKEN"
     )
-    if had_one:
-        return f"This node's certificate has expired, or is for another name. To let it join again, {join}."
+    if had_certificate:
+        return (
+            "This node's certificate has expired, or is for another name. To let it "
+            f"join again, {join_hint}."
+        )
     if role == JUDICATOR:
         return (
             f"This node is not in a cluster yet. To start one: accord cluster init --data {settings.data}. "
-            f"To join one, {join}."
+            f"To join one, {join_hint}."
         )
-    return f"This node is not in a cluster yet. To let it join, {join}."
+    return f"This node is not in a cluster yet. To let it join, {join_hint}."
 
 
-def _kept_key(credentials: Credentials) -> bytes:
-    path = credentials.folder / _KEY
+def _load_or_create_join_key(credentials: Credentials) -> bytes:
+    path = credentials.directory / _JOIN_KEY_FILE
     if not path.exists():
-        credentials.install({path: new_key()})
+        credentials.install({path: generate_key()})
     return path.read_bytes()
 
 
-def _renewal(certificate: bytes) -> float:
-    """Return the time at which a certificate is to be renewed: after two thirds of its life."""
-    since, until = validity(certificate)
-    since += LENIENCE
-    return since + (until - since) * 2 / 3
+def _renewal_time(certificate: bytes) -> float:
+    """Return when a certificate is due for renewal: after two thirds of its lifetime."""
+    not_before, not_after = validity_period(certificate)
+    not_before += BACKDATE_SECONDS
+    return not_before + (not_after - not_before) * 2 / 3
 
 
-def _hosts(settings: Settings) -> list[str]:
+def _certificate_hosts(settings: Settings) -> list[str]:
     """Return the names and addresses by which others reach this node."""
     host = settings.node.host.strip("[]")
-    found: set[str] = set()
-    with contextlib.suppress(socket.gaierror):  # others may know a name that this machine does not
-        answers = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
-        found = {str(address[0]) for *_, address in answers}
+    addresses: set[str] = set()
+    with contextlib.suppress(socket.gaierror):  # the name may resolve only on other machines
+        records = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
+        addresses = {str(address[0]) for *_, address in records}
     if settings.etcd.discover:
         inet = (socket.AF_INET, socket.AF_INET6)
-        cards = psutil.net_if_addrs().values()
-        found |= {one.address for card in cards for one in card if one.family in inet}
+        interfaces = psutil.net_if_addrs().values()
+        addresses |= {
+            entry.address for interface in interfaces for entry in interface if entry.family in inet
+        }
     from accord.boot.etcd.paths import EtcdLocation, host_of
 
-    former = EtcdLocation.of(settings).former  # others look for it there until they are told
-    found |= {host_of(peer) for peer in former.peers} if former else set()
-    return [host, *sorted({address.partition("%")[0] for address in found})]
+    previous = EtcdLocation.from_settings(
+        settings
+    ).saved_member  # peers use the old address until it is updated
+    addresses |= {host_of(peer) for peer in previous.peers} if previous else set()
+    return [host, *sorted({address.partition("%")[0] for address in addresses})]
 
 
-def _told(settings: Settings) -> Settings:
-    """With the members of etcd that it heard of, where the settings name none."""
-    etcd, known = settings.etcd, KnownNodes.read(folder_of(settings)).etcd
-    if not known or etcd.members or etcd.join or etcd.discover:
+def _with_known_etcd_members(settings: Settings) -> Settings:
+    """Add the etcd members learned at enrollment, unless the settings already name some."""
+    etcd, known_members = settings.etcd, KnownNodes.read(node_directory(settings)).etcd
+    if not known_members or etcd.members or etcd.join or etcd.discover:
         return settings
-    return replace(settings, etcd=replace(etcd, join=known))
+    return replace(settings, etcd=replace(etcd, join=known_members))

@@ -1,4 +1,4 @@
-"""Name processes for good: by pid, start time and the machine's boot id, since pids come back."""
+"""Identify processes by pid, start time and kernel boot id, because pids are reused."""
 
 from __future__ import annotations
 
@@ -9,102 +9,107 @@ from pathlib import Path
 
 import msgspec
 
-_STATE, _START = 0, 19  # fields of /proc/PID/stat after the command's closing parenthesis
+_STAT_STATE_INDEX, _STAT_START_TIME_INDEX = (
+    0,
+    19,
+)  # fields of /proc/PID/stat after the command's closing parenthesis
 
 
-class Identity(msgspec.Struct, frozen=True, kw_only=True):
-    """One process, for as long as the machine keeps running and after."""
+class ProcessIdentity(msgspec.Struct, frozen=True, kw_only=True):
+    """Identifies one process, even across pid reuse and reboots."""
 
     pid: int
     start: int
-    """Clock ticks since the machine's start."""
+    """Start time, in clock ticks since the machine booted."""
     boot: str
     """The kernel's boot id."""
 
 
-_identities = msgspec.json.Decoder(Identity)
+_identity_decoder = msgspec.json.Decoder(ProcessIdentity)
 
 
-def identify(pid: int) -> Identity | None:
+def identify_process(pid: int) -> ProcessIdentity | None:
+    """Return the identity of a process, or None if it is dead or a zombie."""
     try:
         stat = Path(f"/proc/{pid}/stat").read_text(encoding="ascii", errors="replace")
     except OSError:
         return None
     fields = stat.rpartition(")")[2].split()
-    if fields[_STATE] in "ZX":
+    if fields[_STAT_STATE_INDEX] in "ZX":
         return None
-    return Identity(pid=pid, start=int(fields[_START]), boot=_boot_id())
+    return ProcessIdentity(pid=pid, start=int(fields[_STAT_START_TIME_INDEX]), boot=_boot_id())
 
 
 def _boot_id() -> str:
     return Path("/proc/sys/kernel/random/boot_id").read_text(encoding="ascii").strip()
 
 
-def alive(identity: Identity) -> bool:
-    return identify(identity.pid) == identity
+def is_alive(identity: ProcessIdentity) -> bool:
+    return identify_process(identity.pid) == identity
 
 
-def send(identity: Identity, number: signal.Signals) -> bool:
-    """Send a signal to that very process; whether it was there to take it."""
-    handle = _open(identity)
-    if handle is None:
+def send_signal(identity: ProcessIdentity, signum: signal.Signals) -> bool:
+    """Signal exactly this process, never one that reused its pid. Return False if it has exited."""
+    pidfd = _open_pidfd(identity)
+    if pidfd is None:
         return False
     try:
-        signal.pidfd_send_signal(handle, number)
+        signal.pidfd_send_signal(pidfd, signum)
     except ProcessLookupError:
         return False
     finally:
-        os.close(handle)
+        os.close(pidfd)
     return True
 
 
-def wait_gone(identity: Identity, timeout: float) -> bool:
-    """Wait until it has ended, at most ``timeout`` seconds; whether it has."""
-    handle = _open(identity)
-    if handle is None:
+def wait_for_exit(identity: ProcessIdentity, timeout: float) -> bool:
+    """Wait up to ``timeout`` seconds for the process to exit. Return whether it did."""
+    pidfd = _open_pidfd(identity)
+    if pidfd is None:
         return True
     try:
         poll = select.poll()
-        poll.register(handle, select.POLLIN)
+        poll.register(pidfd, select.POLLIN)
         return bool(poll.poll(timeout * 1000))
     finally:
-        os.close(handle)
+        os.close(pidfd)
 
 
-def _open(identity: Identity) -> int | None:
+def _open_pidfd(identity: ProcessIdentity) -> int | None:
     try:
-        handle = os.pidfd_open(identity.pid)
+        pidfd = os.pidfd_open(identity.pid)
     except ProcessLookupError:
         return None
-    if alive(identity):
-        return handle
-    os.close(handle)
+    # Check after opening: from now on the pidfd cannot refer to another process.
+    if is_alive(identity):
+        return pidfd
+    os.close(pidfd)
     return None
 
 
 class PidFile:
-    """A file that says which process a service, or Boot itself, runs as."""
+    """A file that records the process of a service, or of Boot itself."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
 
-    def write(self, identity: Identity) -> None:
-        """Replace the file at once; a reader sees the old or the new."""
-        new = self._path.with_suffix(".new")
-        new.write_bytes(msgspec.json.encode(identity) + b"\n")
-        new.replace(self._path)
+    def write(self, identity: ProcessIdentity) -> None:
+        """Replace the file atomically."""
+        temp_path = self._path.with_suffix(".new")
+        temp_path.write_bytes(msgspec.json.encode(identity) + b"\n")
+        temp_path.replace(self._path)
 
-    def read(self) -> Identity | None:
-        """Return the process that is named; None if the file is absent or unreadable."""
+    def read(self) -> ProcessIdentity | None:
+        """Return the recorded process, or None if the file is missing or unreadable."""
         try:
-            return _identities.decode(self._path.read_bytes())
+            return _identity_decoder.decode(self._path.read_bytes())
         except (OSError, msgspec.DecodeError, msgspec.ValidationError):
             return None
 
-    def running(self) -> Identity | None:
-        named = self.read()
-        return named if named and alive(named) else None
+    def read_if_alive(self) -> ProcessIdentity | None:
+        identity = self.read()
+        return identity if identity and is_alive(identity) else None
 
     def clear(self) -> None:
-        """Remove the file; may be called twice."""
+        """Remove the file. Idempotent."""
         self._path.unlink(missing_ok=True)

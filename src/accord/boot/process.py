@@ -1,6 +1,6 @@
-"""One run of a service: a process in a session of its own, its output, its end.
+"""One run of a service: its process, its output and its exit.
 
-The session keeps a terminal's Ctrl-C from it, since Boot decides in which order things stop.
+Each service runs in its own session, so that Ctrl-C reaches only Boot, which controls the shutdown order.
 """
 
 from __future__ import annotations
@@ -18,57 +18,57 @@ from typing import IO
 
 import msgspec
 
-from accord.boot.pidfile import Identity, identify
+from accord.boot.pidfile import ProcessIdentity, identify_process
 from accord.ports.clock import Clock
 
-LARGEST_LINE = 64 * 1024
-_SPILT = re.compile(rb"(unable to add [A-Z0-9_]+)=")
-"""uWSGI prints variables that do not fit into its packet. They may be a program or a token."""
+MAX_LINE_BYTES = 64 * 1024
+_UWSGI_OVERFLOW_PATTERN = re.compile(rb"(unable to add [A-Z0-9_]+)=")
+"""uWSGI logs request variables that overflow its buffer. They may contain source code or a token."""
 
 
 class RotatingLog:
-    """A log of bounded size: beyond ``size`` bytes it becomes ``.1``, ``.1`` becomes ``.2``."""
+    """A log file that rotates at ``max_bytes``: it becomes ``.1``, ``.1`` becomes ``.2``, and so on."""
 
-    def __init__(self, path: Path, size: int = 16 << 20, keep: int = 3) -> None:
+    def __init__(self, path: Path, max_bytes: int = 16 << 20, backup_count: int = 3) -> None:
         self._path = path
-        self._size = size
-        self._keep = keep
+        self._max_bytes = max_bytes
+        self._backup_count = backup_count
         self._lock = threading.Lock()
         self._file = path.open("ab", buffering=0)
 
     def write(self, line: bytes) -> None:
-        """Append a line, given without its end."""
+        """Append a line. The newline is added here."""
         with self._lock:
             if self._file.closed:
                 return
-            if self._file.tell() + len(line) >= self._size:
+            if self._file.tell() + len(line) >= self._max_bytes:
                 self._rotate()
             self._file.write(line + b"\n")
 
     def _rotate(self) -> None:
         self._file.close()
-        for number in range(self._keep - 1, 0, -1):
-            older = self._numbered(number)
+        for number in range(self._backup_count - 1, 0, -1):
+            older = self._backup_path(number)
             if older.exists():
-                older.replace(self._numbered(number + 1))
-        self._path.replace(self._numbered(1))
+                older.replace(self._backup_path(number + 1))
+        self._path.replace(self._backup_path(1))
         self._file = self._path.open("ab", buffering=0)
 
-    def _numbered(self, number: int) -> Path:
+    def _backup_path(self, number: int) -> Path:
         return self._path.with_name(f"{self._path.name}.{number}")
 
     def close(self) -> None:
-        """Close the file; later lines are dropped. May be called twice."""
+        """Close the file; later lines are dropped. Idempotent."""
         with self._lock:
             self._file.close()
 
 
-def as_json(line: bytes, service: str, now: float) -> bytes:
-    """Return the line itself where it is a JSON object, else one that holds it.
+def to_json_line(line: bytes, service: str, now: float) -> bytes:
+    """Return the line unchanged if it is a JSON object, otherwise wrap it in one.
 
-    >>> as_json(b'{"message": "hello"}', "gateway", 1.0)
+    >>> to_json_line(b'{"message": "hello"}', "gateway", 1.0)
     b'{"message": "hello"}'
-    >>> as_json(b"ERROR or not", "gateway", 1.0)
+    >>> to_json_line(b"ERROR or not", "gateway", 1.0)
     b'{"time": 1.0, "service": "gateway", "raw": "ERROR or not"}'
     """
     if _is_json_object(line):
@@ -84,145 +84,145 @@ def _is_json_object(line: bytes) -> bool:
         return False
 
 
-def withhold(line: bytes) -> bytes:
-    """Return the line without what a user sent, where it holds such.
+def redact_line(line: bytes) -> bytes:
+    """Remove user data from a uWSGI overflow warning. Other lines are returned unchanged.
 
-    >>> withhold(b"[WARNING] unable to add QUERY_STRING=code=print(1) to uwsgi packet")
+    >>> redact_line(b"[WARNING] unable to add QUERY_STRING=code=print(1) to uwsgi packet")
     b'[WARNING] unable to add QUERY_STRING'
-    >>> withhold(b"ready")
+    >>> redact_line(b"ready")
     b'ready'
     """
-    found = _SPILT.search(line)
-    return line[: found.end(1)] if found and not line.startswith(b"{") else line
+    match = _UWSGI_OVERFLOW_PATTERN.search(line)
+    return line[: match.end(1)] if match and not line.startswith(b"{") else line
 
 
-def pump(stream: IO[bytes], log: RotatingLog, service: str, clock: Clock) -> None:
-    """Copy what a service prints until it ends: JSON lines as they are, others wrapped."""
-    withheld = False
-    while line := stream.readline(LARGEST_LINE):
-        ended = line.endswith(b"\n")
-        if withheld:  # the rest of a line that was too long to be read at once
-            withheld = not ended
+def copy_output(stream: IO[bytes], log: RotatingLog, service: str, clock: Clock) -> None:
+    """Copy a service's output to its log until EOF, redacted and as JSON lines."""
+    skip_rest = False
+    while line := stream.readline(MAX_LINE_BYTES):
+        is_complete = line.endswith(b"\n")
+        if skip_rest:  # the rest of a redacted line longer than one read
+            skip_rest = not is_complete
             continue
         text = line.rstrip(b"\r\n")
         if text:
-            kept = withhold(text)
-            withheld = kept != text and not ended
-            log.write(as_json(kept, service, round(clock.now(), 6)))
+            redacted = redact_line(text)
+            skip_rest = redacted != text and not is_complete
+            log.write(to_json_line(redacted, service, round(clock.now(), 6)))
 
 
-PARENT = "ACCORD_BOOT_PID"
-"""In a child's environment: Boot's pid. The child ends itself when Boot does (see cli.serve)."""
+BOOT_PID_ENV_VAR = "ACCORD_BOOT_PID"
+"""Passes Boot's pid to a child, which exits when Boot does (see cli.serve)."""
 
 
-class Process:
-    """A running service. ``on_end`` is called from another thread, once."""
+class ServiceProcess:
+    """A running service. ``on_exit`` is called once, from another thread."""
 
     def __init__(
-        self, service: Service, log: RotatingLog, clock: Clock, on_end: Callable[[], None]
+        self, service: ServiceSpec, log: RotatingLog, clock: Clock, on_exit: Callable[[], None]
     ) -> None:
         self._service = service
         self._log = log
         self._clock = clock
-        self._on_end = on_end
-        self._ended = False
+        self._on_exit = on_exit
+        self._has_exited = False
         self._popen = _spawn(service)
         self.identity = self._identify()
-        self._pump = self._thread("output", self._copy)
-        self._waiter = self._thread("wait", self._wait)
+        self._output_thread = self._start_thread("output", self._copy_output)
+        self._waiter = self._start_thread("wait", self._reap)
 
-    def _identify(self) -> Identity:
-        found = identify(self._popen.pid)
-        # a child that has ended already is still a zombie of ours, so its pid is not another's
-        return found or Identity(pid=self._popen.pid, start=0, boot="")
+    def _identify(self) -> ProcessIdentity:
+        identity = identify_process(self._popen.pid)
+        # A child that has already exited is still our zombie, so its pid cannot have been reused.
+        return identity or ProcessIdentity(pid=self._popen.pid, start=0, boot="")
 
-    def _thread(self, role: str, target: Callable[[], None]) -> threading.Thread:
+    def _start_thread(self, role: str, target: Callable[[], None]) -> threading.Thread:
         name = f"{self._service.name}-{role}"
         thread = threading.Thread(target=target, name=name, daemon=True)
         thread.start()
         return thread
 
-    def _copy(self) -> None:
+    def _copy_output(self) -> None:
         if self._popen.stdout:
             with self._popen.stdout as stream:
-                pump(stream, self._log, self._service.name, self._clock)
+                copy_output(stream, self._log, self._service.name, self._clock)
 
-    def _wait(self) -> None:
+    def _reap(self) -> None:
         os.waitid(os.P_PID, self._popen.pid, os.WEXITED | os.WNOWAIT)
-        self._kill_group()  # before the pid, which is the group's name, is freed
+        self._kill_group()  # before reaping frees the pid, which is also the group id
         self._popen.wait()
-        self._pump.join(timeout=2.0)
-        self._ended = True
-        self._on_end()
+        self._output_thread.join(timeout=2.0)
+        self._has_exited = True
+        self._on_exit()
 
     def _kill_group(self) -> None:
         with contextlib.suppress(ProcessLookupError, PermissionError):
             os.killpg(self._popen.pid, signal.SIGKILL)
 
     @property
-    def ended(self) -> bool:
-        """True if it and its process group are gone."""
-        return self._ended
+    def has_exited(self) -> bool:
+        """True once the process and its process group are gone."""
+        return self._has_exited
 
     @property
-    def how(self) -> str:
-        """The way it ended, for a person to read."""
+    def exit_description(self) -> str:
+        """The exit code or signal, in human-readable form."""
         code = self._popen.returncode
         if code is None:
-            return "still runs"
+            return "still running"
         return f"exit code {code}" if code >= 0 else f"signal {signal.Signals(-code).name}"
 
     def terminate(self) -> None:
-        self._signal(signal.SIGTERM)
+        self._send_signal(signal.SIGTERM)
 
     def kill(self) -> None:
-        if not self._ended:
-            self._signal(signal.SIGKILL)
+        if not self._has_exited:
+            self._send_signal(signal.SIGKILL)
 
-    def _signal(self, number: signal.Signals) -> None:
-        # the waiter alone reaps, so until it says so the pid is this process's
+    def _send_signal(self, signum: signal.Signals) -> None:
+        # Only the waiter thread reaps, so the pid is valid until it sets the return code.
         if self._popen.returncode is None:
             with contextlib.suppress(ProcessLookupError):
-                os.kill(self._popen.pid, number)
+                os.kill(self._popen.pid, signum)
 
     def join(self) -> None:
         self._waiter.join()
 
 
-def _spawn(service: Service) -> subprocess.Popen[bytes]:
+def _spawn(service: ServiceSpec) -> subprocess.Popen[bytes]:
     return subprocess.Popen(
         service.argv,
-        env={**service.env, PARENT: str(os.getpid())},
+        env={**service.env, BOOT_PID_ENV_VAR: str(os.getpid())},
         cwd=service.cwd,
         stdin=subprocess.DEVNULL,
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
         start_new_session=True,
-        umask=0o077,  # all that services write is the platform's alone
+        umask=0o077,  # everything that services write is private
     )
 
 
-def _nothing() -> None:
+def _noop() -> None:
     return None
 
 
-class Service(msgspec.Struct, frozen=True, kw_only=True):
-    """One service of a node."""
+class ServiceSpec(msgspec.Struct, frozen=True, kw_only=True):
+    """How to start, probe and stop one service of a node."""
 
     name: str
     argv: tuple[str, ...]
     env: Mapping[str, str]
-    """The whole environment of its process."""
+    """The complete environment of the process."""
     cwd: Path
     ready: Callable[[], bool]
-    """True if it does its work. Never raises, answers within a few seconds."""
+    """Readiness probe. Never raises, and returns within a few seconds."""
     healthy: Callable[[], bool] | None = None
-    """True if it still does, asked while it runs; None: it is enough that it lives."""
-    prepare: Callable[[], None] = _nothing
+    """Liveness probe. If None, the service is healthy as long as its process runs."""
+    prepare: Callable[[], None] = _noop
     """Called before each start."""
-    needs: tuple[str, ...] = ()
+    depends_on: tuple[str, ...] = ()
     """Services that must be ready before its first start."""
     start_timeout: float = 60.0
-    """Seconds after which a start is given up. Infinite where it may wait for other nodes."""
+    """Seconds to become ready. Infinite if the service may have to wait for other nodes."""
     stop_timeout: float = 15.0
     """Seconds from SIGTERM to SIGKILL."""

@@ -1,4 +1,4 @@
-"""Find a node's processes. This is apart from data_dir.py, since psutil is slow to import."""
+"""Find a node's processes. Separate from data_dir.py because psutil is slow to import."""
 
 from __future__ import annotations
 
@@ -7,13 +7,13 @@ import psutil
 from accord.boot.data_dir import LocalNode
 
 
-def processes(node: LocalNode, service: str = "boot") -> list[psutil.Process]:
-    """Return the running processes of a node, its Boot first, or those of one of its services."""
-    running = node.layout.pid_file(service).running()
-    if running is None:
+def list_processes(node: LocalNode, service: str = "boot") -> list[psutil.Process]:
+    """Return the process of a service (Boot by default), followed by its descendants."""
+    identity = node.layout.pid_file(service).read_if_alive()
+    if identity is None:
         return []
     try:
-        root = psutil.Process(running.pid)
+        root = psutil.Process(identity.pid)
         return [root, *root.children(recursive=True)]
     except psutil.NoSuchProcess:
         return []

@@ -1,7 +1,7 @@
-"""Keep one service running: start, wait until ready, watch, and again with back-off.
+"""Keep one service running: start it, wait for readiness, monitor it, and restart it with backoff.
 
-The thread lives as long as the service: the kernel tells a child of the end of the *thread* that started
-it.
+The monitor thread must live as long as the service: the kernel sends the parent-death signal when the
+*thread* that started the child exits.
 """
 
 from __future__ import annotations
@@ -11,49 +11,48 @@ import threading
 from collections.abc import Callable
 
 from accord import logs
-from accord.boot.data_dir import Layout
-from accord.boot.process import Process, RotatingLog, Service
+from accord.boot.data_dir import DataLayout
+from accord.boot.process import RotatingLog, ServiceProcess, ServiceSpec
 from accord.ports.clock import Clock
 
-READY_POLL, READY_POLL_MOST = 0.05, 0.5
-"""Seconds between two questions whether a start is ready: a tenth of what it has taken so far."""
-PATIENCE = 20.0
-"""Seconds after which a start that is still not ready is told of."""
-HEALTH_EVERY = 5.0
-HEALTH_STRIKES = 6
-"""So many failed checks in a row make a process that lives but does nothing be restarted."""
-MAINTENANCE_POLL = 0.5
-PROVEN = 10.0
-"""Seconds of being ready after which the back-off begins anew."""
+MIN_READY_POLL_SECONDS, MAX_READY_POLL_SECONDS = 0.05, 0.5
+"""Limits of the readiness poll interval, which is a tenth of the time since the start."""
+SLOW_START_WARNING_SECONDS = 20.0
+HEALTH_CHECK_INTERVAL_SECONDS = 5.0
+MAX_FAILED_HEALTH_CHECKS = 6
+"""Consecutive failures after which a running process is restarted."""
+MAINTENANCE_POLL_SECONDS = 0.5
+BACKOFF_RESET_SECONDS = 10.0
+"""The restart backoff resets once a service has been ready for this long."""
 
-_log = logs.get("boot")
+_log = logs.get_logger("boot")
 
 
-def backoff(failures: int, first: float = 0.1, most: float = 30.0) -> float:
-    """Return seconds to wait before the next start after that many ends in a row.
+def backoff_seconds(failures: int, initial: float = 0.1, maximum: float = 30.0) -> float:
+    """Return the delay before the next attempt after ``failures`` consecutive failures.
 
-    >>> [backoff(n) for n in (0, 1, 2, 3, 20)]
+    >>> [backoff_seconds(n) for n in (0, 1, 2, 3, 20)]
     [0.0, 0.1, 0.2, 0.4, 30.0]
     """
-    return 0.0 if failures <= 0 else min(most, first * 2.0 ** min(failures - 1, 30))
+    return 0.0 if failures <= 0 else min(maximum, initial * 2.0 ** min(failures - 1, 30))
 
 
-class Keeper:
-    """One service and the loop that keeps it. ``notify`` takes sentences for a person."""
+class ServiceMonitor:
+    """Runs one service and restarts it when it fails. ``notify`` receives messages for the operator."""
 
     def __init__(
-        self, service: Service, layout: Layout, clock: Clock, notify: Callable[[str], None]
+        self, service: ServiceSpec, layout: DataLayout, clock: Clock, notify: Callable[[str], None]
     ) -> None:
         self.service = service
         self._layout = layout
         self._clock = clock
         self._notify = notify
         self._condition = threading.Condition()
-        self._stop_asked = self._hurried = self._ready = False
+        self._stop_requested = self._force_stop = self._ready = False
         self._failures = 0
         self.failed_starts = 0
-        """Starts in a row that ended before they were ready."""
-        self._log = RotatingLog(layout.log(service.name))
+        """Consecutive starts that exited before becoming ready."""
+        self._log = RotatingLog(layout.log_file(service.name))
         self._thread = threading.Thread(target=self._run, name=service.name, daemon=True)
 
     def start(self) -> None:
@@ -61,168 +60,181 @@ class Keeper:
 
     @property
     def ready(self) -> bool:
-        """True if it does its work, as far as is known."""
+        """True if the service has become ready and has not exited since."""
         return self._ready
 
-    def wait_ready(self, timeout: float | None, give_up: Callable[[], bool]) -> bool:
-        """Wait until it is ready; False where time ran out or ``give_up`` says so."""
+    def wait_ready(self, timeout: float | None, should_give_up: Callable[[], bool]) -> bool:
+        """Wait until the service is ready. Return False on timeout, on stop, or if ``should_give_up``
+        returns true.
+        """
         with self._condition:
-            until = None if timeout is None else self._clock.monotonic() + timeout
-            while not (self._ready or self._stopping() or give_up()):
-                left = None if until is None else until - self._clock.monotonic()
-                if left is not None and left <= 0:
+            deadline = None if timeout is None else self._clock.monotonic() + timeout
+            while not (self._ready or self._is_stopping() or should_give_up()):
+                remaining = None if deadline is None else deadline - self._clock.monotonic()
+                if remaining is not None and remaining <= 0:
                     break
-                self._clock.wait(self._condition, left)
+                self._clock.wait(self._condition, remaining)
             return bool(self._ready)
 
     def stop(self) -> None:
-        """Stop the service and the loop, and return when both are gone. May be called twice."""
+        """Stop the service and wait for the monitor thread. Idempotent."""
         with self._condition:
-            self._stop_asked = True
+            self._stop_requested = True
             self._condition.notify_all()
         if self._thread.ident is not None:
             self._thread.join()
         self._log.close()
 
-    def hurry(self) -> None:
-        """Let nothing be waited for any more: from now on stopping means SIGKILL."""
+    def skip_grace_period(self) -> None:
+        """From now on, stop the service with SIGKILL instead of waiting for it."""
         with self._condition:
-            self._hurried = True
+            self._force_stop = True
             self._condition.notify_all()
 
-    def nudge(self) -> None:
-        """Something that this one may be waiting for has changed."""
+    def wake(self) -> None:
+        """Wake all waiters so that they recheck their conditions."""
         with self._condition:
             self._condition.notify_all()
 
-    def _stopping(self) -> bool:
-        return self._stop_asked
+    def _is_stopping(self) -> bool:
+        return self._stop_requested
 
     def _run(self) -> None:
-        while not self._stopping():
+        while not self._is_stopping():
             process = self._try_start()
             if process is None:
                 continue
-            since = self._watch_start(process)
-            if since is not None:
-                self._watch(process, since)
-            if self._stopping():
-                self._end(process)
+            ready_since = self._await_readiness(process)
+            if ready_since is not None:
+                self._monitor_health(process, ready_since)
+            if self._is_stopping():
+                self._terminate(process)
                 break
-            self._note_end(process)
-            self._pause(backoff(self._failures))
+            self._record_exit(process)
+            self._sleep(backoff_seconds(self._failures))
         self._layout.pid_file(self.service.name).clear()
 
-    def _try_start(self) -> Process | None:
+    def _try_start(self) -> ServiceProcess | None:
         try:
             return self._start()
-        except OSError as error:  # no memory, no descriptors, a full disk: it may pass
+        except OSError as error:  # out of memory, descriptors or disk space: may be transient
             self._failures += 1
             self.failed_starts += 1
-            self._tell(f"{self.service.name} cannot be started: {error.strerror}", "start_failed")
-            self._pause(backoff(self._failures))
+            self._warn(f"{self.service.name} cannot be started: {error.strerror}", "start_failed")
+            self._sleep(backoff_seconds(self._failures))
             return None
 
-    def _start(self) -> Process | None:
-        """Start it, once nobody holds it for maintenance; None where all is to stop."""
+    def _start(self) -> ServiceProcess | None:
+        """Start the service once its maintenance lock is free. Return None if a stop was requested."""
         lock = self._layout.lock(self.service.name)
-        told = False
+        reported = False
         while not lock.acquire():
-            if not told:
-                self._tell(f"{self.service.name} is held for maintenance", "held")
-                told = True
-            self._pause(MAINTENANCE_POLL)
-            if self._stopping():
+            if not reported:
+                self._warn(f"{self.service.name} is held for maintenance", "held")
+                reported = True
+            self._sleep(MAINTENANCE_POLL_SECONDS)
+            if self._is_stopping():
                 return None
         try:
-            if self._stopping():
+            if self._is_stopping():
                 return None
             self.service.prepare()
-            process = Process(self.service, self._log, self._clock, self.nudge)
+            process = ServiceProcess(self.service, self._log, self._clock, self.wake)
             self._layout.pid_file(self.service.name).write(process.identity)
         finally:
             lock.release()
-        _log.info("A service was started", extra=self._fields("started", pid=process.identity.pid))
+        _log.info(
+            "A service was started", extra=self._log_fields("started", pid=process.identity.pid)
+        )
         return process
 
-    def _watch_start(self, process: Process) -> float | None:
-        """Wait until it is ready; since when, or None where it ended or must end first."""
-        name, began = self.service.name, self._clock.monotonic()
-        until, patient = began + self.service.start_timeout, began + PATIENCE
-        while not (self._stopping() or process.ended):
+    def _await_readiness(self, process: ServiceProcess) -> float | None:
+        """Return the monotonic time at which the service became ready, or None if it exited or must stop."""
+        name, started_at = self.service.name, self._clock.monotonic()
+        deadline, warn_at = (
+            started_at + self.service.start_timeout,
+            started_at + SLOW_START_WARNING_SECONDS,
+        )
+        while not (self._is_stopping() or process.has_exited):
             if self.service.ready():
-                return self._note_ready()
+                return self._mark_ready()
             now = self._clock.monotonic()
-            if now >= until:
-                self._tell(f"{name} does not become ready", "start_timeout")
+            if now >= deadline:
+                self._warn(f"{name} did not become ready in time", "start_timeout")
                 process.kill()
-            elif now >= patient:
-                self._tell(f"{name} is not ready yet; its log says what it waits for", "waiting")
-                patient = math.inf
-            pause = min(max(READY_POLL, (now - began) / 10), READY_POLL_MOST)
-            self._pause(pause, process)
+            elif now >= warn_at:
+                self._warn(f"{name} is not ready yet; its log says what it waits for", "waiting")
+                warn_at = math.inf
+            delay = min(
+                max(MIN_READY_POLL_SECONDS, (now - started_at) / 10), MAX_READY_POLL_SECONDS
+            )
+            self._sleep(delay, process)
         return None
 
-    def _watch(self, process: Process, since: float) -> None:
-        """Return when it has ended or is to be stopped; kill it where it no longer works."""
-        strikes = 0
-        while not (self._stopping() or process.ended):
-            self._pause(HEALTH_EVERY, process)
-            if self._clock.monotonic() - since >= PROVEN:
+    def _monitor_health(self, process: ServiceProcess, ready_since: float) -> None:
+        """Block until the process exits or must stop. Kill it if its health checks keep failing."""
+        failed_checks = 0
+        while not (self._is_stopping() or process.has_exited):
+            self._sleep(HEALTH_CHECK_INTERVAL_SECONDS, process)
+            if self._clock.monotonic() - ready_since >= BACKOFF_RESET_SECONDS:
                 self._failures = 0
-            if self._stopping() or process.ended or self.service.healthy is None:
+            if self._is_stopping() or process.has_exited or self.service.healthy is None:
                 continue
-            strikes = 0 if self.service.healthy() else strikes + 1
-            if strikes >= HEALTH_STRIKES:
-                self._tell(f"{self.service.name} lives but does not answer", "unhealthy")
+            failed_checks = 0 if self.service.healthy() else failed_checks + 1
+            if failed_checks >= MAX_FAILED_HEALTH_CHECKS:
+                self._warn(f"{self.service.name} is running but not responding", "unhealthy")
                 process.kill()
                 process.join()
 
-    def _note_ready(self) -> float:
+    def _mark_ready(self) -> float:
         with self._condition:
             self._ready = True
             self.failed_starts = 0
             self._condition.notify_all()
-        _log.info("A service is ready", extra=self._fields("ready"))
+        _log.info("A service is ready", extra=self._log_fields("ready"))
         return self._clock.monotonic()
 
-    def _note_end(self, process: Process) -> None:
+    def _record_exit(self, process: ServiceProcess) -> None:
         with self._condition:
             self.failed_starts += not self._ready
             self._ready = False
             self._failures += 1
             self._condition.notify_all()
-        wait = backoff(self._failures)
+        delay = backoff_seconds(self._failures)
         name = self.service.name
-        text = f"{name} ended ({process.how}); it is started again"
-        self._tell(text, "ended", how=process.how, pause=wait)
+        message = f"{name} ended ({process.exit_description}); it is started again"
+        self._warn(message, "ended", how=process.exit_description, pause=delay)
 
-    def _end(self, process: Process) -> None:
-        """Stop it: SIGTERM, then SIGKILL when its time is over or nobody wants to wait."""
+    def _terminate(self, process: ServiceProcess) -> None:
+        """Send SIGTERM, then SIGKILL after the stop timeout or on a forced stop."""
         self._ready = False
         process.terminate()
-        until = self._clock.monotonic() + self.service.stop_timeout
+        deadline = self._clock.monotonic() + self.service.stop_timeout
         with self._condition:
-            while not (process.ended or self._hurried or self._clock.monotonic() >= until):
-                self._clock.wait(self._condition, until - self._clock.monotonic())
-        if not process.ended:
+            while not (
+                process.has_exited or self._force_stop or self._clock.monotonic() >= deadline
+            ):
+                self._clock.wait(self._condition, deadline - self._clock.monotonic())
+        if not process.has_exited:
             process.kill()
         process.join()
-        _log.info("A service was stopped", extra=self._fields("stopped", how=process.how))
+        _log.info(
+            "A service was stopped", extra=self._log_fields("stopped", how=process.exit_description)
+        )
 
-    def _pause(self, seconds: float, process: Process | None = None) -> None:
-        """Wait, but not beyond a stop or the end of ``process``."""
-        until = self._clock.monotonic() + seconds
+    def _sleep(self, seconds: float, process: ServiceProcess | None = None) -> None:
+        """Sleep, but return early on a stop request or when ``process`` exits."""
+        deadline = self._clock.monotonic() + seconds
         with self._condition:
-            while not (self._stopping() or (process and process.ended)):
-                left = until - self._clock.monotonic()
-                if left <= 0:
+            while not (self._is_stopping() or (process and process.has_exited)):
+                remaining = deadline - self._clock.monotonic()
+                if remaining <= 0:
                     return
-                self._clock.wait(self._condition, left)
+                self._clock.wait(self._condition, remaining)
 
-    def _tell(self, sentence: str, action: str, **fields: object) -> None:
-        _log.warning("A service needs attention", extra=self._fields(action, **fields))
-        self._notify(sentence)
+    def _warn(self, message: str, action: str, **fields: object) -> None:
+        _log.warning("A service needs attention", extra=self._log_fields(action, **fields))
+        self._notify(message)
 
-    def _fields(self, action: str, **fields: object) -> dict[str, object]:
+    def _log_fields(self, action: str, **fields: object) -> dict[str, object]:
         return {"action": action, "kept": self.service.name, **fields}

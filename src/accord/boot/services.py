@@ -1,4 +1,4 @@
-"""The services of a node, in the order in which they start."""
+"""The services of a node, in start order."""
 
 from __future__ import annotations
 
@@ -13,62 +13,70 @@ from pathlib import Path
 import msgspec
 
 from accord.boot import uwsgi
-from accord.boot.data_dir import Layout
-from accord.boot.process import Service
+from accord.boot.data_dir import DataLayout
+from accord.boot.process import ServiceSpec
 from accord.clock import SystemClock
-from accord.config import JudicatorSettings, Settings, check_alone, dump, is_loopback, misconfigured
+from accord.config import (
+    JudicatorSettings,
+    Settings,
+    check_single_machine,
+    config_error,
+    dump,
+    is_loopback,
+)
 from accord.core.model.errors import AccordError, Unavailable
 from accord.core.model.ids import Digest
 from accord.ports.clock import Clock
 from accord.ports.judicator import Judicator
 
-SERVICES = ("etcd", "mongodb", "judicator", "executor", "gateway")
-"""The services that a node can run, by the names that commands use."""
-GRACE = 20.0
-"""Seconds for the executors of a pool to end, beyond those that running programs get."""
-UIDS = 2000
-"""Host uids for the slots of one executor, and for its judges: two on a machine must not share any."""
-SILENCE = 15.0
-"""Seconds without a sign of life after which an executor is held for hung."""
+SERVICE_NAMES = ("etcd", "mongodb", "judicator", "executor", "gateway")
+"""The services that a node can run, as named on the command line."""
+POOL_SHUTDOWN_GRACE_SECONDS = 20.0
+"""Time for a pool's executors to exit, in addition to the drain time."""
+UIDS_PER_EXECUTOR = 2000
+"""Host uids for one executor's slots and checkers. Executors on the same machine must not share any."""
+HEARTBEAT_TIMEOUT_SECONDS = 15.0
+"""An executor without a heartbeat for this long is considered hung."""
 
 
-def write_configuration(settings: Settings, layout: Layout, names: Sequence[str]) -> None:
+def write_configuration(settings: Settings, layout: DataLayout, names: Sequence[str]) -> None:
     """Write each service's settings, as merged from file, environment and options."""
     for name in names:
-        path = layout.config(name)
-        new = path.with_suffix(".new")
-        new.write_text(dump(settings), encoding="utf-8")
-        new.chmod(0o600)
-        new.replace(path)
+        path = layout.config_file(name)
+        temp_path = path.with_suffix(".new")
+        temp_path.write_text(dump(settings), encoding="utf-8")
+        temp_path.chmod(0o600)
+        temp_path.replace(path)
 
 
 def executor_name(settings: Settings) -> str:
     return settings.executor.name or platform.node()
 
 
-def environment(mine: Mapping[str, str] = os.environ) -> dict[str, str]:
-    """Ours without what was merged into the settings already, and without a user's token.
+def service_environment(environ: Mapping[str, str] = os.environ) -> dict[str, str]:
+    """Return the environment without ``ACCORD_*`` variables: settings, which are already merged, and user
+    tokens.
 
-    Where no name server answers, a name is given up after two seconds instead of ten or more: a judicator
-    that is gone must not delay what others ask.
+    DNS lookups time out after two seconds instead of ten or more, so that a dead judicator does not delay
+    requests to the others.
     """
-    quick = {"RES_OPTIONS": "timeout:1 attempts:2"}
-    return quick | {k: v for k, v in mine.items() if not k.startswith("ACCORD_")}
+    dns_options = {"RES_OPTIONS": "timeout:1 attempts:2"}
+    return dns_options | {k: v for k, v in environ.items() if not k.startswith("ACCORD_")}
 
 
-def argv(name: str, layout: Layout) -> tuple[str, ...]:
-    config = str(layout.config(name))
+def serve_command(name: str, layout: DataLayout) -> tuple[str, ...]:
+    config = str(layout.config_file(name))
     return (sys.executable, "-m", "accord", "serve", name, "--config", config)
 
 
-def in_background(argv: Sequence[str], folder: Path, said: Path) -> subprocess.Popen[bytes]:
-    """Start a Boot that outlives whoever started it; what it says goes to a file."""
-    said.touch(0o600)
-    with said.open("wb") as output:
+def start_detached(argv: Sequence[str], cwd: Path, output_path: Path) -> subprocess.Popen[bytes]:
+    """Start a Boot process that outlives its caller, with its output redirected to a file."""
+    output_path.touch(0o600)
+    with output_path.open("wb") as output:
         return subprocess.Popen(
             argv,
-            env=environment(),
-            cwd=folder,
+            env=service_environment(),
+            cwd=cwd,
             stdin=subprocess.DEVNULL,
             stdout=output,
             stderr=subprocess.STDOUT,
@@ -77,20 +85,22 @@ def in_background(argv: Sequence[str], folder: Path, said: Path) -> subprocess.P
         )
 
 
-def judicator_service(layout: Layout, client: Judicator, needs: tuple[str, ...] = ()) -> Service:
-    """Return the judicator; ``client`` asks this one and no other."""
-    return Service(
+def judicator_service(
+    layout: DataLayout, client: Judicator, depends_on: tuple[str, ...] = ()
+) -> ServiceSpec:
+    """Return the judicator service. ``client`` must connect to this judicator only."""
+    return ServiceSpec(
         name="judicator",
-        argv=argv("judicator", layout),
-        env=environment(),
-        cwd=layout.run,
-        ready=lambda: _works(client),
-        healthy=lambda: _answers(client),
-        needs=needs,
+        argv=serve_command("judicator", layout),
+        env=service_environment(),
+        cwd=layout.run_dir,
+        ready=lambda: _ping_succeeds(client),
+        healthy=lambda: _responds_to_ping(client),
+        depends_on=depends_on,
     )
 
 
-def _works(judicator: Judicator) -> bool:
+def _ping_succeeds(judicator: Judicator) -> bool:
     try:
         judicator.ping()
     except AccordError:
@@ -98,8 +108,8 @@ def _works(judicator: Judicator) -> bool:
     return True
 
 
-def _answers(judicator: Judicator) -> bool:
-    """Return whether it answers at all. Where its store is away a new process would fare no better."""
+def _responds_to_ping(judicator: Judicator) -> bool:
+    """Return whether the judicator responds at all. A restart would not help if its store is down."""
     try:
         judicator.ping()
     except Unavailable as error:
@@ -109,10 +119,10 @@ def _answers(judicator: Judicator) -> bool:
     return True
 
 
-def speaks(judicator: Judicator) -> bool:
-    """Return whether it answers what it needs no store for: the rest may wait for a fail-over."""
+def responds_without_store(judicator: Judicator) -> bool:
+    """Return whether the judicator responds to a call that needs no store. Others may block on a failover."""
     try:
-        judicator.blob_size(Digest(""))  # no digest, which it says at once
+        judicator.blob_size(Digest(""))  # an invalid digest is rejected immediately
     except Unavailable as error:
         return "tried" not in error.fields
     except AccordError:
@@ -120,144 +130,163 @@ def speaks(judicator: Judicator) -> bool:
     return True
 
 
-class Signs:
-    """Signs of life: a file that is touched. Only a change of its time counts, whatever the clock says."""
+class HeartbeatMonitor:
+    """Watches a heartbeat file. Only changes of its mtime count, so wall clock jumps do not matter."""
 
     def __init__(self, path: Path, clock: Clock) -> None:
         self._path = path
         self._clock = clock
-        self._last = -1
-        self._seen_at = 0.0
+        self._last_mtime = -1
+        self._changed_at = 0.0
 
-    def go_on(self) -> bool:
-        """Return whether there was one of late, as far as was looked."""
+    def is_alive(self) -> bool:
+        """Return whether the mtime was seen to change within the heartbeat timeout."""
         try:
-            last = self._path.stat().st_mtime_ns
+            mtime = self._path.stat().st_mtime_ns
         except FileNotFoundError:
             return False
         now = self._clock.monotonic()
-        if last != self._last:
-            self._last, self._seen_at = last, now
-        return now - self._seen_at < SILENCE
+        if mtime != self._last_mtime:
+            self._last_mtime, self._changed_at = mtime, now
+        return now - self._changed_at < HEARTBEAT_TIMEOUT_SECONDS
 
 
-def executor_service(settings: Settings, layout: Layout, needs: tuple[str, ...] = ()) -> Service:
-    """Return the executor. It is ready once a judicator knows it, and then gives signs of life."""
-    sign = layout.sign("executor")
-    return Service(
+def executor_service(
+    settings: Settings, layout: DataLayout, depends_on: tuple[str, ...] = ()
+) -> ServiceSpec:
+    """Return the executor service. It starts its heartbeat, and is ready, once a judicator knows it."""
+    heartbeat = layout.heartbeat_file("executor")
+    return ServiceSpec(
         name="executor",
-        argv=argv("executor", layout),
-        env=environment(),
-        cwd=layout.run,
-        ready=sign.exists,
-        healthy=Signs(sign, SystemClock()).go_on,
-        prepare=lambda: sign.unlink(missing_ok=True),
-        needs=needs,
+        argv=serve_command("executor", layout),
+        env=service_environment(),
+        cwd=layout.run_dir,
+        ready=heartbeat.exists,
+        healthy=HeartbeatMonitor(heartbeat, SystemClock()).is_alive,
+        prepare=lambda: heartbeat.unlink(missing_ok=True),
+        depends_on=depends_on,
         stop_timeout=settings.executor.drain + 15.0,
     )
 
 
 _replace = msgspec.structs.replace
 
-ROLES = {
+SERVICES_BY_ROLE = {
     "judicator": ("etcd", "mongodb", "judicator"),
     "executor": ("executor",),
     "gateway": ("etcd", "gateway"),
 }
-"""The services of each role, in the order in which they start."""
+"""In start order."""
 
 
-def embedded_services(settings: Settings, layout: Layout, judicator: Judicator) -> list[Service]:
-    """Return judicator, executor and gateway, in the order in which they start. Raises Invalid."""
-    check_alone(settings)
-    main = judicator_service(layout, judicator)
-    if settings.scaling.pools:  # it ends their executors first
-        longest = main.stop_timeout + settings.executor.drain + 2 * GRACE
-        main = _replace(main, stop_timeout=longest)
+def embedded_services(
+    settings: Settings, layout: DataLayout, judicator: Judicator
+) -> list[ServiceSpec]:
+    """Return the judicator, executor and gateway services in start order. Raises Invalid for bad settings."""
+    check_single_machine(settings)
+    judicator_spec = judicator_service(layout, judicator)
+    if settings.scaling.pools:  # the judicator first stops the pools' executors
+        stop_timeout = (
+            judicator_spec.stop_timeout + settings.executor.drain + 2 * POOL_SHUTDOWN_GRACE_SECONDS
+        )
+        judicator_spec = _replace(judicator_spec, stop_timeout=stop_timeout)
     return [
-        main,
-        executor_service(settings, layout, needs=("judicator",)),
+        judicator_spec,
+        executor_service(settings, layout, depends_on=("judicator",)),
         *_gateway_services(settings, layout, "judicator"),
     ]
 
 
-def _gateway_services(settings: Settings, layout: Layout, needed: str) -> list[Service]:
-    main = uwsgi.service(settings.gateway, layout, environment(), needs=(needed,))
-    fronted = settings.gateway.fronted
-    return [main, uwsgi.front(settings.gateway, layout, environment())] if fronted else [main]
+def _gateway_services(settings: Settings, layout: DataLayout, dependency: str) -> list[ServiceSpec]:
+    gateway_spec = uwsgi.gateway_service(
+        settings.gateway, layout, service_environment(), depends_on=(dependency,)
+    )
+    has_proxy = settings.gateway.uses_proxy
+    return (
+        [gateway_spec, uwsgi.proxy_service(settings.gateway, layout, service_environment())]
+        if has_proxy
+        else [gateway_spec]
+    )
 
 
-def with_defaults(settings: Settings) -> Settings:
-    """Return the settings with what follows from the node's name and host. Raises Invalid for an unknown
-    role.
+def with_node_defaults(settings: Settings) -> Settings:
+    """Fill in the settings that derive from the node's name and host. Raises Invalid for an unknown role.
 
     >>> from accord.config import NodeSettings
-    >>> node = with_defaults(Settings(node=NodeSettings(role="judicator", name="a", host="10.0.0.1")))
+    >>> node = with_node_defaults(Settings(node=NodeSettings(role="judicator", name="a", host="10.0.0.1")))
     >>> node.judicator.name, node.judicator.host, node.executor.name
     ('a', '0.0.0.0', 'a')
     """
     node = settings.node
-    if node.role not in ROLES:
-        known = ", ".join(ROLES)
-        raise misconfigured(f"node.role must be one of {known}.")
+    if node.role not in SERVICES_BY_ROLE:
+        roles = ", ".join(SERVICES_BY_ROLE)
+        raise config_error(f"node.role must be one of {roles}.")
     name, host = node.name or platform.node(), node.host or platform.node()
     judicator = settings.judicator
-    for_others = judicator.host == JudicatorSettings().host and not is_loopback(host)
-    # not on the name itself, which on many machines stands for a loopback address in /etc/hosts
-    everywhere = "::" if ":" in host else "0.0.0.0"  # noqa: S104  # the other nodes must reach it
+    listen_on_all = judicator.host == JudicatorSettings().host and not is_loopback(host)
+    # Do not bind to the host name: /etc/hosts often maps it to a loopback address.
+    wildcard = "::" if ":" in host else "0.0.0.0"  # noqa: S104  # the other nodes must reach it
     return _replace(
         settings,
         node=_replace(node, name=name, host=host),
-        judicator=_replace(judicator, name=name, host=everywhere if for_others else judicator.host),
+        judicator=_replace(
+            judicator, name=name, host=wildcard if listen_on_all else judicator.host
+        ),
         executor=_replace(settings.executor, name=settings.executor.name or name),
     )
 
 
-def node_services(settings: Settings, layout: Layout, judicator: Judicator) -> list[Service]:
-    """Return the services of this node in the order in which they start."""
+def node_services(
+    settings: Settings, layout: DataLayout, judicator: Judicator
+) -> list[ServiceSpec]:
+    """Return this node's services in start order."""
     role = settings.node.role
     if role == "executor":
-        return [_patient(executor_service(settings, layout))]
-    below = _below("etcd", layout, lambda: _etcd_ready(settings))
+        return [_without_start_timeout(executor_service(settings, layout))]
+    etcd_spec = _database_service("etcd", layout, lambda: _etcd_ready(settings))
     if role == "gateway":
-        return [below, *_gateway_services(settings, layout, "etcd")]
-    main = judicator_service(layout, judicator, needs=("mongodb",))
+        return [etcd_spec, *_gateway_services(settings, layout, "etcd")]
+    judicator_spec = judicator_service(layout, judicator, depends_on=("mongodb",))
     return [
-        below,
-        _below("mongodb", layout, lambda: _mongodb_ready(settings), "etcd"),
-        _patient(_replace(main, healthy=lambda: speaks(judicator))),
+        etcd_spec,
+        _database_service("mongodb", layout, lambda: _mongodb_ready(settings), "etcd"),
+        _without_start_timeout(
+            _replace(judicator_spec, healthy=lambda: responds_without_store(judicator))
+        ),
     ]
 
 
-def _below(name: str, layout: Layout, ready: Callable[[], bool], *needs: str) -> Service:
-    """Return a service that runs a server of other makers, and itself watches whether that one lives."""
-    service = Service(
+def _database_service(
+    name: str, layout: DataLayout, ready: Callable[[], bool], *depends_on: str
+) -> ServiceSpec:
+    """Return a service that wraps etcd or mongod and does its own liveness checks."""
+    service = ServiceSpec(
         name=name,
-        argv=argv(name, layout),
-        env=environment(),
-        cwd=layout.run,
+        argv=serve_command(name, layout),
+        env=service_environment(),
+        cwd=layout.run_dir,
         ready=ready,
-        needs=needs,
+        depends_on=depends_on,
         stop_timeout=30.0,
     )
-    return _patient(service)
+    return _without_start_timeout(service)
 
 
-def _patient(service: Service) -> Service:
-    """One that may wait for other nodes."""
+def _without_start_timeout(service: ServiceSpec) -> ServiceSpec:
+    """For services that may have to wait for other nodes."""
     return _replace(service, start_timeout=math.inf)
 
 
-# Their modules bring the clients of both servers, which ``accord up`` does without.
+# Imported lazily: these modules load the etcd and MongoDB clients, which ``accord up`` does not need.
 
 
 def _etcd_ready(settings: Settings) -> bool:
     from accord.boot import etcd
 
-    return etcd.ready(settings)
+    return etcd.is_ready(settings)
 
 
 def _mongodb_ready(settings: Settings) -> bool:
     from accord.boot import mongodb
 
-    return mongodb.ready(settings)
+    return mongodb.is_ready(settings)

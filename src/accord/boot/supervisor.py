@@ -1,4 +1,4 @@
-"""Boot: starts the services of a node in order, keeps them, and stops them in reverse order."""
+"""Boot: starts a node's services in order, keeps them running, and stops them in reverse order."""
 
 from __future__ import annotations
 
@@ -11,82 +11,82 @@ from pathlib import Path
 
 from accord import logs
 from accord.boot import pidfile
-from accord.boot.data_dir import Layout
-from accord.boot.pidfile import Identity, identify
-from accord.boot.process import Service
-from accord.boot.service_monitor import Keeper
+from accord.boot.data_dir import DataLayout
+from accord.boot.pidfile import ProcessIdentity, identify_process
+from accord.boot.process import ServiceSpec
+from accord.boot.service_monitor import ServiceMonitor
 from accord.ports.clock import Clock
 
-LEFTOVER_GRACE = 3.0
-"""Seconds that a leftover gets to end: nothing serves meanwhile."""
+ORPHAN_GRACE_SECONDS = 3.0
+"""Short, because the node serves nothing while it waits."""
 
-_log = logs.get("boot")
+_log = logs.get_logger("boot")
 
 
-def stop_leftovers(layout: Layout, services: Iterable[str]) -> dict[str, int]:
-    """Stop what a killed Boot left running of these services. Return their names and pids.
+def stop_orphans(layout: DataLayout, services: Iterable[str]) -> dict[str, int]:
+    """Stop the processes that a killed Boot left behind. Return their pids by service name.
 
-    Children end by themselves when their Boot dies. This makes sure of it, and waits for what they ran: a
-    mongod that still writes its last page holds the port and the files that the next one needs.
+    Children exit on their own when Boot dies. This enforces it and waits for their descendants: a mongod
+    that is still flushing holds the port and files that the next one needs.
     """
-    found: dict[str, Identity] = {}
-    written = {name: layout.pid_file(name).read() for name in services}
-    for name, identity in written.items():
-        if identity and pidfile.alive(identity):
-            found[name] = identity
-            pidfile.send(identity, signal.SIGTERM)
-    for name, identity in found.items():
-        pidfile.wait_gone(identity, LEFTOVER_GRACE)
+    running: dict[str, ProcessIdentity] = {}
+    recorded = {name: layout.pid_file(name).read() for name in services}
+    for name, identity in recorded.items():
+        if identity and pidfile.is_alive(identity):
+            running[name] = identity
+            pidfile.send_signal(identity, signal.SIGTERM)
+    for name, identity in running.items():
+        pidfile.wait_for_exit(identity, ORPHAN_GRACE_SECONDS)
         _log.warning(
             "A service of an earlier start was stopped",
             extra={"action": "leftover", "kept": name, "pid": identity.pid},
         )
-    for name, former in written.items():
-        for process in _left_of(former, layout) if former else ():
+    for name, previous in recorded.items():
+        for process in _session_processes(previous, layout) if previous else ():
             with contextlib.suppress(ProcessLookupError):
                 os.kill(process.pid, signal.SIGKILL)
-            pidfile.wait_gone(process, LEFTOVER_GRACE)
+            pidfile.wait_for_exit(process, ORPHAN_GRACE_SECONDS)
         layout.pid_file(name).clear()
-    return {name: identity.pid for name, identity in found.items()}
+    return {name: identity.pid for name, identity in running.items()}
 
 
-def _left_of(service: Identity, layout: Layout) -> Iterator[Identity]:
-    """The processes of a service: each leads a session, and begins in the folder ``run``."""
-    leader = pidfile.identify(service.pid)
+def _session_processes(service: ProcessIdentity, layout: DataLayout) -> Iterator[ProcessIdentity]:
+    """Yield a service's processes: those in its session whose working directory is the run directory."""
+    leader = pidfile.identify_process(service.pid)
     if leader not in (None, service):
-        return  # the pid, and so the session, is somebody else's by now
+        return  # the pid, and so the session id, has been reused
     for entry in Path("/proc").glob("[0-9]*"):
-        with contextlib.suppress(OSError):  # it has ended meanwhile
-            ours = os.getsid(int(entry.name)) == service.pid
-            if ours and (entry / "cwd").resolve() == layout.run.resolve():
-                process = pidfile.identify(int(entry.name))
+        with contextlib.suppress(OSError):  # the process has exited
+            in_session = os.getsid(int(entry.name)) == service.pid
+            if in_session and (entry / "cwd").resolve() == layout.run_dir.resolve():
+                process = pidfile.identify_process(int(entry.name))
                 if process:
                     yield process
 
 
-MOST_FAILED_STARTS = 3
-"""A service that ends so often before it was ever ready makes the first start fail."""
+MAX_FAILED_STARTS = 3
+"""Startup fails if a service exits this many times without becoming ready."""
 
 
 class BootError(Exception):
-    """The platform cannot be started; the message says what to do."""
+    """The server cannot be started. The message says what to do."""
 
 
 class AlreadyRunning(BootError):
-    """Another Boot serves this data directory."""
+    """Another Boot is using this data directory."""
 
 
 class StartFailed(BootError):
-    """A service does not start."""
+    """A service failed to start."""
 
 
 class Supervisor:
-    """All services of one data directory. ``before_start`` is called when it is free of leftovers."""
+    """Runs all services of one data directory. ``before_start`` is called after orphans have been stopped."""
 
     def __init__(
         self,
-        services: Sequence[Service],
-        layout: Layout,
+        services: Sequence[ServiceSpec],
+        layout: DataLayout,
         clock: Clock,
         notify: Callable[[str], None] = lambda _: None,
         before_start: Callable[[], None] = lambda: None,
@@ -96,40 +96,40 @@ class Supervisor:
         self._clock = clock
         self._notify = notify
         self._before_start = before_start
-        self._keepers: dict[str, Keeper] = {}
+        self._monitors: dict[str, ServiceMonitor] = {}
         self._stopping = threading.Event()
         self._lock = layout.lock("boot")
         self._pid_file = layout.pid_file("boot")
-        self._claimed = False
+        self._holds_lock = False
 
     def start(self) -> None:
-        """Start everything, each as soon as what it needs is ready; return when all are ready.
+        """Start each service once its dependencies are ready, and return when all are ready.
 
-        Raises AlreadyRunning, and StartFailed with the log to read; both leave nothing running.
-        ``ask_stop`` from another thread makes it return early.
+        Raises AlreadyRunning, or StartFailed with the path of the log. Neither leaves anything running.
+        Returns early if another thread calls ``request_stop``.
         """
-        self._claim()
+        self._lock_data_dir()
         try:
-            self._stop_leftovers()
+            self._stop_orphans()
             self._before_start()
             self._start_all()
         except BaseException:
             self.stop()
             raise
 
-    def _claim(self) -> None:
+    def _lock_data_dir(self) -> None:
         if not self._lock.acquire():
-            raise self._already_running()
-        self._claimed = True
-        own = identify(os.getpid())
-        if own:
-            self._pid_file.write(own)
+            raise self._already_running_error()
+        self._holds_lock = True
+        identity = identify_process(os.getpid())
+        if identity:
+            self._pid_file.write(identity)
 
-    def _stop_leftovers(self) -> None:
-        for name, pid in stop_leftovers(self._layout, [s.name for s in self._services]).items():
+    def _stop_orphans(self) -> None:
+        for name, pid in stop_orphans(self._layout, [s.name for s in self._services]).items():
             self._notify(f"Stopped {name} (pid {pid}), left by a Boot that was killed")
 
-    def _already_running(self) -> AlreadyRunning:
+    def _already_running_error(self) -> AlreadyRunning:
         owner = self._pid_file.read()
         pid = owner.pid if owner else None
         return AlreadyRunning(
@@ -139,48 +139,48 @@ class Supervisor:
 
     def _start_all(self) -> None:
         for service in self._services:
-            for needed in service.needs:
-                self._await(self._keepers[needed])
+            for dependency in service.depends_on:
+                self._wait_ready(self._monitors[dependency])
             if self._stopping.is_set():
                 return
-            keeper = Keeper(service, self._layout, self._clock, self._notify)
-            self._keepers[service.name] = keeper
-            keeper.start()
-        for keeper in list(self._keepers.values()):
-            self._await(keeper)
+            monitor = ServiceMonitor(service, self._layout, self._clock, self._notify)
+            self._monitors[service.name] = monitor
+            monitor.start()
+        for monitor in list(self._monitors.values()):
+            self._wait_ready(monitor)
 
-    def _await(self, keeper: Keeper) -> None:
+    def _wait_ready(self, monitor: ServiceMonitor) -> None:
         def give_up() -> bool:
-            return self._stopping.is_set() or keeper.failed_starts >= MOST_FAILED_STARTS
+            return self._stopping.is_set() or monitor.failed_starts >= MAX_FAILED_STARTS
 
-        ready = keeper.wait_ready(None, give_up)
+        ready = monitor.wait_ready(None, give_up)
         if ready or self._stopping.is_set():
             return
-        name = keeper.service.name
-        raise StartFailed(f"{name} does not start. Its log says why: {self._layout.log(name)}")
+        name = monitor.service.name
+        raise StartFailed(f"{name} does not start. Its log says why: {self._layout.log_file(name)}")
 
-    def ask_stop(self) -> None:
-        """Make a start that is under way return; ``stop`` is then to be called."""
+    def request_stop(self) -> None:
+        """Interrupt a ``start`` in progress. The caller must still call ``stop``."""
         self._stopping.set()
-        for keeper in list(self._keepers.values()):
-            keeper.nudge()
+        for monitor in list(self._monitors.values()):
+            monitor.wake()
 
     def stop(self) -> None:
-        """Stop everything in reverse order; returns when nothing is left. May be called twice."""
-        self.ask_stop()
-        for keeper in reversed(list(self._keepers.values())):
-            keeper.stop()
-        if self._claimed:
-            self._layout.address.unlink(missing_ok=True)
+        """Stop all services in reverse order and wait for them. Idempotent."""
+        self.request_stop()
+        for monitor in reversed(list(self._monitors.values())):
+            monitor.stop()
+        if self._holds_lock:
+            self._layout.url_file.unlink(missing_ok=True)
             self._pid_file.clear()
             self._lock.release()
-            self._claimed = False
+            self._holds_lock = False
 
-    def hurry(self) -> None:
-        """Wait for nothing any more. Nothing acknowledged is lost by it."""
-        for keeper in list(self._keepers.values()):
-            keeper.hurry()
+    def skip_grace_period(self) -> None:
+        """Kill services instead of waiting for them to stop. No acknowledged data is lost."""
+        for monitor in list(self._monitors.values()):
+            monitor.skip_grace_period()
 
     @property
     def ready(self) -> bool:
-        return bool(self._keepers) and all(k.ready for k in self._keepers.values())
+        return bool(self._monitors) and all(monitor.ready for monitor in self._monitors.values())

@@ -1,8 +1,11 @@
-"""The gateway's service: uWSGI with gevent.
+"""The gateway service: uWSGI with gevent.
 
-Each option has a reason that was seen: without ``lazy-apps`` a worker sometimes accepts and never answers;
-the patch of ``gevent`` comes after the application is loaded, so that patches by itself; ``need-app`` makes
-a broken application end; the default buffer drops longer URLs silently.
+Reasons for the less obvious options:
+
+- Without ``lazy-apps``, a worker sometimes accepts a connection and never responds.
+- uWSGI applies the gevent patch after loading the application, so the application patches itself.
+- ``need-app`` makes uWSGI exit if the application fails to load.
+- The default buffer size silently drops long URLs.
 """
 
 from __future__ import annotations
@@ -16,164 +19,184 @@ import sys
 from collections.abc import Mapping
 from pathlib import Path
 
-from accord.boot.data_dir import Layout
-from accord.boot.process import Service
-from accord.config import GatewaySettings, address, debug_service, reachable
+from accord.boot.data_dir import DataLayout
+from accord.boot.process import ServiceSpec
+from accord.config import (
+    GatewaySettings,
+    debug_service_settings,
+    format_address,
+    local_connect_host,
+)
 from accord.rpc.sockets import dial
-from accord.tls.credentials import SOCKET
+from accord.tls.credentials import GATEWAY_SOCKET_NAME
 
-APPLICATION = "accord.entrypoints.gateway:application()"
-CONFIG = "ACCORD_CONFIG"
-"""In uWSGI's environment: the settings file that the application reads."""
-RELOAD = "gateway.reload"
+WSGI_APPLICATION = "accord.entrypoints.gateway:application()"
+CONFIG_ENV_VAR = "ACCORD_CONFIG"
+"""Passes the path of the settings file to the application."""
+RELOAD_FILE_NAME = "gateway.reload"
 """Touching this file, beside the ini, replaces the workers without losing a request."""
-COUNTS = "gateway.metrics"
-"""The folder in which each worker counts what it answers, so that any of them can tell of all."""
-_LARGEST_CHUNK = 1 << 20
-"""Beyond what is allowed, so that a body sent in one chunk is refused by the application."""
-_ROOM = 2
-"""Places for each connection that is kept: while the others are taken, ``gateway.http.slow_clients`` ends
-some."""
-RUN = ("-c", "import sys, pyuwsgi; pyuwsgi.run(sys.argv[1:])")
+METRICS_DIR_NAME = "gateway.metrics"
+"""Each worker writes its metrics here, so that any worker can report the totals."""
+_CHUNK_HEADROOM_BYTES = 1 << 20
+"""Added to the body limit, so that the application, not uWSGI, rejects an oversized single chunk."""
+_GREENLETS_PER_CONNECTION = 2
+"""Spare greenlets keep accepting while ``gateway.http.slow_clients`` closes excess connections."""
+LAUNCH_ARGS = ("-c", "import sys, pyuwsgi; pyuwsgi.run(sys.argv[1:])")
 
 
-def addresses(host: str, port: int) -> list[str]:
+def listen_addresses(host: str, port: int) -> list[str]:
     """Return the addresses to listen on. ``localhost`` means IPv4 and IPv6, if the machine has both.
 
-    >>> addresses("::1", 7000)
+    >>> listen_addresses("::1", 7000)
     ['[::1]:7000']
     """
-    return [address(one, port) for one in hosts(host)]
+    return [format_address(listen_host, port) for listen_host in expand_host(host)]
 
 
-def hosts(host: str) -> list[str]:
-    """Return the hosts that a host stands for."""
+def expand_host(host: str) -> list[str]:
+    """Expand ``localhost`` to the available loopback addresses. Other hosts are unchanged."""
     if host != "localhost":
         return [host]
-    return ["127.0.0.1", "::1"] if is_free("::1", 0) else ["127.0.0.1"]
+    return ["127.0.0.1", "::1"] if is_port_free("::1", 0) else ["127.0.0.1"]
 
 
-def url(settings: GatewaySettings) -> str:
-    return f"http://{address(reachable(settings.host), settings.port)}"
+def gateway_url(settings: GatewaySettings) -> str:
+    return f"http://{format_address(local_connect_host(settings.host), settings.port)}"
 
 
 def debug_url(settings: GatewaySettings) -> str:
-    """Return the URL of the debug service; empty if it is off, or something else has its port."""
-    debug = debug_service(settings)
-    if debug is None or not all(is_free(host, debug.port) for host in hosts(debug.host)):
+    """Return the URL of the debug service, or an empty string if it is disabled or its port is in use."""
+    debug = debug_service_settings(settings)
+    if debug is None or not all(is_port_free(host, debug.port) for host in expand_host(debug.host)):
         return ""
-    return url(debug)
+    return gateway_url(debug)
 
 
-def ini(settings: GatewaySettings, *, debug: bool = False) -> str:
-    """Return uWSGI's configuration. It holds no path, since uWSGI would expand ``%`` and ``$(…)``."""
-    served = [None if settings.fronted else settings, debug_service(settings) if debug else None]
-    sockets = [socket for one in served if one for socket in addresses(one.host, one.port)]
-    behind = [f"http-socket = {SOCKET}"] if settings.fronted else []
+def render_ini(settings: GatewaySettings, *, debug: bool = False) -> str:
+    """Return uWSGI's configuration. It contains no paths, because uWSGI would expand ``%`` and ``$(…)``."""
+    listeners = [
+        None if settings.uses_proxy else settings,
+        debug_service_settings(settings) if debug else None,
+    ]
+    sockets = [
+        socket
+        for listener in listeners
+        if listener
+        for socket in listen_addresses(listener.host, listener.port)
+    ]
+    proxy_socket_lines = [f"http-socket = {GATEWAY_SOCKET_NAME}"] if settings.uses_proxy else []
     lines = [
         "[uwsgi]",
         "master = true",
         "single-interpreter = true",
         *(f"http-socket = {socket}" for socket in sockets),
-        *behind,
-        f"listen = {_backlog()}",
+        *proxy_socket_lines,
+        f"listen = {_listen_backlog()}",
         f"processes = {settings.processes}",
-        f"gevent = {settings.concurrency * _ROOM + settings.held}",
+        f"gevent = {settings.concurrency * _GREENLETS_PER_CONNECTION + settings.max_held_requests}",
         "gevent-monkey-patch = true",
         "lazy-apps = true",
         "need-app = true",
-        f"module = {APPLICATION}",
+        f"module = {WSGI_APPLICATION}",
         "die-on-term = true",
         "no-orphans = true",
         "buffer-size = 65535",
-        f"chunked-input-limit = {settings.largest_body + _LARGEST_CHUNK}",
+        f"chunked-input-limit = {settings.largest_body + _CHUNK_HEADROOM_BYTES}",
         "disable-logging = true",
         "add-header = Connection: close",
         "worker-reload-mercy = 5",
-        f"touch-chain-reload = {RELOAD}",
+        f"touch-chain-reload = {RELOAD_FILE_NAME}",
     ]
     return "\n".join(lines) + "\n"
 
 
-def _backlog(wanted: int = 1024) -> int:
-    """Return the connections that may wait; uWSGI does not start with more than the kernel allows."""
-    allowed = int(Path("/proc/sys/net/core/somaxconn").read_text(encoding="ascii"))
-    return min(wanted, allowed)
+def _listen_backlog(preferred: int = 1024) -> int:
+    """Return the listen backlog. uWSGI refuses to start if it exceeds the kernel's limit."""
+    somaxconn = int(Path("/proc/sys/net/core/somaxconn").read_text(encoding="ascii"))
+    return min(preferred, somaxconn)
 
 
-def service(
-    settings: GatewaySettings, layout: Layout, env: Mapping[str, str], needs: tuple[str, ...]
-) -> Service:
-    """Return the gateway under uWSGI, configured by files in the folder ``run``."""
-    run, config = layout.run, layout.config("gateway")
+def gateway_service(
+    settings: GatewaySettings,
+    layout: DataLayout,
+    env: Mapping[str, str],
+    depends_on: tuple[str, ...],
+) -> ServiceSpec:
+    """Return the gateway service. Its uWSGI configuration is written to the run directory."""
+    run_dir, config = layout.run_dir, layout.config_file("gateway")
 
     def prepare() -> None:
-        # looked at before each start: whoever has taken its port meanwhile must not keep the site down
-        text = ini(settings, debug=bool(debug_url(settings)))
-        (run / "gateway.ini").write_text(text, encoding="ascii")
-        (run / RELOAD).touch()
-        shutil.rmtree(run / COUNTS, ignore_errors=True)  # counters begin at 0 with the service
-        (run / COUNTS).mkdir(mode=0o700)
+        # Checked before each start: a debug port that is now in use must not keep the gateway down.
+        text = render_ini(settings, debug=bool(debug_url(settings)))
+        (run_dir / "gateway.ini").write_text(text, encoding="ascii")
+        (run_dir / RELOAD_FILE_NAME).touch()
+        shutil.rmtree(run_dir / METRICS_DIR_NAME, ignore_errors=True)  # counters restart from 0
+        (run_dir / METRICS_DIR_NAME).mkdir(mode=0o700)
 
-    behind = run / SOCKET if settings.fronted else None
-    # where uWSGI runs itself anew it must find its own module and ours
-    path = os.pathsep.join(p for p in sys.path if p)
-    return Service(
+    unix_socket = run_dir / GATEWAY_SOCKET_NAME if settings.uses_proxy else None
+    # When uWSGI re-executes itself, it must find both its own module and ours.
+    python_path = os.pathsep.join(p for p in sys.path if p)
+    return ServiceSpec(
         name="gateway",
         argv=(sys.executable, "-m", "accord", "serve", "gateway", "--config", str(config)),
         env={
             **env,
-            CONFIG: str(config),
-            "PYTHONPATH": path,
-            "PROMETHEUS_MULTIPROC_DIR": str(run / COUNTS),
+            CONFIG_ENV_VAR: str(config),
+            "PYTHONPATH": python_path,
+            "PROMETHEUS_MULTIPROC_DIR": str(run_dir / METRICS_DIR_NAME),
         },
-        cwd=run,
-        ready=lambda: answers(settings, behind=behind),
-        healthy=lambda: answers(settings, "/static/icon.svg", behind=behind),
+        cwd=run_dir,
+        ready=lambda: is_responding(settings, unix_socket=unix_socket),
+        healthy=lambda: is_responding(settings, "/static/icon.svg", unix_socket=unix_socket),
         prepare=prepare,
-        needs=needs,
+        depends_on=depends_on,
         stop_timeout=12.0,
     )
 
 
-def front(settings: GatewaySettings, layout: Layout, env: Mapping[str, str]) -> Service:
-    """Return the process that takes the gateway's connections (``gateway.proxy``)."""
-    config = str(layout.config("gateway"))
-    return Service(
+def proxy_service(
+    settings: GatewaySettings, layout: DataLayout, env: Mapping[str, str]
+) -> ServiceSpec:
+    """Return the proxy service, which accepts connections for the gateway (``gateway.proxy``)."""
+    config = str(layout.config_file("gateway"))
+    return ServiceSpec(
         name="front",
         argv=(sys.executable, "-m", "accord", "serve", "front", "--config", config),
         env=env,
-        cwd=layout.run,
-        ready=lambda: answers(settings),
-        needs=("gateway",),
+        cwd=layout.run_dir,
+        ready=lambda: is_responding(settings),
+        depends_on=("gateway",),
     )
 
 
-class _Behind(http.client.HTTPConnection):
-    """A connection to the gateway's own socket."""
+class _UnixHTTPConnection(http.client.HTTPConnection):
+    """An HTTP connection to the gateway's Unix socket."""
 
     def __init__(self, path: Path, timeout: float) -> None:
         super().__init__("localhost", timeout=timeout)
         self._path = path
-        self._patience = timeout
+        self._connect_timeout = timeout
 
     def connect(self) -> None:
-        self.sock = dial(str(self._path), self._patience)
+        self.sock = dial(str(self._path), self._connect_timeout)
 
 
-def answers(
+def is_responding(
     settings: GatewaySettings,
     path: str = "/api/v1/health",
     timeout: float = 5.0,
-    behind: Path | None = None,
+    unix_socket: Path | None = None,
 ) -> bool:
-    """Return whether the gateway answers HTTP at all; the judicators do not matter here. ``behind`` is its
-    own socket, if another process takes its connections.
+    """Return whether the gateway sends any HTTP response, regardless of the judicators' state.
+
+    Pass ``unix_socket`` to bypass the proxy.
     """
     connection = (
-        _Behind(behind, timeout)
-        if behind
-        else http.client.HTTPConnection(reachable(settings.host), settings.port, timeout=timeout)
+        _UnixHTTPConnection(unix_socket, timeout)
+        if unix_socket
+        else http.client.HTTPConnection(
+            local_connect_host(settings.host), settings.port, timeout=timeout
+        )
     )
     try:
         connection.request("GET", path)
@@ -184,8 +207,8 @@ def answers(
         connection.close()
 
 
-def try_port(host: str, port: int) -> None:
-    """Raise OSError where nothing can listen there."""
+def check_can_bind(host: str, port: int) -> None:
+    """Raise OSError if the address cannot be bound."""
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     with socket.socket(family, socket.SOCK_STREAM) as probe:
         probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)  # as servers do
@@ -195,9 +218,9 @@ def try_port(host: str, port: int) -> None:
             raise OSError(errno.EINVAL, "there is no such port") from error
 
 
-def is_free(host: str, port: int) -> bool:
+def is_port_free(host: str, port: int) -> bool:
     try:
-        try_port(host, port)
+        check_can_bind(host, port)
     except OSError:
         return False
     return True

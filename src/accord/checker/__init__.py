@@ -1,7 +1,8 @@
-"""The judge: a program that runs in a box, and tells whether an output has the right form or answer.
+"""The built-in checker: a sandboxed program that checks an output's format or compares it with the
+expected output.
 
-Users' patterns and schemas are interpreted here and nowhere else. The judge runs under whatever Python
-the box has (3.8 or later), without its site packages. So of the rest of accord it imports only
-``core.grading.diff`` and ``core.grading.compare``, and nobody imports it. ``executor.run.checker_runner``
-starts it; ``core.grading.checks`` says what it is given and what it answers.
+Users' patterns and schemas are evaluated only here. It runs under the sandbox's Python (3.8 or later)
+without site packages, so it imports only ``core.grading.diff`` and ``core.grading.compare`` from the rest
+of Accord, and nothing imports it. ``executor.run.checker_runner`` starts it; ``core.grading.checks``
+defines its input and output.
 """

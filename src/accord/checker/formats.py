@@ -1,7 +1,7 @@
-"""Forms of outputs: JSON, patterns, tables, sequences, addresses, size, encoding.
+"""Output format checks: JSON, regex, CSV, sequence, URL, size and encoding.
 
-Each is a function of its options and the output's bytes. It returns the first thing that is amiss, None where
-nothing is, and raises ValueError where the options themselves make no sense.
+Each takes its options and the output's bytes, and returns the first violation or None. It raises
+ValueError if the options are invalid.
 """
 
 from __future__ import annotations
@@ -16,22 +16,22 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import TYPE_CHECKING, Any
 from urllib.parse import urlsplit
 
-from accord.checker.schema import violation
+from accord.checker.schema import find_schema_violation
 from accord.core.grading import compare
-from accord.core.grading.diff import finding, shown
+from accord.core.grading.diff import excerpt, make_feedback
 
 if TYPE_CHECKING:  # Python 3.8 cannot evaluate these
     from accord.core.grading.diff import Difference
 
-    Form = Callable[[Mapping[str, Any], bytes], Difference | None]
+    FormatChecker = Callable[[Mapping[str, Any], bytes], Difference | None]
 
-_LONGEST_FIELD = 1 << 30
+_MAX_CSV_FIELD_CHARS = 1 << 30
 _BOM = "\ufeff"
-"""The mark that spreadsheets write before a table in UTF-8."""
+"""Spreadsheets write this byte order mark at the start of a UTF-8 CSV file."""
 
 
-class _Amiss(Exception):
-    """The output does not have the form. Takes what ``finding`` takes."""
+class _FormatViolation(Exception):
+    """The output does not have the required format."""
 
     def __init__(
         self,
@@ -43,167 +43,171 @@ class _Amiss(Exception):
         quoted: bool = True,
     ) -> None:
         super().__init__(message)
-        self.difference: Difference = finding(
+        self.difference: Difference = make_feedback(
             message, where, expected=expected, found=found, quoted=quoted
         )
 
 
-def _form(check: Form) -> Form:
-    def found(options: Mapping[str, Any], output: bytes) -> Difference | None:
+def _catch_violation(check: FormatChecker) -> FormatChecker:
+    def wrapper(options: Mapping[str, Any], output: bytes) -> Difference | None:
         try:
             return check(options, output)
-        except _Amiss as error:
+        except _FormatViolation as error:
             return error.difference
 
-    return found
+    return wrapper
 
 
-def _text(output: bytes, encoding: str = "utf-8") -> str:
+def _decode(output: bytes, encoding: str = "utf-8") -> str:
     try:
         return output.decode(encoding)
     except UnicodeDecodeError as error:
         line = output.count(b"\n", 0, error.start) + 1
-        raise _Amiss(
+        raise _FormatViolation(
             f"Line {line} is not {encoding} text ({error.reason})",
             f"line {line}",
             found=repr(output[error.start : error.end][:20])[2:-1],
         ) from error
 
 
-def _pattern(options: Mapping[str, Any]) -> re.Pattern[str]:
+def _compile_pattern(options: Mapping[str, Any]) -> re.Pattern[str]:
     try:
         return re.compile(options["pattern"])
     except (re.error, OverflowError, RecursionError) as error:
         raise ValueError(f"The pattern is not a valid regular expression: {error}.") from error
 
 
-def _lines(text: str) -> Iterator[tuple[int, str]]:
-    """Yield the lines, numbered from 1, without their ends."""
+def _numbered_lines(text: str) -> Iterator[tuple[int, str]]:
+    """Yield the lines, numbered from 1, without line endings."""
     for number, line in enumerate(io.StringIO(text, newline="\n"), start=1):
         yield number, line.rstrip("\r\n")
 
 
-# -- the forms ---------------------------------------------------------------------------
+# -- formats -----------------------------------------------------------------------------
 
 
-def _json(options: Mapping[str, Any], output: bytes) -> Difference | None:
-    """One JSON value, and by its schema."""
-    text = _text(output)
-    value = compare.parsed(output)
+def _check_json(options: Mapping[str, Any], output: bytes) -> Difference | None:
+    """Check that the output is one JSON value and matches the schema, if there is one."""
+    text = _decode(output)
+    value = compare.parse_json(output)
     if value is compare.NOT_JSON:
-        raise _not_json(text)
+        raise _json_syntax_violation(text)
     if "schema" not in options:
         return None
     try:
-        plain = json.loads(text, parse_float=_finite)
+        document = json.loads(text, parse_float=_parse_finite_float)
     except ValueError:
-        raise _Amiss("The JSON has numbers that are too large for a schema") from None
-    return violation(options["schema"], plain)
+        raise _FormatViolation("The JSON has numbers that are too large for a schema") from None
+    return find_schema_violation(options["schema"], document)
 
 
-def _finite(text: str) -> float:
+def _parse_finite_float(text: str) -> float:
     number = float(text)
     if math.isinf(number):
         raise ValueError(text)
     return number
 
 
-def _not_json(text: str) -> _Amiss:
+def _json_syntax_violation(text: str) -> _FormatViolation:
     try:
         json.loads(text)
     except json.JSONDecodeError as error:
-        near = text[max(0, error.pos - 20) : error.pos + 20]
+        context_text = text[max(0, error.pos - 20) : error.pos + 20]
         where = f"line {error.lineno}, column {error.colno}"
         message = f"The output is not JSON. {error.msg} at {where}"
-        return _Amiss(message, where, found=shown(near.encode()))
+        return _FormatViolation(message, where, found=excerpt(context_text.encode()))
     except (ValueError, RecursionError):
-        return _Amiss("The JSON is nested too deeply, or has numbers that are too long")
-    return _Amiss("The output has NaN or Infinity, which are not JSON")
+        return _FormatViolation("The JSON is nested too deeply, or has numbers that are too long")
+    return _FormatViolation("The output has NaN or Infinity, which are not JSON")
 
 
-def _regex(options: Mapping[str, Any], output: bytes) -> None:
+def _check_regex(options: Mapping[str, Any], output: bytes) -> None:
     """Check that a pattern matches the whole output, or each of its lines."""
-    pattern, text = _pattern(options), _text(output)
+    pattern, text = _compile_pattern(options), _decode(output)
     if options.get("per", "line") == "whole":
         if not pattern.fullmatch(text) and not pattern.fullmatch(text.rstrip("\r\n")):
-            raise _Amiss("The output does not match the pattern", found=shown(output))
+            raise _FormatViolation("The output does not match the pattern", found=excerpt(output))
         return
-    for number, line in _lines(text):
+    for number, line in _numbered_lines(text):
         if not pattern.fullmatch(line):
-            raise _Amiss(
+            raise _FormatViolation(
                 f"Line {number} does not match the pattern",
                 f"line {number}",
-                found=shown(line.encode()),
+                found=excerpt(line.encode()),
             )
     if not text:
-        raise _Amiss("The output is empty")
+        raise _FormatViolation("The output is empty")
 
 
-def _csv(options: Mapping[str, Any], output: bytes) -> None:
+def _check_csv(options: Mapping[str, Any], output: bytes) -> None:
     """Check a table: its first row names the columns, and the other rows have as many fields."""
     columns = options["columns"]
-    csv.field_size_limit(_LONGEST_FIELD)
-    text = _text(output)
-    plain = text[1:] if text.startswith(_BOM) else text
+    csv.field_size_limit(_MAX_CSV_FIELD_CHARS)
+    text = _decode(output)
+    without_bom = text[1:] if text.startswith(_BOM) else text
     reader = csv.reader(
-        io.StringIO(plain, newline=""), delimiter=options.get("separator", ","), strict=True
+        io.StringIO(without_bom, newline=""), delimiter=options.get("separator", ","), strict=True
     )
     try:
-        head = next(reader, [])
-        if head != columns:
+        header = next(reader, [])
+        if header != columns:
             message = "Line 1 must have the names of the columns"
-            raise _Amiss(message, "line 1", expected=_row(columns), found=_row(head))
+            raise _FormatViolation(
+                message, "line 1", expected=_format_row(columns), found=_format_row(header)
+            )
         for row in reader:
             if row and len(row) != len(columns):
                 fields = "1 field" if len(row) == 1 else f"{len(row)} fields"
                 message = f"Line {reader.line_num} has {fields}, not {len(columns)}"
-                raise _Amiss(message, f"line {reader.line_num}", found=_row(row))
+                raise _FormatViolation(message, f"line {reader.line_num}", found=_format_row(row))
     except csv.Error as error:
-        raise _Amiss(
+        raise _FormatViolation(
             f"The output is not a CSV table: {error}", f"line {reader.line_num}"
         ) from error
 
 
-def _row(fields: list[str]) -> str:
-    return shown(", ".join(fields[:100]).encode())
+def _format_row(fields: list[str]) -> str:
+    return excerpt(", ".join(fields[:100]).encode())
 
 
-def _sequence(options: Mapping[str, Any], output: bytes) -> None:
-    """Numbers that a pattern finds: from a start on, each one more than that before, none missing."""
-    pattern, text = _pattern(options), _text(output)
+def _check_sequence(options: Mapping[str, Any], output: bytes) -> None:
+    """Check that the numbers matched by a pattern count up from ``start`` without gaps."""
+    pattern, text = _compile_pattern(options), _decode(output)
     if pattern.groups < 1:
         raise ValueError("The pattern needs a group for the number, such as page(\\d+).")
     expected, end = options.get("start", 1), options.get("end")
     for match in pattern.finditer(text):
         where = f"line {text.count(chr(10), 0, match.start()) + 1}"
-        number = _number(match.group(1), where)
+        number = _parse_number(match.group(1), where)
         if number != expected or (end is not None and number > end):
-            wanted = None if end is not None and expected > end else str(expected)
-            message = _out_of_order(number, expected, options.get("start", 1), end)
-            raise _Amiss(message, where, expected=wanted, found=str(number))
+            expected_text = None if end is not None and expected > end else str(expected)
+            message = _describe_sequence_error(number, expected, options.get("start", 1), end)
+            raise _FormatViolation(message, where, expected=expected_text, found=str(number))
         expected += 1
     if expected == options.get("start", 1):
-        raise _Amiss("The output has no number that the pattern finds", expected=str(expected))
+        raise _FormatViolation(
+            "The output has no number that the pattern finds", expected=str(expected)
+        )
     if end is not None and expected <= end:
-        raise _Amiss(
+        raise _FormatViolation(
             f"{expected} is missing. The last number is {expected - 1}", expected=str(expected)
         )
 
 
-def _number(text: str | None, where: str) -> int:
+def _parse_number(text: str | None, where: str) -> int:
     try:
         return int(text or "")
     except ValueError as error:
-        raise _Amiss(
+        raise _FormatViolation(
             f"{where.capitalize()} has a match that is not a number",
             where,
-            found=shown((text or "").encode()),
+            found=excerpt((text or "").encode()),
         ) from error
 
 
-def _out_of_order(number: int, expected: int, start: int, end: int | None) -> str:
+def _describe_sequence_error(number: int, expected: int, start: int, end: int | None) -> str:
     if end is not None and number > end:
-        return f"{number} is too much. The last number must be {end}"
+        return f"{number} is too large. The last number must be {end}"
     if number > expected:
         return f"{expected} is missing"
     if number < start:
@@ -211,28 +215,30 @@ def _out_of_order(number: int, expected: int, start: int, end: int | None) -> st
     return f"{number} appears again"
 
 
-def _url(options: Mapping[str, Any], output: bytes) -> None:
-    """Check that each line is a URL of http or https that the pattern matches."""
-    pattern = _pattern(options) if "pattern" in options else None
+def _check_urls(options: Mapping[str, Any], output: bytes) -> None:
+    """Check that each line is an HTTP or HTTPS URL that matches the pattern, if there is one."""
+    pattern = _compile_pattern(options) if "pattern" in options else None
     count = 0
-    for number, line in _lines(_text(output)):
+    for number, line in _numbered_lines(_decode(output)):
         if not line.strip():
             continue
         count += 1
-        amiss = _no_url(line.strip())
-        if not amiss and pattern and not pattern.fullmatch(line.strip()):
-            amiss = "does not match the pattern"
-        if amiss:
-            raise _Amiss(f"Line {number} {amiss}", f"line {number}", found=shown(line.encode()))
+        problem = _url_problem(line.strip())
+        if not problem and pattern and not pattern.fullmatch(line.strip()):
+            problem = "does not match the pattern"
+        if problem:
+            raise _FormatViolation(
+                f"Line {number} {problem}", f"line {number}", found=excerpt(line.encode())
+            )
     if not count:
-        raise _Amiss("The output has no URL")
+        raise _FormatViolation("The output has no URL")
 
 
-def _no_url(text: str) -> str:
-    """Return why that is not a URL; empty where it is one."""
+def _url_problem(text: str) -> str:
+    """Return why the text is not a URL, or an empty string if it is one."""
     try:
         parts = urlsplit(text)
-        parts.port  # noqa: B018  # raises where it is none
+        parts.port  # noqa: B018  # raises ValueError for an invalid port
     except ValueError as error:
         return f"is not a URL ({error})"
     if (
@@ -244,37 +250,41 @@ def _no_url(text: str) -> str:
     return ""
 
 
-def _size(options: Mapping[str, Any], output: bytes) -> None:
+def _check_size(options: Mapping[str, Any], output: bytes) -> None:
     """So many bytes, at least and at most."""
-    least, most = options.get("min", 0), options.get("max")
+    min_bytes, max_bytes = options.get("min", 0), options.get("max")
     size = f"{len(output)} bytes"
-    if len(output) < least:
-        wanted = f"at least {least} bytes"
-        raise _Amiss("The output is too short", expected=wanted, found=size, quoted=False)
-    if most is not None and len(output) > most:
-        wanted = f"at most {most} bytes"
-        raise _Amiss("The output is too long", expected=wanted, found=size, quoted=False)
+    if len(output) < min_bytes:
+        expected = f"at least {min_bytes} bytes"
+        raise _FormatViolation(
+            "The output is too short", expected=expected, found=size, quoted=False
+        )
+    if max_bytes is not None and len(output) > max_bytes:
+        expected = f"at most {max_bytes} bytes"
+        raise _FormatViolation(
+            "The output is too long", expected=expected, found=size, quoted=False
+        )
 
 
-def _encoding(options: Mapping[str, Any], output: bytes) -> None:
-    """Text in an encoding."""
+def _check_encoding(options: Mapping[str, Any], output: bytes) -> None:
+    """Check that the output is valid text in the given encoding."""
     name = options.get("name", "utf-8")
     try:
-        known = codecs.lookup(name)
+        codec = codecs.lookup(name)
     except LookupError as error:
         raise ValueError(f"There is no encoding {name!r}.") from error
-    if not getattr(known, "_is_text_encoding", True):
+    if not getattr(codec, "_is_text_encoding", True):
         raise ValueError(f"{name!r} is not an encoding of text.")
-    _text(output, name)
+    _decode(output, name)
 
 
-FORMS: Mapping[str, Form] = {
-    "json": _form(_json),
-    "regex": _form(_regex),
-    "csv": _form(_csv),
-    "sequence": _form(_sequence),
-    "url": _form(_url),
-    "size": _form(_size),
-    "encoding": _form(_encoding),
+FORMAT_CHECKERS: Mapping[str, FormatChecker] = {
+    "json": _catch_violation(_check_json),
+    "regex": _catch_violation(_check_regex),
+    "csv": _catch_violation(_check_csv),
+    "sequence": _catch_violation(_check_sequence),
+    "url": _catch_violation(_check_urls),
+    "size": _catch_violation(_check_size),
+    "encoding": _catch_violation(_check_encoding),
 }
-"""The forms that a check can ask for."""
+"""By check type."""

@@ -1,9 +1,9 @@
-"""The judge as a program: ``main.py CHECKS``, in the work directory of a box.
+"""The built-in checker's entry point: ``main.py CHECKS``, run in a sandbox's work directory.
 
-CHECKS is a JSON file: a list of ``{"type", "options", "output", "answer"}``. The last two are paths, and a
-check may have no answer. The program prints one JSON object: ``{}`` where the output passes all checks.
-Else ``check`` is the number of the first check that fails, with the fields of a Finding; or with
-``invalid``, why that check can never be made; or with ``unable``, why this Python cannot make it.
+CHECKS is a JSON file with a list of ``{"type", "options", "output", "answer"}``. The last two are paths;
+``answer``, the expected output, is optional. The program prints one JSON object, ``{}`` if all checks
+pass. Otherwise ``check`` is the index of the first that fails, along with the feedback fields, or
+``invalid`` (why the check can never be run), or ``unable`` (why this Python cannot run it).
 """
 
 from __future__ import annotations
@@ -16,37 +16,36 @@ from typing import Any
 if __name__ == "__main__":
     sys.path.insert(0, str(Path(__file__).parents[2]))
 
-from accord.checker.formats import FORMS
-from accord.checker.schema import Unable
-from accord.core.grading.diff import ANSWERS, difference
+from accord.checker.formats import FORMAT_CHECKERS
+from accord.checker.schema import UnsupportedPython
+from accord.core.grading.diff import DIFF_FUNCTIONS, first_difference
 
 
-def judged(checks: list[dict[str, Any]], folder: Path) -> dict[str, Any]:
-    """Return the answer to print."""
-    for number, check in enumerate(checks):
+def run_checks(checks: list[dict[str, Any]], directory: Path) -> dict[str, Any]:
+    """Run the checks in order and return the JSON object to print."""
+    for index, check in enumerate(checks):
         try:
-            found = _found(check, folder)
-        except Unable as error:
-            return {"check": number, "unable": str(error)}
-        except ValueError as error:  # of a pattern, a schema or an expected output
-            return {"check": number, "invalid": str(error)}
-        if found is not None:
-            return {"check": number, **found}
+            mismatch = _run_check(check, directory)
+        except UnsupportedPython as error:
+            return {"check": index, "unable": str(error)}
+        except ValueError as error:  # an invalid pattern, schema or expected output
+            return {"check": index, "invalid": str(error)}
+        if mismatch is not None:
+            return {"check": index, **mismatch}
     return {}
 
 
-def _found(check: dict[str, Any], folder: Path) -> dict[str, str] | None:
-    output = (folder / check["output"]).read_bytes()
-    if check["type"] in ANSWERS and "answer" in check:
-        answer = (folder / check["answer"]).read_bytes()
-        return difference(check["type"], check["options"], answer, output)
-    return FORMS[check["type"]](check["options"], output)
+def _run_check(check: dict[str, Any], directory: Path) -> dict[str, str] | None:
+    output = (directory / check["output"]).read_bytes()
+    if check["type"] in DIFF_FUNCTIONS and "answer" in check:
+        expected = (directory / check["answer"]).read_bytes()
+        return first_difference(check["type"], check["options"], expected, output)
+    return FORMAT_CHECKERS[check["type"]](check["options"], output)
 
 
 def main(argv: list[str]) -> None:
-    """See the module's docstring."""
     checks = json.loads(Path(argv[1]).read_bytes())
-    sys.stdout.write(json.dumps(judged(checks, Path.cwd())) + "\n")
+    sys.stdout.write(json.dumps(run_checks(checks, Path.cwd())) + "\n")
 
 
 if __name__ == "__main__":

@@ -1,6 +1,6 @@
-"""The few persistent collections that ``jsonschema`` takes from ``rpds``, in plain Python.
+"""Pure Python replacements for the ``rpds`` collections that ``jsonschema`` uses.
 
-That package is compiled for one version of Python, and the box may have another.
+The real package is compiled for one Python version, and the sandbox may have another.
 """
 
 from __future__ import annotations
@@ -8,12 +8,12 @@ from __future__ import annotations
 from typing import Any
 
 
-class HashTrieMap(dict):  # type: ignore[type-arg]  # Python 3.8 knows no dict[...]
-    """A map that never changes: its methods return new ones."""
+class HashTrieMap(dict):  # type: ignore[type-arg]  # Python 3.8 has no dict[...]
+    """An immutable map: its methods return new maps."""
 
     @classmethod
     def convert(cls, value: Any) -> HashTrieMap:
-        """Return the value as such a map."""
+        """Return the value as a HashTrieMap."""
         return value if isinstance(value, cls) else cls(value)
 
     def insert(self, key: Any, value: Any) -> HashTrieMap:
@@ -21,21 +21,21 @@ class HashTrieMap(dict):  # type: ignore[type-arg]  # Python 3.8 knows no dict[.
         return HashTrieMap({**self, key: value})
 
     def remove(self, key: Any) -> HashTrieMap:
-        """Return a map without that key, which is there."""
+        """Return a copy without the key. Raises KeyError if it is missing."""
         rest = HashTrieMap(self)
         del rest[key]
         return rest
 
-    def update(self, *others: Any, **more: Any) -> HashTrieMap:  # type: ignore[override]
-        """Return a map with all of these."""
-        made = dict(self)
-        for other in (*others, more):
-            made.update(other)
-        return HashTrieMap(made)
+    def update(self, *others: Any, **entries: Any) -> HashTrieMap:  # type: ignore[override]
+        """Return a copy with the given entries added."""
+        merged = dict(self)
+        for other in (*others, entries):
+            merged.update(other)
+        return HashTrieMap(merged)
 
 
 class HashTrieSet(frozenset):  # type: ignore[type-arg]
-    """A set that never changes: its methods return new ones."""
+    """An immutable set: its methods return new sets."""
 
     def insert(self, value: Any) -> HashTrieSet:
         """Return a set with that value."""
@@ -46,12 +46,12 @@ class HashTrieSet(frozenset):  # type: ignore[type-arg]
         return HashTrieSet(self - {value})
 
     def update(self, *others: Any) -> HashTrieSet:
-        """Return a set with all of these."""
+        """Return the union with the given sets."""
         return HashTrieSet(self.union(*others))
 
 
 class List(tuple):  # type: ignore[type-arg]
-    """A list that grows at its beginning."""
+    """An immutable list that grows at the front."""
 
     __slots__ = ()
 

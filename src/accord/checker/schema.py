@@ -1,4 +1,4 @@
-"""JSON Schema, by the library ``jsonschema``, which the executor shows in the box."""
+"""JSON Schema validation with ``jsonschema``, which the executor mounts in the sandbox."""
 
 from __future__ import annotations
 
@@ -6,60 +6,65 @@ import re
 import sys
 from typing import TYPE_CHECKING, Any
 
-from accord.core.grading.diff import finding, place, shown
+from accord.core.grading.diff import excerpt, make_feedback, shorten_json_path
 
 if TYPE_CHECKING:
     from accord.core.grading.diff import Difference
 
 
-class Unable(Exception):
-    """This Python cannot do it."""
+class UnsupportedPython(Exception):
+    """The sandbox's Python cannot run this check."""
 
 
-def violation(schema: object, value: object) -> Difference | None:
-    """Return where a value first breaks a schema; None where it does not. The schema names its draft,
-    else it is of 2020-12.
+def find_schema_violation(schema: object, value: object) -> Difference | None:
+    """Return the most relevant violation of the schema, or None. The default draft is 2020-12.
 
-    Raises ValueError where the schema is wrong or incomplete; Unable.
+    Raises ValueError if the schema is invalid or incomplete, or UnsupportedPython if ``jsonschema`` cannot
+    be imported.
     """
-    jsonschema = _library()
+    jsonschema = _import_jsonschema()
     if not isinstance(schema, (dict, bool)):
-        raise ValueError("A schema must be a JSON object.")  # noqa: TRY004  # of a user's text
-    kind = _dialect(jsonschema, schema)
+        raise ValueError("A schema must be a JSON object.")  # noqa: TRY004  # invalid user input
+    validator_class = _validator_class_for(jsonschema, schema)
     try:
-        kind.check_schema(schema)
-        found = jsonschema.exceptions.best_match(kind(schema).iter_errors(value))
+        validator_class.check_schema(schema)
+        best_error = jsonschema.exceptions.best_match(validator_class(schema).iter_errors(value))
     except jsonschema.exceptions.SchemaError as error:
-        raise ValueError(f"The schema is not valid: {shown(error.message)}.") from error
+        raise ValueError(f"The schema is not valid: {excerpt(error.message)}.") from error
     except RecursionError:
-        return finding("The JSON is nested too deeply for this schema")
+        return make_feedback("The JSON is nested too deeply for this schema")
     except OverflowError:
-        return finding("The JSON has numbers that are too large for this schema")
+        return make_feedback("The JSON has numbers that are too large for this schema")
     except (re.error, jsonschema.exceptions._WrappedReferencingError) as error:
-        said = shown(str(error))
-        raise ValueError(f"The schema cannot be used: {said}.") from error
-    if found is None:
+        reason = excerpt(str(error))
+        raise ValueError(f"The schema cannot be used: {reason}.") from error
+    if best_error is None:
         return None
-    at = place(found.json_path)
-    return finding(f"The value at {at} does not match the schema: {shown(found.message)}", at)
+    location = shorten_json_path(best_error.json_path)
+    return make_feedback(
+        f"The value at {location} does not match the schema: {excerpt(best_error.message)}",
+        location,
+    )
 
 
-def _dialect(jsonschema: Any, schema: object) -> Any:
-    """Return the validator for the draft of a schema. Raises ValueError where it names an unknown one."""
+def _validator_class_for(jsonschema: Any, schema: object) -> Any:
+    """Return the validator for the schema's draft. Raises ValueError if the draft is unknown."""
     latest = jsonschema.Draft202012Validator
     if not isinstance(schema, dict) or "$schema" not in schema:
         return latest
     name = schema["$schema"]
-    kind = jsonschema.validators.validator_for(schema, None) if isinstance(name, str) else None
-    if kind is None:
+    validator_class = (
+        jsonschema.validators.validator_for(schema, None) if isinstance(name, str) else None
+    )
+    if validator_class is None:
         raise ValueError(
-            f"The schema names an unknown $schema: {shown(str(name))}. Without $schema, it is read as "
+            f"The schema names an unknown $schema: {excerpt(str(name))}. Without $schema, it is read as "
             f"{latest.META_SCHEMA['$id']}."
         )
-    return kind
+    return validator_class
 
 
-def _library() -> Any:
+def _import_jsonschema() -> Any:
     try:
         from accord.checker import rpds
 
@@ -67,7 +72,7 @@ def _library() -> Any:
         import jsonschema
     except (ImportError, SyntaxError, TypeError) as error:
         version = ".".join(map(str, sys.version_info[:2]))
-        raise Unable(
-            f"The Python {version} in this executor's boxes cannot check JSON Schema: {error}"
+        raise UnsupportedPython(
+            f"The Python {version} in this executor's sandboxes cannot check JSON Schema: {error}"
         ) from error
     return jsonschema

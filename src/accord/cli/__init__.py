@@ -1,1 +1,1 @@
-"""The command line. Heavy things are imported in the commands that need them."""
+"""The command line interface. Commands import slow modules lazily, to keep startup fast."""

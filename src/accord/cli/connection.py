@@ -1,4 +1,4 @@
-"""The platform that a command is about: one that answers at an address, or one in a data directory."""
+"""Locates the server that a command operates on, by URL or by data directory."""
 
 from __future__ import annotations
 
@@ -12,127 +12,137 @@ from typing import Any
 
 import msgspec
 
-from accord.boot.data_dir import Layout
-from accord.cli.errors import UNREACHABLE, CliError, complain
+from accord.boot.data_dir import DataLayout
+from accord.cli.errors import EXIT_UNAVAILABLE, CliError, print_error
 from accord.client import AccordClientError, Batch, Client, NotFound, Task, Unreachable
-from accord.clock import until
+from accord.clock import poll_until
 from accord.config import Settings, load
 from accord.ports.store import Store
 
-_WHOLE = 26
-"""Letters of an id."""
-STARTING = 240.0
-"""Seconds for which commands wait for a node that is starting."""
+_FULL_ID_CHARS = 26
+NODE_START_TIMEOUT_SECONDS = 240.0
 
 
 @contextmanager
 def connect(url: str | None, token: str | None) -> Iterator[Client]:
-    """Connect to the platform named, or to the one at the default port. Raises CliError."""
+    """Connect to the server at ``url``, or on the default port. Raises CliError if it is unreachable."""
     with Client(url, token) as client, warnings.catch_warnings():
-        warnings.showwarning = lambda message, *_, **__: complain(str(message))
-        if not answers(client):  # later, a platform may be away for a while
-            other = "Start one with: accord up. Or name one" if url is None else "Name another"
-            message = f"No platform answers at {client.url}. {other} with --url or ACCORD_URL."
-            raise CliError(message, UNREACHABLE)
+        warnings.showwarning = lambda message, *_, **__: print_error(str(message))
+        if not is_reachable(client):  # fail fast here; later requests tolerate an outage
+            hint = "Start one with: accord up. Or name one" if url is None else "Name another"
+            message = f"No server responds at {client.url}. {hint} with --url or ACCORD_URL."
+            raise CliError(message, EXIT_UNAVAILABLE)
         yield client
 
 
-def known(client: Client, asked: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the fields of a submission with the whole ids of what it waits for. Raises CliError."""
-    after = [{**one, "id": _whole(client, one["id"])} for one in asked.get("after", ())]
-    return {**asked, "after": after} if after else dict(asked)
+def resolve_dependency_ids(client: Client, fields: Mapping[str, Any]) -> dict[str, Any]:
+    """Return submission fields with the ids in ``after`` expanded. Raises CliError for an unknown id."""
+    after = [
+        {**dependency, "id": _resolve_id(client, dependency["id"])}
+        for dependency in fields.get("after", ())
+    ]
+    return {**fields, "after": after} if after else dict(fields)
 
 
-def _whole(client: Client, id_: str) -> str:
-    """Return the id of a task or batch by its beginning, or that of the newest as ``last``."""
-    if len(id_) == _WHOLE:
-        return id_
-    found: list[Task | Batch] = []
-    for read in (client.get, client.batch):
+def _resolve_id(client: Client, id_or_prefix: str) -> str:
+    """Return the full id of a task or batch, given an id prefix or ``last``."""
+    if len(id_or_prefix) == _FULL_ID_CHARS:
+        return id_or_prefix
+    matches: list[Task | Batch] = []
+    for fetch in (client.get, client.batch):
         with suppress(NotFound):
-            found.append(read(id_))
-    match found:
-        case [Task(batch=batch), Batch(id=whole)] if batch == whole:  # the task is one of its own
-            return whole
+            matches.append(fetch(id_or_prefix))
+    match matches:
+        case [Task(batch=batch), Batch(id=batch_id)] if (
+            batch == batch_id
+        ):  # the task is in that batch
+            return batch_id
         case []:
-            raise CliError(f"You have no task or batch {id_}.")
-    return max(one.id for one in found)
+            raise CliError(f"You have no task or batch {id_or_prefix}.")
+    # Ids sort by creation time, so this picks the newer one.
+    return max(candidate.id for candidate in matches)
 
 
-def answers(client: Client) -> bool:
-    """Return True if a platform is there. It is asked once."""
+def is_reachable(client: Client) -> bool:
+    """Return whether a server responds. Does not retry."""
     try:
         client.health()
     except Unreachable:
         return False
-    except AccordClientError:  # one that refuses us is there too
+    except AccordClientError:  # an error response is still a response
         return True
     return True
 
 
-def default_data() -> Path:
-    """Return the data directory of this user: ``$XDG_DATA_HOME/accord``."""
+def default_data_dir() -> Path:
+    """Return the current user's data directory, ``$XDG_DATA_HOME/accord``."""
     base = os.environ.get("XDG_DATA_HOME") or Path.home() / ".local" / "share"
     return Path(base) / "accord"
 
 
-def layout_of(data: Path | None) -> Layout:
-    """Return the files of a data directory, by default this user's."""
-    return Layout((data or default_data()).absolute())
+def data_dir_layout(data: Path | None) -> DataLayout:
+    """Return the layout of ``data``, or of the default data directory."""
+    return DataLayout((data or default_data_dir()).absolute())
 
 
 def load_settings(config: Path | None, data: Path | None, overrides: Mapping[str, Any]) -> Settings:
-    """Return the settings of file, environment and options, with an absolute data directory."""
+    """Merge the config file, environment variables and options. The data directory is made absolute."""
     settings = load(config, os.environ, overrides)
-    chosen = data or (Path(settings.data) if settings.data else default_data())
-    return msgspec.structs.replace(settings, data=str(chosen.absolute()))
+    data_dir = data or (Path(settings.data) if settings.data else default_data_dir())
+    return msgspec.structs.replace(settings, data=str(data_dir.absolute()))
 
 
-def platform_settings(config: Path | None, data: Path | None, *, make: bool = False) -> Settings:
-    """Return the settings of the platform in a data directory, or of the judicator's node there. Raises
-    CliError if there is neither, unless one is to be made.
+def load_server_settings(
+    config: Path | None, data: Path | None, *, create: bool = False
+) -> Settings:
+    """Return the settings of the standalone server or judicator node in a data directory.
 
-    A container's variables say that it is a node, and of which role, before the node has started.
+    Raises CliError if there is neither, unless ``create`` is set. In a container, environment variables
+    identify the node and its role before it has started.
     """
     from accord.stores.factory import store_path
 
     settings = load_settings(config, data, {})
-    layout = Layout(Path(settings.data))
-    if make and settings.node.join:
-        raise CliError("This node is no judicator. Run the command on the node of a judicator.")
-    if make and settings.node.authority:
-        _await_node(layout)
-    written = layout.config("judicator")
-    if written.exists() and (there := load(written, {}, {})).node.role:
-        settings = there
-    elif not (make or store_path(settings).exists()):
-        raise CliError(f"There is no platform in {settings.data}. Name its directory with --data.")
-    layout.make()
+    layout = DataLayout(Path(settings.data))
+    if create and settings.node.join:
+        raise CliError("This node is not a judicator. Run the command on a judicator node.")
+    if create and settings.node.authority:
+        _wait_for_node(layout)
+    judicator_config = layout.config_file("judicator")
+    if judicator_config.exists() and (node_settings := load(judicator_config, {}, {})).node.role:
+        settings = node_settings
+    elif not (create or store_path(settings).exists()):
+        raise CliError(
+            f"There is no Accord server in {settings.data}. Name its directory with --data."
+        )
+    layout.create_dirs()
     return settings
 
 
-def _await_node(layout: Layout) -> None:
-    if not layout.address.exists():
-        tell("Waiting until this node works")
+def _wait_for_node(layout: DataLayout) -> None:
+    if not layout.url_file.exists():
+        print_progress("Waiting until this node is ready")
     try:
-        until(layout.address.exists, STARTING)
+        poll_until(layout.url_file.exists, NODE_START_TIMEOUT_SECONDS)
     except TimeoutError as error:
-        message = f"This node does not work yet. Its logs are in {layout.logs}. Try again later."
-        raise CliError(message, UNREACHABLE) from error
+        message = f"This node is not ready yet. Its logs are in {layout.log_dir}. Try again later."
+        raise CliError(message, EXIT_UNAVAILABLE) from error
 
 
 @contextmanager
-def opened_store(config: Path | None, data: Path | None, *, make: bool = False) -> Iterator[Store]:
-    """Open the store of that platform. Raises CliError as ``platform_settings`` does."""
+def open_server_store(
+    config: Path | None, data: Path | None, *, create: bool = False
+) -> Iterator[Store]:
+    """Open the store of the server in a data directory. Raises CliError like ``load_server_settings``."""
     from accord.stores.factory import open_store
 
-    store = open_store(platform_settings(config, data, make=make))
+    store = open_store(load_server_settings(config, data, create=create))
     try:
         yield store
     finally:
         store.close()
 
 
-def tell(sentence: str) -> None:
-    """Print how a command gets on, to stderr."""
-    print(f"{sentence}.", file=sys.stderr, flush=True)
+def print_progress(message: str) -> None:
+    """Print a progress message to stderr, adding a period."""
+    print(f"{message}.", file=sys.stderr, flush=True)

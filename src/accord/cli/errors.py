@@ -1,4 +1,4 @@
-"""The end of a command that fails: an exit code, and one line on stderr that says what to do."""
+"""Error handling for commands: each failure becomes an exit code and one line on stderr."""
 
 from __future__ import annotations
 
@@ -11,100 +11,104 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import NoReturn
 
-FAILED = 1
-USAGE = 2
-UNREACHABLE = 69
-"""As sysexits.h: a service is not available."""
-INTERRUPTED = 128 + signal.SIGINT
+EXIT_FAILURE = 1
+EXIT_USAGE = 2
+EXIT_UNAVAILABLE = 69
+"""EX_UNAVAILABLE in sysexits.h."""
+EXIT_INTERRUPTED = 128 + signal.SIGINT
 
 
 class CliError(Exception):
-    """A command cannot do what it was asked to; the message says what to do."""
+    """A command failed. The message tells the user what to do next."""
 
-    def __init__(self, message: str, exit_code: int = FAILED) -> None:
+    def __init__(self, message: str, exit_code: int = EXIT_FAILURE) -> None:
         super().__init__(message)
         self.exit_code = exit_code
 
 
-def complain(message: str) -> None:
+def print_error(message: str) -> None:
     """Print one line to stderr."""
     print(f"accord: {' '.join(message.split())}", file=sys.stderr)
 
 
-def guarded(command: Callable[[], int]) -> int:
+def run_with_error_handling(command: Callable[[], int]) -> int:
     """Run a command and return its exit code. Errors become one line on stderr."""
-    _fill_streams()
+    _prepare_standard_streams()
     try:
-        signal.signal(signal.SIGTERM, _interrupt)
-        signal.signal(signal.SIGHUP, _interrupt)
+        # Treat these signals like Ctrl-C, so that commands clean up and cancel their tasks.
+        signal.signal(signal.SIGTERM, _raise_keyboard_interrupt)
+        signal.signal(signal.SIGHUP, _raise_keyboard_interrupt)
         code = command()
         sys.stdout.flush()
     except KeyboardInterrupt:
-        return INTERRUPTED
-    except BrokenPipeError:  # whoever read our output has seen enough
-        _forget_stdout()
+        return EXIT_INTERRUPTED
+    except BrokenPipeError:  # the reader has exited, as in `accord list | head`
+        _discard_stdout()
         return 128 + signal.SIGPIPE
-    except Exception as error:  # noqa: BLE001  # the one place where every fault becomes a line
-        return report(error)
+    except Exception as error:  # noqa: BLE001  # top-level error handler
+        return report_error(error)
     return code
 
 
-def _fill_streams() -> None:
-    """Open standard streams that our caller closed, before another file takes their place.
+def _prepare_standard_streams() -> None:
+    """Open /dev/null for each closed standard stream, so that no other file gets its descriptor.
 
-    Characters that the caller's encoding lacks are written as escapes.
+    Also make stdout and stderr escape characters that their encoding cannot represent.
     """
     for name, mode in (("stdin", "r"), ("stdout", "w"), ("stderr", "w")):
         if getattr(sys, name) is None:
-            taken = Path(os.devnull).open(mode, encoding="utf-8")  # noqa: SIM115  # stays open
-            setattr(sys, name, taken)
+            devnull = Path(os.devnull).open(mode, encoding="utf-8")  # noqa: SIM115  # stays open
+            setattr(sys, name, devnull)
     for stream in (sys.stdout, sys.stderr):
         if isinstance(stream, io.TextIOWrapper):
             stream.reconfigure(errors="backslashreplace")
 
 
-def _interrupt(*_: object) -> NoReturn:
+def _raise_keyboard_interrupt(*_: object) -> NoReturn:
     raise KeyboardInterrupt
 
 
-def _forget_stdout() -> None:
+def _discard_stdout() -> None:
+    """Redirect stdout to /dev/null, so that the flush at exit does not raise again."""
     os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
 
 
-def report(error: Exception) -> int:
-    """Print in one line what went wrong, and return the exit code."""
+def report_error(error: Exception) -> int:
+    """Print the error as one line on stderr and return the exit code."""
     from accord.boot.supervisor import BootError
     from accord.client import AccordClientError, Unauthenticated, Unavailable, Unreachable
     from accord.core.model.errors import AccordError
 
     if isinstance(error, Unauthenticated):
-        complain("This platform needs a valid token. Use --token or ACCORD_TOKEN.")
-        return FAILED
+        print_error("This server needs a valid token. Use --token or ACCORD_TOKEN.")
+        return EXIT_FAILURE
     if isinstance(error, AccordClientError):
-        complain(error.message)
-        return UNREACHABLE if isinstance(error, Unreachable | Unavailable) else FAILED
+        print_error(error.message)
+        return EXIT_UNAVAILABLE if isinstance(error, Unreachable | Unavailable) else EXIT_FAILURE
     if isinstance(error, AccordError | BootError | CliError):
-        complain(str(error))
-        return error.exit_code if isinstance(error, CliError) else FAILED
+        print_error(str(error))
+        return error.exit_code if isinstance(error, CliError) else EXIT_FAILURE
     if isinstance(error, PermissionError) and error.filename:
-        complain(
+        print_error(
             f"{error.filename}: {error.strerror}. Run this as the user who owns it, or as root."
         )
-        return FAILED
+        return EXIT_FAILURE
     if isinstance(error, OSError) and error.strerror:
-        complain(f"{error.filename}: {error.strerror}" if error.filename else error.strerror)
-        return FAILED
-    complain(f"Unexpected {type(error).__name__}: {error}. The details are in {_keep(error)}")
-    return FAILED
+        print_error(f"{error.filename}: {error.strerror}" if error.filename else error.strerror)
+        return EXIT_FAILURE
+    print_error(
+        f"Unexpected {type(error).__name__}: {error}. The details are in {_save_traceback(error)}"
+    )
+    return EXIT_FAILURE
 
 
-def _keep(error: Exception) -> Path:
-    from accord.boot.data_dir import make_private
+def _save_traceback(error: Exception) -> Path:
+    from accord.boot.data_dir import make_private_dir
 
-    state = Path(os.environ.get("XDG_STATE_HOME") or Path.home() / ".local" / "state")
-    path = state / "accord" / "cli.log"
+    state_dir = Path(os.environ.get("XDG_STATE_HOME") or Path.home() / ".local" / "state")
+    path = state_dir / "accord" / "cli.log"
     try:
-        make_private(path.parent)  # an error may quote what the command was given
+        make_private_dir(path.parent)  # the traceback may contain secrets
         path.write_text("".join(traceback.format_exception(error)), encoding="utf-8")
     except OSError:
         return Path("no file, because it cannot be written") / path.name

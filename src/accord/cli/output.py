@@ -1,4 +1,4 @@
-"""Output of the commands: tables and facts for people, JSON for programs."""
+"""Command output: tables and name-value lists for people, JSON for scripts."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Literal
 if TYPE_CHECKING:
     from accord.client import Batch, Task
 
-_STYLES = {
+_STATUS_STYLES = {
     "success": "green",
     "ok": "green",
     "online": "green",
@@ -25,10 +25,8 @@ _STYLES = {
 }
 
 
-_GAP = 2
-"""Characters between the columns of a table."""
-_NARROWEST = 10
-"""Characters that a column keeps on a narrow terminal."""
+_COLUMN_GAP_CHARS = 2
+_MIN_COLUMN_CHARS = 10
 
 
 def print_json(document: Any) -> None:
@@ -40,46 +38,48 @@ def print_json_lines(documents: Iterable[Mapping[str, Any]]) -> None:
         print(json.dumps(document, ensure_ascii=False), flush=True)
 
 
-def print_found(
+def print_json_or_table(
     document: Any,
     columns: Sequence[str],
     rows: Iterable[Sequence[object]],
     *,
     json: bool,
-    yielding: str = "",
+    shrink_column: str = "",
 ) -> None:
-    """Print a JSON document, or the same as a table for a person."""
+    """Print ``document`` if ``json`` is set, otherwise a table of ``rows``."""
     if json:
         print_json(document)
     else:
-        print_table(columns, rows, yielding)
+        print_table(columns, rows, shrink_column)
 
 
-def print_facts(facts: Iterable[tuple[str, object]]) -> None:
-    """Print names with their values, one per line. Those without a value are left out."""
-    shown = [(name, printable(str(value))) for name, value in facts if value not in (None, "")]
-    width = max(_NARROWEST, *(len(name) for name, _ in shown))
-    for name, text in shown:
+def print_fields(fields: Iterable[tuple[str, object]]) -> None:
+    """Print name-value pairs, one per line, skipping empty values."""
+    non_empty = [
+        (name, escape_unprintable(str(value))) for name, value in fields if value not in (None, "")
+    ]
+    width = max(_MIN_COLUMN_CHARS, *(len(name) for name, _ in non_empty))
+    for name, text in non_empty:
         print(f"{name:{width}} {text}")
 
 
-def print_status(thing: Batch | Task, *, json: bool) -> None:
+def print_status(task_or_batch: Batch | Task, *, json: bool) -> None:
     if json:
-        print_json_lines([thing.raw])
+        print_json_lines([task_or_batch.raw])
     else:
-        print(f"{thing.id} {thing.status}")
+        print(f"{task_or_batch.id} {task_or_batch.status}")
 
 
 def print_table(
     columns: Sequence[str],
     rows: Iterable[Sequence[object]],
-    yielding: str = "",
+    shrink_column: str = "",
     overflow: Literal["ellipsis", "fold"] = "ellipsis",
 ) -> None:
-    """Print a table. Its cells are text, never markup.
+    """Print a table. Cells are plain text, never markup.
 
-    On a narrow terminal the column ``yielding``, or else the last one, is made narrower. The others stay
-    whole, since nobody can copy an id that is cut. A file or a pipe gets everything.
+    On a narrow terminal only ``shrink_column`` (default: the last column) is narrowed, because a truncated
+    id cannot be copied. Output to a file or pipe is never truncated.
     """
     from rich import box
     from rich.cells import cell_len
@@ -87,32 +87,32 @@ def print_table(
     from rich.table import Table
     from rich.text import Text
 
-    cells = [[printable(str(cell)) for cell in row] for row in rows]
+    cells = [[escape_unprintable(str(cell)) for cell in row] for row in rows]
     widths = [max(map(cell_len, column)) for column in zip(columns, *cells, strict=True)]
     if sys.stdout.isatty():
-        elastic = columns.index(yielding) if yielding else -1
-        others = sum(widths) - widths[elastic] + _GAP * (len(widths) - 1)
-        left = max(_NARROWEST, Console(file=sys.stdout).width - others)
-        widths[elastic] = min(widths[elastic], left)
+        shrink_index = columns.index(shrink_column) if shrink_column else -1
+        fixed_width = sum(widths) - widths[shrink_index] + _COLUMN_GAP_CHARS * (len(widths) - 1)
+        remaining_width = max(_MIN_COLUMN_CHARS, Console(file=sys.stdout).width - fixed_width)
+        widths[shrink_index] = min(widths[shrink_index], remaining_width)
     table = Table(box=box.SIMPLE_HEAD, pad_edge=False, show_edge=False, padding=(0, 1, 0, 0))
     for column, width in zip(columns, widths, strict=True):
         table.add_column(column, width=width, no_wrap=overflow == "ellipsis", overflow=overflow)
     for row in cells:
-        table.add_row(*(Text(cell, style=_style(cell)) for cell in row))
-    whole = sum(widths) + _GAP * len(widths)
-    Console(file=sys.stdout, width=whole, soft_wrap=True).print(table)
+        table.add_row(*(Text(cell, style=_cell_style(cell)) for cell in row))
+    total_width = sum(widths) + _COLUMN_GAP_CHARS * len(widths)
+    Console(file=sys.stdout, width=total_width, soft_wrap=True).print(table)
 
 
-def _style(cell: str) -> str:
-    if cell in _STYLES:
-        return _STYLES[cell]
+def _cell_style(cell: str) -> str:
+    if cell in _STATUS_STYLES:
+        return _STATUS_STYLES[cell]
     return "red" if cell.endswith(("_failed", "_error", "_limit", "failed", "lost")) else ""
 
 
-def printable(text: str) -> str:
-    """Return the text without what would steer a terminal. A program's output may hold anything.
+def escape_unprintable(text: str) -> str:
+    """Escape control characters, so that untrusted output cannot send commands to the terminal.
 
-    >>> printable("a" + chr(27) + "[31mb") == "a" + chr(92) + "x1b[31mb"
+    >>> escape_unprintable("a" + chr(27) + "[31mb") == "a" + chr(92) + "x1b[31mb"
     True
     """
     return "".join(c if c.isprintable() else c.encode("unicode_escape").decode() for c in text)

@@ -1,4 +1,4 @@
-"""The progress of many tasks on stderr: a live bar on a terminal, plain lines elsewhere."""
+"""Progress reporting on stderr: a live bar on a terminal, plain lines otherwise."""
 
 from __future__ import annotations
 
@@ -16,116 +16,125 @@ from accord.ports.clock import Clock
 if TYPE_CHECKING:
     from rich.progress import Progress
 
-LINE_PAUSE = 10.0
-"""Seconds that lie between two plain lines at least."""
-LINE_STEPS = 10
-"""Plain lines that come at most between the first and the last."""
-_REDRAW = 0.1
-_NARROWEST = 20
+MIN_LINE_INTERVAL_SECONDS = 10.0
+MAX_PROGRESS_LINES = 10
+"""Not counting the first and the last line."""
+_REDRAW_INTERVAL_SECONDS = 0.1
+_MIN_BAR_CHARS = 20
 
 
 class ProgressState(msgspec.Struct, frozen=True, kw_only=True):
-    """The numbers of tasks at a moment."""
+    """A snapshot of task counts."""
 
     total: int
-    ended: int = 0
+    finished: int = 0
     failed: int = 0
     rate: float = 0.0
-    """Tasks that ended a second."""
+    """Finished tasks per second."""
     eta: float | None = None
-    """Seconds until the end."""
-    whole: bool = True
-    """False if more tasks may come."""
-    word: str = ""
-    """The status, in a word."""
+    """Estimated seconds remaining."""
+    total_is_final: bool = True
+    """False while more tasks may be added."""
+    status: str = ""
 
     @property
-    def part(self) -> float:
-        """The part that is done, from 0 to 1."""
-        return self.ended / self.total if self.total else 0.0
+    def fraction_done(self) -> float:
+        """The fraction of tasks that have finished, from 0 to 1."""
+        return self.finished / self.total if self.total else 0.0
 
 
-def state_of(batch: Batch) -> ProgressState:
-    """Return the progress of a batch."""
+def batch_progress(batch: Batch) -> ProgressState:
     return ProgressState(
         total=batch.total,
-        ended=batch.ended,
+        finished=batch.ended,
         failed=batch.failed,
         rate=batch.rate,
         eta=batch.eta,
-        whole=not batch.open,
-        word=batch.status,
+        total_is_final=not batch.open,
+        status=batch.status,
     )
 
 
-class Display:
-    """Shows how far something is. This one shows nothing."""
+class ProgressDisplay:
+    """Base class of progress displays. Shows nothing, as needed for ``--quiet``."""
 
-    def show(self, state: ProgressState) -> None:
-        """Show this now or later. It may be left out if the next one comes soon."""
+    def update(self, state: ProgressState) -> None:
+        """Report a new state. Rapid updates may be skipped."""
 
     @contextmanager
-    def hidden(self, *, open_line: bool = False) -> Iterator[None]:  # noqa: ARG002  # nothing is shown
-        """Take it off the terminal while something else is written there. If that ends with an
-        ``open_line``, nothing is shown until the next one.
+    def suspended(self, *, partial_line: bool = False) -> Iterator[None]:  # noqa: ARG002  # for subclasses
+        """Hide the display while other output is written.
+
+        Set ``partial_line`` if that output does not end with a newline. The display then stays hidden
+        until later output completes the line.
         """
         yield
 
-    def end(self, state: ProgressState | None) -> None:
-        """Show the last state, if it is known."""
+    def finish(self, state: ProgressState | None) -> None:
+        """Show the final state, if known."""
 
 
-class PlainLines(Display):
-    """Plain lines: at first, then after each 10 % or 10 seconds, whichever is longer, and last."""
+class PlainProgress(ProgressDisplay):
+    """Prints a line at the start, at the end, and after every 10 % or 10 seconds, whichever is later."""
 
-    def __init__(self, clock: Clock, to: TextIO) -> None:
+    def __init__(self, clock: Clock, stream: TextIO) -> None:
         self._clock = clock
-        self._to = to
-        self._last: ProgressState | None = None
+        self._stream = stream
+        self._last_written: ProgressState | None = None
         self._written_at = 0.0
 
-    def show(self, state: ProgressState) -> None:
-        """Write it if it is time for a line."""
-        if self._last is None or self._due(state, self._last):
+    def update(self, state: ProgressState) -> None:
+        """Write a line if one is due."""
+        if self._last_written is None or self._is_line_due(state, self._last_written):
             self._write(state)
 
-    def _due(self, state: ProgressState, last: ProgressState) -> bool:
-        waited = self._clock.monotonic() - self._written_at >= LINE_PAUSE
-        moved = state.ended - last.ended
-        far = moved * LINE_STEPS >= state.total if state.whole else moved > 0
-        return waited and far
+    def _is_line_due(self, state: ProgressState, last: ProgressState) -> bool:
+        enough_time = self._clock.monotonic() - self._written_at >= MIN_LINE_INTERVAL_SECONDS
+        newly_finished = state.finished - last.finished
+        enough_progress = (
+            newly_finished * MAX_PROGRESS_LINES >= state.total
+            if state.total_is_final
+            else newly_finished > 0
+        )
+        return enough_time and enough_progress
 
-    def end(self, state: ProgressState | None) -> None:
-        """Write the last line, unless it is what was written last."""
-        if state is not None and state != self._last:
+    def finish(self, state: ProgressState | None) -> None:
+        """Write the final line, unless it would repeat the previous one."""
+        if state is not None and state != self._last_written:
             self._write(state)
 
     def _write(self, state: ProgressState) -> None:
-        self._last, self._written_at = state, self._clock.monotonic()
-        print(line(state), file=self._to, flush=True)
+        self._last_written, self._written_at = state, self._clock.monotonic()
+        print(format_progress(state), file=self._stream, flush=True)
 
 
-def line(state: ProgressState) -> str:
-    """A state as text.
+def format_progress(state: ProgressState) -> str:
+    """Format a state as one line.
 
-    >>> line(ProgressState(total=1500, ended=750, failed=2, rate=31.25, eta=24.0, word="running"))
+    >>> format_progress(ProgressState(total=1500, ended=750, failed=2, rate=31.25, eta=24.0, word="running"))
     'running: 750 of 1500 done (50 %), 2 failed, 31 a second, 24 s left'
     """
-    percent = f" ({state.part:.0%})".replace("%", " %") if state.whole and state.total else ""
-    parts = [f"{state.ended} of {state.total}{'' if state.whole else ' so far'} done{percent}"]
+    percent = (
+        f" ({state.fraction_done:.0%})".replace("%", " %")
+        if state.total_is_final and state.total
+        else ""
+    )
+    parts = [
+        f"{state.finished} of {state.total}{'' if state.total_is_final else ' so far'} done{percent}"
+    ]
     if state.failed:
         parts.append(f"{state.failed} failed")
     if state.rate:
-        parts.append(speed(state.rate))
-    if state.eta is not None and state.ended < state.total:
+        parts.append(format_rate(state.rate))
+    if state.eta is not None and state.finished < state.total:
         parts.append(f"{format_duration(state.eta)} left")
-    return f"{state.word}: {', '.join(parts)}" if state.word else ", ".join(parts)
+    return f"{state.status}: {', '.join(parts)}" if state.status else ", ".join(parts)
 
 
-def speed(rate: float) -> str:
-    """Tasks a second, or a minute where they are few.
+def format_rate(rate: float) -> str:
+    """Format a rate in tasks per second, or per minute if it is below 1.
 
-    >>> speed(31.25), speed(2.5), speed(0.25)
+    >>> format_rate(31.25), format_rate(2.5), format_rate(0.25)
     ('31 a second', '2.5 a second', '15 a minute')
     """
     if rate < 1:
@@ -133,63 +142,63 @@ def speed(rate: float) -> str:
     return f"{rate:.0f} a second" if rate >= 10 else f"{rate:.1f} a second"
 
 
-class LiveBar(Display):
-    """A bar on the last line of the terminal, which goes away at the end."""
+class ProgressBar(ProgressDisplay):
+    """A progress bar on the last line of the terminal."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
-        self._progress = _bar()
+        self._progress = _create_bar()
         self._task = self._progress.add_task("", total=None)
         self._drawn_at: float | None = None
-        self._open_line = False
+        self._partial_line = False
 
-    def show(self, state: ProgressState) -> None:
-        """Draw it, ten times a second at most."""
+    def update(self, state: ProgressState) -> None:
+        """Redraw the bar, at most ten times per second."""
         now = self._clock.monotonic()
-        soon = self._drawn_at is not None and now - self._drawn_at < _REDRAW
-        if soon or self._open_line:
+        too_soon = self._drawn_at is not None and now - self._drawn_at < _REDRAW_INTERVAL_SECONDS
+        if too_soon or self._partial_line:
             return
         self._drawn_at = now
-        self._progress.console.width = _width()
+        self._progress.console.width = _bar_width()
         self._progress.update(
             self._task,
-            total=state.total if state.whole and state.total else None,
-            completed=state.ended,
-            description=state.word,
-            told=line(msgspec.structs.replace(state, word="")),
+            total=state.total if state.total_is_final and state.total else None,
+            completed=state.finished,
+            description=state.status,
+            summary=format_progress(msgspec.structs.replace(state, status="")),
         )
         self._progress.start()
         self._progress.refresh()
 
     @contextmanager
-    def hidden(self, *, open_line: bool = False) -> Iterator[None]:
-        """The bar comes back with a later state."""
+    def suspended(self, *, partial_line: bool = False) -> Iterator[None]:
+        """Remove the bar until the next update."""
         self._progress.stop()
         yield
-        self._open_line = open_line
+        self._partial_line = partial_line
 
-    def end(self, state: ProgressState | None) -> None:
-        """In the bar's place a line stays."""
+    def finish(self, state: ProgressState | None) -> None:
+        """Replace the bar with a summary line."""
         self._progress.stop()
         if state is not None:
-            print("\n" * self._open_line + line(state), file=sys.stderr, flush=True)
+            print("\n" * self._partial_line + format_progress(state), file=sys.stderr, flush=True)
 
 
-def _width() -> int:
-    """Of the bar: the ^C that a terminal writes behind it must not begin another line."""
+def _bar_width() -> int:
+    """Return the terminal width minus a margin, so that an echoed ^C does not wrap the line."""
     from rich.console import Console
 
-    return max(_NARROWEST, Console(file=sys.stderr).width - 3)
+    return max(_MIN_BAR_CHARS, Console(file=sys.stderr).width - 3)
 
 
-def _bar() -> Progress:
+def _create_bar() -> Progress:
     from rich.console import Console
     from rich.progress import BarColumn, Progress, TextColumn
 
     return Progress(
         TextColumn("{task.description}"),
         BarColumn(bar_width=None),
-        TextColumn("{task.fields[told]}"),
+        TextColumn("{task.fields[summary]}"),
         console=Console(file=sys.stderr),
         auto_refresh=False,
         transient=True,
@@ -199,7 +208,7 @@ def _bar() -> Progress:
     )
 
 
-def display(clock: Clock, *, quiet: bool = False) -> Display:
+def create_progress_display(clock: Clock, *, quiet: bool = False) -> ProgressDisplay:
     if quiet:
-        return Display()
-    return LiveBar(clock) if sys.stderr.isatty() else PlainLines(clock, sys.stderr)
+        return ProgressDisplay()
+    return ProgressBar(clock) if sys.stderr.isatty() else PlainProgress(clock, sys.stderr)

@@ -1,4 +1,4 @@
-"""Every setting as an option, a variable and a line of TOML, made from the structs of ``config``."""
+"""Derives command line options, environment variable names and sample TOML from the ``config`` structs."""
 
 from __future__ import annotations
 
@@ -13,86 +13,99 @@ import typer
 
 from accord import config
 
-ANY_OPTION: dict[str, object] = {"ignore_unknown_options": True, "allow_extra_args": True}
-"""Click's context settings for a command that takes every setting as an option."""
-ANY_OPTION_OWN_HELP: dict[str, object] = {**ANY_OPTION, "help_option_names": []}
+ALLOW_EXTRA_OPTIONS: dict[str, object] = {"ignore_unknown_options": True, "allow_extra_args": True}
+"""Click context settings for a command that accepts every setting as an option."""
+ALLOW_EXTRA_OPTIONS_NO_HELP: dict[str, object] = {**ALLOW_EXTRA_OPTIONS, "help_option_names": []}
 """The same for a command that handles ``--help`` itself."""
-_KINDS = {int: "INTEGER", float: "NUMBER", str: "TEXT"}
-_WIDTH = 96
+_METAVARS = {int: "INTEGER", float: "NUMBER", str: "TEXT"}
+_COMMENT_WIDTH_CHARS = 96
 
 
 class Setting(msgspec.Struct, frozen=True, kw_only=True):
-    """One setting."""
+    """Metadata of one configuration setting."""
 
     group: str
-    """Empty for those that are in none."""
+    """Empty for top-level settings."""
     name: str
-    kind: Any
+    value_type: Any
     default: Any
-    meaning: str
+    description: str
 
     @property
     def option(self) -> str:
-        """Its name on the command line."""
+        """The name of the command line option."""
         return "--" + "-".join(filter(None, (self.group, self.name))).replace("_", "-")
 
     @property
-    def variable(self) -> str:
-        """Its name in the environment."""
+    def env_var(self) -> str:
+        """The name of the environment variable."""
         return "_".join(filter(None, ("ACCORD", self.group, self.name))).upper()
 
 
-def groups() -> dict[str, type[msgspec.Struct]]:
+def setting_groups() -> dict[str, type[msgspec.Struct]]:
     fields = msgspec.structs.fields(config.Settings)
     return {f.name: f.type for f in fields if isinstance(f.default, msgspec.Struct)}
 
 
-def settings(chosen: Sequence[str] | None = None) -> Iterator[Setting]:
-    """The settings of these groups, else all of them, those in no group first."""
-    known, defaults = groups(), config.Settings()
-    if chosen is None:
-        yield from _of("", defaults, but=known)
-    for group in known if chosen is None else chosen:
-        yield from _of(group, getattr(defaults, group))
+def iter_settings(group_names: Sequence[str] | None = None) -> Iterator[Setting]:
+    """Yield the settings of the given groups, or all settings, top-level ones first."""
+    all_groups, defaults = setting_groups(), config.Settings()
+    if group_names is None:
+        yield from _settings_in_group("", defaults, exclude=all_groups)
+    for group in all_groups if group_names is None else group_names:
+        yield from _settings_in_group(group, getattr(defaults, group))
 
 
-def _of(group: str, defaults: msgspec.Struct, but: Container[str] = ()) -> Iterator[Setting]:
-    meanings = config.field_docs(type(defaults))
+def _settings_in_group(
+    group: str, defaults: msgspec.Struct, exclude: Container[str] = ()
+) -> Iterator[Setting]:
+    descriptions = config.field_docs(type(defaults))
     for field in msgspec.structs.fields(defaults):
-        if field.name not in but:
+        if field.name not in exclude:
             yield Setting(
                 group=group,
                 name=field.name,
-                kind=field.type,
+                value_type=field.type,
                 default=getattr(defaults, field.name),
-                meaning=meanings[field.name],
+                description=descriptions[field.name],
             )
 
 
-def parse(
-    arguments: Sequence[str], chosen: Sequence[str], command: Callable[..., Any], prog_name: str
+def run_with_setting_options(
+    arguments: Sequence[str],
+    group_names: Sequence[str],
+    command: Callable[..., Any],
+    prog_name: str,
 ) -> Any:
-    """Run ``command`` with its own options of these arguments, and all of these groups' settings as
-    its argument ``given`` (``{"gateway": {"port": "7100"}}``). Its help has a section for each group.
+    """Parse ``arguments`` and call ``command``, with one extra option per setting of the given groups.
 
-    They are made only now, so that no other command waits for them.
+    ``command`` receives those as ``setting_values``, such as ``{"gateway": {"port": "7100"}}``. Its help
+    has one section per group. The options are built on demand, so that other commands start faster.
     """
-    offered = [one for one in settings(chosen) if (one.group, one.name) != ("node", "role")]
-    names = {f"{one.group}__{one.name}": one for one in offered}
+    exposed = [
+        setting
+        for setting in iter_settings(group_names)
+        if (setting.group, setting.name) != ("node", "role")
+    ]
+    by_parameter = {f"{setting.group}__{setting.name}": setting for setting in exposed}
 
     def run(**values: Any) -> Any:
-        given: dict[str, dict[str, Any]] = {}
-        for name, one in names.items():
+        setting_values: dict[str, dict[str, Any]] = {}
+        for name, setting in by_parameter.items():
             value = values.pop(name)
             if value is not None:
-                text = value if isinstance(value, bool) else config.from_text(one.kind, value)
-                given.setdefault(one.group, {})[one.name] = text
-        return command(given=given, **values)
+                parsed = (
+                    value
+                    if isinstance(value, bool)
+                    else config.parse_setting(setting.value_type, value)
+                )
+                setting_values.setdefault(setting.group, {})[setting.name] = parsed
+        return command(setting_values=setting_values, **values)
 
-    own = inspect.signature(command, eval_str=True).parameters.values()
-    parameters = [p for p in own if p.name != "given"]
-    parameters += [_parameter(name, one) for name, one in names.items()]
-    run.__signature__ = inspect.Signature(parameters)  # type: ignore[attr-defined]  # as inspect has it
+    command_parameters = inspect.signature(command, eval_str=True).parameters.values()
+    parameters = [p for p in command_parameters if p.name != "setting_values"]
+    parameters += [_option_parameter(name, setting) for name, setting in by_parameter.items()]
+    run.__signature__ = inspect.Signature(parameters)  # type: ignore[attr-defined]  # read by inspect
     run.__annotations__ = {}
     run.__doc__ = command.__doc__
     app = typer.Typer(
@@ -104,44 +117,51 @@ def parse(
     return app(list(arguments), prog_name=prog_name, standalone_mode=False)
 
 
-def _parameter(name: str, one: Setting) -> inspect.Parameter:
-    switch = one.kind is bool
-    default = "" if one.default in ("", (), False) else f" (default: {one.default})"
-    flags = (f"{one.option}/--no{one.option[1:]}",) if switch else (one.option,)
+def _option_parameter(name: str, setting: Setting) -> inspect.Parameter:
+    is_flag = setting.value_type is bool
+    default = "" if setting.default in ("", (), False) else f" (default: {setting.default})"
+    flags = (f"{setting.option}/--no{setting.option[1:]}",) if is_flag else (setting.option,)
     option = typer.Option(
         *flags,
-        help=one.meaning.replace("``", "") + default,
-        metavar=None if switch else _KINDS.get(one.kind, "LIST"),
+        help=setting.description.replace("``", "") + default,
+        metavar=None if is_flag else _METAVARS.get(setting.value_type, "LIST"),
         show_default=False,
-        rich_help_panel=one.group,
+        rich_help_panel=setting.group,
     )
     return inspect.Parameter(
         name,
         inspect.Parameter.KEYWORD_ONLY,
         default=None,
-        annotation=Annotated[bool | None if switch else str | None, option],
+        annotation=Annotated[bool | None if is_flag else str | None, option],
     )
 
 
-def sample() -> str:
-    """A file with every setting at its default."""
+def sample_config() -> str:
+    """Return a TOML file with every setting at its default."""
     lines = [
         "# Every setting of Accord at its default. Keep only the settings that you change.",
-        "# The environment says the same as ACCORD_GROUP_SETTING, the command line as --group-setting.",
+        (
+            "# Each is also an environment variable, ACCORD_GROUP_SETTING, and an option, "
+            "--group-setting."
+        ),
     ]
     group = ""
-    for one in settings():
-        if one.group != group:
-            group = one.group
-            about = " ".join((groups()[group].__doc__ or "").split())
-            lines += ["", "", *_comment(about), f"[{group}]"]
-        lines += ["", *_comment(one.meaning), f"{one.name} = {_toml(one.default)}"]
+    for setting in iter_settings():
+        if setting.group != group:
+            group = setting.group
+            group_description = " ".join((setting_groups()[group].__doc__ or "").split())
+            lines += ["", "", *_comment_lines(group_description), f"[{group}]"]
+        lines += [
+            "",
+            *_comment_lines(setting.description),
+            f"{setting.name} = {_toml_value(setting.default)}",
+        ]
     return "\n".join(lines) + "\n"
 
 
-def _comment(text: str) -> list[str]:
-    return [f"# {line}" for line in textwrap.wrap(text.replace("``", ""), _WIDTH)]
+def _comment_lines(text: str) -> list[str]:
+    return [f"# {line}" for line in textwrap.wrap(text.replace("``", ""), _COMMENT_WIDTH_CHARS)]
 
 
-def _toml(value: Any) -> str:
+def _toml_value(value: Any) -> str:
     return json.dumps(list(value) if isinstance(value, tuple) else value, ensure_ascii=False)

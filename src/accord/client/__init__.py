@@ -1,17 +1,17 @@
-"""The client for users' programs. It knows only HTTP and nothing of the rest of Accord.
+"""The Python SDK. It uses only the HTTP API and imports nothing else from Accord.
 
     from accord.client import Client
 
     task = Client().run("print(6 * 7)", language="python")
     print(task.status, task.stdout)
 
-Errors are told apart by class, each a subclass of ``AccordClientError``.
+All API and connection errors are subclasses of ``AccordClientError``.
 """
 
 from typing import TYPE_CHECKING, Any
 
 from accord.client.api import DEFAULT_URL, Client
-from accord.client.case_folders import cases_in
+from accord.client.case_folders import load_cases
 from accord.client.errors import (
     AccordClientError,
     Conflict,
@@ -29,11 +29,11 @@ from accord.client.model import (
     Batch,
     Case,
     Event,
+    ExceptionInfo,
     Executor,
-    Finding,
+    Feedback,
     Judicator,
     Problem,
-    Raised,
     Replica,
     Score,
     Server,
@@ -55,15 +55,15 @@ __all__ = [
     "Client",
     "Conflict",
     "Event",
+    "ExceptionInfo",
     "Executor",
-    "Finding",
+    "Feedback",
     "Forbidden",
     "Invalid",
     "Judicator",
     "NotFound",
     "NotYet",
     "Problem",
-    "Raised",
     "Replica",
     "Score",
     "Server",
@@ -73,15 +73,15 @@ __all__ = [
     "Unauthenticated",
     "Unavailable",
     "Unreachable",
-    "cases_in",
     "fresh_key",
+    "load_cases",
     "read_package",
     "spec",
 ]
 
 
 def __getattr__(name: str) -> Any:
-    """Return AsyncClient. It is imported when it is needed, since asyncio loads slowly."""
+    """Import ``AsyncClient`` lazily, because importing asyncio is slow."""
     if name == "AsyncClient":
         from accord.client.async_client import AsyncClient
 

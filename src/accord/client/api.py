@@ -1,4 +1,4 @@
-"""The client: one method for each thing that the API does."""
+"""The synchronous client, with one method per API operation."""
 
 from __future__ import annotations
 
@@ -9,25 +9,25 @@ from pathlib import Path
 from typing import IO, Any, Self
 from urllib.parse import quote
 
-from accord.client.batches import changed
+from accord.client.batches import encode_changes
 from accord.client.errors import AccordClientError
 from accord.client.events import parse_events
 from accord.client.model import Case, Event, Executor, Judicator, Server, Task
 from accord.client.problems.courses import CourseMethods
-from accord.client.specs import EnvValue, Source, Uploaded, spec
+from accord.client.specs import EnvValue, Source, UploadRef, spec
 from accord.client.transport import HELD, Transport, fresh_key, listed, waited
 
 DEFAULT_URL = "http://127.0.0.1:7000"
-_ENVIRONMENTS = "/api/v1/environments"
-_LARGE = 1 << 20
-"""Bytes beyond which a content does not travel in the document of its task."""
+_ENVIRONMENTS_PATH = "/api/v1/environments"
+_MAX_INLINE_BYTES = 1 << 20
+"""Larger content is uploaded separately instead of being embedded in the task."""
 
 
 class Client(CourseMethods):
-    """Speaks to a gateway. Use it as a context manager, or close it when done.
+    """A client of the gateway's HTTP API. Use it as a context manager, or call ``close``.
 
-    ``url`` and ``token`` default to ``ACCORD_URL`` (else a platform on this machine) and
-    ``ACCORD_TOKEN``. An address may be ``HOST:PORT`` alone. ``timeout`` is for one answer, in seconds.
+    ``url`` defaults to ``ACCORD_URL``, then to a server on this machine; ``HOST:PORT`` is accepted too.
+    ``token`` defaults to ``ACCORD_TOKEN``. ``timeout`` is in seconds per response.
     """
 
     def __init__(
@@ -52,7 +52,7 @@ class Client(CourseMethods):
         self.close()
 
     def close(self) -> None:
-        """Close the connections; may be called twice."""
+        """Close all connections. Idempotent."""
         self._http.close()
 
     def submit(
@@ -60,9 +60,9 @@ class Client(CourseMethods):
         source: Source | None = None,
         *,
         language: str | None = None,
-        archive: bytes | Uploaded | None = None,
-        data: bytes | Uploaded | None = None,
-        stdin: str | bytes | Uploaded | None = None,
+        archive: bytes | UploadRef | None = None,
+        data: bytes | UploadRef | None = None,
+        stdin: str | bytes | UploadRef | None = None,
         args: Sequence[str] = (),
         env: Mapping[str, EnvValue] | None = None,
         compile: str | Sequence[str] | None = None,  # noqa: A002  # the API's name
@@ -75,27 +75,33 @@ class Client(CourseMethods):
         redundancy: Mapping[str, Any] | None = None,
         key: str | None = None,
         wait: float = 0.0,
-        **more: Any,
+        **extra_fields: Any,
     ) -> Task:
-        """Submit a task and return it, usually still pending; with ``wait``, at its end or after that many
-        seconds (at most 60).
+        """Submit a task and return it, usually still pending.
 
-        ``source`` is one file's text or several files by path; ``archive`` a zip instead.
-        ``language`` fills in the commands; else ``execute`` (and ``compile``) say what to run: a
-        string is a script for bash, a list a program with its arguments. ``limits`` are those of
-        the execute step. A value of ``env`` may be ``{"secret": value}``: it is for the program alone, and
-        reads back masked. ``redundancy`` has it run more than once and the results compared, as by
-        ``{"min_quorum": 2, "comparator": "lines"}``. Of what the API takes besides, ``expected`` is what
-        it must print, ``check`` the form of its output, and ``cases`` has it run for many inputs, as by
-        ``[{"stdin": "1 2", "expected": "3", "points": 10}]``. ``key`` makes a repeated submission the same
-        task; where none is given a fresh one is made, so that a lost answer does not make two
-        tasks. Raises Invalid, naming the field, Unreachable and the other errors of this package.
+        With ``wait``, block until the task is done, for at most that many seconds (up to 60).
+
+        ``source`` is the content of one file, or a mapping from path to content; ``archive`` is a zip file
+        instead. ``language`` selects preset commands. Without it, give ``execute`` and optionally
+        ``compile``: a string is a bash script, a list is a program and its arguments. ``limits`` apply to
+        the execute step. An ``env`` value of ``{"secret": value}`` is visible only to the program and is
+        masked in responses. ``redundancy`` runs several replicas and compares their results, for example
+        ``{"min_quorum": 2, "comparator": "lines"}``.
+
+        Other keywords are passed on as API fields, such as ``expected`` (the expected output), ``check``
+        (the output format) and ``cases`` (test cases, such as ``[{"stdin": "1 2", "expected": "3",
+        "points": 10}]``).
+
+        ``key`` is the idempotency key: submitting it again returns the same task. One is generated by
+        default, so a lost response never creates a duplicate.
+
+        Raises Invalid (naming the field), Unreachable, or another ``AccordClientError``.
         """
         document = spec(
             source,
-            archive=archive and self.content(archive),
-            data=data and self.content(data),
-            stdin=stdin and self.content(stdin),
+            archive=archive and self.upload_if_large(archive),
+            data=data and self.upload_if_large(data),
+            stdin=stdin and self.upload_if_large(stdin),
             language=language,
             args=args,
             env=env,
@@ -107,37 +113,37 @@ class Client(CourseMethods):
             priority=priority,
             outputs=outputs,
             redundancy=redundancy,
-            **more,
+            **extra_fields,
         )
         headers = {"Idempotency-Key": key or fresh_key()}
         options = {"headers": headers, "json": self._http.fitting(document), "extra_time": wait}
         path = "/api/v1/tasks" + (f"?wait={wait:g}" if wait > 0 else "")
         return Task.from_json(self._http.json("POST", path, repeat=True, **options))
 
-    def content(self, value: str | bytes | Uploaded) -> bytes | Uploaded:
-        """Return a content as tasks take it. One of more than 1 MiB is uploaded first."""
+    def upload_if_large(self, value: str | bytes | UploadRef) -> bytes | UploadRef:
+        """Return a value for a task's content field, uploading it first if it exceeds 1 MiB."""
         if isinstance(value, str):
             value = value.encode()
-        if isinstance(value, bytes) and len(value) > _LARGE:
+        if isinstance(value, bytes) and len(value) > _MAX_INLINE_BYTES:
             return self.upload(io.BytesIO(value))
         return value
 
-    def sharing(self, document: Mapping[str, Any]) -> dict[str, Any]:
-        """Return a task whose large contents are uploaded, so that many tasks can have them."""
-        found: dict[str, Any] = self._http.without_texts(document)
-        return found
+    def upload_shared_content(self, document: Mapping[str, Any]) -> dict[str, Any]:
+        """Return a task spec with its large content uploaded, so that many tasks can share it."""
+        shared_document: dict[str, Any] = self._http.without_texts(document)
+        return shared_document
 
     def upload(self, file: str | Path | IO[bytes]) -> dict[str, str]:
-        """Upload a file of any size and return what stands for its content in tasks: ``{"sha256": …}``.
+        """Upload a file of any size and return a reference to it: ``{"sha256": …}``.
 
-        It may stand wherever a text may: as a source or one of its files, as ``stdin``, as what is
-        expected, and a zip as ``data``. What is there already is not sent again. A broken connection is made
-        anew, and the upload goes on. A content that no task names is kept for a day.
+        The reference is accepted wherever content is: as a source or source file, ``stdin``, an expected
+        output, or a zip for ``data``. Content that the server already has is not sent again, and an
+        interrupted upload resumes. An upload that no task references is deleted after a day.
         """
         if not isinstance(file, str | Path):
             return {"sha256": self._http.upload(file)}
-        with Path(file).open("rb") as opened:
-            return {"sha256": self._http.upload(opened)}
+        with Path(file).open("rb") as stream:
+            return {"sha256": self._http.upload(stream)}
 
     def run(
         self,
@@ -146,119 +152,124 @@ class Client(CourseMethods):
         timeout: float | None = None,
         **options: Any,
     ) -> Task:
-        """Submit and wait for the end; takes what ``submit`` takes."""
-        held = HELD if timeout is None else min(timeout, HELD)
-        task = self.submit(source, wait=held, **options)
+        """Submit a task and wait until it is done. Takes the arguments of ``submit``.
+
+        Raises TimeoutError after ``timeout`` seconds.
+        """
+        first_wait = HELD if timeout is None else min(timeout, HELD)
+        task = self.submit(source, wait=first_wait, **options)
         if task.done:
             return task
-        return self.wait(task.id, None if timeout is None else timeout - held)
+        return self.wait(task.id, None if timeout is None else timeout - first_wait)
 
-    def get(self, id_: str, wait: float = 0.0) -> Task:
-        """Return the task; with ``wait``, as soon as it is done or after that many seconds."""
-        path = _path(id_) + (f"?wait={wait:g}" if wait > 0 else "")
+    def get(self, task_id: str, wait: float = 0.0) -> Task:
+        """Return a task. With ``wait``, block until it is done, for at most that many seconds."""
+        path = _task_path(task_id) + (f"?wait={wait:g}" if wait > 0 else "")
         return Task.from_json(self._http.json("GET", path, repeat=True, extra_time=wait))
 
-    def wait(self, id_: str, timeout: float | None = None) -> Task:
-        """Wait for the end of a task and return it. Raises TimeoutError after ``timeout`` seconds."""
-        return waited(self._http, self.get, id_, timeout)
+    def wait(self, task_id: str, timeout: float | None = None) -> Task:
+        """Wait until a task is done and return it. Raises TimeoutError after ``timeout`` seconds."""
+        return waited(self._http, self.get, task_id, timeout)
 
-    def cancel(self, id_: str) -> Task:
-        """Ask for its end. The answer is cancelling, or cancelled. Conflict where it is done."""
-        return Task.from_json(self._http.json("DELETE", _path(id_), repeat=True))
+    def cancel(self, task_id: str) -> Task:
+        """Cancel a task and return it, ``cancelling`` or ``cancelled``. Raises Conflict if it is done."""
+        return Task.from_json(self._http.json("DELETE", _task_path(task_id), repeat=True))
 
-    def retry(self, id_: str, **changes: Any) -> Task:
-        """Return a new task of the same content, but for the ``changes``: ``source``, ``stdin``, ``args``,
-        ``env``, ``limits``, ``network``, ``deadline``, ``priority``, ``retry``, ``check`` or ``expected``,
-        as the API has them.
+    def retry(self, task_id: str, **changes: Any) -> Task:
+        """Submit a copy of a task and return the new task.
+
+        ``changes`` override API fields: ``source``, ``stdin``, ``args``, ``env``, ``limits``, ``network``,
+        ``deadline``, ``priority``, ``retry``, ``check`` or ``expected``.
         """
-        path = _path(id_) + "/retry"
-        return Task.from_json(self._http.json("POST", path, json=changed(changes)))
+        path = _task_path(task_id) + "/retry"
+        return Task.from_json(self._http.json("POST", path, json=encode_changes(changes)))
 
-    def dead(self) -> Sequence[Mapping[str, Any]]:
-        """Return the dead letters in groups that failed alike: ``name``, ``number``, ``why``, ``latest``."""
+    def dead_letters(self) -> Sequence[Mapping[str, Any]]:
+        """Return the dead letters, grouped by cause: ``name``, ``number``, ``why`` and ``latest``."""
         groups: Sequence[Mapping[str, Any]] = self._http.json("GET", "/api/v1/dead", repeat=True)[
             "items"
         ]
         return groups
 
     def replay(self, group: str, **changes: Any) -> list[str]:
-        """Submit the tasks of a group of dead letters once more, as ``retry`` does. Return the new ids."""
-        return self._replayed(f"/api/v1/dead/{quote(group, safe='')}", changed(changes))
+        """Resubmit a group of dead letters, with ``changes`` as in ``retry``. Return the new task IDs."""
+        return self._replay_all(f"/api/v1/dead/{quote(group, safe='')}", encode_changes(changes))
 
-    def purge(self, id_: str) -> None:
-        """Remove a done task for good."""
-        self._http.request("POST", _path(id_) + "/purge", repeat=False)
+    def purge(self, task_id: str) -> None:
+        """Permanently delete a task that is done."""
+        self._http.request("POST", _task_path(task_id) + "/purge", repeat=False)
 
-    def explain(self, id_: str) -> str:
-        """Return the reason for its state, and the next step."""
-        return str(self._http.json("GET", _path(id_) + "/explain", repeat=True)["explanation"])
+    def explain(self, task_id: str) -> str:
+        """Return an explanation of the task's status and of what happens next."""
+        return str(
+            self._http.json("GET", _task_path(task_id) + "/explain", repeat=True)["explanation"]
+        )
 
-    def certificate(self, id_: str) -> bytes:
-        """Return a certificate of its result, freshly signed; keep the exact bytes as a file.
+    def attestation(self, task_id: str) -> bytes:
+        """Return a newly signed attestation of the task's result. Store the bytes unchanged.
 
-        Conflict while it is open, and where it ended without a result that was agreed on.
+        Raises Conflict if the task is not done, or ended without an agreed result.
         """
-        return self._http.request("GET", _path(id_) + "/certificate", repeat=True).content
+        return self._http.request("GET", _task_path(task_id) + "/certificate", repeat=True).content
 
-    def cases(self, id_: str, *, failed: bool = False) -> Iterator[Case]:
-        """Yield the results of a task's cases, or only the failed ones. There may be thousands, of which the
-        task itself has at most 100.
-        """
+    def cases(self, task_id: str, *, failed: bool = False) -> Iterator[Case]:
+        """Yield the results of all test cases, or only the failed ones. ``Task.cases`` holds at most 100."""
         after: int | None = 0
         while after is not None:
             query = {"after": after, "failed": failed}
-            page = self._http.json("GET", f"{_path(id_)}/cases", repeat=True, params=query)
+            page = self._http.json("GET", f"{_task_path(task_id)}/cases", repeat=True, params=query)
             yield from map(Case.from_json, page["items"])
             after = page["next"]
 
-    def file(self, id_: str, name: str, start: int = 0, replica: int | None = None) -> bytes:
-        """Return the exact bytes of source, stdin, stdout, stderr, … or ``outputs/PATH``.
+    def file(self, task_id: str, name: str, start: int = 0, replica: int | None = None) -> bytes:
+        """Return the bytes of ``source``, ``stdin``, ``stdout``, ``stderr``, … or ``outputs/PATH``.
 
-        Unlike the task's ``stdout``, nothing is cut or replaced. They are the task's result;
-        ``replica`` names the run whose output is wanted instead.
+        Unlike ``Task.stdout``, they are neither truncated nor decoded. ``start`` is a byte offset. Output
+        comes from the task's result, unless ``replica`` gives a replica number.
         """
         headers = {"Range": f"bytes={start}-"} if start else {}
-        of = "" if replica is None else f"?replica={replica}"
-        path = f"{_path(id_)}/files/{quote(name)}{of}"
+        query = "" if replica is None else f"?replica={replica}"
+        path = f"{_task_path(task_id)}/files/{quote(name)}{query}"
         try:
             return self._http.request("GET", path, repeat=True, headers=headers).content
         except AccordClientError as error:
-            if start and error.status == 416:  # nothing lies beyond its end
+            if start and error.status == 416:  # the offset is at or past the end of the file
                 return b""
             raise
 
-    def events(self, id_: str, after: str = "") -> Iterator[Event]:
-        """Yield changes of state and live output as they come, until the task is done.
+    def events(self, task_id: str, after: str = "") -> Iterator[Event]:
+        """Yield status changes and live output until the task is done.
 
-        A connection that breaks is made anew and goes on where it stopped.
+        A broken stream resumes after the last event received. ``after`` is an event ID to start from.
         """
-        last = after
-        id_ = self.get(id_).id  # "last" may be another one later
+        last_event_id = after
+        task_id = self.get(task_id).id  # resolve the alias "last" once: it can change
 
-        def go_on() -> Iterator[Event]:
-            nonlocal last
-            for event in self._events_once(id_, last):
-                last = event.id or last
+        def resume() -> Iterator[Event]:
+            nonlocal last_event_id
+            for event in self._stream_events(task_id, last_event_id):
+                last_event_id = event.id or last_event_id
                 yield event
 
-        yield from self._http.lasting(go_on, lambda event: event.kind == "done")
+        yield from self._http.lasting(resume, lambda event: event.kind == "done")
 
-    def _events_once(self, id_: str, after: str) -> Iterator[Event]:
+    def _stream_events(self, task_id: str, after: str) -> Iterator[Event]:
         headers = {"Accept": "text/event-stream"}
         if after:
             headers["Last-Event-ID"] = after
-        return parse_events(self._http.lines(_path(id_) + "/events", headers=headers))
+        return parse_events(self._http.lines(_task_path(task_id) + "/events", headers=headers))
 
     def list(self, *, limit: int | None = None, **filters: Any) -> Iterator[Task]:
-        """Yield tasks, newest first, fetched page by page. Filters are those of the API:
+        """Yield tasks, newest first, fetching pages as needed.
 
-        ``status``, ``user``, ``batch``, ``label``, ``since``, ``until``, ``text``, ``dead``, ``order``.
+        Filters: ``status``, ``user``, ``batch``, ``label``, ``since``, ``until``, ``text``, ``dead``,
+        ``order``.
         """
         for item in listed(self._http, "/api/v1/tasks", limit, filters):
             yield Task.from_json(item)
 
     def count(self, **filters: Any) -> int:
-        """Return the number of tasks, by the filters of ``list``; from 10,000 on there may be more."""
+        """Count the tasks that match the filters of ``list``. From 10,000 on, this is a lower bound."""
         query = {**filters, "limit": 1}
         return int(self._http.json("GET", "/api/v1/tasks", repeat=True, params=query)["total"])
 
@@ -266,9 +277,9 @@ class Client(CourseMethods):
 
     def environments(self) -> Sequence[Mapping[str, Any]]:
         """Return your environments, each with ``name``, ``python``, ``size`` and ``sha256``."""
-        page = self._http.json("GET", _ENVIRONMENTS, repeat=True)
-        found: Sequence[Mapping[str, Any]] = page["items"]
-        return found
+        page = self._http.json("GET", _ENVIRONMENTS_PATH, repeat=True)
+        environments: Sequence[Mapping[str, Any]] = page["items"]
+        return environments
 
     def put_environment(
         self,
@@ -278,39 +289,41 @@ class Client(CourseMethods):
         *,
         interpreter: bool = False,
     ) -> None:
-        """Keep Python packages as an environment. ``archive`` is a .tar.gz file of a folder with them, and
-        ``python`` the version that they need, such as 3.11. With ``interpreter``, the folder has this
-        Python as ``.python/bin/python3``. Tasks name it: ``environment="sci"``.
+        """Store Python packages as an environment, which tasks select with ``environment=NAME``.
+
+        ``archive`` is a .tar.gz of a directory of installed packages, and ``python`` is the version they
+        need, such as 3.11. Set ``interpreter`` if the directory includes that Python as
+        ``.python/bin/python3``.
         """
         document = {**self.upload(archive), "python": python, "interpreter": interpreter}
-        path = f"{_ENVIRONMENTS}/{quote(name, safe='')}"
+        path = f"{_ENVIRONMENTS_PATH}/{quote(name, safe='')}"
         self._http.json("PUT", path, repeat=True, json=document)
 
     def delete_environment(self, name: str) -> None:
-        """Delete an environment. Tasks that have it keep it."""
-        self._http.request("DELETE", f"{_ENVIRONMENTS}/{quote(name, safe='')}", repeat=False)
+        """Delete an environment. Existing tasks that use it are not affected."""
+        self._http.request("DELETE", f"{_ENVIRONMENTS_PATH}/{quote(name, safe='')}", repeat=False)
 
-    # -- the platform ----------------------------------------------------------------------
+    # -- the cluster -----------------------------------------------------------------------
 
     def executors(self) -> Sequence[Executor]:
-        """Return all executors that are known."""
+        """Return all known executors."""
         page = self._http.json("GET", "/api/v1/executors", repeat=True)
         return [Executor.from_json(item) for item in page["items"]]
 
     def languages(self) -> Sequence[str]:
-        """Return the languages that can be run now."""
-        found = self._http.json("GET", "/api/v1/languages", repeat=True)["items"]
-        return [one["name"] for one in found if one["executors"]]
+        """Return the languages that at least one executor can run now."""
+        languages = self._http.json("GET", "/api/v1/languages", repeat=True)["items"]
+        return [language["name"] for language in languages if language["executors"]]
 
     def credit(self) -> Mapping[str, Mapping[str, float]]:
         """Return the credit of ``users`` and of the ``owners`` of executors. Only administrators see all."""
-        answer = self._http.json("GET", "/api/v1/credit", repeat=True)
-        return answer if isinstance(answer, Mapping) else {}
+        response = self._http.json("GET", "/api/v1/credit", repeat=True)
+        return response if isinstance(response, Mapping) else {}
 
     def storage(self) -> Mapping[str, Any]:
-        """Return the bytes that you have stored, and your limit. Administrators see all in ``items``."""
-        found: Mapping[str, Any] = self._http.json("GET", "/api/v1/storage", repeat=True)
-        return found
+        """Return your storage usage and quota in bytes. Administrators see all users in ``items``."""
+        usage: Mapping[str, Any] = self._http.json("GET", "/api/v1/storage", repeat=True)
+        return usage
 
     def judicators(self) -> Sequence[Judicator]:
         """Return all judicators."""
@@ -318,41 +331,41 @@ class Client(CourseMethods):
         return [Judicator.from_json(item) for item in page["items"]]
 
     def servers(self) -> Sequence[Server]:
-        """Return the members of etcd and MongoDB in a cluster; none on a platform of one machine."""
+        """Return the cluster's etcd and MongoDB members. A single-machine server has none."""
         page = self._http.json("GET", "/api/v1/judicators", repeat=True)
         return [Server.from_json(item) for item in page["servers"]]
 
-    def steer(self, executor: str, verb: str) -> Executor:
-        """``drain``, ``quarantine``, ``release`` or ``forget`` an executor."""
-        path = f"/api/v1/executors/{quote(executor, safe='')}/{quote(verb, safe='')}"
+    def control_executor(self, executor: str, action: str) -> Executor:
+        """Apply an action to an executor: ``drain``, ``quarantine``, ``release`` or ``forget``."""
+        path = f"/api/v1/executors/{quote(executor, safe='')}/{quote(action, safe='')}"
         return Executor.from_json(self._http.json("POST", path))
 
     def pools(self) -> Sequence[Mapping[str, Any]]:
-        """Return the pools of executors, each with ``wanted`` and the latest ``decisions``."""
-        found: Sequence[Mapping[str, Any]] = self._http.json("GET", "/api/v1/pools", repeat=True)[
+        """Return the executor pools, each with its desired size (``wanted``) and latest ``decisions``."""
+        pools: Sequence[Mapping[str, Any]] = self._http.json("GET", "/api/v1/pools", repeat=True)[
             "items"
         ]
-        return found
+        return pools
 
     def pool(self, name: str) -> Mapping[str, Any]:
-        """Return one pool of executors."""
+        """Return an executor pool by name."""
         path = f"/api/v1/pools/{quote(name, safe='')}"
-        found: Mapping[str, Any] = self._http.json("GET", path, repeat=True)
-        return found
+        pool: Mapping[str, Any] = self._http.json("GET", path, repeat=True)
+        return pool
 
-    def fix_pool(self, name: str, number: int | None) -> Mapping[str, Any]:
-        """Keep a pool at a number of executors. None: its size follows the work again."""
+    def pin_pool_size(self, name: str, size: int | None) -> Mapping[str, Any]:
+        """Pin a pool to a number of executors. None resumes autoscaling."""
         path = f"/api/v1/pools/{quote(name, safe='')}/fixed"
-        verb, path = ("DELETE", path) if number is None else ("PUT", f"{path}/{number}")
-        found: Mapping[str, Any] = self._http.json(verb, path, repeat=True)
-        return found
+        method, path = ("DELETE", path) if size is None else ("PUT", f"{path}/{size}")
+        pool: Mapping[str, Any] = self._http.json(method, path, repeat=True)
+        return pool
 
     def cluster_key(self) -> str:
-        """Return the public key that certificates are checked by, as PEM. It stays the same."""
+        """Return the PEM public key that verifies attestations. It never changes."""
         return self._http.request("GET", "/api/v1/key", repeat=True).text
 
     def mcp(self, message: str) -> str:
-        """Return the answer to a message of the Model Context Protocol; empty for a notification."""
+        """Send a Model Context Protocol message and return the response, empty for a notification."""
         body: dict[str, Any] = {
             "content": message.encode(),
             "headers": {"Idempotency-Key": fresh_key()},
@@ -360,10 +373,10 @@ class Client(CourseMethods):
         return self._http.request("POST", "/mcp", repeat=True, extra_time=60.0, **body).text
 
     def health(self) -> Mapping[str, Any]:
-        """Return the state of the gateway and its judicator; asked once, without repeats."""
-        answer = self._http.json("GET", "/api/v1/health")
-        return answer if isinstance(answer, Mapping) else {}
+        """Return the health of the gateway and its judicator. The request is not retried."""
+        response = self._http.json("GET", "/api/v1/health")
+        return response if isinstance(response, Mapping) else {}
 
 
-def _path(id_: str) -> str:
-    return f"/api/v1/tasks/{quote(id_, safe='')}"
+def _task_path(task_id: str) -> str:
+    return f"/api/v1/tasks/{quote(task_id, safe='')}"

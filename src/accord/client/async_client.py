@@ -1,7 +1,7 @@
-"""``AsyncClient``: the methods of ``Client`` for programs with asyncio.
+"""``AsyncClient``: the methods of ``Client`` for asyncio.
 
-Nothing is written twice. A call runs the code of ``Client`` in a greenlet of its own. Where that code waits
-for the network, the greenlet gives way to the event loop. So there are no threads, however many calls wait.
+Both share one implementation. Each call runs the synchronous code in its own greenlet, which switches to
+the event loop whenever it would block on the network. No threads are used.
 """
 
 from __future__ import annotations
@@ -22,46 +22,46 @@ from accord.client.api import Client
 from accord.client.connections import Connections
 from accord.client.transport import Transport
 
-CONNECTIONS = 90
-"""Connections at the same time. A gateway takes 100 of one user."""
-SHORT = 0.5
-"""Seconds for which a waiting call is held if there are more calls than connections."""
+MAX_CONNECTIONS = 90
+"""Below the gateway's limit of 100 concurrent connections per user."""
+CONTENDED_LONG_POLL_SECONDS = 0.5
+"""Long polls are this short while calls outnumber connections, so that every call gets a turn."""
 
 T = TypeVar("T")
 
 
-async def _run(call: Callable[[], T]) -> T:
-    """Return what a call of ``Client`` returns, while others go on where it waits."""
-    running = greenlet(call)
-    running.gr_context = contextvars.copy_context()
-    found = running.switch()
-    while not running.dead:
+async def _run_in_greenlet(call: Callable[[], T]) -> T:
+    """Run a blocking call in a greenlet, awaiting whatever it passes to ``_await_from_greenlet``."""
+    worker = greenlet(call)
+    worker.gr_context = contextvars.copy_context()
+    yielded = worker.switch()
+    while not worker.dead:
         try:
-            value = await found
-        except BaseException as error:  # noqa: BLE001  # it is raised where the call waits
-            found = running.throw(error)
+            value = await yielded
+        except BaseException as error:  # noqa: BLE001  # re-raised inside the greenlet
+            yielded = worker.throw(error)
         else:
-            found = running.switch(value)
-    result: T = found
+            yielded = worker.switch(value)
+    result: T = yielded
     return result
 
 
-def _wait_for(what: Awaitable[T]) -> T:
-    """Wait for something of the event loop, from within ``_run``."""
-    loop = getcurrent().parent
-    if loop is None:
+def _await_from_greenlet(awaitable: Awaitable[T]) -> T:
+    """Suspend the current greenlet until the event loop has completed ``awaitable``."""
+    parent = getcurrent().parent
+    if parent is None:
         raise RuntimeError("An AsyncClient works only in its event loop.")
-    found: T = loop.switch(what)
-    return found
+    result: T = parent.switch(awaitable)
+    return result
 
 
-async def _within(seconds: float, what: Awaitable[T]) -> T:
+async def _with_timeout(seconds: float, awaitable: Awaitable[T]) -> T:
     async with asyncio.timeout(seconds):
-        return await what
+        return await awaitable
 
 
-class _Socket:
-    """A connection of the event loop, with those methods of a socket that ``Connections`` calls."""
+class _AsyncioSocket:
+    """Adapts asyncio streams to the subset of the socket interface that ``Connections`` uses."""
 
     def __init__(
         self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, timeout: float
@@ -75,85 +75,86 @@ class _Socket:
 
     def sendall(self, data: bytes) -> None:
         self._writer.write(data)
-        _wait_for(_within(self._timeout, self._writer.drain()))
+        _await_from_greenlet(_with_timeout(self._timeout, self._writer.drain()))
 
     def recv(self, size: int) -> bytes:
-        return _wait_for(_within(self._timeout, self._reader.read(size)))
+        return _await_from_greenlet(_with_timeout(self._timeout, self._reader.read(size)))
 
     def makefile(self, _mode: str) -> io.BufferedReader:
-        return io.BufferedReader(_Received(self))
+        return io.BufferedReader(_SocketReader(self))
 
     def close(self) -> None:
         self._writer.transport.abort()
 
 
-class _Received(io.RawIOBase):
-    """What a connection receives, as a file."""
+class _SocketReader(io.RawIOBase):
+    """A readable raw file over an ``_AsyncioSocket``."""
 
-    def __init__(self, connection: _Socket) -> None:
+    def __init__(self, connection: _AsyncioSocket) -> None:
         self._connection = connection
 
     def readable(self) -> bool:
         return True
 
     def readinto(self, buffer: Any) -> int:
-        found = self._connection.recv(len(buffer))
-        buffer[: len(found)] = found
-        return len(found)
+        data = self._connection.recv(len(buffer))
+        buffer[: len(data)] = data
+        return len(data)
 
 
-class _Connections(Connections):
-    """Sends requests by the event loop."""
+class _AsyncConnections(Connections):
+    """A connection pool that does its I/O on the event loop."""
 
     def __init__(self, url: str) -> None:
         super().__init__(url)
-        self._room = asyncio.Semaphore(CONNECTIONS)
+        self._connection_limit = asyncio.Semaphore(MAX_CONNECTIONS)
 
-    def _connect(self, timeout: float) -> _Socket:
+    def _connect(self, timeout: float) -> _AsyncioSocket:
         host, port, tls, *_ = self._address
         opening = asyncio.open_connection(host, port, ssl=tls)
-        return _Socket(*_wait_for(_within(timeout, opening)), timeout)
+        return _AsyncioSocket(*_await_from_greenlet(_with_timeout(timeout, opening)), timeout)
 
     @contextmanager
     def exchange(self, *request: Any, **options: Any) -> Iterator[HTTPResponse]:
-        _wait_for(self._room.acquire())
+        _await_from_greenlet(self._connection_limit.acquire())
         try:
-            with super().exchange(*request, **options) as answer:
-                yield answer
+            with super().exchange(*request, **options) as response:
+                yield response
         finally:
-            self._room.release()
+            self._connection_limit.release()
 
 
 class _AsyncTransport(Transport):
-    """The connection of an ``AsyncClient``."""
+    """The transport of an ``AsyncClient``."""
 
-    calls = 0
-    """Calls that are under way."""
+    active_calls = 0
 
     @functools.cached_property
     def _connections(self) -> Connections:
-        return _Connections(self.url)
+        return _AsyncConnections(self.url)
 
     @property
     def held(self) -> float:
-        return super().held if self.calls <= CONNECTIONS else SHORT
+        return super().held if self.active_calls <= MAX_CONNECTIONS else CONTENDED_LONG_POLL_SECONDS
 
     def pause(self, seconds: float) -> None:
-        _wait_for(asyncio.sleep(seconds))
+        _await_from_greenlet(asyncio.sleep(seconds))
 
 
 class AsyncClient:
-    """``Client`` for asyncio: the same methods with the same arguments. Await them, and go through those that
-    yield with ``async for``. Use it in one event loop, by ``async with``.
+    """``Client`` for asyncio, with the same methods and arguments.
+
+    Await each method, or use ``async for`` on those that yield. Use the client with ``async with``, in a
+    single event loop.
     """
 
     def __init__(
         self, url: str | None = None, token: str | None = None, *, timeout: float = 30.0
     ) -> None:
-        self._client = Client(url, token, timeout=timeout, transport=self._connected)
+        self._client = Client(url, token, timeout=timeout, transport=self._create_transport)
         self.url = self._client.url
 
-    def _connected(self, url: str, token: str | None, timeout: float) -> Transport:
+    def _create_transport(self, url: str, token: str | None, timeout: float) -> Transport:
         self._http = _AsyncTransport(url, token, timeout)
         return self._http
 
@@ -164,12 +165,12 @@ class AsyncClient:
         await self.close()
 
     async def _call(self, call: Callable[[], T]) -> T:
-        self._http.calls += 1
+        self._http.active_calls += 1
         try:
-            await asyncio.sleep(0)  # so that all calls count that begin together
-            return await _run(call)
+            await asyncio.sleep(0)  # let calls started together all be counted first
+            return await _run_in_greenlet(call)
         finally:
-            self._http.calls -= 1
+            self._http.active_calls -= 1
 
     if TYPE_CHECKING:
 
@@ -177,7 +178,7 @@ class AsyncClient:
             """Return a method of ``Client``, to be awaited."""
 
 
-def _awaited(method: Callable[..., Any]) -> Callable[..., Any]:
+def _wrap_method(method: Callable[..., Any]) -> Callable[..., Any]:
     @functools.wraps(method)
     async def call(self: AsyncClient, *args: Any, **options: Any) -> Any:
         return await self._call(functools.partial(method, self._client, *args, **options))
@@ -185,20 +186,22 @@ def _awaited(method: Callable[..., Any]) -> Callable[..., Any]:
     return call
 
 
-def _iterated(method: Callable[..., Any]) -> Callable[..., Any]:
+def _wrap_generator(method: Callable[..., Any]) -> Callable[..., Any]:
     @functools.wraps(method)
-    async def each(self: AsyncClient, *args: Any, **options: Any) -> AsyncIterator[Any]:
-        found, end = method(self._client, *args, **options), object()
+    async def iterate(self: AsyncClient, *args: Any, **options: Any) -> AsyncIterator[Any]:
+        generator, sentinel = method(self._client, *args, **options), object()
         try:
-            while (one := await self._call(functools.partial(next, found, end))) is not end:
-                yield one
+            while (
+                item := await self._call(functools.partial(next, generator, sentinel))
+            ) is not sentinel:
+                yield item
         finally:
-            await self._call(found.close)
+            await self._call(generator.close)
 
-    return each
+    return iterate
 
 
 for _name, _method in inspect.getmembers(Client, inspect.isfunction):
     if not _name.startswith("_"):
-        _made = _iterated if inspect.isgeneratorfunction(_method) else _awaited
-        setattr(AsyncClient, _name, _made(_method))
+        _wrap = _wrap_generator if inspect.isgeneratorfunction(_method) else _wrap_method
+        setattr(AsyncClient, _name, _wrap(_method))

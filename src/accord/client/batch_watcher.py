@@ -1,4 +1,4 @@
-"""Follows the tasks of a batch, in few calls however many there are."""
+"""Polls a batch for results, with few requests regardless of its size."""
 
 from __future__ import annotations
 
@@ -8,73 +8,73 @@ from collections.abc import Iterator
 from typing import Any
 
 from accord.client.api import Client
-from accord.client.model import OPEN
+from accord.client.model import UNFINISHED_STATUSES
 
-_AHEAD = 200
-"""Open tasks that one look passes, beyond the last one that had ended."""
-_FEW = 16
-"""Open tasks up to which the next look follows at once."""
-_REST = 0.1
-"""Seconds between two looks if there are more."""
-_SHORTEST = 0.05
-"""Seconds to wait for the oldest task after a look that found news."""
-_PATIENCE = 10.0
-"""Seconds after which the user is told why no task begins."""
+_MAX_LOOKAHEAD_TASKS = 200
+"""A poll stops after this many consecutive unfinished tasks."""
+_THROTTLE_ABOVE_TASKS = 16
+"""With more unfinished tasks than this, the watcher sleeps between polls."""
+_THROTTLE_SECONDS = 0.1
+_MIN_WAIT_SECONDS = 0.05
+"""The wait after a poll with new results. It doubles after each poll without any."""
+_EXPLAIN_AFTER_SECONDS = 10.0
+"""If no task has started by then, the reason is printed."""
 
 
-class Following:
-    """The tasks of a batch, from the first one that has not ended."""
+class BatchWatcher:
+    """A cursor over a batch's results, positioned at the first unfinished task."""
 
     def __init__(self, client: Client, batch: str) -> None:
         self._client = client
-        self._batch = batch
-        self._before = ""
-        """The id of the last task before which all have ended."""
-        self._oldest = ""
-        """The id of the first task that has not."""
-        self._open = 0
-        self._wait = _SHORTEST
-        self._patience: float | None = _PATIENCE
-        """Seconds that are left of it. None if a task has begun, or the user was told."""
+        self._batch_id = batch
+        self._cursor = ""
+        """The ID of the last task up to which all tasks are done."""
+        self._oldest_unfinished_id = ""
+        self._unfinished_count = 0
+        self._wait_seconds = _MIN_WAIT_SECONDS
+        self._seconds_until_explain: float | None = _EXPLAIN_AFTER_SECONDS
+        """None once a task has started or the explanation was printed."""
 
-    def look(self) -> Iterator[dict[str, Any]]:
-        """Yield results as ``Client.batch_results`` does, those of open tasks too. A task that ended before
-        an earlier one comes again with each look.
+    def poll(self) -> Iterator[dict[str, Any]]:
+        """Yield results like ``Client.batch_results``, including those of unfinished tasks.
+
+        A finished task is yielded again by each poll until all tasks before it are done.
         """
-        self._oldest, self._open, passed = "", 0, 0
-        for line in self._client.batch_results(self._batch, after=self._before):
-            if line["status"] != "pending":
-                self._patience = None
-            if line["status"] in OPEN:
-                self._oldest = self._oldest or line["id"]
-                self._open += 1
-                passed += 1
+        self._oldest_unfinished_id, self._unfinished_count, consecutive_unfinished = "", 0, 0
+        for result in self._client.batch_results(self._batch_id, after=self._cursor):
+            if result["status"] != "pending":
+                self._seconds_until_explain = None
+            if result["status"] in UNFINISHED_STATUSES:
+                self._oldest_unfinished_id = self._oldest_unfinished_id or result["id"]
+                self._unfinished_count += 1
+                consecutive_unfinished += 1
             else:
-                passed = 0
-                if not self._oldest:
-                    self._before = line["id"]
-            yield line
-            if passed > _AHEAD:
+                consecutive_unfinished = 0
+                if not self._oldest_unfinished_id:
+                    self._cursor = result["id"]
+            yield result
+            if consecutive_unfinished > _MAX_LOOKAHEAD_TASKS:
                 return
 
-    def wait(self, longest: float, *, news: bool) -> None:
-        """Wait until the oldest task has ended, or others may have; at most ``longest`` seconds. ``news``
-        says whether the last look found any.
-        """
-        self._wait = _SHORTEST if news else 2 * self._wait
-        if self._oldest and longest > 0:
-            self._wait = min(self._wait, longest)
-            if self._client.get(self._oldest, self._wait).status == "pending":
-                self._tell_why()
-        if self._open > _FEW:
-            threading.Event().wait(min(_REST, longest))
+    def wait(self, max_seconds: float, *, had_results: bool) -> None:
+        """Wait until the oldest unfinished task is done or the next poll is due, at most ``max_seconds``.
 
-    def _tell_why(self) -> None:
-        if self._patience is None:
+        ``had_results`` says whether the last poll found newly finished tasks.
+        """
+        self._wait_seconds = _MIN_WAIT_SECONDS if had_results else 2 * self._wait_seconds
+        if self._oldest_unfinished_id and max_seconds > 0:
+            self._wait_seconds = min(self._wait_seconds, max_seconds)
+            if self._client.get(self._oldest_unfinished_id, self._wait_seconds).status == "pending":
+                self._explain_if_stalled()
+        if self._unfinished_count > _THROTTLE_ABOVE_TASKS:
+            threading.Event().wait(min(_THROTTLE_SECONDS, max_seconds))
+
+    def _explain_if_stalled(self) -> None:
+        if self._seconds_until_explain is None:
             return
-        self._patience -= self._wait
-        if self._patience <= 0:
+        self._seconds_until_explain -= self._wait_seconds
+        if self._seconds_until_explain <= 0:
             sys.stderr.write(
-                f"accord: No task has begun yet. {self._client.explain(self._oldest)}\n"
+                f"accord: No task has begun yet. {self._client.explain(self._oldest_unfinished_id)}\n"
             )
-            self._patience = None
+            self._seconds_until_explain = None

@@ -1,4 +1,4 @@
-"""Python packages for programs on the platform: found and installed on this machine."""
+"""Builds Python environments for tasks by resolving and installing packages on the local machine."""
 
 from __future__ import annotations
 
@@ -29,149 +29,160 @@ from urllib.request import url2pathname
 from accord.client.api import Client
 from accord.client.errors import AccordClientError
 
-OWN_VERSION = f"{sys.version_info.major}.{sys.version_info.minor}"
-_OWN_MACHINE = {"arm64": "aarch64", "AMD64": "x86_64"}.get(platform.machine(), platform.machine())
-_RATTLER = "py-rattler==0.28.0"
-"""The library that fetches a Python. Its interface changes often."""
-_GLIBC = range(28, 16, -1)
-"""Minor versions of glibc for which packages are taken; Debian 10 has 2.28."""
-_STDERR = 2
-"""Where installers tell how they get on. In a notebook ``sys.stderr`` is no file."""
+LOCAL_PYTHON_VERSION = f"{sys.version_info.major}.{sys.version_info.minor}"
+_LOCAL_MACHINE = {"arm64": "aarch64", "AMD64": "x86_64"}.get(platform.machine(), platform.machine())
+_RATTLER_REQUIREMENT = "py-rattler==0.28.0"
+"""The library that downloads Python. Pinned, because its interface changes often."""
+_GLIBC_MINOR_VERSIONS = range(28, 16, -1)
+"""The glibc versions whose wheels are accepted. Debian 10 has 2.28."""
+_STDERR_FD = 2
+"""Receives installer output. In a notebook, ``sys.stderr`` is not a real file."""
 
 
-class Target(NamedTuple):
+class PythonTarget(NamedTuple):
     """The Python for which packages are installed."""
 
     version: str
     machine: str
-    """The kind of processor, such as x86_64."""
-    missing: bool
-    """True if the executors do not have this version, so that the environment must bring it."""
+    """The CPU architecture, such as x86_64."""
+    needs_interpreter: bool
+    """True if no executor has this version, so the environment must include it."""
 
 
-def target_of(client: Client, version: str = OWN_VERSION) -> Target:
-    """Return how that version of Python can run on most executors. If there are none, they are taken to be
-    like this machine. Raises AccordClientError.
+def detect_target(client: Client, version: str = LOCAL_PYTHON_VERSION) -> PythonTarget:
+    """Return the target that fits most executors, or this machine if there are no executors.
+
+    Raises AccordClientError if the version is malformed or the request fails.
     """
     if not re.fullmatch(r"3\.\d+", version):
         raise AccordClientError(f"The version of Python must be like 3.12, not {version!r}.")
-    known = client.executors()
-    executors = [one for one in known if one.state == "online"] or known
-    having = [
-        one
-        for one in executors
-        for language, told in one.languages.items()
-        if language.partition("@")[0] == "python" and f" {version}." in f" {told}."
+    all_executors = client.executors()
+    executors = [
+        executor for executor in all_executors if executor.state == "online"
+    ] or all_executors
+    with_version = [
+        executor
+        for executor in executors
+        for language, reported_version in executor.languages.items()
+        if language.partition("@")[0] == "python" and f" {version}." in f" {reported_version}."
     ]
-    machines = Counter(str(one.raw.get("os", "")).rpartition(" ")[2] for one in having or executors)
-    machine = max(machines, key=machines.__getitem__, default="") or _OWN_MACHINE
-    return Target(version, machine, missing=bool(executors) and not having)
+    machines = Counter(
+        str(executor.raw.get("os", "")).rpartition(" ")[2] for executor in with_version or executors
+    )
+    machine = max(machines, key=machines.__getitem__, default="") or _LOCAL_MACHINE
+    return PythonTarget(version, machine, needs_interpreter=bool(executors) and not with_version)
 
 
-def create(client: Client, name: str, wanted: Sequence[str], target: Target) -> None:
-    """Install packages here, and keep them as an environment. ``wanted`` has the arguments of ``pip
-    install``. Raises AccordClientError.
+def create_environment(
+    client: Client, name: str, pip_args: Sequence[str], target: PythonTarget
+) -> None:
+    """Install packages locally and upload them as an environment.
+
+    ``pip_args`` are passed to ``pip install``. Raises AccordClientError.
     """
-    with tempfile.TemporaryDirectory(prefix="accord-env-") as top:
-        folder, archive = Path(top, "env"), Path(top, "archive")
-        alike = (target.version, target.machine, "linux") == (
-            OWN_VERSION,
-            _OWN_MACHINE,
+    with tempfile.TemporaryDirectory(prefix="accord-env-") as temp_dir:
+        env_dir, archive = Path(temp_dir, "env"), Path(temp_dir, "archive")
+        matches_local = (target.version, target.machine, "linux") == (
+            LOCAL_PYTHON_VERSION,
+            _LOCAL_MACHINE,
             sys.platform,
         )
-        if target.missing:
-            _fetch_python(target, folder / ".python", Path(top, "tools"))
-        if wanted:
-            _install(wanted, folder, None if alike else target)
-        if alike:  # else each executor compiles them
+        if target.needs_interpreter:
+            _fetch_python(target, env_dir / ".python", Path(temp_dir, "tools"))
+        if pip_args:
+            _install(pip_args, env_dir, None if matches_local else target)
+        if matches_local:  # otherwise each executor compiles the bytecode
             compiler = [sys.executable, "-m", "compileall", "-qq", "-f", "-j", "0", "-d", "/env"]
             subprocess.run(
-                [*compiler, "--invalidation-mode", "unchecked-hash", folder], check=False
+                [*compiler, "--invalidation-mode", "unchecked-hash", env_dir], check=False
             )
-        _write(folder, archive)
-        client.put_environment(name, archive, target.version, interpreter=target.missing)
+        _write_archive(env_dir, archive)
+        client.put_environment(name, archive, target.version, interpreter=target.needs_interpreter)
 
 
-def _fetch_python(target: Target, folder: Path, tools: Path) -> None:
+def _fetch_python(target: PythonTarget, directory: Path, tools_dir: Path) -> None:
     sys.stderr.write(f"No executor has Python {target.version}. It is fetched from conda-forge.\n")
-    _install(["--quiet", _RATTLER], tools, None)
+    _install(["--quiet", _RATTLER_REQUIREMENT], tools_dir, None)
     program = str(Path(__file__).with_name("fetch_python.py"))
-    argv = [sys.executable, "-P", program, target.version, target.machine, str(folder)]
-    if subprocess.run(argv, env={**os.environ, "PYTHONPATH": str(tools)}, check=False).returncode:
+    argv = [sys.executable, "-P", program, target.version, target.machine, str(directory)]
+    if subprocess.run(
+        argv, env={**os.environ, "PYTHONPATH": str(tools_dir)}, check=False
+    ).returncode:
         raise AccordClientError(
             f"Python {target.version} could not be fetched. The reason is above. Try again, or use a "
             "version that 'accord executors' shows."
         )
 
 
-def _install(wanted: Sequence[str], folder: Path, other: Target | None) -> None:
-    """Install packages for this Python, or for an ``other`` one. For that, nothing can be built here."""
+def _install(pip_args: Sequence[str], directory: Path, cross_target: PythonTarget | None) -> None:
+    """Install packages for this Python, or for ``cross_target``, which allows only prebuilt wheels."""
     uv = shutil.which("uv")
     if uv:
         argv = [uv, "pip", "install", "--python", sys.executable]
     else:
         pip = [sys.executable, "-m", "pip", "install"]
         argv = [*pip, "--disable-pip-version-check", "--no-warn-conflicts", "--no-compile"]
-    if other:
-        argv += ["--python-version", other.version, "--only-binary", ":all:"]
+    if cross_target:
+        argv += ["--python-version", cross_target.version, "--only-binary", ":all:"]
         if uv:
-            argv += ["--python-platform", f"{other.machine}-manylinux_2_28"]
+            argv += ["--python-platform", f"{cross_target.machine}-manylinux_2_28"]
         else:
-            tags = ("manylinux2014", *(f"manylinux_2_{minor}" for minor in _GLIBC))
-            argv += [f"--platform={tag}_{other.machine}" for tag in tags]
-    argv += ["--target", str(folder), *wanted]
-    if subprocess.run(argv, stdout=_STDERR, check=False).returncode:
+            tags = ("manylinux2014", *(f"manylinux_2_{minor}" for minor in _GLIBC_MINOR_VERSIONS))
+            argv += [f"--platform={tag}_{cross_target.machine}" for tag in tags]
+    argv += ["--target", str(directory), *pip_args]
+    if subprocess.run(argv, stdout=_STDERR_FD, check=False).returncode:
         raise AccordClientError("The packages could not be installed. The reason is above.")
 
 
-def _write(folder: Path, archive: Path) -> None:
-    """Write a folder as a tar archive. The same files always make the same bytes."""
+def _write_archive(directory: Path, archive: Path) -> None:
+    """Write a directory as a reproducible .tar.gz: the same files give the same bytes."""
     with (
         archive.open("wb") as file,
-        gzip.GzipFile("", "wb", 1, file, mtime=0) as packed,
-        tarfile.open(fileobj=packed, mode="w") as tar,
+        gzip.GzipFile("", "wb", 1, file, mtime=0) as compressed,
+        tarfile.open(fileobj=compressed, mode="w") as tar,
     ):
-        for path in sorted(folder.rglob("*")):
-            tar.add(path, str(path.relative_to(folder)), recursive=False, filter=_plain)
+        for path in sorted(directory.rglob("*")):
+            tar.add(path, str(path.relative_to(directory)), recursive=False, filter=_strip_metadata)
 
 
-def _plain(entry: tarfile.TarInfo) -> tarfile.TarInfo:
+def _strip_metadata(entry: tarfile.TarInfo) -> tarfile.TarInfo:
     entry.mtime = entry.uid = entry.gid = 0
     entry.uname = entry.gname = ""
     return entry
 
 
-def installed(modules: Iterable[str]) -> tuple[Sequence[str], str]:
-    """Return the packages that some modules belong to, and constraints for pip: the versions of these and of
-    all that they need, as they are installed here.
+def pin_installed_packages(modules: Iterable[str]) -> tuple[Sequence[str], str]:
+    """Return the packages that provide ``modules``, and the text of a pip constraints file.
+
+    The constraints pin these packages and all their dependencies to the locally installed versions.
     """
-    owners = packages_distributions()
-    wanted = sorted({name for module in modules for name in owners.get(module, ())})
-    left = list(wanted)
-    found: dict[str, str] = {}
-    while left:
-        name = re.sub(r"[-_.]+", "-", left.pop()).lower()
-        if name in found:
+    packages_by_module = packages_distributions()
+    packages = sorted({name for module in modules for name in packages_by_module.get(module, ())})
+    to_visit = list(packages)
+    constraints: dict[str, str] = {}
+    while to_visit:
+        name = re.sub(r"[-_.]+", "-", to_visit.pop()).lower()
+        if name in constraints:
             continue
         try:
-            one = distribution(name)
-        except PackageNotFoundError:  # it is for other systems
+            package = distribution(name)
+        except PackageNotFoundError:  # a dependency for another platform
             continue
-        found[name] = _line(name, one)
-        needs = (line for line in one.requires or () if "extra ==" not in line)
-        left += [re.split(r"[^\w.-]", line, maxsplit=1)[0] for line in needs]
-    return wanted, "".join(f"{found[name]}\n" for name in sorted(found))
+        constraints[name] = _constraint_line(name, package)
+        requirements = (line for line in package.requires or () if "extra ==" not in line)
+        to_visit += [re.split(r"[^\w.-]", line, maxsplit=1)[0] for line in requirements]
+    return packages, "".join(f"{constraints[name]}\n" for name in sorted(constraints))
 
 
-def _line(name: str, one: Distribution) -> str:
-    """Return the constraint that gives a package as it is here, also if it came from no registry."""
-    origin = json.loads(one.read_text("direct_url.json") or "{}")
+def _constraint_line(name: str, package: Distribution) -> str:
+    """Return the constraint that pins an installed package, even one from a URL, path or VCS."""
+    origin = json.loads(package.read_text("direct_url.json") or "{}")
     url = origin.get("url", "")
     if vcs := origin.get("vcs_info"):
         url = f"{vcs['vcs']}+{url}@{vcs['commit_id']}"
     if url.startswith("file:") and not Path(url2pathname(urlsplit(url).path)).exists():
-        url = ""  # conda names folders of those who built the package
+        url = ""  # conda records paths on its build machines
     if not url:
-        return f"{name}=={one.version.partition('+')[0]}"  # registries have no local builds
-    files = hashlib.sha256((one.read_text("RECORD") or "").encode()).hexdigest()
-    return f"{name} @ {url}  # {files}"
+        return f"{name}=={package.version.partition('+')[0]}"  # registries have no local builds
+    record_digest = hashlib.sha256((package.read_text("RECORD") or "").encode()).hexdigest()
+    return f"{name} @ {url}  # {record_digest}"

@@ -1,4 +1,4 @@
-"""Errors by class, from the error documents of the API. ``retry`` tells whether to try again."""
+"""Exceptions for the API's error responses. ``retry`` says whether an unchanged retry can succeed."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import Any, ClassVar
 
 
 class AccordClientError(Exception):
-    """Something went wrong between this program and Accord."""
+    """Base class of all errors that the client raises."""
 
     retry: ClassVar[bool] = False
 
@@ -24,21 +24,21 @@ class AccordClientError(Exception):
         self.message = message
         self.code = code
         self.status = status
-        """The HTTP status, 0 where there was no answer."""
+        """The HTTP status, or 0 if there was no response."""
         self.field = field
-        """The field of the request that must be changed, where one is to blame."""
+        """The request field that caused the error, if any."""
         self.document = document or {}
-        """The whole error document; of a stream it says what of it arrived."""
+        """The full error response. For a streamed request, it says how much was received."""
 
 
 class Unreachable(AccordClientError):
-    """Nothing answers at that address."""
+    """The gateway does not respond at this URL."""
 
     retry = True
 
 
 class Unavailable(AccordClientError):
-    """The gateway answers, but no judicator can be reached at the moment."""
+    """The gateway responds, but currently cannot reach a judicator."""
 
     retry = True
 
@@ -48,23 +48,23 @@ class Invalid(AccordClientError):
 
 
 class NotYet(Invalid):
-    """The request asks for what this version does not do yet."""
+    """The request uses a feature that this version does not support yet."""
 
 
 class TooLarge(Invalid):
-    """The request is larger than what is allowed."""
+    """The request exceeds a size limit."""
 
 
 class StorageFull(AccordClientError):
-    """There is no room for more: delete done tasks first."""
+    """Storage is full. Delete finished tasks first."""
 
 
 class NotFound(AccordClientError):
-    """There is nothing by that id."""
+    """No resource has this ID."""
 
 
 class Conflict(AccordClientError):
-    """The state of the task does not allow it, or the key is taken."""
+    """The task's state does not allow the operation, or the idempotency key is already in use."""
 
 
 class Unauthenticated(AccordClientError):
@@ -75,7 +75,7 @@ class Forbidden(AccordClientError):
     """The token's role does not allow it."""
 
 
-_BY_CODE: dict[str, type[AccordClientError]] = {
+_ERROR_BY_CODE: dict[str, type[AccordClientError]] = {
     "invalid": Invalid,
     "not_yet": NotYet,
     "too_large": TooLarge,
@@ -90,7 +90,7 @@ _BY_CODE: dict[str, type[AccordClientError]] = {
     "storage_full": StorageFull,
 }
 
-_BY_STATUS: dict[int, type[AccordClientError]] = {
+_ERROR_BY_STATUS: dict[int, type[AccordClientError]] = {
     400: Invalid,
     401: Unauthenticated,
     403: Forbidden,
@@ -105,14 +105,14 @@ _BY_STATUS: dict[int, type[AccordClientError]] = {
 }
 
 
-def from_document(status: int, document: Mapping[str, Any]) -> AccordClientError:
-    """Return the error that an error document tells of. Total: any mapping gives one.
+def parse_error(status: int, document: Mapping[str, Any]) -> AccordClientError:
+    """Return the exception for an error response. Accepts any mapping.
 
-    >>> from_document(404, {"code": "not_found", "detail": "There is no such task."})
+    >>> parse_error(404, {"code": "not_found", "detail": "There is no such task."})
     NotFound('There is no such task.')
     """
     code = str(document.get("code", ""))
-    cls = _BY_CODE.get(code) or _BY_STATUS.get(status, AccordClientError)
+    cls = _ERROR_BY_CODE.get(code) or _ERROR_BY_STATUS.get(status, AccordClientError)
     message = str(document.get("detail") or document.get("title") or f"HTTP status {status}")
     field = document.get("field")
     field = str(field) if field else None

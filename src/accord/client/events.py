@@ -1,4 +1,4 @@
-"""Server-sent events, read as they come."""
+"""An incremental parser for server-sent events."""
 
 from __future__ import annotations
 
@@ -12,24 +12,21 @@ from accord.client.model import Event, Task
 
 
 def parse_events(lines: Iterable[str]) -> Iterator[Event]:
-    """Yield the events that the lines of a stream spell.
-
-    A field's value follows ``name:`` and perhaps a space; an empty line ends an event; comments
-    and events of later versions are passed over.
+    """Yield the task events in a stream of lines, skipping comments and unknown event types.
 
     >>> lines = ['event: output', 'data: {"stream": "stdout", "offset": 2, "text": "hi"}', '']
     >>> [(e.kind, e.stream, e.offset, e.data) for e in parse_events(lines)]
     [('output', 'stdout', 2, b'hi')]
     """
     for frame in parse_frames(lines):
-        event = _event(frame)
+        event = _to_event(frame)
         if event:
             yield event
 
 
 @dataclasses.dataclass(frozen=True, kw_only=True)
 class Frame:
-    """One event as it came."""
+    """A server-sent event of any type, with its JSON data decoded."""
 
     id: str
     kind: str
@@ -37,7 +34,9 @@ class Frame:
 
 
 def parse_frames(lines: Iterable[str]) -> Iterator[Frame]:
-    """Yield the events of a stream, whatever they tell of; comments are passed over.
+    """Yield all events in a stream of lines, skipping comments.
+
+    Each line is ``name:``, an optional space and a value. An empty line ends an event.
 
     >>> list(parse_frames([": alive", "", "event: done", "data: {}", ""]))
     [Frame(id='', kind='done', document={})]
@@ -54,19 +53,19 @@ def parse_frames(lines: Iterable[str]) -> Iterator[Frame]:
         fields = {}
 
 
-def _event(frame: Frame) -> Event | None:
+def _to_event(frame: Frame) -> Event | None:
     if frame.kind not in {"state", "output", "done"}:
         return None
     if frame.kind == "output":
-        return _output(frame.id, frame.document)
+        return _output_event(frame.id, frame.document)
     task = Task.from_json(frame.document) if frame.kind == "state" else None
     return Event(id=frame.id, kind=frame.kind, task=task)
 
 
-def _output(id_: str, document: Mapping[str, Any]) -> Event:
+def _output_event(event_id: str, document: Mapping[str, Any]) -> Event:
     text = document.get("text")
     return Event(
-        id=id_,
+        id=event_id,
         kind="output",
         stream=str(document.get("stream", "")),
         offset=int(document.get("offset", 0)),

@@ -1,6 +1,6 @@
-"""Fetches Python for Linux from conda-forge: ``python fetch_python.py 3.12 x86_64 FOLDER``.
+"""Downloads Python for Linux from conda-forge: ``python fetch_python.py 3.12 x86_64 DIRECTORY``.
 
-It is a program, since py-rattler is large and is installed only when it is needed (``environments.create``).
+This is a separate script because py-rattler is large and installed only on demand.
 """
 
 from __future__ import annotations
@@ -11,30 +11,38 @@ import sys
 import tempfile
 from pathlib import Path
 
-_SYSTEM = {"__unix": "0", "__linux": "4.18", "__glibc": "2.28"}
-"""The oldest executors on which it must run, as for wheels."""
-_UNUSED = ("__pycache__", "config-*", "ensurepip", "idlelib", "lib2to3", "test", "turtledemo")
+_MIN_SYSTEM_VERSIONS = {"__unix": "0", "__linux": "4.18", "__glibc": "2.28"}
+"""The oldest executor system supported, the same as for wheels."""
+_EXCLUDED_PATTERNS = (
+    "__pycache__",
+    "config-*",
+    "ensurepip",
+    "idlelib",
+    "lib2to3",
+    "test",
+    "turtledemo",
+)
 
 
-async def _install(version: str, machine: str, folder: str) -> None:
-    import rattler as conda  # type: ignore[import-not-found]  # see the top
+async def _install(version: str, machine: str, directory: str) -> None:
+    import rattler as conda  # type: ignore[import-not-found]  # installed on demand
 
-    system = [
+    virtual_packages = [
         conda.GenericVirtualPackage(
-            conda.PackageName(name), conda.Version(number), conda.BuildString("0")
+            conda.PackageName(name), conda.Version(min_version), conda.BuildString("0")
         )
-        for name, number in _SYSTEM.items()
+        for name, min_version in _MIN_SYSTEM_VERSIONS.items()
     ]
     platform = conda.Subdir(f"linux-{machine.removeprefix('x86_')}")
     packages = await conda.solve(
         ["conda-forge"],
         [f"python {version}.*"],
         platforms=[platform, "noarch"],
-        virtual_packages=system,
+        virtual_packages=virtual_packages,
     )
     await conda.install(
         packages,
-        folder,
+        directory,
         platform=platform,
         execute_link_scripts=False,
         show_progress=False,
@@ -42,12 +50,14 @@ async def _install(version: str, machine: str, folder: str) -> None:
     )
 
 
-def _copy(version: str, source: Path, target: Path) -> None:
-    """Copy what programs need. Links become files, because an environment has no links."""
+def _copy_runtime(version: str, source: Path, target: Path) -> None:
+    """Copy the files needed at run time. Symlinks are dereferenced, because environments cannot have any."""
     for part in (f"lib/python{version}", "share/zoneinfo", "ssl"):
-        shutil.copytree(source / part, target / part, ignore=shutil.ignore_patterns(*_UNUSED))
+        shutil.copytree(
+            source / part, target / part, ignore=shutil.ignore_patterns(*_EXCLUDED_PATTERNS)
+        )
     for library in source.glob("lib/*.so.*"):
-        if not library.name.startswith("libpython"):  # the program has it built in
+        if not library.name.startswith("libpython"):  # statically linked into the binary
             shutil.copy(library, target / "lib")
     (target / "bin").mkdir()
     shutil.copy(source / "bin/python3", target / "bin")
@@ -55,10 +65,10 @@ def _copy(version: str, source: Path, target: Path) -> None:
 
 
 def main(version: str, machine: str, target: str) -> None:
-    """Put that Python into the folder ``target``."""
-    with tempfile.TemporaryDirectory() as folder:
-        asyncio.run(_install(version, machine, folder))
-        _copy(version, Path(folder), Path(target))
+    """Install that Python version into the directory ``target``."""
+    with tempfile.TemporaryDirectory() as temp_dir:
+        asyncio.run(_install(version, machine, temp_dir))
+        _copy_runtime(version, Path(temp_dir), Path(target))
 
 
 if __name__ == "__main__":

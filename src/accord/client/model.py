@@ -1,5 +1,6 @@
-"""The API's answers as small frozen values. Fields that this version does not know are only in ``raw``,
-so an older client reads a newer server.
+"""API responses as frozen dataclasses.
+
+Unknown fields appear only in ``raw``, so an older client works with a newer server.
 """
 
 from __future__ import annotations
@@ -8,28 +9,30 @@ import dataclasses
 from collections.abc import Mapping, Sequence
 from typing import Any, Self
 
-OPEN = frozenset({"pending", "compiling", "running", "validating", "retrying", "cancelling"})
+UNFINISHED_STATUSES = frozenset(
+    {"pending", "compiling", "running", "validating", "retrying", "cancelling"}
+)
 
 
 @dataclasses.dataclass(frozen=True, kw_only=True)
-class _Document:
+class _ApiModel:
     raw: Mapping[str, Any] = dataclasses.field(default_factory=dict, repr=False, compare=False)
-    """The whole answer."""
+    """The complete JSON response."""
 
     @classmethod
     def from_json(cls, document: Mapping[str, Any]) -> Self:
         names = cls.__dataclass_fields__
-        known = {k: v for k, v in document.items() if v is not None and k in names}
-        return cls(**(known | cls._parts(document) | {"raw": document}))
+        known_fields = {k: v for k, v in document.items() if v is not None and k in names}
+        return cls(**(known_fields | cls._parse_nested(document) | {"raw": document}))
 
     @staticmethod
-    def _parts(_document: Mapping[str, Any]) -> dict[str, Any]:
-        """Return the fields that are documents themselves."""
+    def _parse_nested(_document: Mapping[str, Any]) -> dict[str, Any]:
+        """Return the fields that are models themselves."""
         return {}
 
 
 @dataclasses.dataclass(frozen=True, kw_only=True)
-class Replica(_Document):
+class Replica(_ApiModel):
     """One run of a task on one executor."""
 
     number: int
@@ -39,19 +42,19 @@ class Replica(_Document):
     state: str = ""
     """unsent, in_progress or over."""
     phase: str = ""
-    """The step of a run in progress, such as ``compile``."""
+    """The current step of a running replica, such as ``compile``."""
     outcome: str = ""
-    """The end of the run, such as ``success`` or ``lost``."""
+    """How the replica ended, such as ``success`` or ``lost``."""
     verdict: str | None = None
     """The verdict about the program, if the outcome is ``success``."""
     validity: str = ""
-    """The comparison of its result: init, valid, invalid, inconclusive, no_check or too_late."""
+    """The validation state: init, valid, invalid, inconclusive, no_check or too_late."""
     canonical: bool = False
-    """True if its result is the task's."""
+    """True if its result is the task's result."""
     digest: str | None = None
     """SHA-256 of its standard output; ``Client.file`` with ``replica`` has the bytes."""
     kept: Mapping[str, str] = dataclasses.field(default_factory=dict)
-    """SHA-256 of its kept files, by path."""
+    """SHA-256 of each output file, by path."""
     exit_code: int | None = None
     signal: int | None = None
     limit: str | None = None
@@ -68,37 +71,37 @@ class Replica(_Document):
 
 
 @dataclasses.dataclass(frozen=True, kw_only=True)
-class Finding(_Document):
-    """The first difference that a check found in an output."""
+class Feedback(_ApiModel):
+    """The first mismatch that a check found in an output."""
 
     check: str = ""
     """The type of the check, such as ``json`` or ``tokens``."""
     message: str = ""
     where: str = ""
-    """A line, a word, a path in JSON; empty where it is of the whole."""
+    """The location: a line, a token or a JSON path. Empty if it concerns the whole output."""
     expected: str | None = None
     found: str | None = None
 
 
 @dataclasses.dataclass(frozen=True, kw_only=True)
-class Raised(_Document):
-    """An exception that a Python program did not catch."""
+class ExceptionInfo(_ApiModel):
+    """An uncaught exception of a Python program."""
 
     type: str = ""
     message: str = ""
     frames: Sequence[Mapping[str, Any]] = ()
-    """Calls from the outermost to where it was raised: file, line, function and locals."""
+    """Stack frames, outermost first: file, line, function and locals."""
 
 
 @dataclasses.dataclass(frozen=True, kw_only=True)
-class Case(_Document):
-    """One run of several with the same program."""
+class Case(_ApiModel):
+    """The result of one test case."""
 
     number: int
-    """From 1."""
+    """Starts at 1."""
     name: str = ""
     verdict: str | None = None
-    """None where it was not run."""
+    """None if the test case was not run."""
     points: float = 0.0
     most_points: float = 0.0
     exit_code: int | None = None
@@ -107,24 +110,24 @@ class Case(_Document):
     wall_time: float | None = None
     cpu_time: float | None = None
     peak_memory: int | None = None
-    finding: Finding | None = None
-    """The difference, if the output is wrong."""
+    finding: Feedback | None = None
+    """Feedback on the mismatch, if the output is wrong."""
     stdout: str = ""
-    """The beginning."""
+    """The start of the standard output."""
 
     @staticmethod
-    def _parts(document: Mapping[str, Any]) -> dict[str, Any]:
-        return {"finding": _finding(document)}
+    def _parse_nested(document: Mapping[str, Any]) -> dict[str, Any]:
+        return {"finding": _parse_feedback(document)}
 
 
-def _finding(document: Mapping[str, Any]) -> Finding | None:
-    found = document.get("finding")
-    return Finding.from_json(found) if found else None
+def _parse_feedback(document: Mapping[str, Any]) -> Feedback | None:
+    feedback = document.get("finding")
+    return Feedback.from_json(feedback) if feedback else None
 
 
 @dataclasses.dataclass(frozen=True, kw_only=True)
-class Task(_Document):
-    """A task. Times are seconds (``wall_time``, ``cpu_time``), memory and what was ``written`` are bytes."""
+class Task(_ApiModel):
+    """A task. ``wall_time`` and ``cpu_time`` are in seconds, ``peak_memory`` and ``written`` in bytes."""
 
     id: str
     status: str = ""
@@ -144,30 +147,30 @@ class Task(_Document):
     """The kind of failure, such as ``network_fail`` or ``runtime_error``."""
     error_code: str | None = None
     """The exact failure, such as ``connection_refused``."""
-    exception: Raised | None = None
+    exception: ExceptionInfo | None = None
     """The exception that ended a Python program."""
-    finding: Finding | None = None
-    """The difference, if the status is ``wrong_answer`` or ``format_error``."""
+    finding: Feedback | None = None
+    """Feedback on the mismatch, if the status is ``wrong_answer`` or ``format_error``."""
     score: float | None = None
-    """The points that its cases made, of ``most_score``; None where it has no cases, or no verdict."""
+    """Points earned, out of ``most_score``. None without test cases or without a verdict."""
     most_score: float | None = None
     problem: str = ""
     """The problem to which it was submitted."""
     problem_version: int | None = None
-    """The version that judges it."""
+    """The problem version that it is judged against."""
     unstable: bool = False
-    """True if its runs came to different results."""
+    """True if its replicas produced different results."""
     cases: Sequence[Case] = ()
-    """Of more than 100 only some, the failed ones first. ``Client.cases`` has all."""
+    """At most 100 test case results, preferring failed ones. ``Client.cases`` yields all."""
     all_cases: int = 0
-    """The number of all cases."""
+    """The total number of test cases."""
     stdout: str = ""
-    """The beginning as text; ``Client.file`` has the exact bytes of all of it."""
+    """The start of the output, as text. ``Client.file`` returns all the bytes."""
     stderr: str = ""
     compile_stdout: str = ""
     compile_stderr: str = ""
     compile_cached: bool = False
-    """True if the executor used a program that it had compiled before."""
+    """True if the executor reused a cached build."""
     truncated: bool = False
     """True if a stream is longer than the text here, or reached its limit."""
     wall_time: float | None = None
@@ -182,46 +185,45 @@ class Task(_Document):
     batch: str = ""
     """The batch that it belongs to."""
     index: int | None = None
-    """Its place there, from 0."""
+    """Its position in the batch, starting at 0."""
     parameters: Mapping[str, Any] = dataclasses.field(default_factory=dict)
     """The values that a template was filled with."""
     finishes: str = ""
-    """The batch that it is the finishing task of."""
+    """The batch whose reduce task this is."""
     retried_by: str = ""
-    """The task that took its place in the batch."""
+    """The task that replaced it in the batch."""
     quorum: int = 1
-    """Results of which a majority must agree."""
+    """The number of results required, of which a majority must agree."""
     target_replicas: int = 1
-    """Runs that are wanted for now."""
+    """The current target number of replicas."""
     replicas: Sequence[Replica] = ()
-    """Its runs."""
     outputs: Sequence[Mapping[str, Any]] = ()
-    """Kept output files: name, size, sha256, href."""
+    """Output files: name, size, sha256, href."""
     outputs_dropped: Sequence[str] = ()
-    """Paths that were to be kept and were not: too large, too many, or no regular files."""
+    """Requested output files that were dropped: too large, too many, or not regular files."""
 
     @staticmethod
-    def _parts(document: Mapping[str, Any]) -> dict[str, Any]:
-        raised = document.get("exception")
+    def _parse_nested(document: Mapping[str, Any]) -> dict[str, Any]:
+        exception = document.get("exception")
         return {
             "replicas": tuple(map(Replica.from_json, document.get("replicas") or ())),
             "cases": tuple(map(Case.from_json, document.get("cases") or ())),
-            "finding": _finding(document),
-            "exception": Raised.from_json(raised) if raised else None,
+            "finding": _parse_feedback(document),
+            "exception": ExceptionInfo.from_json(exception) if exception else None,
         }
 
     @property
     def done(self) -> bool:
-        return self.status not in OPEN
+        return self.status not in UNFINISHED_STATUSES
 
     @property
-    def results(self) -> int:
-        """Replicas whose program ran to a verdict."""
+    def result_count(self) -> int:
+        """The number of replicas that produced a verdict."""
         return sum(replica.outcome == "success" for replica in self.replicas)
 
     @property
-    def agreeing(self) -> int:
-        """Replicas whose results agree with the task's, that one included."""
+    def agreeing_count(self) -> int:
+        """The number of replicas that agree with the task's result, including the canonical one."""
         return sum(replica.validity == "valid" for replica in self.replicas)
 
     @property
@@ -230,7 +232,7 @@ class Task(_Document):
 
 
 @dataclasses.dataclass(frozen=True, kw_only=True)
-class Batch(_Document):
+class Batch(_ApiModel):
     """Tasks that were submitted together."""
 
     id: str
@@ -244,25 +246,25 @@ class Batch(_Document):
     done: bool = False
     """True if the status is final."""
     explanation: str = ""
-    """The reason for its state, and the next step."""
+    """An explanation of its status and of what happens next."""
     total: int = 0
-    """Tasks in all, as far as they are known."""
+    """The number of tasks known so far."""
     counts: Mapping[str, int] = dataclasses.field(default_factory=dict)
-    """Tasks by status, of those that were made so far."""
+    """The number of tasks created so far, by status."""
     to_generate: int = 0
-    """Tasks of a template that are still to be made."""
+    """The number of tasks still to be generated from the template."""
     open: bool = False
     """True if tasks may be added."""
     broken_off: bool = False
-    """True if its submission was cut off."""
+    """True if its submission was interrupted."""
     parameters: Mapping[str, Any] = dataclasses.field(default_factory=dict)
     finish_task: str = ""
-    """The id of the finishing task, once there is one."""
+    """The ID of the reduce task, once it exists."""
     finish_status: str = ""
     rate: float = 0.0
-    """Tasks that ended a second, over the last minute."""
+    """Tasks finished per second, over the last minute."""
     eta: float | None = None
-    """Seconds until its end at that rate."""
+    """Estimated seconds remaining at that rate."""
     created: str = ""
     """ISO 8601 in UTC, as are the two below."""
     closed: str = ""
@@ -270,7 +272,7 @@ class Batch(_Document):
 
     @property
     def ended(self) -> int:
-        return sum(n for status, n in self.counts.items() if status not in OPEN)
+        return sum(n for status, n in self.counts.items() if status not in UNFINISHED_STATUSES)
 
     @property
     def succeeded(self) -> int:
@@ -278,19 +280,19 @@ class Batch(_Document):
 
     @property
     def failed(self) -> int:
-        """Tasks that ended otherwise."""
+        """The number of finished tasks that did not succeed."""
         return self.ended - self.succeeded
 
     @property
     def ok(self) -> bool:
-        """True if all of its tasks ended with success, the finishing task included."""
-        whole = self.status == "done" and not self.broken_off
-        return whole and not self.failed and self.finish_status in {"", "success"}
+        """True if all its tasks succeeded, including the reduce task."""
+        is_complete = self.status == "done" and not self.broken_off
+        return is_complete and not self.failed and self.finish_status in {"", "success"}
 
 
 @dataclasses.dataclass(frozen=True, kw_only=True)
-class Problem(_Document):
-    """A problem as you may see it. In a list it has no statement, samples and rules."""
+class Problem(_ApiModel):
+    """A problem as visible to the caller. Listings omit the statement, samples and rules."""
 
     name: str
     title: str = ""
@@ -299,38 +301,38 @@ class Problem(_Document):
     statement: str = ""
     """Markdown."""
     samples: Sequence[Mapping[str, Any]] = ()
-    """Tests that everybody sees: name, stdin and expected."""
+    """Public test cases: name, stdin and expected."""
     groups: Sequence[Mapping[str, Any]] = ()
-    """All tests in groups: name, sample, points and number."""
+    """The test groups: name, sample, points and number (of test cases)."""
     most_score: float = 0.0
     languages: Sequence[str] = ()
-    """Those that are allowed; empty: all."""
+    """The allowed languages. Empty allows all."""
     limits: Mapping[str, float] = dataclasses.field(default_factory=dict)
     opens: str = ""
-    """ISO 8601 in UTC, as is ``closes``; empty: at once, and never."""
+    """ISO 8601 in UTC, as is ``closes``. Empty means no restriction."""
     closes: str = ""
     attempts: int | None = None
-    """Submissions that count of one user; None: any number."""
+    """The maximum number of counted submissions per user. None means unlimited."""
 
 
 @dataclasses.dataclass(frozen=True, kw_only=True)
-class Score(_Document):
-    """What counts of one user's submissions to a problem."""
+class Score(_ApiModel):
+    """One user's score on a problem."""
 
     user: str
     score: float | None = None
-    """None where nothing has a verdict yet."""
+    """None if no submission has a verdict yet."""
     task: str = ""
     """The submission that counts."""
     version: int = 0
     """The version of the problem that judged it."""
     attempts: int = 0
     versions: Mapping[str, float] = dataclasses.field(default_factory=dict)
-    """The score by each version alone."""
+    """The score for each problem version."""
 
 
 @dataclasses.dataclass(frozen=True, kw_only=True)
-class Executor(_Document):
+class Executor(_ApiModel):
     """A machine that runs tasks."""
 
     name: str
@@ -347,42 +349,42 @@ class Executor(_Document):
     credit: float = 0.0
     """The credit for its results, in seconds of a typical core."""
     reliability: Sequence[Mapping[str, Any]] = ()
-    """Its record for each class of tasks; ``note`` says why it gets no tasks."""
+    """Its reputation per task class. ``note`` says why it receives no tasks."""
     last_report: str = ""
     stalled_since: str | None = None
-    """Since when it is idle while work that it could do waits, where that is so: an alarm."""
+    """When it became idle despite pending tasks that it could run. None if it is not stalled."""
 
 
 @dataclasses.dataclass(frozen=True, kw_only=True)
-class Judicator(_Document):
-    """A manager process."""
+class Judicator(_ApiModel):
+    """A scheduler process."""
 
     name: str
     version: str = ""
     leader: bool = False
     term: int | None = None
-    """Of the leader: the number of its term."""
+    """The leadership term, if it is the leader."""
     address: str = ""
     clock_offset: float = 0.0
     """Seconds by which its machine's clock is ahead of the store's time."""
     disk_free: int | None = None
-    """Bytes that are free on the disk that holds its data."""
+    """Free bytes on its data disk."""
     disk_size: int | None = None
-    """Bytes of that disk."""
+    """The size of its data disk, in bytes."""
     disk_low: bool = False
     """True if less than a tenth of the disk is free."""
     trouble: str = ""
-    """The reason why it does not answer, or empty."""
+    """Why it does not respond, or empty."""
 
 
 @dataclasses.dataclass(frozen=True, kw_only=True)
-class Server(_Document):
-    """A member of etcd or MongoDB below the judicators of a cluster."""
+class Server(_ApiModel):
+    """An etcd or MongoDB member of a cluster."""
 
     kind: str
     """``etcd`` or ``mongodb``."""
     name: str
-    """Its node's."""
+    """The name of its node."""
     address: str = ""
     state: str = ""
     works: bool = False
@@ -391,15 +393,15 @@ class Server(_Document):
     leads: bool = False
     version: str = ""
     lag: float | None = None
-    """Behind the one that leads: of MongoDB in seconds, of etcd in entries of its log."""
+    """Replication lag behind the leader: seconds for MongoDB, log entries for etcd."""
 
 
 @dataclasses.dataclass(frozen=True, kw_only=True)
 class Event:
-    """News of a task. ``task`` on a change of state, ``stream`` with ``data`` on output."""
+    """A task event. A status change sets ``task``; output sets ``stream`` and ``data``."""
 
     id: str
-    """The place in the stream. Pass it as ``after`` to resume there."""
+    """The position in the stream. Pass it as ``after`` to resume there."""
     kind: str
     """``state``, ``output`` or ``done``."""
     task: Task | None = None
@@ -408,4 +410,4 @@ class Event:
     offset: int = 0
     data: bytes = b""
     attempt: int = 0
-    """The replica that the output is of; a new attempt begins again at offset 0."""
+    """The number of the replica that wrote the output. Each replica starts at offset 0."""

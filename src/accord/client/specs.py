@@ -1,4 +1,4 @@
-"""Documents that ask for a task, made of what a program has at hand: sources, commands, bytes."""
+"""Builds JSON task specs from sources, commands and bytes."""
 
 from __future__ import annotations
 
@@ -6,39 +6,39 @@ import base64
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-Uploaded = Mapping[str, str]
-"""The return value of ``Client.upload``. It may be used in place of a content."""
-Source = str | bytes | Uploaded | Mapping[str, str | bytes | Uploaded]
+UploadRef = Mapping[str, str]
+"""The return value of ``Client.upload``, accepted in place of content."""
+Source = str | bytes | UploadRef | Mapping[str, str | bytes | UploadRef]
 """One file's content, or several files by path."""
 
 EnvValue = str | Mapping[str, str]
-"""The value of a variable; ``{"secret": value}`` is for the program alone, and reads back masked."""
+"""An environment variable's value. ``{"secret": value}`` is masked in responses."""
 
 
 def spec(
     source: Source | None = None,
     *,
-    archive: bytes | Uploaded | None = None,
-    data: bytes | Uploaded | None = None,
-    stdin: str | bytes | Uploaded | None = None,
+    archive: bytes | UploadRef | None = None,
+    data: bytes | UploadRef | None = None,
+    stdin: str | bytes | UploadRef | None = None,
     **options: Any,
 ) -> dict[str, Any]:
-    """Return a task for a batch: takes what ``Client.submit`` takes, save for ``key``.
+    """Build a task spec for a batch. Takes the arguments of ``Client.submit``, except ``key``.
 
     >>> spec("print({n})", language="python", limits={"wall": 10})
     {'language': 'python', 'source': 'print({n})', 'limits': {'wall': 10}}
     """
-    found = body(source, **options)
+    document = build_task_body(source, **options)
     if archive is not None:
-        found["source"] = {**found.get("source", {}), "zip": _encoded(archive)}
+        document["source"] = {**document.get("source", {}), "zip": _encode_base64(archive)}
     if data is not None:
-        found["data"] = _encoded(data)
+        document["data"] = _encode_base64(data)
     if stdin is not None:
-        found["stdin"] = _text(stdin)
-    return found
+        document["stdin"] = _encode_content(stdin)
+    return document
 
 
-def body(
+def build_task_body(
     source: Source | None = None,
     *,
     language: str | None = None,
@@ -52,9 +52,9 @@ def body(
     priority: int = 0,
     outputs: Sequence[str] = (),
     redundancy: Mapping[str, Any] | None = None,
-    **more: Any,
+    **extra_fields: Any,
 ) -> dict[str, Any]:
-    """Return the document of a submission, without its files."""
+    """Build a task spec without ``archive``, ``data`` and ``stdin``."""
     step: dict[str, Any] = {}
     if args:
         step["args"] = list(args)
@@ -62,10 +62,10 @@ def body(
         step["env"] = dict(env)
     if execute is not None:
         step["command"] = execute if isinstance(execute, str) else list(execute)
-    found: dict[str, Any] = {
+    document: dict[str, Any] = {
         "language": language,
-        "source": _source(source),
-        "compile": _command(compile),
+        "source": _encode_source(source),
+        "compile": _encode_command(compile),
         "execute": step or None,
         "limits": dict(limits) if limits else None,
         "name": name or None,
@@ -73,43 +73,43 @@ def body(
         "priority": priority or None,
         "outputs": list(outputs) or None,
         "redundancy": dict(redundancy) if redundancy else None,
-        **{field: plain(value) for field, value in more.items()},
+        **{field: to_json_value(value) for field, value in extra_fields.items()},
     }
-    return {field: value for field, value in found.items() if value is not None}
+    return {field: value for field, value in document.items() if value is not None}
 
 
-def _text(value: str | bytes | Uploaded) -> str | Uploaded:
-    """Return text as it is, and other bytes as base64: JSON holds no bytes."""
+def _encode_content(value: str | bytes | UploadRef) -> str | UploadRef:
+    """Encode content for JSON: valid UTF-8 as a string, other bytes as base64."""
     if not isinstance(value, bytes):
         return value
     try:
         return value.decode("utf-8")
     except UnicodeDecodeError:
-        return _encoded(value)
+        return _encode_base64(value)
 
 
-def plain(value: Any) -> Any:
-    """Return a value as JSON has it, with bytes as text or base64."""
+def to_json_value(value: Any) -> Any:
+    """Convert a value to JSON types recursively, encoding bytes as text or base64."""
     if isinstance(value, bytes):
-        return _text(value)
+        return _encode_content(value)
     if isinstance(value, Mapping):
-        return {key: plain(inner) for key, inner in value.items()}
-    return [plain(inner) for inner in value] if isinstance(value, list | tuple) else value
+        return {key: to_json_value(item) for key, item in value.items()}
+    return [to_json_value(item) for item in value] if isinstance(value, list | tuple) else value
 
 
-def _encoded(value: bytes | Uploaded) -> Uploaded:
+def _encode_base64(value: bytes | UploadRef) -> UploadRef:
     return {"base64": base64.b64encode(value).decode()} if isinstance(value, bytes) else value
 
 
-def _source(source: Source | None) -> Any:
+def _encode_source(source: Source | None) -> Any:
     if source is None:
         return None
     if isinstance(source, str | bytes) or source.keys() == {"sha256"}:
-        return _text(source)  # type: ignore[arg-type]  # the keys tell that it was uploaded
-    return {"files": {path: _text(data) for path, data in source.items()}}
+        return _encode_content(source)  # type: ignore[arg-type]  # the key marks an upload reference
+    return {"files": {path: _encode_content(data) for path, data in source.items()}}
 
 
-def _command(command: str | Sequence[str] | None) -> dict[str, Any] | None:
+def _encode_command(command: str | Sequence[str] | None) -> dict[str, Any] | None:
     if command is None:
         return None
     return {"command": command if isinstance(command, str) else list(command)}

@@ -19,7 +19,7 @@ from contextlib import AbstractContextManager
 from typing import IO, TYPE_CHECKING, Any, NamedTuple, TypeVar
 from urllib.parse import urlencode
 
-from accord.client.errors import AccordClientError, Unavailable, Unreachable, from_document
+from accord.client.errors import AccordClientError, Unavailable, Unreachable, parse_error
 from accord.client.model import Batch, Task
 
 if TYPE_CHECKING:
@@ -302,4 +302,4 @@ def _error_of(status: int, content: bytes) -> AccordClientError:
         document = json.loads(content)
     except ValueError:
         document = {}
-    return from_document(status, document if isinstance(document, dict) else {})
+    return parse_error(status, document if isinstance(document, dict) else {})

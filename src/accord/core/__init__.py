@@ -1,7 +1,7 @@
-"""Pure values and decisions: no clock, chance, I/O, threads or logging.
+"""Pure values and decisions: no clock, randomness, I/O, threads or logging.
 
-Everything here is a function of its arguments. Time enters as ``now`` (seconds since the epoch, UTC, by the
-store's clock); chance enters not at all. From the top layer down:
+Everything here is a function of its arguments. Time is passed in as ``now`` (seconds since the epoch, by
+the store's clock). From the top layer down:
 
 * ``lifecycle``: what an event does to a task or a batch, and the status and explanation that users see;
 * ``grading``: test cases, and how outputs are checked;

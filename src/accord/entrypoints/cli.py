@@ -1,7 +1,7 @@
-"""The command line: which commands exist, and where each is defined.
+"""The table of CLI commands.
 
-Commands are named as ``module:attribute``, and only the one that runs is imported. Importing all of them,
-and letting typer build their options, takes longer than most commands do.
+Commands are referenced as ``module:attribute``, and only the one that runs is imported. Importing all of
+them and building their options takes longer than most commands do.
 """
 
 from __future__ import annotations
@@ -13,8 +13,8 @@ from typing import Annotated, NamedTuple
 import typer
 
 from accord import __version__, logs
-from accord.cli.errors import USAGE, complain
-from accord.cli.settings import ANY_OPTION, ANY_OPTION_OWN_HELP
+from accord.cli.errors import EXIT_USAGE, print_error
+from accord.cli.settings import ALLOW_EXTRA_OPTIONS, ALLOW_EXTRA_OPTIONS_NO_HELP
 
 
 class Command(NamedTuple):
@@ -29,14 +29,14 @@ class Command(NamedTuple):
     """Click's context settings."""
 
 
-_PANELS = ("Programs", "The platform", "Clusters", "Certificates", "")
-_PROGRAMS, _PLATFORM, _CLUSTERS, _CERTIFICATES, _HIDDEN = _PANELS
+_PANELS = ("Programs", "Server", "Clusters", "Attestations", "")
+_PROGRAMS, _SERVER, _CLUSTERS, _ATTESTATIONS, _HIDDEN = _PANELS
 
-KERNEL = (
+KERNEL_COMMANDS = (
     Command(_PROGRAMS, "run", "accord.cli.user.run:run"),
     Command(_PROGRAMS, "map", "accord.cli.user.map:map_"),
     Command(_PROGRAMS, "submit", "accord.cli.user.tasks:submit"),
-    Command(_PROGRAMS, "list", "accord.cli.user.tasks:list_"),
+    Command(_PROGRAMS, "list", "accord.cli.user.tasks:list_tasks"),
     Command(_PROGRAMS, "show", "accord.cli.user.tasks:show"),
     Command(_PROGRAMS, "logs", "accord.cli.user.tasks:logs"),
     Command(_PROGRAMS, "get", "accord.cli.user.download:get"),
@@ -45,35 +45,35 @@ KERNEL = (
     Command(_PROGRAMS, "purge", "accord.cli.user.storage:purge"),
     Command(_PROGRAMS, "storage", "accord.cli.user.storage:storage"),
     Command(_PROGRAMS, "batch", "accord.cli.user.batch:app"),
-    Command(_PROGRAMS, "dead", "accord.cli.user.tasks:dead"),
+    Command(_PROGRAMS, "dead", "accord.cli.user.tasks:dead_letters_app"),
     Command(_PROGRAMS, "env", "accord.cli.user.environments:app"),
-    Command(_PLATFORM, "up", "accord.cli.admin.up:up", ANY_OPTION),
-    Command(_PLATFORM, "join", "accord.cli.admin.node:join", ANY_OPTION_OWN_HELP),
-    Command(_PLATFORM, "doctor", "accord.cli.admin.doctor:doctor"),
-    Command(_PLATFORM, "health", "accord.cli.admin.up:health"),
-    Command(_PLATFORM, "executors", "accord.cli.admin.executors:executors"),
-    Command(_PLATFORM, "judicators", "accord.cli.admin.executors:judicators"),
-    Command(_PLATFORM, "backup", "accord.cli.admin.backup:backup"),
-    Command(_PLATFORM, "restore", "accord.cli.admin.backup:restore"),
-    Command(_PLATFORM, "maintain", "accord.cli.admin.up:maintain"),
-    Command(_PLATFORM, "version", "accord.entrypoints.cli:show_version"),
-    Command(_PLATFORM, "token", "accord.cli.admin.users:tokens"),
-    Command(_PLATFORM, "user", "accord.cli.admin.users:users"),
+    Command(_SERVER, "up", "accord.cli.admin.up:up", ALLOW_EXTRA_OPTIONS),
+    Command(_SERVER, "join", "accord.cli.admin.node:join", ALLOW_EXTRA_OPTIONS_NO_HELP),
+    Command(_SERVER, "doctor", "accord.cli.admin.doctor:doctor"),
+    Command(_SERVER, "health", "accord.cli.admin.up:health"),
+    Command(_SERVER, "executors", "accord.cli.admin.executors:executors"),
+    Command(_SERVER, "judicators", "accord.cli.admin.executors:judicators"),
+    Command(_SERVER, "backup", "accord.cli.admin.backup:backup"),
+    Command(_SERVER, "restore", "accord.cli.admin.backup:restore"),
+    Command(_SERVER, "maintain", "accord.cli.admin.up:maintain"),
+    Command(_SERVER, "version", "accord.entrypoints.cli:show_version"),
+    Command(_SERVER, "token", "accord.cli.admin.users:tokens_app"),
+    Command(_SERVER, "user", "accord.cli.admin.users:users_app"),
     Command(_CLUSTERS, "leave", "accord.cli.admin.node:leave"),
     Command(_CLUSTERS, "recover", "accord.cli.admin.node:recover"),
     Command(_CLUSTERS, "cluster", "accord.cli.admin.cluster:app"),
     Command(_CLUSTERS, "node", "accord.cli.admin.node:app"),
-    Command(_CERTIFICATES, "certificate", "accord.cli.user.certificates:certificate"),
-    Command(_CERTIFICATES, "key", "accord.cli.user.certificates:key"),
-    Command(_CERTIFICATES, "verify", "accord.cli.user.certificates:verify"),
-    Command(_HIDDEN, "tasks", "accord.cli.user.tasks:list_"),
+    Command(_ATTESTATIONS, "certificate", "accord.cli.user.certificates:certificate"),
+    Command(_ATTESTATIONS, "key", "accord.cli.user.certificates:key"),
+    Command(_ATTESTATIONS, "verify", "accord.cli.user.certificates:verify"),
+    Command(_HIDDEN, "tasks", "accord.cli.user.tasks:list_tasks"),
 )
-APPS: tuple[Command, ...] = (
+APP_COMMANDS: tuple[Command, ...] = (
     Command(_PROGRAMS, "mcp", "accord.apps.compat.cli:mcp"),
     Command(_PROGRAMS, "problem", "accord.apps.problems.cli:app"),
     Command(_PROGRAMS, "course", "accord.apps.problems.course_cli:app"),
     Command(_CLUSTERS, "chaos", "accord.apps.chaos.cli:chaos"),
-    Command(_CLUSTERS, "scaling", "accord.apps.autoscale.cli:pools"),
+    Command(_CLUSTERS, "scaling", "accord.apps.autoscale.cli:app"),
 )
 
 
@@ -82,7 +82,7 @@ def show_version() -> None:
     print(f"accord {__version__}")
 
 
-def _version(value: bool) -> None:  # typer's callback
+def _handle_version_option(value: bool) -> None:  # typer's callback
     if value:
         show_version()
         raise typer.Exit
@@ -90,23 +90,30 @@ def _version(value: bool) -> None:  # typer's callback
 
 def _root(
     _: Annotated[
-        bool, typer.Option("--version", callback=_version, is_eager=True, help="Show the version.")
+        bool,
+        typer.Option(
+            "--version", callback=_handle_version_option, is_eager=True, help="Show the version."
+        ),
     ] = False,
 ) -> None:
     pass
 
 
 def build_app(only: str | None = None) -> typer.Typer:
-    """Return the application with the command named ``only``, or with all if none has that name."""
+    """Build the Typer app with just the command ``only``, or with all commands if there is no such
+    command.
+    """
     app = typer.Typer(
         name="accord",
-        help="Accord compiles and runs programs in boxes, on one machine or on many.",
+        help="Accord compiles and runs programs in sandboxes, on one machine or on many.",
         no_args_is_help=True,
         pretty_exceptions_enable=False,
         context_settings={"help_option_names": ["-h", "--help"]},
     )
     app.callback()(_root)
-    commands = sorted((*KERNEL, *APPS), key=lambda command: _PANELS.index(command.panel))
+    commands = sorted(
+        (*KERNEL_COMMANDS, *APP_COMMANDS), key=lambda command: _PANELS.index(command.panel)
+    )
     for panel, name, target, context in [c for c in commands if c.name == only] or commands:
         command = pkgutil.resolve_name(target)
         if isinstance(command, typer.Typer):
@@ -119,24 +126,24 @@ def build_app(only: str | None = None) -> typer.Typer:
 
 
 def run() -> int:
-    """Run a command of this process's arguments; returns its exit code."""
-    logs.quiet()
+    """Run the command in ``sys.argv`` and return its exit code."""
+    logs.silence()
     try:
         app = build_app(sys.argv[1] if len(sys.argv) > 1 else None)
         code = app(prog_name="accord", standalone_mode=False)
     except typer.TyperException as error:
-        return _misused(error)
+        return _report_usage_error(error)
     except typer.Abort as error:
         raise KeyboardInterrupt from error
     return code if isinstance(code, int) else 0
 
 
-def _misused(error: typer.TyperException) -> int:
-    context = getattr(error, "ctx", None)  # usage errors know the command that they are about
-    message = error.format_message().replace("Value error, ", "")  # as pydantic begins them
+def _report_usage_error(error: typer.TyperException) -> int:
+    context = getattr(error, "ctx", None)  # usage errors carry their command
+    message = error.format_message().replace("Value error, ", "")  # pydantic's prefix
     if message and message[-1] not in ".!?":
         message += "."
-    where = f" See: {context.command_path} --help" if context else ""
-    if message:  # none where the help was shown instead
-        complain(f"{message}{where}")
-    return USAGE
+    help_hint = f" See: {context.command_path} --help" if context else ""
+    if message:  # empty if the help was shown instead
+        print_error(f"{message}{help_hint}")
+    return EXIT_USAGE

@@ -1,4 +1,4 @@
-"""The executor's program: it puts the executor together, and runs it until it is to stop."""
+"""Entry point of the executor: builds the service and runs it until stopped."""
 
 from __future__ import annotations
 
@@ -10,46 +10,54 @@ from pathlib import Path
 from accord.clock import SystemClock, SystemIds
 from accord.config import Settings
 from accord.core.model.errors import SandboxError, Unavailable
-from accord.executor.probe import make_sandbox
+from accord.executor.probe import create_sandbox_provider
 from accord.executor.service import ExecutorService
 from accord.metrics import readable
-from accord.rpc.discovery import connections, judicators
+from accord.rpc.discovery import connect_many, judicator_source
 
-_SIGN = 5.0
-"""Seconds between two signs of life."""
-_PAUSE = 0.2
-"""Seconds between two looks whether there is a judicator."""
+_HEARTBEAT_INTERVAL_SECONDS = 5.0
+_DISCOVERY_INTERVAL_SECONDS = 0.2
 
 
-def run(settings: Settings, stop: threading.Event, sign: Callable[[], None]) -> None:
-    """Run the executor until ``stop``, with signs of life by ``sign``. Raises SandboxError, Unavailable."""
-    # In a cluster another judicator is asked before the lease ends, where the first one hangs.
-    impatient = {"patience": settings.executor.lease / 3} if settings.node.role else {}
-    polls, pushes = connections(settings, 2, **impatient)  # a held poll delays nothing
+def run(settings: Settings, stop: threading.Event, heartbeat: Callable[[], None]) -> None:
+    """Run the executor until ``stop`` is set, calling ``heartbeat`` periodically.
 
-    def rebuild() -> None:
+    Raises Unavailable if the executor hangs, and SandboxError for any other fatal failure.
+    """
+    # In a cluster, time out early enough to fail over to another judicator before the lease expires.
+    timeout_options = (
+        {"response_timeout": settings.executor.lease / 3} if settings.node.role else {}
+    )
+    polls, pushes = connect_many(
+        settings, 2, **timeout_options
+    )  # a long poll must not block pushes
+
+    def reset_connections() -> None:
         polls.reset()
         pushes.reset()
 
-    folder = Path(settings.data) / "executor"
-    folder.mkdir(mode=0o700, parents=True, exist_ok=True)  # programs and results are in it
+    directory = Path(settings.data) / "executor"
+    directory.mkdir(mode=0o700, parents=True, exist_ok=True)  # holds programs and results
     executor = ExecutorService(
         settings,
-        folder,
+        directory,
         polls=polls,
         pushes=pushes,
-        sandbox=make_sandbox(settings),
+        sandbox=create_sandbox_provider(settings),
         clock=SystemClock(),
         ids=SystemIds(),
-        rebuild=rebuild,
-        judicators=_to_be_guarded(settings, stop),
+        reconnect=reset_connections,
+        judicators=_judicators_to_block(settings, stop),
     )
-    chosen = settings.executor
+    executor_settings = settings.executor
     try:
         executor.start()
-        _watch(executor, stop, sign)
+        _start_watchdog(executor, stop, heartbeat)
         with readable(
-            executor.samples, chosen.metrics_host, chosen.metrics_port, pushes.authenticate
+            executor.samples,
+            executor_settings.metrics_host,
+            executor_settings.metrics_port,
+            pushes.authenticate,
         ):
             stop.wait()
     finally:
@@ -62,27 +70,32 @@ def run(settings: Settings, stop: threading.Event, sign: Callable[[], None]) -> 
         raise SandboxError(executor.failure)
 
 
-def _to_be_guarded(settings: Settings, stop: threading.Event) -> list[str]:
-    """Return the judicators, which no program with network may reach. Waits until there is one."""
+def _judicators_to_block(settings: Settings, stop: threading.Event) -> list[str]:
+    """Return the judicator addresses that sandboxes with network access must not reach.
+
+    Waits until at least one is known.
+    """
     if not (settings.node.role and settings.sandbox.network):
-        return []  # on one machine no program reaches its socket
-    known = judicators(settings)
+        return []  # sandboxes cannot reach a standalone judicator's socket
+    discovery = judicator_source(settings)
     while not stop.is_set():
         with contextlib.suppress(Unavailable):  # they may be starting
-            if found := [member.address for member in known.judicators()]:
-                return found
-        stop.wait(_PAUSE)
+            if addresses := [member.address for member in discovery.judicators()]:
+                return addresses
+        stop.wait(_DISCOVERY_INTERVAL_SECONDS)
     return []
 
 
-def _watch(executor: ExecutorService, stop: threading.Event, sign: Callable[[], None]) -> None:
-    """Give signs of life, and stop everything when the executor cannot go on."""
+def _start_watchdog(
+    executor: ExecutorService, stop: threading.Event, heartbeat: Callable[[], None]
+) -> None:
+    """Start a thread that sends heartbeats, and sets ``stop`` when the executor fails."""
 
     def watch() -> None:
-        known = executor.wait_known()
-        while known and not stop.is_set():
-            sign()
-            if executor.wait(_SIGN):
+        registered = executor.wait_until_registered()
+        while registered and not stop.is_set():
+            heartbeat()
+            if executor.wait(_HEARTBEAT_INTERVAL_SECONDS):
                 break
         executor.wait()
         stop.set()

@@ -1,4 +1,4 @@
-"""The gateway's program, which uWSGI loads. All imports are in the functions: gevent patches first."""
+"""Entry point of the gateway, loaded by uWSGI. Imports are local, because gevent must patch first."""
 
 from __future__ import annotations
 
@@ -7,16 +7,16 @@ from typing import TYPE_CHECKING, Any
 if TYPE_CHECKING:
     from accord.config import Settings
 
-CONFIG = "ACCORD_CONFIG"
-"""The variable of the environment that names the settings file."""
-_KEEP = 64
-"""Idle connections to a judicator. Each waiting request has one, and they often end together."""
-_SWITCH = 0.001
-"""Seconds for which whoever answers waits for other threads (``fairness.apart``) at each step."""
+CONFIG_ENV_VAR = "ACCORD_CONFIG"
+"""Holds the path of the settings file."""
+_MAX_IDLE_CONNECTIONS = 64
+"""Per judicator. Each waiting request holds a connection, and many often finish at once."""
+_GIL_SWITCH_INTERVAL_SECONDS = 0.001
+"""Short, because request handling waits this long for the GIL whenever a worker thread holds it."""
 
 
 def application() -> Any:
-    """Return the WSGI application of the site and, where it is on, of the debug service."""
+    """Return the WSGI application of the website and, if enabled, the debug service."""
     from gevent import monkey
 
     monkey.patch_all()
@@ -31,54 +31,62 @@ def application() -> Any:
 
     from accord import logs
     from accord.clock import SystemClock, SystemIds
-    from accord.config import debug_service, load
+    from accord.config import debug_service_settings, load
     from accord.entrypoints.gateway_apps import APPS
     from accord.gateway.app import PortRouter, make_app
     from accord.gateway.http.auth import needs_tokens
-    from accord.gateway.http.fairness import entrance
+    from accord.gateway.http.fairness import admission
     from accord.gateway.http.slow_clients import (
-        GREET,
-        Doorman,
-        client_of,
-        is_over,
-        listening,
-        waiting,
+        MARK_AUTHENTICATED_KEY,
+        SlowClientReaper,
+        accept_queue_length,
+        is_disconnected,
+        listening_sockets,
+        proxied_client_host,
     )
     from accord.rpc.discovery import connect
 
-    sys.setswitchinterval(_SWITCH)
-    settings = load(Path(os.environ[CONFIG]), {}, {})
-    logs.set_up("gateway", settings.log_level)
-    app: Any = make_app(connect(settings, keep=_KEEP), settings, SystemClock(), SystemIds(), APPS)
-    debug = debug_service(settings.gateway)
+    sys.setswitchinterval(_GIL_SWITCH_INTERVAL_SECONDS)
+    settings = load(Path(os.environ[CONFIG_ENV_VAR]), {}, {})
+    logs.configure("gateway", settings.log_level)
+    app: Any = make_app(
+        connect(settings, max_idle=_MAX_IDLE_CONNECTIONS),
+        settings,
+        SystemClock(),
+        SystemIds(),
+        APPS,
+    )
+    debug = debug_service_settings(settings.gateway)
     if debug:
         app = PortRouter(app, debug.port, lambda: _debug_application(settings))
-    served = [settings.gateway.port, *([debug.port] if debug else [])]
-    doorman = Doorman(served, settings.gateway.concurrency, SystemClock())
-    threading.Thread(target=doorman.run, daemon=True).start()
-    gc.freeze()  # what is loaded by now is no garbage, and to look at it takes long
+    ports = [settings.gateway.port, *([debug.port] if debug else [])]
+    reaper = SlowClientReaper(ports, settings.gateway.concurrency, SystemClock())
+    threading.Thread(target=reaper.run, daemon=True).start()
+    gc.freeze()  # objects loaded so far are permanent, and scanning them is slow
     gc.set_threshold(50_000, 20, 100)
 
-    many = needs_tokens(settings.gateway)
-    if many:
-        entrance.waiting = partial(waiting, listening())
+    multi_user = needs_tokens(settings.gateway)
+    if multi_user:
+        admission.accept_queue_length = partial(accept_queue_length, listening_sockets())
 
-    def answer(environ: dict[str, Any], start_response: Any) -> Any:
+    def handle_request(environ: dict[str, Any], start_response: Any) -> Any:
         fd = uwsgi.connection_fd()
-        secret = environ.get("HTTP_AUTHORIZATION") or environ.get("HTTP_COOKIE", "")
-        if many:
-            entrance.enter(secret, environ.get("REMOTE_ADDR") or client_of(fd))
-            if is_over(fd):  # it has waited for its turn, and nobody reads the answer
+        credential = environ.get("HTTP_AUTHORIZATION") or environ.get("HTTP_COOKIE", "")
+        if multi_user:
+            admission.wait_for_turn(
+                credential, environ.get("REMOTE_ADDR") or proxied_client_host(fd)
+            )
+            if is_disconnected(fd):  # the client disconnected while it was queued
                 return []
 
-        def greet(user: str) -> None:
-            doorman.greet(fd, user)
-            if many:
-                entrance.know(secret)
+        def on_authenticated(user: str) -> None:
+            reaper.mark_authenticated(fd, user)
+            if multi_user:
+                admission.mark_valid(credential)
 
-        return app(environ | {GREET: greet}, start_response)
+        return app(environ | {MARK_AUTHENTICATED_KEY: on_authenticated}, start_response)
 
-    return answer
+    return handle_request
 
 
 def _debug_application(settings: Settings) -> Any:
@@ -86,10 +94,10 @@ def _debug_application(settings: Settings) -> Any:
 
     from accord.clock import SystemClock, SystemIds
     from accord.entrypoints.gateway_apps import APPS
-    from accord.gateway.debug import make_debug_app, note
+    from accord.gateway.debug import make_debug_app, record_call
     from accord.rpc.discovery import connect
     from accord.rpc.tracing import ObservedPool
 
     clock = SystemClock()
-    observed = connect(settings, pool=partial(ObservedPool, clock, note))
+    observed = connect(settings, pool=partial(ObservedPool, clock, record_call))
     return make_debug_app(observed, settings, clock, SystemIds(), APPS)

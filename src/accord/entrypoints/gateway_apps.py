@@ -1,4 +1,4 @@
-"""The apps of the gateway. Not in ``gateway.py``, which must import nothing before gevent has patched."""
+"""The gateway's extensions. Separate from ``gateway.py``, which must not import before gevent patches."""
 
 from accord.apps.autoscale.gateway_extension import AUTOSCALE
 from accord.apps.compat.gateway_extension import COMPAT

@@ -1,4 +1,4 @@
-"""The judicator's program: it puts the judicator together, and runs it until it is to stop."""
+"""Entry point of the judicator: builds the service and runs it until stopped."""
 
 from __future__ import annotations
 
@@ -12,28 +12,28 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from accord import logs
 from accord.apps.autoscale import judicator_extension as autoscale
 from accord.apps.problems import judicator_extension as problems
-from accord.clock import Loop, SystemClock, SystemIds
-from accord.config import Settings, address
+from accord.clock import BackgroundLoop, SystemClock, SystemIds
+from accord.config import Settings, format_address
 from accord.core.cluster.node_identity import JUDICATOR, Peer
 from accord.core.model.errors import Unavailable
-from accord.judicator.authorization import Permissions
-from accord.judicator.daemons.assimilator import assimilators
-from accord.judicator.daemons.webhook import NAME as WEBHOOK
-from accord.judicator.daemons.webhook import Webhook
+from accord.judicator.authorization import Authorizer
+from accord.judicator.daemons.assimilator import load_assimilators
+from accord.judicator.daemons.webhook import WEBHOOK_ASSIMILATOR as WEBHOOK
+from accord.judicator.daemons.webhook import WebhookAssimilator
 from accord.judicator.extension import JudicatorExtension, Kernel
-from accord.judicator.handlers.cluster import Ask
+from accord.judicator.handlers.cluster import PeerCaller
 from accord.judicator.service import JudicatorService
 from accord.judicator.signing import StoreSigner
 from accord.metrics import readable
 from accord.metrics.catalog import Sample
 from accord.metrics.counters import Timing
-from accord.ports.blobs import Blobs
-from accord.ports.judicator import Judicator, Server
-from accord.ports.nodes import Nodes
+from accord.ports.blobs import BlobStore
+from accord.ports.judicator import Judicator, ServerStatus
+from accord.ports.nodes import NodeCalls
 from accord.ports.registry import Registry
 from accord.ports.store import Store
 from accord.rpc.discovery import connect_to
-from accord.rpc.server import CONNECTIONS, RpcServer, Security
+from accord.rpc.server import MAX_CONNECTIONS, RpcServer, ServerTls
 from accord.stores.factory import (
     etcd_client,
     mongo_client,
@@ -42,224 +42,244 @@ from accord.stores.factory import (
     open_store,
     store_path,
 )
-from accord.tls.credentials import Credentials, credentials_of, folder_of
+from accord.tls.credentials import Credentials, credentials_of, node_directory
 
 if TYPE_CHECKING:
     from accord.stores.mongodb.client import Client
-    from accord.stores.nodes import Entries, RevocationWatcher
+    from accord.stores.nodes import ExpiringMap, RevocationWatcher
 
 APPS: list[Callable[[Settings, Kernel], JudicatorExtension]] = [
     problems.extend,
     autoscale.extend,
 ]
 
-_LOOK = 2.0
-"""Seconds between two looks whether a backup is being restored."""
-_JOINED = 512
-"""Connections from the network to a platform of one machine, so that open files are left for its own."""
-_PAUSE = 0.2
-"""Seconds between two attempts to reach the cluster's store."""
+_RESTORE_POLL_INTERVAL_SECONDS = 2.0
+_MAX_STANDALONE_REMOTE_CONNECTIONS = 512
+"""Leaves file descriptors for the server's own services."""
+_STORE_RETRY_INTERVAL_SECONDS = 0.2
 
 
-class _Trust(NamedTuple):
-    """The nodes that a judicator trusts, and its own certificate."""
+class _TlsComponents(NamedTuple):
+    """The judicator's TLS credentials and its view of trusted and revoked nodes."""
 
-    nodes: Nodes
+    nodes: NodeCalls
     credentials: Credentials
     revocations: RevocationWatcher
-    loop: Loop
+    loop: BackgroundLoop
 
 
-class _Base(NamedTuple):
-    """The store and the connections that a judicator works with."""
+class _Backends(NamedTuple):
+    """The stores and connections that a judicator depends on."""
 
     store: Store
-    blobs: Blobs
+    blobs: BlobStore
     registry: Registry
     address: str
-    """The address by which others find the judicator."""
-    ask: Ask | None = None
-    servers: Callable[[], Sequence[Server]] = lambda: ()
-    """Tells how the members of etcd and MongoDB are."""
-    restored: Callable[[], bool] = lambda: False
-    """Tells whether a backup is being restored."""
-    trust: _Trust | None = None
-    """None where nodes speak in plain text, or there are no others."""
+    """The address that the judicator advertises."""
+    call_peer: PeerCaller | None = None
+    servers: Callable[[], Sequence[ServerStatus]] = lambda: ()
+    """Returns the health of the etcd and MongoDB members."""
+    is_restoring: Callable[[], bool] = lambda: False
+    """Returns whether a backup is being restored."""
+    tls: _TlsComponents | None = None
+    """None if TLS is off or there are no other nodes."""
 
 
 def run(settings: Settings, stop: threading.Event) -> None:
-    """Run the judicator until ``stop``. Raises Unavailable, Invalid."""
-    base = _cluster(settings, stop) if settings.node.role else _machine(settings)
-    if base is None:
+    """Run the judicator until ``stop`` is set. Raises Unavailable or Invalid if it cannot start."""
+    backends = (
+        _open_cluster_backends(settings, stop)
+        if settings.node.role
+        else _open_standalone_backends(settings)
+    )
+    if backends is None:
         return
-    clock, chosen, trust = SystemClock(), settings.judicator, base.trust
-    signer = StoreSigner(base.store)
-    webhook = Webhook(signer, clock, chosen.webhooks)
-    timing = Timing(clock) if chosen.metrics_port else None  # else nobody could read it
+    clock, judicator_settings, tls = SystemClock(), settings.judicator, backends.tls
+    signer = StoreSigner(backends.store)
+    webhook = WebhookAssimilator(signer, clock, judicator_settings.webhooks)
+    timing = Timing(clock) if judicator_settings.metrics_port else None  # only if exported
     judicator = JudicatorService(
-        store=timing.store(base.store) if timing else base.store,
-        blobs=base.blobs,
-        registry=base.registry,
+        store=timing.store(backends.store) if timing else backends.store,
+        blobs=backends.blobs,
+        registry=backends.registry,
         clock=clock,
         ids=SystemIds(),
         signer=signer,
         spool=Path(settings.data) / "store" / "uploads",
         settings=settings.judicator,
         policy=settings.policy,
-        trust=settings.trust,
-        audits=settings.audits,
-        caps=settings.caps,
-        address=base.address,
-        ask=base.ask,
-        servers=base.servers,
-        nodes=trust and trust.nodes,
-        handlers={**assimilators(Path(settings.data) / "assimilated"), WEBHOOK: webhook},
+        trust_policy=settings.trust,
+        audit_policy=settings.audits,
+        max_limits=settings.caps,
+        address=backends.address,
+        call_peer=backends.call_peer,
+        servers=backends.servers,
+        nodes=tls and tls.nodes,
+        assimilators={**load_assimilators(Path(settings.data) / "assimilated"), WEBHOOK: webhook},
         apps=[partial(extend, settings) for extend in APPS],
     )
     served = judicator.served
     if timing:
         served = served._replace(channel=timing.channel(served.channel))
     security = None
-    if trust is not None:
-        permissions = Permissions(served.channel, base.store, lambda: trust.revocations.revoked)
-        security = Security(trust.credentials.server, permissions.channel_for)
-    package = type(base.store).__module__.rpartition(".")[0]
+    if tls is not None:
+        permissions = Authorizer(served.channel, backends.store, lambda: tls.revocations.revoked)
+        security = ServerTls(tls.credentials.server_context, permissions.channel_for)
+    store_package = type(backends.store).__module__.rpartition(".")[0]
     servers = []
-    if not settings.node.role:  # this machine's own services come by its socket
-        servers.append(RpcServer(served, base.address, clock, store=package))
-    if settings.node.role or trust:
-        port = address(chosen.host, chosen.port)
-        most = CONNECTIONS if settings.node.role else _JOINED
-        server = RpcServer(served, port, clock, most, store=package, security=security)
+    if not settings.node.role:  # local services connect through the Unix socket
+        servers.append(RpcServer(served, backends.address, clock, store=store_package))
+    if settings.node.role or tls:
+        listen_address = format_address(judicator_settings.host, judicator_settings.port)
+        max_connections = (
+            MAX_CONNECTIONS if settings.node.role else _MAX_STANDALONE_REMOTE_CONNECTIONS
+        )
+        server = RpcServer(
+            served, listen_address, clock, max_connections, store=store_package, security=security
+        )
         servers.append(server)
 
     def samples() -> list[Sample]:
-        return judicator.samples() + (timing.read() if timing else [])
+        return judicator.collect_metrics() + (timing.read() if timing else [])
 
     try:
         judicator.start()
         for server in servers:
             server.start()
         threading.Thread(
-            target=_make_room, args=(base.restored, stop), name="room", daemon=True
+            target=_stop_on_restore,
+            args=(backends.is_restoring, stop),
+            name="restore-watcher",
+            daemon=True,
         ).start()
-        with readable(samples, chosen.metrics_host, chosen.metrics_port, judicator.authenticate):
+        with readable(
+            samples,
+            judicator_settings.metrics_host,
+            judicator_settings.metrics_port,
+            judicator.authenticate,
+        ):
             stop.wait()
     finally:
         judicator.extensions.close()
-        judicator.stop()  # answers what is held, so that the server can end
+        judicator.stop()  # completes long polls, so that the RPC servers can stop
         for server in servers:
             server.stop()
-        if trust:
-            trust.loop.stop()
-        base.store.close()
+        if tls:
+            tls.loop.stop()
+        backends.store.close()
 
 
-def _make_room(restored: Callable[[], bool], stop: threading.Event) -> None:
-    """End this judicator when a backup is to take the place of what it works on."""
-    while not stop.wait(_LOOK):
+def _stop_on_restore(is_restoring: Callable[[], bool], stop: threading.Event) -> None:
+    """Stop the judicator when a restore begins, because the restore replaces its data."""
+    while not stop.wait(_RESTORE_POLL_INTERVAL_SECONDS):
         try:
-            if restored():
-                logs.get("judicator").warning("A backup is restored", extra={"action": "make_room"})
+            if is_restoring():
+                logs.get_logger("judicator").warning(
+                    "A backup is being restored", extra={"action": "make_room"}
+                )
                 stop.set()
         except Unavailable:
-            continue  # nothing can be restored either
+            continue  # no restore can run while the store is down
 
 
-def _machine(settings: Settings) -> _Base:
-    known, store = (
+def _open_standalone_backends(settings: Settings) -> _Backends:
+    registry, store = (
         open_registry(settings, store_path(settings).parent / "term"),
         open_store(settings),
     )
-    trust = None
+    tls = None
     if settings.judicator.join:
-        from accord.stores.nodes import KeptEntries
+        from accord.stores.nodes import StoreExpiringMap
 
-        trust = _trust(
-            settings, Credentials(folder_of(settings)), KeptEntries(store, SystemClock())
+        tls = _start_tls(
+            settings, Credentials(node_directory(settings)), StoreExpiringMap(store, SystemClock())
         )
-    there = known.judicators()[0].address
-    return _Base(store, open_blobs(settings), known, there, trust=trust)
+    own_address = registry.judicators()[0].address
+    return _Backends(store, open_blobs(settings), registry, own_address, tls=tls)
 
 
-def _cluster(settings: Settings, stop: threading.Event) -> _Base | None:
-    """As soon as the replica set takes writes; None where the stop comes first."""
+def _open_cluster_backends(settings: Settings, stop: threading.Event) -> _Backends | None:
+    """Wait until the replica set accepts writes, then open the backends. Return None if stopped first."""
     from accord.stores.health import ServerHealth
-    from accord.stores.mongodb.blobs import GridBlobs
+    from accord.stores.mongodb.blobs import GridFsBlobStore
     from accord.stores.mongodb.store import MongoStore
 
     while not stop.is_set():
-        with ExitStack() as opened:  # what is not needed in the end is closed
+        with ExitStack() as cleanup:  # closes everything if this attempt fails
             try:
                 client = mongo_client(settings)
-                opened.callback(client.close)
+                cleanup.callback(client.close)
                 store = MongoStore(client, SystemClock())
-                opened.callback(store.close)
-                blobs = GridBlobs(client, SystemClock())
-                trust = _trust_in_cluster(settings, client)
+                cleanup.callback(store.close)
+                blobs = GridFsBlobStore(client, SystemClock())
+                tls = _start_cluster_tls(settings, client)
             except Unavailable as error:
                 extra = {"action": "store_awaited", "why": error.message}
-                logs.get("judicator").info("MongoDB is not ready yet", extra=extra)
+                logs.get_logger("judicator").info("MongoDB is not ready yet", extra=extra)
             else:
-                opened.pop_all()
-                return _Base(
+                cleanup.pop_all()
+                return _Backends(
                     store,
                     blobs,
                     open_registry(settings),
-                    address(settings.node.host, settings.judicator.port),
-                    partial(_ask, settings),
+                    format_address(settings.node.host, settings.judicator.port),
+                    partial(_call_peer, settings),
                     ServerHealth(etcd_client(settings), client).servers,
-                    partial(_restored, client),
-                    trust,
+                    partial(_is_restoring, client),
+                    tls,
                 )
-        stop.wait(_PAUSE)
+        stop.wait(_STORE_RETRY_INTERVAL_SECONDS)
     return None
 
 
-def _restored(client: Client) -> bool:
-    from accord.stores.mongodb.backup import RestoreMark
+def _is_restoring(client: Client) -> bool:
+    from accord.stores.mongodb.backup import RestoreMarker
 
-    return RestoreMark(client).is_under_way()
+    return RestoreMarker(client).is_in_progress()
 
 
-def _ask(settings: Settings, there: str, question: Callable[[Judicator], Any]) -> Any:
-    """Ask that judicator something; within some two seconds."""
-    client = connect_to(settings, there, connect=0.5, patience=1.0)
+def _call_peer(settings: Settings, peer_address: str, call: Callable[[Judicator], Any]) -> Any:
+    """Make a call to another judicator, with a timeout of about two seconds."""
+    client = connect_to(settings, peer_address, connect_timeout=0.5, response_timeout=1.0)
     try:
-        return question(client)
+        return call(client)
     finally:
         client.close()
 
 
-def _trust_in_cluster(settings: Settings, client: Client) -> _Trust | None:
-    """None where nodes speak in plain text. Raises Unavailable where etcd is."""
+def _start_cluster_tls(settings: Settings, client: Client) -> _TlsComponents | None:
+    """Return None if TLS is off. Raises Unavailable if etcd is unavailable."""
     credentials = credentials_of(settings)
     if credentials is None:
         return None
-    from accord.stores.etcd.client import EtcdEntries, members_of
-    from accord.stores.mongodb.client import renew
+    from accord.stores.etcd.client import EtcdExpiringMap, voting_member_addresses
+    from accord.stores.mongodb.client import reload_certificate
 
-    etcd, renewed = etcd_client(settings), partial(renew, client, credentials)
-    entries = EtcdEntries(etcd, SystemClock())
-    return _trust(settings, credentials, entries, renewed, partial(members_of, etcd))
+    etcd, on_renewed = etcd_client(settings), partial(reload_certificate, client, credentials)
+    entries = EtcdExpiringMap(etcd, SystemClock())
+    return _start_tls(
+        settings, credentials, entries, on_renewed, partial(voting_member_addresses, etcd)
+    )
 
 
-def _trust(
+def _start_tls(
     settings: Settings,
     credentials: Credentials,
-    entries: Entries,
-    renewed: Callable[[], None] = lambda: None,
+    entries: ExpiringMap,
+    on_renewed: Callable[[], None] = lambda: None,
     members: Callable[[], Sequence[str]] = lambda: (),
-) -> _Trust:
-    from accord.stores.nodes import ClusterNodes, NodeRecords, RevocationWatcher
-    from accord.tls.authority import authority_in
+) -> _TlsComponents:
+    from accord.stores.nodes import CertificateIssuer, NodeRecords, RevocationWatcher
+    from accord.tls.authority import load_authority
 
-    authority, clock = authority_in(credentials.folder), SystemClock()
-    roll = NodeRecords(entries, authority, clock)
-    me = Peer(role=JUDICATOR, name=settings.judicator.name)
-    revocations = RevocationWatcher(roll, authority, credentials, me, clock, renewed)
-    revocations.look()  # nobody is let in before it is known who is not to be
-    loop = Loop("certificates", revocations.look, clock)
+    authority, clock = load_authority(credentials.directory), SystemClock()
+    records = NodeRecords(entries, authority, clock)
+    own_identity = Peer(role=JUDICATOR, name=settings.judicator.name)
+    revocations = RevocationWatcher(
+        records, authority, credentials, own_identity, clock, on_renewed
+    )
+    revocations.poll()  # load the revocations before accepting any connection
+    loop = BackgroundLoop("certificates", revocations.poll, clock)
     loop.start()
-    nodes = ClusterNodes(authority, roll, clock, settings.node.certificate_days, members)
-    return _Trust(nodes, credentials, revocations, loop)
+    nodes = CertificateIssuer(authority, records, clock, settings.node.certificate_days, members)
+    return _TlsComponents(nodes, credentials, revocations, loop)

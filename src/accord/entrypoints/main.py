@@ -1,19 +1,19 @@
-"""The way in: runs a command of the command line, or one service of a node."""
+"""The main entry point: runs a CLI command or one service of a node."""
 
 from __future__ import annotations
 
 import sys
 from typing import NoReturn
 
-from accord.cli.errors import guarded
+from accord.cli.errors import run_with_error_handling
 
 
 def main() -> NoReturn:
     """Run the command line of this process."""
-    if sys.argv[1:2] == ["serve"]:  # Boot's children: nothing of the command line is imported
+    if sys.argv[1:2] == ["serve"]:  # started by Boot: skip the CLI's imports
         from accord.entrypoints.serve import serve
 
         sys.exit(serve(sys.argv[2:]))
     from accord.entrypoints.cli import run
 
-    sys.exit(guarded(run))
+    sys.exit(run_with_error_handling(run))

@@ -3,15 +3,15 @@
 from accord.apps.compat.proxy_paths import SANDBOXFUSION_PATHS
 from accord.boot import uwsgi
 from accord.config import Settings
-from accord.gateway.proxy import Front
+from accord.gateway.proxy import Proxy
 
-APPS: list[tuple[bytes, ...]] = [
+APP_RETRIED_PATHS: list[tuple[bytes, ...]] = [
     SANDBOXFUSION_PATHS,
 ]
 """For each app, the paths whose POST requests the proxy holds and retries."""
 
 
 def run(settings: Settings) -> None:
-    """Serve for ever. Raises OSError if the certificate cannot be used."""
-    retried_paths = [path for paths in APPS for path in paths]
-    Front(settings, retried_paths).serve(uwsgi.hosts(settings.gateway.host))
+    """Serve forever. Raises OSError if the certificate cannot be used."""
+    retried_paths = [path for paths in APP_RETRIED_PATHS for path in paths]
+    Proxy(settings, retried_paths).serve(uwsgi.expand_host(settings.gateway.host))

@@ -1,4 +1,4 @@
-"""The mains of Boot's children: ``accord serve SERVICE|node --config FILE``."""
+"""Entry point of the processes that Boot starts: ``accord serve SERVICE|node --config FILE``."""
 
 from __future__ import annotations
 
@@ -16,95 +16,94 @@ from pathlib import Path
 
 from accord import logs
 from accord.boot import uwsgi
-from accord.boot.data_dir import Layout
-from accord.boot.process import PARENT
-from accord.boot.services import SERVICES
-from accord.boot.signals import Signals
+from accord.boot.data_dir import DataLayout
+from accord.boot.process import BOOT_PID_ENV_VAR
+from accord.boot.services import SERVICE_NAMES
+from accord.boot.signals import ShutdownSignalHandler
 from accord.config import GatewaySettings, Settings, load
 from accord.core.model.errors import AccordError, Unavailable
 
-CANNOT_START = 78
-"""As sysexits.h: something is wrong with the configuration or the machine."""
-HUNG = 75
-"""As sysexits.h: the executor's reports hang, and a new process may fare better."""
+EXIT_CANNOT_START = 78
+"""EX_CONFIG in sysexits.h: the configuration or the machine is at fault."""
+EXIT_HUNG = 75
+"""EX_TEMPFAIL in sysexits.h: the executor's reports hang, and a restart may help."""
 _PR_SET_PDEATHSIG = 1
-_FILES = 4
-"""Files of a gateway for each connection that it keeps: one to a judicator, and as many at the door."""
+_FDS_PER_CONNECTION = 4
+"""Each gateway connection also needs one to a judicator, and as many again may be waiting to be served."""
 
 
 def serve(argv: list[str]) -> int:
-    """Run one service until SIGTERM; returns its exit code."""
+    """Run one service until SIGTERM, and return its exit code."""
     parser = argparse.ArgumentParser(prog="accord serve")
-    parser.add_argument("service", choices=(*SERVICES, "front", "node"))
+    parser.add_argument("service", choices=(*SERVICE_NAMES, "front", "node"))
     parser.add_argument("--config", type=Path, required=True)
-    chosen = parser.parse_args(argv)
-    if chosen.service == "node":
+    args = parser.parse_args(argv)
+    if args.service == "node":
         from accord.cli.admin.launcher import run_node
-        from accord.cli.errors import guarded
+        from accord.cli.errors import run_with_error_handling
 
-        return guarded(lambda: run_node(load(chosen.config, {}, {})))
-    end_with_parent()
-    faulthandler.enable()  # Boot keeps what it writes, should a library written in C crash us
+        return run_with_error_handling(lambda: run_node(load(args.config, {}, {})))
+    exit_with_parent()
+    faulthandler.enable()  # if a C extension crashes, Boot logs the traceback
     try:
-        settings = load(chosen.config, {}, {})
-        logs.set_up(chosen.service, settings.log_level)
-        if chosen.service == "front":
+        settings = load(args.config, {}, {})
+        logs.configure(args.service, settings.log_level)
+        if args.service == "front":
             from accord.entrypoints import proxy
 
             proxy.run(settings)
-        if chosen.service == "gateway":
-            _become_uwsgi(settings.gateway)
-        _run(chosen.service, settings)
+        if args.service == "gateway":
+            _exec_uwsgi(settings.gateway)
+        _run_service(args.service, settings)
     except AccordError as error:
-        logs.set_up(chosen.service)
-        logs.get(chosen.service).error(
+        logs.configure(args.service)
+        logs.get_logger(args.service).error(
             error.message, extra={"action": "cannot_start", "code": error.code}
         )
-        hung = chosen.service == "executor" and isinstance(error, Unavailable)
-        return HUNG if hung else CANNOT_START
+        hung = args.service == "executor" and isinstance(error, Unavailable)
+        return EXIT_HUNG if hung else EXIT_CANNOT_START
     return 0
 
 
-def end_with_parent() -> None:
-    """Have the kernel send SIGTERM when Boot dies; end at once where it is dead already."""
-    parent = os.environ.get(PARENT)
+def exit_with_parent() -> None:
+    """Ask the kernel for SIGTERM when Boot dies. Exit at once if it already has."""
+    parent = os.environ.get(BOOT_PID_ENV_VAR)
     if parent is None:
         return
     ctypes.CDLL(None, use_errno=True).prctl(_PR_SET_PDEATHSIG, signal.SIGTERM, 0, 0, 0)
+    # Boot may have died before prctl took effect.
     if os.getppid() != int(parent):
         sys.exit(0)
 
 
-def _allow_files(gateway: GatewaySettings) -> None:
+def _raise_open_file_limit(gateway: GatewaySettings) -> None:
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    wanted = gateway.concurrency * _FILES + gateway.held * 2
-    if soft != resource.RLIM_INFINITY and soft < wanted:
-        most = wanted if hard == resource.RLIM_INFINITY else min(wanted, hard)
-        resource.setrlimit(resource.RLIMIT_NOFILE, (most, hard))
+    needed = gateway.concurrency * _FDS_PER_CONNECTION + gateway.max_held_requests * 2
+    if soft != resource.RLIM_INFINITY and soft < needed:
+        new_soft = needed if hard == resource.RLIM_INFINITY else min(needed, hard)
+        resource.setrlimit(resource.RLIMIT_NOFILE, (new_soft, hard))
 
 
-def _become_uwsgi(gateway: GatewaySettings) -> None:
-    _allow_files(gateway)
-    # exec keeps the pid that Boot knows, and the wish to end with the parent
-    argv = [sys.executable, *uwsgi.RUN, "--ini", "gateway.ini"]
-    os.execv(sys.executable, argv)  # noqa: S606  # there is nothing for a shell to do
+def _exec_uwsgi(gateway: GatewaySettings) -> None:
+    _raise_open_file_limit(gateway)
+    # exec preserves the pid that Boot tracks, and the parent-death signal.
+    argv = [sys.executable, *uwsgi.LAUNCH_ARGS, "--ini", "gateway.ini"]
+    os.execv(sys.executable, argv)  # noqa: S606  # no shell is needed
 
 
-def _run(service: str, settings: Settings) -> None:
+def _run_service(service: str, settings: Settings) -> None:
     stop = threading.Event()
-    with Signals(first=stop.set):
-        _main(service)(settings, stop)
+    with ShutdownSignalHandler(on_first=stop.set):
+        _load_service_main(service)(settings, stop)
 
 
-def _keep_imported() -> None:
-    """Have Python look for unused cycles seldom, and never among what was imported: tasks come and go by
-    thousands, and few are cycles.
-    """
+def _tune_gc() -> None:
+    """Collect garbage rarely, and never scan imported objects. Tasks allocate heavily but form few cycles."""
     gc.freeze()
     gc.set_threshold(50_000, 20, 100)
 
 
-def _main(service: str) -> Callable[[Settings, threading.Event], None]:
+def _load_service_main(service: str) -> Callable[[Settings, threading.Event], None]:
     if service == "etcd":
         from accord.boot import etcd
 
@@ -116,13 +115,13 @@ def _main(service: str) -> Callable[[Settings, threading.Event], None]:
     if service == "judicator":
         from accord.entrypoints import judicator
 
-        _keep_imported()
+        _tune_gc()
         return judicator.run
     from accord.entrypoints import executor
 
-    _keep_imported()
+    _tune_gc()
 
     def run_executor(settings: Settings, stop: threading.Event) -> None:
-        executor.run(settings, stop, Layout(Path(settings.data)).sign(service).touch)
+        executor.run(settings, stop, DataLayout(Path(settings.data)).heartbeat_file(service).touch)
 
     return run_executor

@@ -1,1 +1,1 @@
-"""The executor: takes tasks from a judicator, runs them in boxes, and delivers the results."""
+"""The executor: takes tasks from a judicator, runs them in sandboxes and reports the results."""

@@ -1,4 +1,4 @@
-"""The facts about this machine that an executor reports, and the lock on its data directory."""
+"""The host information that an executor reports, and the lock on its data directory."""
 
 from __future__ import annotations
 
@@ -21,20 +21,23 @@ from accord.core.model import ids
 from accord.core.model.errors import Corrupt, Invalid, NameTaken
 from accord.core.model.ids import ExecutorName, RegistrationId
 from accord.core.scheduling.executor import ExecutorInfo, Isolation
-from accord.ports.clock import Ids
+from accord.ports.clock import IdGenerator
 
-_CGROUP_LIMITS = ("/sys/fs/cgroup/memory.max", "/sys/fs/cgroup/memory/memory.limit_in_bytes")
+_CGROUP_MEMORY_LIMIT_PATHS = (
+    "/sys/fs/cgroup/memory.max",
+    "/sys/fs/cgroup/memory/memory.limit_in_bytes",
+)
 
-_RUNS = 5
-_REFERENCE = 0.014
-"""Seconds of CPU time that a typical core takes for one run."""
+_BENCHMARK_RUNS = 5
+_REFERENCE_CPU_SECONDS = 0.014
+"""What one benchmark run takes on a typical core."""
 
 
 class DirectoryLock:
-    """Keeps a second process off a data directory; freed by the kernel when this process ends."""
+    """An exclusive lock on a data directory. The kernel releases it when the process exits."""
 
-    def __init__(self, folder: Path) -> None:
-        self._path = folder / "lock"
+    def __init__(self, directory: Path) -> None:
+        self._path = directory / "lock"
         self._fd: int | None = None
 
     def acquire(self) -> None:
@@ -52,24 +55,27 @@ class DirectoryLock:
         self._fd = fd
 
     def release(self) -> None:
-        """Release the lock; may be called twice."""
+        """Release the lock. Idempotent."""
         if self._fd is not None:
             os.close(self._fd)
         self._fd = None
 
 
-def instance_key(folder: Path, ids: Ids) -> str:
-    """Return the key that proves that two registrations are one installation. Raises Corrupt."""
-    path = folder / "instance_key"
+def load_instance_key(directory: Path, ids: IdGenerator) -> str:
+    """Return the key that identifies this installation across registrations, creating it on first use.
+
+    Raises Corrupt if the key file is empty.
+    """
+    path = directory / "instance_key"
     if not path.exists():
-        beside = folder / "instance_key.new"
-        beside.unlink(missing_ok=True)
-        fd = os.open(beside, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
+        temp_path = directory / "instance_key.new"
+        temp_path.unlink(missing_ok=True)
+        fd = os.open(temp_path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
         with os.fdopen(fd, "w") as file:
-            file.write(ids.token()[1])
+            file.write(ids.new_token()[1])
             file.flush()
             os.fsync(file.fileno())
-        beside.rename(path)
+        temp_path.rename(path)
     key = path.read_text(encoding="ascii", errors="replace").strip()
     if not key:
         raise Corrupt(f"{path} is empty. Remove it. The executor creates a new one.")
@@ -77,27 +83,31 @@ def instance_key(folder: Path, ids: Ids) -> str:
 
 
 def executor_name(settings: ExecutorSettings) -> ExecutorName:
-    """Return the configured name, else the host's. Raises Invalid for a name that is not allowed."""
+    """Return the configured name, or else the host name. Raises Invalid if the configured name is invalid."""
     if settings.name:
-        return ExecutorName(ids.name(settings.name, "executor.name"))
+        return ExecutorName(ids.validate_name(settings.name, "executor.name"))
     try:
-        return ExecutorName(ids.name(socket.gethostname()[:64]))
+        return ExecutorName(ids.validate_name(socket.gethostname()[:64]))
     except Invalid:
         return ExecutorName("executor")
 
 
-def slots(settings: ExecutorSettings) -> int:
-    return settings.slots or cores()
+def slot_count(settings: ExecutorSettings) -> int:
+    return settings.slots or core_count()
 
 
-def cores() -> int:
-    """Return how many processors this process may use."""
+def core_count() -> int:
+    """Return the number of CPUs that this process may use."""
     return len(os.sched_getaffinity(0))
 
 
-def memory() -> int:
-    """Return how many bytes of memory this process may use: the machine's, or its cgroup's if less."""
-    limits = [int(text) for path in _CGROUP_LIMITS if (text := _read(path)).isdigit()]
+def memory_bytes() -> int:
+    """Return the host's memory or the cgroup's limit, whichever is lower."""
+    limits = [
+        int(text)
+        for path in _CGROUP_MEMORY_LIMIT_PATHS
+        if (text := _read_text_or_empty(path)).isdigit()
+    ]
     return min([psutil.virtual_memory().total, *limits])
 
 
@@ -110,7 +120,7 @@ def executor_info(
     isolation: Isolation,
     network: bool = False,
 ) -> ExecutorInfo:
-    """Return what an executor with these settings tells the judicator about itself."""
+    """Return the description that the executor registers with the judicator."""
     return ExecutorInfo(
         name=executor_name(settings),
         instance_key=key,
@@ -119,36 +129,36 @@ def executor_info(
         address=socket.gethostname(),
         tags=settings.tags,
         languages=dict(languages),
-        os=_system(),
-        cpu=_cpu(),
-        cores=cores(),
-        memory=memory(),
-        slots=slots(settings),
+        os=_os_description(),
+        cpu=_cpu_model(),
+        cores=core_count(),
+        memory=memory_bytes(),
+        slots=slot_count(settings),
         isolation=isolation,
         version=__version__,
         network=network,
-        benchmark=settings.benchmark or measured(),
+        benchmark=settings.benchmark or measure_core_speed(),
     )
 
 
 @functools.cache
-def measured() -> float:
-    """Return how fast a core is: about 1 for a common server. Takes about a tenth of a second, once."""
-    return round(_REFERENCE / min(_run() for _ in range(_RUNS)), 3)
+def measure_core_speed() -> float:
+    """Return the relative speed of a core, about 1 on a typical server. The first call takes about 0.1 s."""
+    return round(_REFERENCE_CPU_SECONDS / min(_time_benchmark() for _ in range(_BENCHMARK_RUNS)), 3)
 
 
-def _run() -> float:
-    began = time.thread_time()
+def _time_benchmark() -> float:
+    start = time.thread_time()
     data = b"accord" * 10_000
     for _ in range(4):
         data = hashlib.sha256(data).digest() + zlib.compress(data, 6) + data[:60_000]
     total = 0
     for number in range(150_000):
         total = (total * 31 + number) & 0xFFFFFFFF
-    return max(time.thread_time() - began, 1e-6)
+    return max(time.thread_time() - start, 1e-6)
 
 
-def _system() -> str:
+def _os_description() -> str:
     try:
         distribution = platform.freedesktop_os_release().get("PRETTY_NAME", "Linux")
     except OSError:
@@ -156,15 +166,15 @@ def _system() -> str:
     return f"{distribution}, {platform.system()} {platform.release()}, {platform.machine()}"
 
 
-def _cpu() -> str:
-    for line in _read("/proc/cpuinfo").splitlines():
+def _cpu_model() -> str:
+    for line in _read_text_or_empty("/proc/cpuinfo").splitlines():
         key, _, value = line.partition(":")
         if key.strip() == "model name":
             return value.strip()
     return platform.machine()
 
 
-def _read(path: str) -> str:
+def _read_text_or_empty(path: str) -> str:
     try:
         return Path(path).read_text(encoding="utf-8", errors="replace").strip()
     except OSError:

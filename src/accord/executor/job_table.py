@@ -1,6 +1,7 @@
-"""The table of jobs: replicas that wait here, run, or are finished and not yet stored.
+"""The executor's jobs: replicas that are queued, running, or finished but not yet stored.
 
-The slots, the two links and the uploader meet here, under one lock. What a poll names is always the whole.
+Slots, pollers, the pusher and the uploader share the table under one lock, so every poll lists a complete
+set of jobs.
 """
 
 from __future__ import annotations
@@ -11,132 +12,132 @@ import threading
 from collections import OrderedDict, deque
 from collections.abc import Callable, Iterable, Sequence
 
-from accord.core.grading.case_pack import Pack
+from accord.core.grading.case_pack import PackReader
 from accord.core.model.ids import RegistrationId, TaskId
 from accord.core.model.replica import Phase
 from accord.core.model.result import Result
-from accord.core.scheduling.executor import Pace
-from accord.core.scheduling.matching import ExecutorResources, Room
-from accord.executor.spool import Capture, Key, Spooled
+from accord.core.scheduling.executor import PrefetchController
+from accord.core.scheduling.matching import ExecutorResources, Resources
+from accord.executor.spool import OutputCapture, ReplicaKey, SpoolEntry
 from accord.metrics import catalog
 from accord.metrics.catalog import Sample
 from accord.metrics.counters import SlotMetrics
 from accord.ports.clock import Clock
-from accord.ports.reports import Assignment, Finished, Held
-from accord.ports.sandbox import Box
+from accord.ports.reports import Assignment, FinishedReplica, HeldReplica
+from accord.ports.sandbox import Sandbox
 
-PHASE_DELAY = 0.03
-"""Seconds for which a new phase waits to be told."""
-OUTPUT_DELAY = 0.03
-"""Seconds for which live output waits for more."""
-RESULT_DELAY = 0.03
-"""Seconds for which a finished result waits for others, while its slot has more to run."""
-NEXT_TASK = 0.1
-"""Seconds after the end of a task in which the next one may come. Until then its slot runs no case of another
-task: stopping that costs more than it gains.
+PHASE_DELAY_SECONDS = 0.03
+"""A phase change is reported after this delay, so that a short program costs only one push."""
+OUTPUT_DELAY_SECONDS = 0.03
+"""Live output is buffered for this long before it is pushed."""
+RESULT_DELAY_SECONDS = 0.03
+"""While more jobs are queued, a result waits this long to share a push with theirs."""
+NEXT_TASK_GRACE_SECONDS = 0.1
+"""After a task ends, free slots wait this long for the next one before they help with another task's test
+cases. Preempting a test case would cost more than the help gains.
 """
-REMEMBERED = 10_000
-"""Replicas remembered after they left, so that a belated answer does not run them once more."""
+MAX_SETTLED_KEYS = 10_000
+"""Settled replicas are remembered so that a late response does not run them again."""
 
 
 class StopReason(enum.Enum):
-    """The reasons to stop a run from outside."""
+    """Why a run was stopped externally."""
 
     CANCELLED = "cancelled"
-    STOPPING = "stopping"
+    HANDED_BACK = "stopping"
 
 
 class Job:
-    """One replica here. Its fields change under the lock of JobTable, save ``stop`` and the run's own."""
+    """A replica on this executor. The JobTable lock guards all fields except ``stop`` and the run's own."""
 
     def __init__(
-        self, key: Key, registration: RegistrationId, assignment: Assignment | None = None
+        self, key: ReplicaKey, registration: RegistrationId, assignment: Assignment | None = None
     ) -> None:
         self.key = key
         self.registration = registration
         self.assignment = assignment
-        """The work; None for a job that was restored from the spool, or never came."""
-        self.size = Room(1, 0)
-        """The share of the machine that it takes."""
+        """None if the job was restored from the spool, or cancelled before its assignment arrived."""
+        self.resources = Resources(1, 0)
+        """The slots and memory that the job occupies."""
         self.since = 0.0
-        """Time (monotonic) at which it came, or entered its slot."""
+        """When (monotonic) the job was queued or, once it runs, entered its slot."""
         self.stop = threading.Event()
-        self.why: StopReason | None = None
-        self.boxes: list[Box] = []
-        """The boxes that it has now."""
-        self.pack: Pack | None = None
-        """The tests of its task, where they lie apart."""
+        self.stop_reason: StopReason | None = None
+        self.sandboxes: list[Sandbox] = []
+        """The job's open sandboxes."""
+        self.pack: PackReader | None = None
+        """The task's test case pack, if it has one."""
         self.phase: Phase | None = None
         self.phase_since = 0.0
-        self.phase_told: Phase | None = None
-        self.streams: dict[str, Capture] = {}
-        self.acknowledged: dict[str, int] = {}
-        """Bytes of live output that a judicator has, by stream."""
-        self.output_since: float | None = None
-        """Time (monotonic) of the oldest byte that no push has carried; None where there is none."""
-        self.output_last = 0.0
-        """Not before this may the next live output be sent."""
-        self.finished: Finished | None = None
-        self.spooled: Spooled | None = None
+        self.reported_phase: Phase | None = None
+        self.streams: dict[str, OutputCapture] = {}
+        self.acknowledged_bytes: dict[str, int] = {}
+        """How much live output a judicator has received, by stream."""
+        self.unsent_output_since: float | None = None
+        """When (monotonic) the oldest unsent byte of live output arrived; None if all is sent."""
+        self.next_output_at = 0.0
+        """The earliest time (monotonic) for the next push of live output."""
+        self.finished: FinishedReplica | None = None
+        self.spooled: SpoolEntry | None = None
         self.uploaded_at: float | None = None
         self.refusals = 0
         self.retry_at = 0.0
-        self.open: deque[int] = deque()
-        """The places of its cases that no slot has begun."""
-        self.wanted = 0
-        """The cases from this place on are not needed."""
-        self.parts: list[Part] = []
-        """The cases that run."""
-        self.run_part: Callable[[Part, int], bool] | None = None
-        """Runs a case on a slot."""
+        self.pending_cases: deque[int] = deque()
+        """Indexes of the test cases that no slot has started."""
+        self.case_cutoff = 0
+        """Test cases from this index on are no longer needed."""
+        self.running_cases: list[CaseJob] = []
+        self.run_case: Callable[[CaseJob, int], bool] | None = None
+        """Runs a test case on a slot, and returns whether the slot can be reused."""
 
     @property
-    def work(self) -> Assignment:
+    def required_assignment(self) -> Assignment:
         if self.assignment is None:
             raise ValueError("This replica was never assigned here.")
         return self.assignment
 
     @property
-    def waits(self) -> bool:
-        """True if it still waits for a slot."""
+    def is_queued(self) -> bool:
+        """True if the job is waiting for a slot."""
         return self.assignment is not None and self.phase is None and self.finished is None
 
     @property
     def needs_upload(self) -> bool:
-        """True if blobs of its result must be sent before the result."""
+        """True if the result's blobs must be uploaded before the result is pushed."""
         return self.spooled is not None and bool(self.spooled.files) and self.uploaded_at is None
 
     @property
-    def sendable(self) -> bool:
-        """True if its end can be pushed."""
+    def is_ready_to_push(self) -> bool:
         return self.finished is not None and not self.needs_upload
 
 
-class Part(Job):
-    """A case of a job, which a slot runs by itself. It is stopped with the whole, and also alone. ``helps``
-    is True on another slot than the job's own.
+class CaseJob(Job):
+    """One test case of a job, run on a slot. It stops with its parent, and can also be stopped alone.
+
+    ``on_helper_slot`` is True if it runs on a slot other than the parent's.
     """
 
-    def __init__(self, whole: Job, place: int, *, helps: bool) -> None:
-        super().__init__(whole.key, whole.registration, whole.assignment)
-        self.whole = whole
-        self.place = place
-        self.helps = helps
-        self.size, self.pack = whole.size, whole.pack
+    def __init__(self, parent: Job, index: int, *, on_helper_slot: bool) -> None:
+        super().__init__(parent.key, parent.registration, parent.assignment)
+        self.parent = parent
+        self.index = index
+        self.on_helper_slot = on_helper_slot
+        self.resources, self.pack = parent.resources, parent.pack
 
-    def serve(self, slot: int) -> bool:
-        """Run it on a slot. Return False where the slot must not be used again."""
-        return self.whole.run_part is None or self.whole.run_part(self, slot)
+    def run_on_slot(self, slot: int) -> bool:
+        """Run the test case. Return False if the slot must not be reused."""
+        return self.parent.run_case is None or self.parent.run_case(self, slot)
 
 
 class JobTable:
-    """All jobs of this executor. One lock, with a condition for each kind of waiter, so that a
-    change wakes those whom it concerns: ``changed`` the pollers, ``work`` the slots, ``outgoing`` the
-    pusher, ``uploads`` the uploader, ``fewer`` whoever waits for the end. Holding any holds the lock.
+    """All jobs of this executor.
 
-    ``spool_full`` says that results could not be kept, so that no more work is asked for. What needs
-    several slots, or more memory than others leave, is run once there is room on the ``machine``, and
-    nothing that came later before it.
+    There is one lock, with a condition for each kind of waiter, so that a change wakes only the threads it
+    concerns: ``changed`` wakes the pollers, ``work_ready`` the slots, ``push_ready`` the pusher,
+    ``upload_ready`` the uploader, and ``job_done`` those waiting for jobs to end.
+
+    No work is requested while ``spool_full`` returns True. Jobs start in FIFO order: one that needs
+    several slots or much memory blocks later ones until ``machine`` has the capacity.
     """
 
     def __init__(
@@ -148,109 +149,116 @@ class JobTable:
     ) -> None:
         lock = threading.RLock()
         self.changed = threading.Condition(lock)
-        self.work = threading.Condition(lock)
-        self.outgoing = threading.Condition(lock)
-        self.uploads = threading.Condition(lock)
-        self.fewer = threading.Condition(lock)
+        self.work_ready = threading.Condition(lock)
+        self.push_ready = threading.Condition(lock)
+        self.upload_ready = threading.Condition(lock)
+        self.job_done = threading.Condition(lock)
         self.draining = False
-        self.ended = threading.Event()
+        self.closed_event = threading.Event()
         """Set by ``close``."""
         self.push_at = math.inf
-        """Time (monotonic) at which the waiting pusher wakes by itself."""
+        """When (monotonic) the waiting pusher wakes without being notified."""
         self._clock = clock
         self._spool_full = spool_full
-        self._was_full = False
-        self._told_hungry = False
-        """True if the pollers were woken for that, and nothing has come since."""
+        self._spool_was_full = False
+        self._pollers_notified = False
+        """True if the pollers were woken because the queue ran low, and no job has arrived since."""
         self._slots = slots
         self._machine = machine or ExecutorResources(slots, slots, 0)
-        self._taken = Room(0, 0)
-        """The room that running and waiting jobs take."""
-        self._busy = Room(0, 0)
-        """The room that running jobs take."""
+        self._reserved = Resources(0, 0)
+        """Resources of running and queued jobs."""
+        self._in_use = Resources(0, 0)
+        """Resources of running jobs."""
         self._running: set[Job] = set()
-        self._helping: list[Part] = []
-        """The cases on slots that are free otherwise. No figure counts these slots as taken: they are left
-        as soon as a task waits.
-        """
-        self._pace = Pace()
-        self._ended_at = -math.inf
-        """The time at which the last task ended here."""
-        self._runs = SlotMetrics()
-        self._jobs: dict[Key, Job] = {}
-        self._waiting: deque[Job] = deque()
+        self._helper_cases: list[CaseJob] = []
+        """Test cases on otherwise idle slots. These slots count as free: a queued task preempts them."""
+        self._prefetch = PrefetchController()
+        self._last_finished_at = -math.inf
+        self._run_metrics = SlotMetrics()
+        self._jobs: dict[ReplicaKey, Job] = {}
+        self._queue: deque[Job] = deque()
         self._settled: OrderedDict[tuple[TaskId, int, RegistrationId], None] = OrderedDict()
 
     @property
     def closed(self) -> bool:
-        """True if every thread that works on this must end."""
-        return self.ended.is_set()
+        """True once all threads that use the table must exit."""
+        return self.closed_event.is_set()
 
-    # -- for the poll --------------------------------------------------------------------
+    # -- polling -------------------------------------------------------------------------
 
-    def vacant(self) -> int:
-        """Return how many slots are free for new work now. A slot whose run is being killed is not free."""
+    def vacant_slots(self) -> int:
+        """Return the number of slots free for new work. A slot whose run is being killed is not free."""
         with self.changed:
-            return max(0, self._room())
+            return max(0, self._free_slots())
 
-    def wanted(self) -> int:
-        """Return how many tasks to ask for: ``vacant``, and more to follow at once where runs are short."""
+    def tasks_to_request(self) -> int:
+        """Return the number of vacant slots, plus the tasks to prefetch if runs are short."""
         with self.changed:
-            return max(0, self._room() + self._ahead())
+            return max(0, self._free_slots() + self._prefetch_count())
 
-    def memory(self) -> int:
-        """Return how many bytes the new tasks may take together."""
+    def memory_to_offer(self) -> int:
+        """Return the total bytes of memory available to new tasks."""
         with self.changed:
-            share = self._machine.memory // self._machine.slots
-            return max(0, self._machine.memory - self._taken.memory + self._ahead() * share)
+            memory_per_slot = self._machine.memory // self._machine.slots
+            return max(
+                0,
+                self._machine.memory
+                - self._reserved.memory
+                + self._prefetch_count() * memory_per_slot,
+            )
 
-    def hungry(self) -> bool:
-        """Return whether a slot is free, or may soon be without a next task."""
+    def needs_work(self) -> bool:
+        """Return whether a slot is free or the prefetch queue is running low."""
         with self.changed:
-            return self._room() > 0 or self._runs_low()
+            return self._free_slots() > 0 or self._is_queue_low()
 
-    def _runs_low(self) -> bool:
-        waiting = len(self._waiting)
-        return waiting <= self._pace.low * self._slots and waiting < self._ahead()
+    def _is_queue_low(self) -> bool:
+        queued = len(self._queue)
+        return (
+            queued <= self._prefetch.low_watermark * self._slots and queued < self._prefetch_count()
+        )
 
-    def processors(self, job: Job) -> int:
-        return self._machine.processors(job.size)
+    def cpu_count_for(self, job: Job) -> int:
+        return self._machine.cpus_for(job.resources)
 
-    def _room(self) -> int:
-        self._was_full = self._spool_full()
-        if self.draining or self.closed or self._was_full:
+    def _free_slots(self) -> int:
+        self._spool_was_full = self._spool_full()
+        if self.draining or self.closed or self._spool_was_full:
             return 0
-        return self._slots - self._taken.slots
+        return self._slots - self._reserved.slots
 
-    def _ahead(self) -> int:
-        each = self._pace.ahead
-        if not each or self.draining or self.closed or self._was_full:
+    def _prefetch_count(self) -> int:
+        per_slot = self._prefetch.prefetch_per_slot
+        if not per_slot or self.draining or self.closed or self._spool_was_full:
             return 0
-        now, short = self._clock.monotonic(), self._pace.short
-        return each * (self._slots - sum(now - job.since > short for job in self._running))
+        now, short_run_seconds = self._clock.monotonic(), self._prefetch.short_run_seconds
+        # Do not prefetch for slots that are busy with a long run.
+        return per_slot * (
+            self._slots - sum(now - job.since > short_run_seconds for job in self._running)
+        )
 
-    def travelled(self, seconds: float) -> None:
-        """Note how many seconds a poll took, beyond those for which the judicator held it."""
+    def record_round_trip(self, seconds: float) -> None:
+        """Record the duration of a poll, excluding the time that the judicator held it."""
         with self.changed:
-            self._pace.travelled(seconds)
+            self._prefetch.record_round_trip(seconds)
 
     @property
-    def patience(self) -> float:
-        """Seconds for which a task that was asked for ahead may wait for a slot."""
-        return self._pace.patience
+    def queue_timeout(self) -> float:
+        """Seconds that a prefetched task may wait for a slot."""
+        return self._prefetch.prefetch_timeout
 
-    def return_stale(self) -> None:
-        """Hand back what has waited for longer: others may be idle."""
+    def hand_back_stale(self) -> None:
+        """Hand back jobs that exceeded the queue timeout, because other executors may be idle."""
         with self.changed:
-            before = self._clock.monotonic() - self._pace.patience
-            for job in [job for job in self._waiting if job.since <= before]:
-                self._stop(job, StopReason.STOPPING)
+            cutoff = self._clock.monotonic() - self._prefetch.prefetch_timeout
+            for job in [job for job in self._queue if job.since <= cutoff]:
+                self._stop(job, StopReason.HANDED_BACK)
 
-    def holds(self) -> tuple[Held, ...]:
-        """Return every replica here, as a poll names them."""
+    def held_replicas(self) -> tuple[HeldReplica, ...]:
+        """Return all replicas on this executor, as listed in a poll."""
         with self.changed:
             return tuple(
-                Held(
+                HeldReplica(
                     task=job.key[0],
                     number=job.key[1],
                     registration=job.registration,
@@ -260,41 +268,43 @@ class JobTable:
             )
 
     def assign(self, assignments: Sequence[Assignment]) -> int:
-        """Take new work; how much of it was new. While draining it is handed back at once."""
+        """Queue the assignments and return how many were new. While draining, they are handed back at
+        once.
+        """
         with self.changed:
-            new = sum(self._assign(assignment) for assignment in assignments)
-            boxes = self._leave_slots()
-        for box in boxes:
-            box.kill()
-        return new
+            new_count = sum(self._assign(assignment) for assignment in assignments)
+            sandboxes = self._preempt_helper_cases()
+        for sandbox in sandboxes:
+            sandbox.kill()
+        return new_count
 
-    def _assign(self, new: Assignment) -> bool:
-        key = (new.task.id, new.number)
-        if key in self._jobs or (*key, new.registration) in self._settled:
+    def _assign(self, assignment: Assignment) -> bool:
+        key = (assignment.task.id, assignment.number)
+        if key in self._jobs or (*key, assignment.registration) in self._settled:
             return False
-        job = self._jobs[key] = Job(key, new.registration, new)
+        job = self._jobs[key] = Job(key, assignment.registration, assignment)
         if self.draining or self.closed:
-            job.finished = without_result(job, killed=False)
-            self.outgoing.notify()
+            job.finished = finished_without_running(job, killed=False)
+            self.push_ready.notify()
         else:
             job.since = self._clock.monotonic()
-            job.size = self._machine.size(new.task.spec)
-            self._taken = self._taken.plus(job.size)
-            self._told_hungry = False
-            self._waiting.append(job)
-            self.work.notify()
+            job.resources = self._machine.required_by(assignment.task.spec)
+            self._reserved = self._reserved.plus(job.resources)
+            self._pollers_notified = False
+            self._queue.append(job)
+            self.work_ready.notify()
         return True
 
-    def cancel(self, keys: Iterable[Key], registration: RegistrationId) -> int:
-        """Stop these, also those that never came here. Return how many of them were news."""
+    def cancel(self, keys: Iterable[ReplicaKey], registration: RegistrationId) -> int:
+        """Stop these replicas, including any that never arrived. Return how many were newly stopped."""
         with self.changed:
             stopped = [self._cancel(key, registration) for key in keys]
-            boxes = [box for job in stopped if job for box in _boxes(job)]
-        for box in boxes:
-            box.kill()
+            sandboxes = [sandbox for job in stopped if job for sandbox in _sandboxes_of(job)]
+        for sandbox in sandboxes:
+            sandbox.kill()
         return sum(job is not None for job in stopped)
 
-    def _cancel(self, key: Key, registration: RegistrationId) -> Job | None:
+    def _cancel(self, key: ReplicaKey, registration: RegistrationId) -> Job | None:
         job = self._jobs.get(key)
         if job is None:
             if (*key, registration) in self._settled:
@@ -305,296 +315,325 @@ class JobTable:
         self._stop(job, StopReason.CANCELLED)
         return job
 
-    def _stop(self, job: Job, why: StopReason) -> None:
-        if job.why is None:
-            job.why = why
-        job.open.clear()
-        for one in (job, *job.parts):
-            one.stop.set()
-        if job in self._waiting:
-            self._waiting.remove(job)
-            self._taken = self._taken.less(job.size)
-            self.work.notify()  # the next may need less
-        if job.phase is None:  # no slot has it, so its box is as empty as can be
-            job.finished = without_result(job, killed=why is StopReason.CANCELLED)
-            self.outgoing.notify()
+    def _stop(self, job: Job, reason: StopReason) -> None:
+        if job.stop_reason is None:
+            job.stop_reason = reason
+        job.pending_cases.clear()
+        for job_or_case in (job, *job.running_cases):
+            job_or_case.stop.set()
+        if job in self._queue:
+            self._queue.remove(job)
+            self._reserved = self._reserved.minus(job.resources)
+            self.work_ready.notify()  # the next job may be small enough to fit
+        if job.phase is None:  # it never reached a slot, so there is no sandbox to clean up
+            job.finished = finished_without_running(job, killed=reason is StopReason.CANCELLED)
+            self.push_ready.notify()
             self.changed.notify_all()
 
-    # -- for the slots -------------------------------------------------------------------
+    # -- slots ---------------------------------------------------------------------------
 
     def take(self) -> Job | None:
-        """Wait for work and occupy a slot with it; None when there will be no more."""
+        """Block until there is a job or test case for the calling slot. Return None once the table is
+        closed.
+        """
         with self.changed:
-            while not self._fits_next() and not self.closed:
-                soon = self._ended_at + NEXT_TASK - self._clock.monotonic()
-                if soon <= 0 and (part := self._part_to_help()) is not None:
-                    return part
-                can_help = soon > 0 and any(job.open for job in self._running)
-                self._clock.wait(self.work, soon if can_help else None)
+            while not self._next_job_fits() and not self.closed:
+                grace_left = (
+                    self._last_finished_at + NEXT_TASK_GRACE_SECONDS - self._clock.monotonic()
+                )
+                if grace_left <= 0 and (case := self._take_helper_case()) is not None:
+                    return case
+                can_help = grace_left > 0 and any(job.pending_cases for job in self._running)
+                self._clock.wait(self.work_ready, grace_left if can_help else None)
             if self.closed:
                 return None
-            job = self._waiting.popleft()
+            job = self._queue.popleft()
             self._running.add(job)
-            self._busy = self._busy.plus(job.size)
-            if self._fits_next():  # what ended may have left room for several
-                self.work.notify()
-            self._enter(job, Phase.FETCHING)
+            self._in_use = self._in_use.plus(job.resources)
+            if self._next_job_fits():  # the finished job may have freed capacity for several
+                self.work_ready.notify()
+            self._enter_phase(job, Phase.FETCHING)
             job.since = job.phase_since
-            hungry = self._runs_low()
-            if hungry and not self._told_hungry:
+            queue_low = self._is_queue_low()
+            if queue_low and not self._pollers_notified:
                 self.changed.notify_all()
-            self._told_hungry = hungry
+            self._pollers_notified = queue_low
             return job
 
-    def _fits_next(self) -> bool:
-        if not self._waiting or not self._running:
-            return bool(self._waiting)
-        busy = self._with_help(self._waiting[0])
-        # who asks is a slot
-        each_has_one = busy.slots == len(self._running) + len(self._helping) + 1
-        return busy.memory <= self._machine.memory and (each_has_one or busy.slots <= self._slots)
+    def _next_job_fits(self) -> bool:
+        if not self._queue or not self._running:
+            return bool(self._queue)
+        needed = self._usage_with(self._queue[0])
+        # The caller is a free slot, so single-slot jobs need no slot check.
+        all_single_slot = needed.slots == len(self._running) + len(self._helper_cases) + 1
+        return needed.memory <= self._machine.memory and (
+            all_single_slot or needed.slots <= self._slots
+        )
 
-    # -- for the cases of a task ---------------------------------------------------------
+    # -- test cases ----------------------------------------------------------------------
 
-    def split(self, job: Job, number: int, run: Callable[[Part, int], bool]) -> None:
-        """Let free slots run some of the cases of a job. ``run`` runs one, and ends with ``end_part``."""
+    def split_into_cases(
+        self, job: Job, case_count: int, run: Callable[[CaseJob, int], bool]
+    ) -> None:
+        """Offer the job's test cases to free slots. ``run`` runs one, and must call ``finish_case``."""
         with self.changed:
             if not job.stop.is_set():
-                job.open.extend(range(number))
-            job.wanted, job.run_part = number, run
-            self.work.notify(number - 1)
+                job.pending_cases.extend(range(case_count))
+            job.case_cutoff, job.run_case = case_count, run
+            self.work_ready.notify(case_count - 1)
 
-    def next_part(self, job: Job) -> Part | None:
-        """Return a case for the job's own slot. If none is left, wait for those that run on others: one may
-        have to be run again. None when all are over.
+    def next_case(self, job: Job) -> CaseJob | None:
+        """Return a test case for the job's own slot, or None when all have finished.
+
+        If none is pending, block on those that run on other slots: a preempted one must be rerun.
         """
         with self.changed:
-            while not job.open and job.parts:
-                self._clock.wait(self.fewer, None)
-            return self._part(job, helps=False) if job.open else None
+            while not job.pending_cases and job.running_cases:
+                self._clock.wait(self.job_done, None)
+            return self._start_case(job, on_helper_slot=False) if job.pending_cases else None
 
-    def cut(self, job: Job, place: int) -> None:
-        """Run no cases from that place on, and stop those that run."""
+    def cancel_cases_from(self, job: Job, index: int) -> None:
+        """Drop the test cases from ``index`` on, and kill those that are running."""
         with self.changed:
-            job.wanted = min(job.wanted, place)
-            job.open = deque(open_ for open_ in job.open if open_ < place)
-            boxes = _stopped(part for part in job.parts if part.place >= place)
-        for box in boxes:
-            box.kill()
+            job.case_cutoff = min(job.case_cutoff, index)
+            job.pending_cases = deque(pending for pending in job.pending_cases if pending < index)
+            sandboxes = _stop_cases(case for case in job.running_cases if case.index >= index)
+        for sandbox in sandboxes:
+            sandbox.kill()
 
-    def end_part(self, part: Part, *, done: bool, reusable: bool) -> None:
-        """Note the end of a case. One that is not ``done`` is run again, unless the job is stopped or does
-        not want it any more.
-        """
+    def finish_case(self, case: CaseJob, *, done: bool, reusable: bool) -> None:
+        """Record that a test case ended. Unless ``done``, requeue it if the job still needs it."""
         with self.changed:
-            whole = part.whole
-            whole.parts.remove(part)
-            if not done and part.place < whole.wanted and not whole.stop.is_set():
-                whole.open.appendleft(part.place)
-            if part.helps:
-                self._helping.remove(part)
+            parent = case.parent
+            parent.running_cases.remove(case)
+            if not done and case.index < parent.case_cutoff and not parent.stop.is_set():
+                parent.pending_cases.appendleft(case.index)
+            if case.on_helper_slot:
+                self._helper_cases.remove(case)
                 self._slots -= not reusable
-            self.work.notify()
-            self.fewer.notify_all()
+            self.work_ready.notify()
+            self.job_done.notify_all()
 
-    def _part(self, job: Job, *, helps: bool) -> Part:
-        part = Part(job, job.open.popleft(), helps=helps)
-        job.parts.append(part)
-        return part
+    def _start_case(self, job: Job, *, on_helper_slot: bool) -> CaseJob:
+        case = CaseJob(job, job.pending_cases.popleft(), on_helper_slot=on_helper_slot)
+        job.running_cases.append(case)
+        return case
 
-    def _part_to_help(self) -> Part | None:
-        """Return a case of a running task for a slot that is free, if there is room for it."""
+    def _take_helper_case(self) -> CaseJob | None:
+        """Return a test case of a running task for an idle slot, if resources allow."""
         for job in self._running:
-            if job.open and not self._waiting:
-                busy = self._with_help(job)
-                if busy.slots <= self._slots and busy.memory <= self._machine.memory:
-                    part = self._part(job, helps=True)
-                    self._helping.append(part)
-                    return part
+            if job.pending_cases and not self._queue:
+                needed = self._usage_with(job)
+                if needed.slots <= self._slots and needed.memory <= self._machine.memory:
+                    case = self._start_case(job, on_helper_slot=True)
+                    self._helper_cases.append(case)
+                    return case
         return None
 
-    def _with_help(self, *more: Job) -> Room:
-        """Return the room that is taken, with that of cases on free slots and of these jobs."""
-        room = self._busy
-        for job in (*self._helping, *more):
-            room = room.plus(job.size)
-        return room
+    def _usage_with(self, *extra_jobs: Job) -> Resources:
+        """Return the resources used by running jobs, helper test cases and ``extra_jobs``."""
+        usage = self._in_use
+        for job in (*self._helper_cases, *extra_jobs):
+            usage = usage.plus(job.resources)
+        return usage
 
-    def _leave_slots(self) -> list[Box]:
-        """Stop as many cases on free slots as waiting tasks need room. Return the boxes to be killed."""
-        room, stopped = self._taken, []
-        for part in self._helping:  # those that began last have least to lose
-            room = room.plus(part.size)
-            if room.slots > self._slots or room.memory > self._machine.memory:
-                stopped.append(part)
-        return _stopped(stopped)
+    def _preempt_helper_cases(self) -> list[Sandbox]:
+        """Stop enough helper test cases for the queued tasks to fit. Return the sandboxes to kill."""
+        usage, stopped = self._reserved, []
+        for case in self._helper_cases:  # the most recently started lose the least work
+            usage = usage.plus(case.resources)
+            if usage.slots > self._slots or usage.memory > self._machine.memory:
+                stopped.append(case)
+        return _stop_cases(stopped)
 
-    # -- for all runs --------------------------------------------------------------------
+    # -- runs ----------------------------------------------------------------------------
 
-    def attach(self, job: Job, box: Box) -> None:
-        """Note a box of a run, so that stopping the run kills what is in it."""
+    def attach_sandbox(self, job: Job, sandbox: Sandbox) -> None:
+        """Register a run's sandbox, so that stopping the job kills its processes."""
         with self.changed:
-            job.boxes.append(box)
+            job.sandboxes.append(sandbox)
 
-    def detach(self, job: Job, box: Box) -> None:
-        """Forget a box of a run before it is closed."""
+    def detach_sandbox(self, job: Job, sandbox: Sandbox) -> None:
+        """Unregister a sandbox. Call this before closing it."""
         with self.changed:
-            job.boxes.remove(box)
+            job.sandboxes.remove(sandbox)
 
-    def enter(self, job: Job, phase: Phase) -> None:
+    def enter_phase(self, job: Job, phase: Phase) -> None:
         with self.changed:
-            self._enter(job, phase)
+            self._enter_phase(job, phase)
 
-    def _enter(self, job: Job, phase: Phase) -> None:
+    def _enter_phase(self, job: Job, phase: Phase) -> None:
         job.phase = phase
         job.phase_since = self._clock.monotonic()
-        self._due(job.phase_since + PHASE_DELAY)
+        self._schedule_push(job.phase_since + PHASE_DELAY_SECONDS)
 
-    def _due(self, at: float) -> None:
-        """Have the pusher look at that time, unless it does so anyway."""
+    def _schedule_push(self, at: float) -> None:
+        """Wake the pusher at monotonic time ``at``, unless it wakes earlier anyway."""
         if at < self.push_at:
             self.push_at = at
-            self.outgoing.notify()
+            self.push_ready.notify()
 
-    def noticed(self, job: Job) -> None:
-        if job.output_since is not None:  # it is known; a stale look costs one turn of the lock
+    def notify_output(self, job: Job) -> None:
+        if (
+            job.unsent_output_since is not None
+        ):  # already noted; a stale read only costs taking the lock
             return
         with self.changed:
-            job.output_since = self._clock.monotonic()
-            self._due(max(job.output_since + OUTPUT_DELAY, job.output_last))
+            job.unsent_output_since = self._clock.monotonic()
+            self._schedule_push(
+                max(job.unsent_output_since + OUTPUT_DELAY_SECONDS, job.next_output_at)
+            )
 
     def finish(
-        self, job: Job, finished: Finished, spooled: Spooled | None, *, reusable: bool = True
+        self,
+        job: Job,
+        finished: FinishedReplica,
+        spooled: SpoolEntry | None,
+        *,
+        reusable: bool = True,
     ) -> None:
-        """Note the end of a run. The slot is free again, or out of service where it is not ``reusable``."""
+        """Record the end of a run. Its slot becomes free, or is taken out of service unless ``reusable``."""
         with self.changed:
             job.finished, job.spooled, job.pack = finished, spooled, None
             self._running.remove(job)
-            self._taken, self._busy = self._taken.less(job.size), self._busy.less(job.size)
-            now = self._ended_at = self._clock.monotonic()
-            self._runs.add(finished.end, now - job.since)
+            self._reserved, self._in_use = (
+                self._reserved.minus(job.resources),
+                self._in_use.minus(job.resources),
+            )
+            now = self._last_finished_at = self._clock.monotonic()
+            self._run_metrics.add(finished.end, now - job.since)
             if isinstance(finished.end, Result):
-                self._pace.ran(now - job.since)
-            if self._waiting:  # the slot has more to run: what comes of that may go along
-                job.retry_at = now + RESULT_DELAY
+                self._prefetch.record_run(now - job.since)
+            if self._queue:  # more results will follow: batch them into one push
+                job.retry_at = now + RESULT_DELAY_SECONDS
             self._slots -= not reusable
-            if not reusable:  # its thread ends, so another has to look at what waits
-                self.work.notify()
+            if not reusable:  # this slot's thread exits, so another must check the queue
+                self.work_ready.notify()
             if job.needs_upload:
-                self.uploads.notify()
+                self.upload_ready.notify()
             else:
-                self._due(job.retry_at)
-            if self._room() > 0:
+                self._schedule_push(job.retry_at)
+            if self._free_slots() > 0:
                 self.changed.notify_all()
-            self.fewer.notify_all()
+            self.job_done.notify_all()
 
     @property
     def slots(self) -> int:
         return self._slots
 
     def samples(self) -> list[Sample]:
-        """Return the figures of jobs and runs for Prometheus."""
+        """Return the Prometheus samples for jobs and runs."""
         with self.changed:
-            waiting, running = len(self._waiting), len(self._running)
+            waiting, running = len(self._queue), len(self._running)
             undelivered = sum(job.finished is not None for job in self._jobs.values())
         states = {"waiting": waiting, "running": running, "undelivered": undelivered}
         return [
             Sample(catalog.EXECUTOR_SLOTS, self._slots),
-            *(Sample(catalog.HELD, number, (state,)) for state, number in states.items()),
-            *self._runs.read(),
+            *(
+                Sample(catalog.EXECUTOR_REPLICAS, count, (state,))
+                for state, count in states.items()
+            ),
+            *self._run_metrics.read(),
         ]
 
-    # -- for whoever delivers ------------------------------------------------------------
+    # -- delivery ------------------------------------------------------------------------
 
-    def all(self) -> list[Job]:
+    def all_jobs(self) -> list[Job]:
         with self.changed:
             return list(self._jobs.values())
 
-    def restore(self, entries: Sequence[Spooled]) -> None:
+    def restore(self, entries: Sequence[SpoolEntry]) -> None:
         with self.changed:
             for entry in entries:
                 job = self._jobs[entry.key] = Job(entry.key, entry.finished.registration)
                 job.finished, job.spooled = entry.finished, entry
 
-    def settle(self, *keys: Key) -> None:
-        """Forget jobs whose ends are stored. Their keys are remembered for a while, so none is run again."""
+    def settle(self, *keys: ReplicaKey) -> None:
+        """Remove jobs whose results are stored. Their keys are remembered for a while to prevent reruns."""
         with self.changed:
             for key in keys:
                 if job := self._jobs.pop(key, None):
                     self._settled[(*key, job.registration)] = None
-            while len(self._settled) > REMEMBERED:
+            while len(self._settled) > MAX_SETTLED_KEYS:
                 self._settled.popitem(last=False)
-            if self._was_full:  # then there is room for more work now
+            if self._spool_was_full:  # the spool may have space again
                 self.changed.notify_all()
-            self.fewer.notify_all()
+            self.job_done.notify_all()
 
-    def notify_everyone(self) -> None:
-        """Wake all threads that wait here."""
+    def wake_all(self) -> None:
         with self.changed:
-            for condition in (self.changed, self.work, self.outgoing, self.uploads, self.fewer):
+            for condition in (
+                self.changed,
+                self.work_ready,
+                self.push_ready,
+                self.upload_ready,
+                self.job_done,
+            ):
                 condition.notify_all()
 
-    # -- for the end ---------------------------------------------------------------------
+    # -- shutdown ------------------------------------------------------------------------
 
     def drain(self) -> None:
-        """Take no more work, and hand back what waits."""
+        """Stop taking work, and hand back queued jobs."""
         with self.changed:
             self.draining = True
-            for job in list(self._waiting):
-                self._stop(job, StopReason.STOPPING)
-            self.notify_everyone()
+            for job in list(self._queue):
+                self._stop(job, StopReason.HANDED_BACK)
+            self.wake_all()
 
     def stop_all(self) -> None:
-        """Kill what runs, because the executor ends."""
+        """Kill all unfinished jobs at shutdown."""
         with self.changed:
             running = [job for job in self._jobs.values() if job.finished is None]
             for job in running:
-                self._stop(job, StopReason.STOPPING)
-            boxes = [box for job in running for box in _boxes(job)]
-        for box in boxes:
-            box.kill()
+                self._stop(job, StopReason.HANDED_BACK)
+            sandboxes = [sandbox for job in running for sandbox in _sandboxes_of(job)]
+        for sandbox in sandboxes:
+            sandbox.kill()
 
     def wait_for_runs(self, timeout: float | None) -> bool:
-        """Wait until no slot is busy; False where that took longer than ``timeout`` seconds."""
-        return self._wait(lambda: not self._running, timeout)
+        """Wait until no slot is busy. Return False after ``timeout`` seconds."""
+        return self._wait_until(lambda: not self._running, timeout)
 
     def wait_for_delivery(self, timeout: float) -> bool:
-        """Wait until nothing is held; False where that took longer than ``timeout`` seconds."""
-        return self._wait(lambda: not self._jobs, timeout)
+        """Wait until all results are stored. Return False after ``timeout`` seconds."""
+        return self._wait_until(lambda: not self._jobs, timeout)
 
     def close(self) -> None:
         with self.changed:
-            self.ended.set()
-            self.notify_everyone()
+            self.closed_event.set()
+            self.wake_all()
 
-    def _wait(self, over: Callable[[], bool], timeout: float | None) -> bool:
-        end = None if timeout is None else self._clock.monotonic() + timeout
-        with self.fewer:
-            while not over():
-                left = None if end is None else end - self._clock.monotonic()
-                if left is not None and left <= 0:
+    def _wait_until(self, predicate: Callable[[], bool], timeout: float | None) -> bool:
+        deadline = None if timeout is None else self._clock.monotonic() + timeout
+        with self.job_done:
+            while not predicate():
+                remaining = None if deadline is None else deadline - self._clock.monotonic()
+                if remaining is not None and remaining <= 0:
                     return False
-                self._clock.wait(self.fewer, left)
+                self._clock.wait(self.job_done, remaining)
         return True
 
 
-def _boxes(job: Job) -> list[Box]:
-    """Return the boxes of a job and of its cases."""
-    return [box for one in (job, *job.parts) for box in one.boxes]
+def _sandboxes_of(job: Job) -> list[Sandbox]:
+    """Return the sandboxes of a job and its running test cases."""
+    return [
+        sandbox for job_or_case in (job, *job.running_cases) for sandbox in job_or_case.sandboxes
+    ]
 
 
-def _stopped(parts: Iterable[Part]) -> list[Box]:
-    """Stop these cases, and return their boxes."""
-    found = list(parts)
-    for part in found:
-        part.stop.set()
-    return [box for part in found for box in part.boxes]
+def _stop_cases(cases: Iterable[CaseJob]) -> list[Sandbox]:
+    """Signal the test cases to stop, and return their sandboxes."""
+    stopped = list(cases)
+    for case in stopped:
+        case.stop.set()
+    return [sandbox for case in stopped for sandbox in case.sandboxes]
 
 
-def without_result(job: Job, *, killed: bool) -> Finished:
-    """Return the end of a replica of which no program ran: it was killed on request, or handed back."""
+def finished_without_running(job: Job, *, killed: bool) -> FinishedReplica:
+    """Return the outcome of a replica that was cancelled (``killed``) or handed back before it ran."""
     task, number = job.key
-    return Finished(
+    return FinishedReplica(
         task=task,
         number=number,
         registration=job.registration,

@@ -1,7 +1,6 @@
-"""Check that programs with network cannot reach this machine or the judicator.
+"""Verifies that programs with network access cannot reach this host or a judicator.
 
-Such a box shares the machine's network, so only a firewall that knows the boxes by their uids can keep it
-off.
+Such a sandbox shares the host's network, so only a firewall that matches sandbox uids can block it.
 """
 
 from __future__ import annotations
@@ -14,33 +13,37 @@ from collections.abc import Sequence
 from accord.config import is_loopback
 from accord.core.model.errors import SandboxError
 from accord.core.model.limits import MIB, Limits
-from accord.executor.toolchains import environment
-from accord.ports.sandbox import Command, Sandbox
+from accord.executor.toolchains import sandbox_env
+from accord.ports.sandbox import Command, SandboxProvider
 from accord.sandbox.launch.code_bundle import read_source
 
-PATIENCE = 3.0
-"""Seconds for a connection: a firewall may just drop what it does not let through."""
-_LIMITS = Limits(wall=120.0, memory=512 * MIB)
+CONNECT_TIMEOUT_SECONDS = 3.0
+"""Needed because a firewall may drop packets silently."""
+_PROBE_LIMITS = Limits(wall=120.0, memory=512 * MIB)
 
 
-def check_guarded(sandbox: Sandbox, judicators: Sequence[str], uids: range) -> None:
-    """Raise SandboxError where a program with network reaches this machine's loopback or a judicator."""
+def check_firewall(provider: SandboxProvider, judicators: Sequence[str], uids: range) -> None:
+    """Raise SandboxError if a program with network access can reach the host's loopback or a judicator."""
     remote = [a for a in judicators if not is_loopback(a.rpartition(":")[0])]
     for address in remote:
-        _check_there(address)
+        _require_reachable(address)
     with socket.create_server(("127.0.0.1", 0)) as listener:
         loopback = f"127.0.0.1:{listener.getsockname()[1]}"
-        found = _reached(sandbox, [loopback, *remote])
-    if found:
-        what = "this machine's loopback" if found[0] == loopback else f"the judicator at {found[0]}"
+        reachable = _reachable_from_sandbox(provider, [loopback, *remote])
+    if reachable:
+        target = (
+            "this machine's loopback"
+            if reachable[0] == loopback
+            else f"the judicator at {reachable[0]}"
+        )
         raise SandboxError(
-            f"sandbox.network is on, but programs with network can reach {what}. They could take over "
-            f"the platform. {_advice(uids)} If you trust all users, set sandbox.network_unguarded "
+            f"sandbox.network is on, but programs with network can reach {target}. They could take over "
+            f"the cluster. {_firewall_advice(uids)} If you trust all users, set sandbox.network_unguarded "
             "to start the executor anyway."
         )
 
 
-def _advice(uids: range) -> str:
+def _firewall_advice(uids: range) -> str:
     if os.geteuid() != 0:
         return (
             "Run the executor as root. Otherwise, programs have the uid of the executor, and a "
@@ -49,31 +52,31 @@ def _advice(uids: range) -> str:
     return f"Use a firewall that blocks connections of the uids {uids[0]} to {uids[-1]} to it."
 
 
-def _check_there(address: str) -> None:
+def _require_reachable(address: str) -> None:
+    """Raise SandboxError if the judicator is down: the probe could not tell that from a firewall."""
     host, _, port = address.rpartition(":")
     try:
-        socket.create_connection((host.strip("[]"), int(port)), PATIENCE).close()
+        socket.create_connection((host.strip("[]"), int(port)), CONNECT_TIMEOUT_SECONDS).close()
     except OSError as error:
         raise SandboxError(
             f"Cannot check whether the firewall protects the judicator at {address}, because it does "
-            f"not answer: {error}."
+            f"not respond: {error}."
         ) from error
 
 
-def _reached(sandbox: Sandbox, addresses: Sequence[str]) -> list[str]:
-    """Return which of these addresses a box with network reaches."""
-    said = bytearray()
+def _reachable_from_sandbox(provider: SandboxProvider, addresses: Sequence[str]) -> list[str]:
+    stdout = bytearray()
     probe = read_source("accord.sandbox.guest.network_probe")
-    argv = ("python3", "-c", probe, str(PATIENCE), *addresses)
-    command = Command(argv=argv, env=environment(), limits=_LIMITS)
-    box = sandbox.open(0, 16 * MIB, network=True)
+    argv = ("python3", "-c", probe, str(CONNECT_TIMEOUT_SECONDS), *addresses)
+    command = Command(argv=argv, env=sandbox_env(), limits=_PROBE_LIMITS)
+    sandbox = provider.open(0, 16 * MIB, network=True)
     try:
-        box.run(command, said.extend, lambda _: None, threading.Event())
+        sandbox.run(command, stdout.extend, lambda _: None, threading.Event())
     finally:
-        box.close()
-    *found, end = said.decode(errors="replace").split() or [""]
-    if end != "tried":
+        sandbox.close()
+    *reachable, end_marker = stdout.decode(errors="replace").split() or [""]
+    if end_marker != "tried":
         raise SandboxError(
             "Cannot check what programs with network can reach, because python3 did not run."
         )
-    return found
+    return reachable

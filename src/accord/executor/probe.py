@@ -1,4 +1,4 @@
-"""Create the sandbox that the settings describe, and find the languages that work in it."""
+"""Creates the configured sandbox provider, and detects the languages that work in it."""
 
 from __future__ import annotations
 
@@ -9,41 +9,46 @@ from pathlib import Path
 from accord.clock import SystemClock
 from accord.config import Settings
 from accord.core.model.errors import SandboxError
-from accord.executor.toolchains import Toolchains, presets_with
-from accord.ports.sandbox import Sandbox
-from accord.sandbox.linux import LinuxSandbox
+from accord.executor.toolchains import Toolchains, merge_presets
+from accord.ports.sandbox import SandboxProvider
+from accord.sandbox.linux import LinuxSandboxProvider
 
 
-def make_sandbox(settings: Settings) -> Sandbox:
-    """Return the box that the settings ask for. Raises SandboxError."""
+def create_sandbox_provider(settings: Settings) -> SandboxProvider:
+    """Return the configured provider. Raises SandboxError if a mount is unsafe or sandboxing is
+    unavailable.
+    """
     _check_mounts(settings)
-    return LinuxSandbox(
+    return LinuxSandboxProvider(
         settings.sandbox,
         SystemClock(),
         settings.executor.first_uid,
-        folder=Path(settings.data) / "executor",
+        temp_dir=Path(settings.data) / "executor",
     )
 
 
 def _check_mounts(settings: Settings) -> None:
-    """Raise SandboxError where programs would see the data directory: without root they have our uid."""
+    """Raise SandboxError if a mount exposes the data directory. Without root, programs share our uid."""
     data = Path(settings.data).resolve()
-    of_languages = [path for one in settings.executor.languages for path in one.mounts]
-    for source in [*(mount.source for mount in settings.sandbox.mounts), *of_languages]:
+    language_mounts = [path for language in settings.executor.languages for path in language.mounts]
+    for source in [*(mount.source for mount in settings.sandbox.mounts), *language_mounts]:
         if data.is_relative_to(Path(source).expanduser().resolve()):
             raise SandboxError(
                 f"Programs could read all data of Accord, because the mount {source!r} contains {data}. "
-                "Mount a smaller folder, or choose another data directory."
+                "Mount a subdirectory, or choose another data directory."
             )
 
 
 def probe_languages(settings: Settings) -> tuple[Mapping[str, str], Mapping[str, str]]:
-    """Return the versions of languages that answer in a box, and why others do not. Raises SandboxError."""
-    sandbox = make_sandbox(settings)
+    """Return two maps by language: the versions of those that work, and why the others do not.
+
+    Raises SandboxError if no sandbox can be created.
+    """
+    provider = create_sandbox_provider(settings)
     try:
-        presets = presets_with(settings.executor.languages)
+        presets = merge_presets(settings.executor.languages)
         toolchains = Toolchains(settings.sandbox.mounts, Path.home(), presets)
-        toolchains.probe(sandbox, os.cpu_count() or 1)
+        toolchains.probe(provider, os.cpu_count() or 1)
     finally:
-        sandbox.close()
-    return toolchains.versions, toolchains.absent
+        provider.close()
+    return toolchains.versions, toolchains.probe_failures

@@ -1,10 +1,10 @@
-"""The loop of reports between an executor and a judicator: polls take orders, pushes deliver results.
+"""The report loop between an executor and a judicator: polls fetch work, pushes deliver results.
 
-A poll tells the vacancy of the moment when it was sent, and the judicator holds it. So there are two
-pollers: when more slots are free, the other one sends a new poll, and the judicator answers the older at
-once (Superseded). A push (``Outbox``) carries results at once; phases and live output wait a little, so
-that a short program costs one push. Calls that fail are tried again for as long as an outage lasts.
-``Watchdog`` is for calls that neither fail nor are answered.
+A poll carries the number of vacant slots at the time it was sent, and the judicator holds it open. So
+there are two pollers: when more slots become free, the idle one sends a new poll, and the judicator ends
+the older one with Superseded. A push (see ``Outbox``) sends results at once, but delays phases and live
+output briefly, so that a short program costs one push. Failed calls are retried for the whole of an
+outage. ``Watchdog`` handles calls that hang.
 """
 
 from __future__ import annotations
@@ -20,529 +20,555 @@ from accord import logs
 from accord.config import ExecutorSettings
 from accord.core.model import serialization
 from accord.core.model.errors import AccordError, NameTaken, NotRegistered, Superseded, Unavailable
-from accord.core.model.failures import Backoff, doubled
+from accord.core.model.failures import Backoff, exponential_delay
 from accord.core.scheduling.executor import ExecutorInfo
-from accord.executor.job_table import OUTPUT_DELAY, PHASE_DELAY, Job, JobTable
-from accord.executor.spool import Key, Spool
-from accord.ports.clock import Clock, Ids
-from accord.ports.reports import ExecutorCalls, Finished, Held, Orders, Report
+from accord.executor.job_table import OUTPUT_DELAY_SECONDS, PHASE_DELAY_SECONDS, Job, JobTable
+from accord.executor.spool import ReplicaKey, Spool
+from accord.ports.clock import Clock, IdGenerator
+from accord.ports.reports import ExecutorCalls, FinishedReplica, HeldReplica, Report, ReportResponse
 from accord.ports.store import Chunk
 
-POLLERS = 2
+POLLER_THREADS = 2
 """While one thread waits in a held poll, the other can replace that poll with a newer one."""
-LINGER = 0.1
-"""Seconds without a poll after the last slot was filled: short programs are over by then."""
-UNCHANGED_FIRST, UNCHANGED_MOST = 0.02, 0.25
-"""The pauses after answers that came before their time and told nothing new."""
+BUSY_POLL_DELAY_SECONDS = 0.1
+"""Polling pauses this long once all slots are busy, because short programs finish by then."""
+NO_CHANGE_BACKOFF_MIN_SECONDS, NO_CHANGE_BACKOFF_MAX_SECONDS = 0.02, 0.25
+"""Backoff after early responses that only repeat known assignments or cancellations."""
 
-_log = logs.get("executor.report_loop")
+_log = logs.get_logger("executor.report_loop")
 
 
-class LinkState:
-    """State that pollers and pusher share: who this executor is, and whether the judicator knows it."""
+class RegistrationState:
+    """State shared by the pollers and the pusher: the executor's identity and whether it is registered."""
 
     def __init__(
         self,
         info: ExecutorInfo,
         jobs: JobTable,
         clock: Clock,
-        ids: Ids,
-        fatal: Callable[[str], None],
+        ids: IdGenerator,
+        on_fatal: Callable[[str], None],
         watchdog: Watchdog,
     ) -> None:
         self.info = info
         self.jobs = jobs
         self.clock = clock
         self.ids = ids
-        self._fatal = fatal
+        self._on_fatal = on_fatal
         self.watchdog = watchdog
-        self.heard = -math.inf
-        """Monotonic time of the last answer to a poll, which is a sign of life like any report."""
-        self._introduced = False
+        self.last_poll_response_at = -math.inf
+        """Monotonic time. A poll renews the lease like any other report."""
+        self._registered = False
 
     @property
-    def introduced(self) -> bool:
+    def is_registered(self) -> bool:
         """True if a judicator has accepted this registration."""
-        return self._introduced
+        return self._registered
 
-    def met(self, *, known: bool) -> None:
-        """Note whether the judicator knows this registration."""
+    def set_registered(self, *, registered: bool) -> None:
         with self.jobs.changed:
-            if self._introduced is not known:
-                self._introduced = known
-                self.jobs.notify_everyone()
+            if self._registered is not registered:
+                self._registered = registered
+                self.jobs.wake_all()
 
-    def refused(self, error: AccordError, link: str) -> None:
-        """React to an error. The pause before the next attempt is for the caller to choose."""
+    def handle_error(self, error: AccordError, report_kind: str) -> None:
+        """Handle a failed report. The caller chooses the retry delay."""
         if isinstance(error, NotRegistered):
-            self.met(known=False)
+            self.set_registered(registered=False)
         elif isinstance(error, NameTaken):
-            self._fatal(error.message)
+            self._on_fatal(error.message)
         elif not isinstance(error, Superseded):
             _log.warning(
-                "A report did not go through",
-                extra={"action": "report_failed", "link": link, "why": error.message},
+                "A report failed",
+                extra={"action": "report_failed", "link": report_kind, "why": error.message},
             )
 
 
 class Poller:
-    """Takes orders. ``run`` is the body of each of its POLLERS threads."""
+    """Polls for assignments and cancellations. Each poller thread calls ``run``."""
 
     def __init__(
-        self, link: LinkState, judicator: ExecutorCalls, settings: ExecutorSettings
+        self, state: RegistrationState, judicator: ExecutorCalls, settings: ExecutorSettings
     ) -> None:
-        self._link = link
+        self._state = state
         self._judicator = judicator
         self._settings = settings
-        self._jobs = link.jobs
-        self._clock = link.clock
-        self._backoff = Backoff(link.ids.jitter)
-        self._unchanged = Backoff(link.ids.jitter, UNCHANGED_FIRST, UNCHANGED_MOST)
+        self._jobs = state.jobs
+        self._clock = state.clock
+        self._backoff = Backoff(state.ids.jitter)
+        self._no_change_backoff = Backoff(
+            state.ids.jitter, NO_CHANGE_BACKOFF_MIN_SECONDS, NO_CHANGE_BACKOFF_MAX_SECONDS
+        )
         self._sequence = 0
-        self._newest: Report | None = None
-        """The poll under way that was sent last."""
+        self._latest_poll: Report | None = None
+        """The most recently sent poll, while it is in flight."""
         self._not_before = 0.0
-        self._full_until = 0.0
+        self._busy_until = 0.0
 
     def run(self) -> None:
-        while (report := self._next()) is not None:
+        while (report := self._wait_for_next_poll()) is not None:
             try:
-                self._exchange(report)
+                self._send_poll(report)
             finally:
                 with self._jobs.changed:
-                    if self._newest is report:
-                        self._newest = None
+                    if self._latest_poll is report:
+                        self._latest_poll = None
                         self._jobs.changed.notify_all()
 
-    def farewell(self) -> None:
-        """Tell the judicator that nothing is held any more; brings back a poll that it holds."""
-        report = self._report(wait=0.0)
+    def send_final_poll(self) -> None:
+        """Send a last report at shutdown, which also ends any poll that the judicator is holding."""
+        report = self._build_poll(wait=0.0)
         try:
             self._judicator.report(report)
         except AccordError as error:
             _log.info(
-                "The judicator could not be told of the end",
+                "Could not notify the judicator of the shutdown",
                 extra={"action": "farewell_failed", "why": error.message},
             )
 
-    def _next(self) -> Report | None:
+    def _wait_for_next_poll(self) -> Report | None:
         with self._jobs.changed:
             while not self._jobs.closed:
-                pause = self._pause()
-                if pause is not None and pause <= 0:
-                    self._newest = self._report(self._wait())
-                    return self._newest
-                self._clock.wait(self._jobs.changed, pause)
+                delay = self._seconds_until_poll()
+                if delay is not None and delay <= 0:
+                    self._latest_poll = self._build_poll(self._long_poll_seconds())
+                    return self._latest_poll
+                self._clock.wait(self._jobs.changed, delay)
         return None
 
-    def _pause(self) -> float | None:
-        """Return the seconds before the next poll; None where a change must come first."""
+    def _seconds_until_poll(self) -> float | None:
+        """Return the delay before the next poll, or None to wait for a state change."""
         now = self._clock.monotonic()
         if now < self._not_before:
             return self._not_before - now
-        if self._newest is not None:
-            return 0.0 if self._outdated(self._newest) else None
-        if not self._jobs.hungry() and now < self._full_until:
-            return self._full_until - now
+        if self._latest_poll is not None:
+            return 0.0 if self._is_outdated(self._latest_poll) else None
+        if not self._jobs.needs_work() and now < self._busy_until:
+            return self._busy_until - now
         return 0.0
 
-    def _outdated(self, held: Report) -> bool:
-        if held.hello is not None:
+    def _is_outdated(self, poll: Report) -> bool:
+        if poll.hello is not None:
             return False
-        if not self._link.introduced or self._jobs.draining is not held.draining:
+        if not self._state.is_registered or self._jobs.draining is not poll.draining:
             return True
-        if not held.vacant and self._jobs.hungry():
+        if not poll.vacant and self._jobs.needs_work():
             return True
-        return self._jobs.vacant() > held.vacant
+        return self._jobs.vacant_slots() > poll.vacant
 
-    def _wait(self) -> float:
-        if not self._link.introduced:
-            return 0.0  # so that the push, which waits for this, may begin
-        return self._settings.poll * (0.75 + 0.25 * self._link.ids.jitter())
+    def _long_poll_seconds(self) -> float:
+        if not self._state.is_registered:
+            return 0.0  # register quickly: pushes wait for it
+        return self._settings.poll * (0.75 + 0.25 * self._state.ids.jitter())
 
-    def _report(self, wait: float) -> Report:
+    def _build_poll(self, wait: float) -> Report:
         with self._jobs.changed:
             self._sequence += 1
             return Report(
-                executor=self._link.info.name,
-                registration=self._link.info.registration,
+                executor=self._state.info.name,
+                registration=self._state.info.registration,
                 sequence=self._sequence,
                 poll=True,
-                hello=None if self._link.introduced else self._link.info,
-                holds=self._jobs.holds(),
-                vacant=self._jobs.wanted(),
-                memory=self._jobs.memory(),
+                hello=None if self._state.is_registered else self._state.info,
+                holds=self._jobs.held_replicas(),
+                vacant=self._jobs.tasks_to_request(),
+                memory=self._jobs.memory_to_offer(),
                 wait=wait,
                 draining=self._jobs.draining,
             )
 
-    def _exchange(self, report: Report) -> None:
-        began = self._clock.monotonic()
+    def _send_poll(self, report: Report) -> None:
+        start = self._clock.monotonic()
         try:
-            with self._link.watchdog.watching("poll", report.wait):
-                orders = _answer(self._judicator, report)
+            with self._state.watchdog.watch("poll", report.wait):
+                response = _send_report(self._judicator, report)
         except AccordError as error:
-            self._failed(report, error)
+            self._handle_failure(report, error)
             return
-        self._link.heard = self._clock.monotonic()
-        self._jobs.travelled(self._link.heard - began - orders.held)
+        self._state.last_poll_response_at = self._clock.monotonic()
+        self._jobs.record_round_trip(self._state.last_poll_response_at - start - response.held)
         self._backoff.reset()
-        self._link.met(known=True)
-        self._obey(report, orders)
+        self._state.set_registered(registered=True)
+        self._apply_response(report, response)
 
-    def _failed(self, report: Report, error: AccordError) -> None:
-        self._link.refused(error, "poll")
+    def _handle_failure(self, report: Report, error: AccordError) -> None:
+        self._state.handle_error(error, "poll")
         with self._jobs.changed:
-            newest = self._newest is report
-            again = isinstance(error, NotRegistered) and report.hello is None
-            if newest and not again:
+            is_latest = self._latest_poll is report
+            register_now = isinstance(error, NotRegistered) and report.hello is None
+            if is_latest and not register_now:
                 self._not_before = self._clock.monotonic() + self._backoff.next()
 
-    def _obey(self, report: Report, orders: Orders) -> None:
-        news = self._assigned(report, orders)
-        news += self._jobs.cancel(orders.cancel, self._link.info.registration)
+    def _apply_response(self, report: Report, response: ReportResponse) -> None:
+        changes = self._accept_assignments(report, response)
+        changes += self._jobs.cancel(response.cancel, self._state.info.registration)
         now = self._clock.monotonic()
         with self._jobs.changed:
-            self._full_until = now + LINGER
-            if news or not (orders.assign or orders.cancel):
-                self._unchanged.reset()
+            self._busy_until = now + BUSY_POLL_DELAY_SECONDS
+            if changes or not (response.assign or response.cancel):
+                self._no_change_backoff.reset()
             else:
-                self._not_before = now + self._unchanged.next()
+                self._not_before = now + self._no_change_backoff.next()
 
-    def _assigned(self, report: Report, orders: Orders) -> int:
-        """Take what was assigned, unless a newer poll has overtaken the answer: then it is sent again."""
+    def _accept_assignments(self, report: Report, response: ReportResponse) -> int:
+        """Queue the assignments and return how many were new. If a newer poll is in flight, it gets them
+        again.
+        """
         with self._jobs.changed:
-            return self._jobs.assign(orders.assign) if self._newest is report else 0
+            return self._jobs.assign(response.assign) if self._latest_poll is report else 0
 
 
 class Pusher:
-    """Delivers results, and beats the heart where no poll does."""
+    """Delivers results, and sends heartbeats when no poll has renewed the lease."""
 
     def __init__(
-        self, link: LinkState, judicator: ExecutorCalls, outbox: Outbox, settings: ExecutorSettings
+        self,
+        state: RegistrationState,
+        judicator: ExecutorCalls,
+        outbox: Outbox,
+        settings: ExecutorSettings,
     ) -> None:
-        self._link = link
+        self._state = state
         self._judicator = judicator
         self._outbox = outbox
-        self._jobs = link.jobs
-        self._clock = link.clock
-        self._backoff = Backoff(link.ids.jitter)
-        self._beat = settings.lease / 3
+        self._jobs = state.jobs
+        self._clock = state.clock
+        self._backoff = Backoff(state.ids.jitter)
+        self._heartbeat_interval = settings.lease / 3
         self._sequence = 0
-        self._last = self._clock.monotonic()
+        self._last_push_at = self._clock.monotonic()
         self._not_before = 0.0
-        self._failures = 0
+        self._consecutive_failures = 0
 
     def run(self) -> None:
-        while (batch := self._next()) is not None:
-            self._exchange(batch)
+        while (push := self._wait_for_next_push()) is not None:
+            self._send_push(push)
 
-    def _next(self) -> Push | None:
-        with self._jobs.outgoing:
+    def _wait_for_next_push(self) -> Push | None:
+        with self._jobs.push_ready:
             while not self._jobs.closed:
-                pause = self._pause()
-                if pause is not None and pause <= 0:
-                    self._jobs.push_at = -math.inf  # nobody need wake us: we look again after it
+                delay = self._seconds_until_push()
+                if delay is not None and delay <= 0:
+                    self._jobs.push_at = -math.inf  # no wake-up needed: we recheck after this push
                     return self._outbox.collect()
-                self._jobs.push_at = math.inf if pause is None else self._clock.monotonic() + pause
-                self._clock.wait(self._jobs.outgoing, pause)
+                self._jobs.push_at = math.inf if delay is None else self._clock.monotonic() + delay
+                self._clock.wait(self._jobs.push_ready, delay)
         return None
 
-    def _pause(self) -> float | None:
-        if not self._link.introduced:
+    def _seconds_until_push(self) -> float | None:
+        if not self._state.is_registered:
             return None
         now = self._clock.monotonic()
-        due = self._outbox.due()
-        beat = max(self._last, self._link.heard) + self._beat
-        soonest = beat if due is None else min(beat, due)
+        due = self._outbox.next_due_at()
+        heartbeat_at = (
+            max(self._last_push_at, self._state.last_poll_response_at) + self._heartbeat_interval
+        )
+        soonest = heartbeat_at if due is None else min(heartbeat_at, due)
         return max(soonest, self._not_before) - now
 
-    def _exchange(self, batch: Push) -> None:
+    def _send_push(self, push: Push) -> None:
         self._sequence += 1
         report = Report(
-            executor=self._link.info.name,
-            registration=self._link.info.registration,
+            executor=self._state.info.name,
+            registration=self._state.info.registration,
             sequence=self._sequence,
             poll=False,
-            complete=batch.complete,
-            progress=batch.progress,
-            output=batch.output,
+            complete=push.complete,
+            progress=push.progress,
+            output=push.output,
             draining=self._jobs.draining,
         )
         try:
-            with self._link.watchdog.watching("push", 0.0):
-                orders = _answer(self._judicator, report)
+            with self._state.watchdog.watch("push", 0.0):
+                response = _send_report(self._judicator, report)
         except AccordError as error:
-            self._link.refused(error, "push")
-            if self._failures:  # twice in a row is more than a lost answer
-                self._outbox.failed(batch)
-            self._failures += 1
+            self._state.handle_error(error, "push")
+            if (
+                self._consecutive_failures
+            ):  # two failures in a row suggest more than a lost response
+                self._outbox.handle_failure(push)
+            self._consecutive_failures += 1
             self._not_before = self._clock.monotonic() + self._backoff.next()
             return
         self._backoff.reset()
-        self._failures = 0
-        self._last = self._clock.monotonic()
-        self._outbox.answered(batch, orders)
-        self._jobs.cancel(orders.cancel, self._link.info.registration)
+        self._consecutive_failures = 0
+        self._last_push_at = self._clock.monotonic()
+        self._outbox.handle_response(push, response)
+        self._jobs.cancel(response.cancel, self._state.info.registration)
 
 
-def _answer(judicator: ExecutorCalls, report: Report) -> Orders:
-    orders = judicator.report(report)
-    if orders.sequence != report.sequence:
-        raise Unavailable("A report was answered with the orders of another.")
-    return orders
+def _send_report(judicator: ExecutorCalls, report: Report) -> ReportResponse:
+    response = judicator.report(report)
+    if response.sequence != report.sequence:
+        raise Unavailable("The response belongs to a different report.")
+    return response
 
 
-PIECE = 64 << 10
-"""Bytes of one stream in one push."""
-MOST_OUTPUT = 1 << 20
-"""Bytes of live output in one push."""
-MOST_RESULTS = 2 << 20
-"""Bytes of results in one push, where there are several: far below what a frame may hold."""
-OUTPUT_PAUSE = 0.1
-"""Minimum seconds between two pushes of one run's live output, since each costs a write to the store."""
-UPLOAD_HOLDS = 1200.0
-"""Seconds after which a blob that no stored result names yet is sent again: it may be swept."""
-_REFUSED_FIRST, _REFUSED_MOST = 0.2, 5.0
-"""Seconds before a result is repeated that was neither stored nor refused for good."""
+MAX_STREAM_BYTES_PER_PUSH = 64 << 10
+MAX_OUTPUT_BYTES_PER_PUSH = 1 << 20
+MAX_RESULT_BYTES_PER_PUSH = 2 << 20
+"""A soft limit, far below the frame size: the result that crosses it is still included."""
+MIN_OUTPUT_INTERVAL_SECONDS = 0.1
+"""Limits how often a run's live output is pushed, because each push costs a store write."""
+UPLOAD_TTL_SECONDS = 1200.0
+"""A blob that no stored result references may be swept, so it is uploaded again after this time."""
+_RESEND_BACKOFF_MIN_SECONDS, _RESEND_BACKOFF_MAX_SECONDS = 0.2, 5.0
+"""Backoff for a result that was neither stored nor permanently rejected."""
 
 
 class Push(msgspec.Struct, frozen=True, kw_only=True):
     """The content of one push."""
 
-    complete: tuple[Finished, ...] = ()
-    progress: tuple[Held, ...] = ()
+    complete: tuple[FinishedReplica, ...] = ()
+    progress: tuple[HeldReplica, ...] = ()
     output: tuple[Chunk, ...] = ()
 
 
 class Outbox:
-    """Fills the pushes of an executor. One thread uses it."""
+    """Decides what each push contains. Not thread-safe."""
 
     def __init__(self, jobs: JobTable, spool: Spool, clock: Clock) -> None:
         self._jobs = jobs
         self._spool = spool
         self._clock = clock
 
-    def due(self) -> float | None:
-        """Return when (monotonic) there is something to send; None where nothing waits to be sent."""
-        patience = self._jobs.patience
-        dues = (at for job in self._jobs.all() for at in _due(job, patience))
-        return min(dues, default=None)
+    def next_due_at(self) -> float | None:
+        """Return when (monotonic) something is next due, or None if there is nothing to send."""
+        queue_timeout = self._jobs.queue_timeout
+        due_times = (at for job in self._jobs.all_jobs() for at in _due_times(job, queue_timeout))
+        return min(due_times, default=None)
 
     def collect(self) -> Push:
         """Return everything that is due now, within the limits of one push."""
         now = self._clock.monotonic()
-        self._jobs.return_stale()
-        jobs = self._jobs.all()
-        self._renew_uploads(jobs, now)
-        ended = (j.finished for j in jobs if j.finished and j.sendable and _goes(j, now))
-        entered = [job for job in jobs if _phase_due(job, now)]
+        self._jobs.hand_back_stale()
+        jobs = self._jobs.all_jobs()
+        self._expire_uploads(jobs, now)
+        results = (
+            j.finished
+            for j in jobs
+            if j.finished and j.is_ready_to_push and _may_send_result(j, now)
+        )
+        phase_changes = [job for job in jobs if _is_phase_due(job, now)]
         return Push(
-            complete=tuple(_within(ended)),
+            complete=tuple(_limit_results(results)),
             progress=tuple(
-                Held(task=j.key[0], number=j.key[1], registration=j.registration, phase=j.phase)
-                for j in entered
+                HeldReplica(
+                    task=j.key[0], number=j.key[1], registration=j.registration, phase=j.phase
+                )
+                for j in phase_changes
             ),
-            output=tuple(_bounded(c for j in jobs if _output_due(j, now) for c in _chunks(j))),
+            output=tuple(
+                _limit_chunks(c for j in jobs if _is_output_due(j, now) for c in _unsent_chunks(j))
+            ),
         )
 
-    def _renew_uploads(self, jobs: list[Job], now: float) -> None:
+    def _expire_uploads(self, jobs: list[Job], now: float) -> None:
         stale = [
-            j for j in jobs if j.uploaded_at is not None and j.uploaded_at + UPLOAD_HOLDS < now
+            j
+            for j in jobs
+            if j.uploaded_at is not None and j.uploaded_at + UPLOAD_TTL_SECONDS < now
         ]
         with self._jobs.changed:
             for job in stale:
                 job.uploaded_at = None
             if stale:
-                self._jobs.uploads.notify()
+                self._jobs.upload_ready.notify()
 
-    def answered(self, batch: Push, orders: Orders) -> None:
-        """Take the orders with which the push was answered."""
-        stored = {(one.task, one.number) for one in batch.complete}.intersection(orders.stored)
+    def handle_response(self, push: Push, response: ReportResponse) -> None:
+        """Settle the stored results, and record the delivered phases and output."""
+        stored = {(finished.task, finished.number) for finished in push.complete}.intersection(
+            response.stored
+        )
         for key in stored:
             self._spool.remove(key)
         with self._jobs.changed:
             self._jobs.settle(*stored)
-            jobs = {job.key: job for job in self._jobs.all()}
-            self._repeat_later(batch, jobs)
-            for held in batch.progress:
+            jobs = {job.key: job for job in self._jobs.all_jobs()}
+            self._schedule_resend(push, jobs)
+            for held in push.progress:
                 if job := jobs.get((held.task, held.number)):
-                    job.phase_told = held.phase
-            self._output_answered(batch, jobs, stored=orders.output_stored)
+                    job.reported_phase = held.phase
+            self._update_output_offsets(push, jobs, stored=response.output_stored)
 
-    def failed(self, batch: Push) -> None:
-        """Send live output from its beginning again: a judicator may lose it after it acknowledged it."""
+    def handle_failure(self, push: Push) -> None:
+        """Resend live output from the start, because a judicator may lose output that it has acknowledged."""
         with self._jobs.changed:
-            jobs = {job.key: job for job in self._jobs.all()}
-            self._output_answered(batch, jobs, stored=False)
+            jobs = {job.key: job for job in self._jobs.all_jobs()}
+            self._update_output_offsets(push, jobs, stored=False)
 
-    def _repeat_later(self, batch: Push, jobs: dict[Key, Job]) -> None:
-        for finished in batch.complete:
+    def _schedule_resend(self, push: Push, jobs: dict[ReplicaKey, Job]) -> None:
+        for finished in push.complete:
             job = jobs.get((finished.task, finished.number))
             if job is not None:
                 job.refusals += 1
-                pause = doubled(job.refusals, _REFUSED_FIRST, _REFUSED_MOST)
-                job.retry_at = self._clock.monotonic() + pause
+                delay = exponential_delay(
+                    job.refusals, _RESEND_BACKOFF_MIN_SECONDS, _RESEND_BACKOFF_MAX_SECONDS
+                )
+                job.retry_at = self._clock.monotonic() + delay
 
-    def _output_answered(self, batch: Push, jobs: dict[Key, Job], *, stored: bool) -> None:
+    def _update_output_offsets(
+        self, push: Push, jobs: dict[ReplicaKey, Job], *, stored: bool
+    ) -> None:
         now = self._clock.monotonic()
-        for chunk in batch.output:
+        for chunk in push.output:
             job = jobs.get((chunk.task, chunk.number))
             if job is None:
                 continue
-            # Not stored: what is there may have been lost too, so the stream begins anew.
-            reached = chunk.offset + len(chunk.data) if stored else 0
-            job.acknowledged[chunk.stream] = reached
-            job.output_last = now + OUTPUT_PAUSE
-        for job in {
-            (c.task, c.number): jobs.get((c.task, c.number)) for c in batch.output
-        }.values():
+            # If this chunk was not stored, earlier ones may be lost too: restart the stream.
+            offset = chunk.offset + len(chunk.data) if stored else 0
+            job.acknowledged_bytes[chunk.stream] = offset
+            job.next_output_at = now + MIN_OUTPUT_INTERVAL_SECONDS
+        for job in {(c.task, c.number): jobs.get((c.task, c.number)) for c in push.output}.values():
             if job is not None:
-                job.output_since = None
-                if any(c.size > job.acknowledged.get(n, 0) for n, c in list(job.streams.items())):
-                    job.output_since = now
+                job.unsent_output_since = None
+                if any(
+                    c.size > job.acknowledged_bytes.get(n, 0) for n, c in list(job.streams.items())
+                ):
+                    job.unsent_output_since = now
 
 
-def _goes(job: Job, now: float) -> bool:
-    """Return whether its end goes with this push. One that was never refused goes with any push."""
+def _may_send_result(job: Job, now: float) -> bool:
+    """Return whether the result may join this push. One that was never refused may join any push."""
     return job.retry_at <= now or not job.refusals
 
 
-def _due(job: Job, patience: float) -> Iterator[float]:
-    if job.waits:
-        yield job.since + patience
+def _due_times(job: Job, queue_timeout: float) -> Iterator[float]:
+    if job.is_queued:
+        yield job.since + queue_timeout
     if job.finished is not None:
-        if job.sendable:
+        if job.is_ready_to_push:
             yield job.retry_at
         return
-    if job.phase is not None and job.phase is not job.phase_told:
-        yield job.phase_since + PHASE_DELAY
-    if job.output_since is not None:
-        yield max(job.output_since + OUTPUT_DELAY, job.output_last)
+    if job.phase is not None and job.phase is not job.reported_phase:
+        yield job.phase_since + PHASE_DELAY_SECONDS
+    if job.unsent_output_since is not None:
+        yield max(job.unsent_output_since + OUTPUT_DELAY_SECONDS, job.next_output_at)
 
 
-def _phase_due(job: Job, now: float) -> bool:
-    changed = job.finished is None and job.phase is not None and job.phase is not job.phase_told
-    return changed and job.phase_since + PHASE_DELAY <= now
+def _is_phase_due(job: Job, now: float) -> bool:
+    changed = job.finished is None and job.phase is not None and job.phase is not job.reported_phase
+    return changed and job.phase_since + PHASE_DELAY_SECONDS <= now
 
 
-def _output_due(job: Job, now: float) -> bool:
-    if job.finished is not None or job.output_since is None:
+def _is_output_due(job: Job, now: float) -> bool:
+    if job.finished is not None or job.unsent_output_since is None:
         return False
-    return max(job.output_since + OUTPUT_DELAY, job.output_last) <= now
+    return max(job.unsent_output_since + OUTPUT_DELAY_SECONDS, job.next_output_at) <= now
 
 
-def _chunks(job: Job) -> Iterator[Chunk]:
+def _unsent_chunks(job: Job) -> Iterator[Chunk]:
     for name, stream in list(job.streams.items()):
-        offset = job.acknowledged.get(name, 0)
-        if data := stream.read(offset, PIECE):
+        offset = job.acknowledged_bytes.get(name, 0)
+        if data := stream.read(offset, MAX_STREAM_BYTES_PER_PUSH):
             yield Chunk(task=job.key[0], number=job.key[1], stream=name, offset=offset, data=data)
 
 
-def _within(ended: Iterator[Finished]) -> Iterator[Finished]:
+def _limit_results(results: Iterator[FinishedReplica]) -> Iterator[FinishedReplica]:
     total = 0
-    for finished in ended:
+    for finished in results:
         total += len(serialization.encode(finished))
         yield finished
-        if total > MOST_RESULTS:
+        if total > MAX_RESULT_BYTES_PER_PUSH:
             return
 
 
-def _bounded(chunks: Iterator[Chunk]) -> Iterator[Chunk]:
+def _limit_chunks(chunks: Iterator[Chunk]) -> Iterator[Chunk]:
     total = 0
     for chunk in chunks:
         total += len(chunk.data)
-        if total > MOST_OUTPUT:
+        if total > MAX_OUTPUT_BYTES_PER_PUSH:
             return
         yield chunk
 
 
-REBUILD_AFTER = 3
-"""Leases for which a response may be overdue before the executor reconnects."""
-GIVE_UP_AFTER = 6
-"""Leases after which reconnecting has not helped either. The executor then exits, and Boot restarts it."""
+RECONNECT_AFTER_LEASES = 3
+EXIT_AFTER_LEASES = 6
+"""If calls still hang after this many lease periods, the executor exits and Boot restarts it."""
 
 
-class _Call:
-    def __init__(self, link: str, due: float, generation: int) -> None:
-        self.link = link
+class _WatchedCall:
+    def __init__(self, report_kind: str, due: float, generation: int) -> None:
+        self.report_kind = report_kind
         self.due = due
         self.generation = generation
-        """Number of times that connections had been made anew when it began."""
+        """The number of reconnects before the call started."""
 
 
 class Watchdog:
-    """Watches the calls of both links. ``run`` is the body of its thread.
+    """Detects polls and pushes that hang. Its thread calls ``run``.
 
     Args:
-        lease: seconds of a lease.
-        rebuild: makes both connections anew; calls under way on the old ones fail.
-        give_up: is told in a sentence why the process cannot go on.
+        lease: the lease period in seconds.
+        reconnect: reopens both connections, failing the calls in flight.
+        give_up: called with the reason why the process must exit.
     """
 
     def __init__(
         self,
         clock: Clock,
         lease: float,
-        rebuild: Callable[[], None],
+        reconnect: Callable[[], None],
         give_up: Callable[[str], None],
     ) -> None:
         self._clock = clock
         self._lease = lease
-        self._rebuild = rebuild
+        self._reconnect = reconnect
         self._give_up = give_up
         self._lock = Lock()
-        self._calls: set[_Call] = set()
-        self._hangs: dict[str, float] = {}
-        """Time since which a link hangs, by link, where its calls only failed because we broke them."""
+        self._calls: set[_WatchedCall] = set()
+        self._hung_since: dict[str, float] = {}
+        """By report kind. Remembers a hang after our own reconnect has aborted the hung call."""
         self._generation = 0
-        self._rebuilt_for: float | None = None
-        """The beginning of the hang for which connections were made anew last."""
+        self._reconnected_for: float | None = None
+        """The start time of the hang that caused the last reconnect."""
 
     @contextmanager
-    def watching(self, link: str, wait: float) -> Iterator[None]:
-        """Watch one call of a link, which the judicator may hold for ``wait`` seconds."""
+    def watch(self, report_kind: str, wait: float) -> Iterator[None]:
+        """Watch one call, which the judicator may legitimately hold for ``wait`` seconds."""
         with self._lock:
-            call = _Call(link, self._clock.monotonic() + wait, self._generation)
+            call = _WatchedCall(report_kind, self._clock.monotonic() + wait, self._generation)
             self._calls.add(call)
-        answered = False
+        succeeded = False
         try:
             yield
-            answered = True
+            succeeded = True
         finally:
             with self._lock:
                 self._calls.remove(call)
-                if answered or call.generation == self._generation:
-                    self._hangs.pop(link, None)
+                if succeeded or call.generation == self._generation:
+                    self._hung_since.pop(report_kind, None)
                 else:
-                    self._hangs.setdefault(link, call.due)
+                    self._hung_since.setdefault(report_kind, call.due)
 
-    def run(self, ended: Event) -> None:
-        """Look once each lease until the event is set, or it has given up."""
-        while not self._clock.wait_event(ended, self._lease):
-            if not self.look():
+    def run(self, stop: Event) -> None:
+        """Check once per lease period until ``stop`` is set or the watchdog gives up."""
+        while not self._clock.wait_event(stop, self._lease):
+            if not self.check():
                 return
 
-    def look(self) -> bool:
-        """Do what is due. Return False where it gave up."""
+    def check(self) -> bool:
+        """Reconnect or give up if calls are overdue. Return False after giving up."""
         with self._lock:
-            since = min([*self._hangs.values(), *(call.due for call in self._calls)], default=None)
+            since = min(
+                [*self._hung_since.values(), *(call.due for call in self._calls)], default=None
+            )
             leases = 0.0
             if since is not None:
                 leases = (self._clock.monotonic() - since) / self._lease
-            rebuild = leases >= REBUILD_AFTER and since != self._rebuilt_for
-            if rebuild and since is not None:
-                self._rebuilt_for = since
+            reconnect = leases >= RECONNECT_AFTER_LEASES and since != self._reconnected_for
+            if reconnect and since is not None:
+                self._reconnected_for = since
                 self._generation += 1
-        if leases >= GIVE_UP_AFTER:
+        if leases >= EXIT_AFTER_LEASES:
             self._give_up(
-                f"Reports have hung for {GIVE_UP_AFTER} leases; new connections did not help."
+                f"Reports have hung for {EXIT_AFTER_LEASES} leases; new connections did not help."
             )
             return False
-        if rebuild:
+        if reconnect:
             _log.warning(
-                "Reports hang; both connections are made anew",
+                "Reports are hanging; reconnecting",
                 extra={"action": "rebuilt", "leases": round(leases, 1)},
             )
-            self._rebuild()
+            self._reconnect()
         return True

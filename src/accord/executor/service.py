@@ -1,8 +1,8 @@
-"""The executor: takes replicas from a judicator, runs them in boxes, and delivers how they ended.
+"""The executor: takes replicas from a judicator, runs them in sandboxes and reports their outcomes.
 
-Start to read here. A task comes with the answer to a poll (``report_loop``). A slot takes it (``slots``)
-and runs it in a box (``run.checked``, ``run.replica``, ``sandbox.linux``). Its result goes to disk
-(``spool``), large outputs go ahead (``uploads``), and a push carries the rest to the judicator.
+Start reading here. A task arrives in a poll response (``report_loop``). A ``Slot`` takes it from the
+``job_table`` and runs it in a sandbox (``run.replica``, ``run.checked``, ``sandbox.linux``). The result is
+written to disk (``spool``), the ``Uploader`` sends large outputs first, and a push delivers the rest.
 """
 
 from __future__ import annotations
@@ -24,30 +24,37 @@ from accord.core.scheduling.matching import ExecutorResources
 from accord.executor import host_info
 from accord.executor.cache.compiled import CompileCache
 from accord.executor.cache.disk import DiskCache
-from accord.executor.cache.environments import EnvironmentFolder
-from accord.executor.cache.inputs import Inputs
-from accord.executor.cache.precompiled import Libraries
-from accord.executor.job_table import Job, JobTable, Part
-from accord.executor.network_guard import check_guarded
-from accord.executor.report_loop import POLLERS, LinkState, Outbox, Poller, Pusher, Watchdog
-from accord.executor.run.cases import run_of
-from accord.executor.run.replica import RunEnd, Tools, unforeseen
-from accord.executor.spool import Spool, Spooled, chunks_of
-from accord.executor.toolchains import Toolchains, presets_with
+from accord.executor.cache.environments import EnvironmentCache
+from accord.executor.cache.inputs import InputFetcher
+from accord.executor.cache.precompiled import LibraryCache
+from accord.executor.job_table import CaseJob, Job, JobTable
+from accord.executor.network_guard import check_firewall
+from accord.executor.report_loop import (
+    POLLER_THREADS,
+    Outbox,
+    Poller,
+    Pusher,
+    RegistrationState,
+    Watchdog,
+)
+from accord.executor.run.cases import run_class_for
+from accord.executor.run.replica import RunContext, RunOutcome, finished_with_internal_error
+from accord.executor.spool import Spool, SpoolEntry, read_file_chunks
+from accord.executor.toolchains import Toolchains, merge_presets
 from accord.metrics import catalog
 from accord.metrics.catalog import Sample
-from accord.ports.clock import Clock, Ids
-from accord.ports.reports import ExecutorCalls, Finished
-from accord.ports.sandbox import Sandbox
+from accord.ports.clock import Clock, IdGenerator
+from accord.ports.reports import ExecutorCalls, FinishedReplica
+from accord.ports.sandbox import SandboxProvider
 
-PIECE = 1 << 20
+UPLOAD_CHUNK_BYTES = 1 << 20
 
 
 class Uploader:
-    """Uploads blobs, one after the other. ``run`` is the body of its thread."""
+    """Uploads the blobs of spooled results, one at a time. Its thread calls ``run``."""
 
     def __init__(
-        self, judicator: ExecutorCalls, jobs: JobTable, spool: Spool, clock: Clock, ids: Ids
+        self, judicator: ExecutorCalls, jobs: JobTable, spool: Spool, clock: Clock, ids: IdGenerator
     ) -> None:
         self._judicator = judicator
         self._jobs = jobs
@@ -57,46 +64,46 @@ class Uploader:
         self._backoff = Backoff(ids.jitter)
 
     def run(self) -> None:
-        while (job := self._next()) is not None:
+        while (job := self._wait_for_job()) is not None:
             try:
-                self._upload(job)
+                self._upload_files(job)
                 self._backoff.reset()
             except (Corrupt, OSError) as error:
-                self._give_up(job, error)
+                self._fail_damaged_result(job, error)
             except AccordError as error:
                 _log.warning(
-                    "An output could not be sent yet",
+                    "An output upload failed and will be retried",
                     extra={"action": "upload_retry", "task": job.key[0], "why": error.message},
                 )
-                self._clock.wait_event(self._jobs.ended, self._backoff.next())
+                self._clock.wait_event(self._jobs.closed_event, self._backoff.next())
 
-    def _next(self) -> Job | None:
-        with self._jobs.uploads:
+    def _wait_for_job(self) -> Job | None:
+        with self._jobs.upload_ready:
             while not self._jobs.closed:
-                job = next((j for j in self._jobs.all() if j.needs_upload), None)
+                job = next((j for j in self._jobs.all_jobs() if j.needs_upload), None)
                 if job is not None:
                     return job
-                self._clock.wait(self._jobs.uploads, None)
+                self._clock.wait(self._jobs.upload_ready, None)
         return None
 
-    def _upload(self, job: Job) -> None:
+    def _upload_files(self, job: Job) -> None:
         files = job.spooled.files if job.spooled else {}
         for digest, name in files.items():
-            self._send(digest, self._spool.file(job.key, name))
+            self._upload_blob(digest, self._spool.file_path(job.key, name))
         with self._jobs.changed:
             job.uploaded_at = self._clock.monotonic()
-            self._jobs.outgoing.notify()
+            self._jobs.push_ready.notify()
 
-    def _send(self, digest: Digest, path: Path) -> None:
-        upload = self._ids.token()[1]
+    def _upload_blob(self, digest: Digest, path: Path) -> None:
+        upload_id = self._ids.new_token()[1]
         offset = 0
-        for piece in chunks_of(path, PIECE):
-            self._judicator.write_blob(upload, offset, piece)
-            offset += len(piece)
-        if offset == 0 or self._judicator.commit_blob(upload)[0] != digest:
+        for chunk in read_file_chunks(path, UPLOAD_CHUNK_BYTES):
+            self._judicator.write_blob(upload_id, offset, chunk)
+            offset += len(chunk)
+        if offset == 0 or self._judicator.commit_blob(upload_id)[0] != digest:
             raise Corrupt("A stored output was damaged on the disk of the executor.")
 
-    def _give_up(self, job: Job, error: Exception) -> None:
+    def _fail_damaged_result(self, job: Job, error: Exception) -> None:
         _log.error(
             "A spooled output is damaged; its replica will run again",
             extra={"action": "spool_damaged", "task": job.key[0], "why": str(error)},
@@ -106,105 +113,113 @@ class Uploader:
         self._spool.set_aside(job.key)
         with self._jobs.changed:
             job.spooled = None
-            job.finished = Finished(
+            job.finished = FinishedReplica(
                 task=job.key[0], number=job.key[1], registration=job.registration, end=failure
             )
-            self._jobs.outgoing.notify()
+            self._jobs.push_ready.notify()
 
 
 class Slot:
-    """Runs one job after the other. ``exhausted`` is called when the last slot goes out of service."""
+    """Runs one job at a time. Calls ``on_no_slots`` when the last slot goes out of service."""
 
-    def __init__(self, number: int, tools: Tools, exhausted: Callable[[], None]) -> None:
+    def __init__(self, number: int, context: RunContext, on_no_slots: Callable[[], None]) -> None:
         self._number = number
-        self._tools = tools
-        self._exhausted = exhausted
+        self._context = context
+        self._on_no_slots = on_no_slots
 
     def run(self) -> None:
-        """Serve until the job table is closed, or the slot's box cannot be emptied."""
-        while (job := self._tools.jobs.take()) is not None:
-            if not self._serve(job):
+        """Run jobs until the job table is closed or the slot's sandbox cannot be cleaned up."""
+        while (job := self._context.jobs.take()) is not None:
+            if not self._process_job(job):
                 break
         else:
             return
-        if self._tools.jobs.slots == 0:
-            self._exhausted()
+        if self._context.jobs.slots == 0:
+            self._on_no_slots()
 
-    def _serve(self, job: Job) -> bool:
-        if isinstance(job, Part):
-            return job.serve(self._number)
-        ended = self._run(job)
-        finished, spooled = self._spooled(job, ended)
-        self._tools.jobs.finish(job, finished, spooled, reusable=ended.reusable)
+    def _process_job(self, job: Job) -> bool:
+        """Run a job and record its outcome. Return whether the slot can be reused."""
+        if isinstance(job, CaseJob):
+            return job.run_on_slot(self._number)
+        outcome = self._run_replica(job)
+        finished, spooled = self._spool_outcome(job, outcome)
+        self._context.jobs.finish(job, finished, spooled, reusable=outcome.reusable)
         for stream in list(job.streams.values()):
             stream.close()
-        return ended.reusable
+        return outcome.reusable
 
-    def _run(self, job: Job) -> RunEnd:
+    def _run_replica(self, job: Job) -> RunOutcome:
         try:
-            return run_of(job.work.task.spec)(self._tools, self._number, job, job.work).end()
-        except Exception as error:  # noqa: BLE001 - the slot's supervised place
-            return RunEnd(finished=self._failed(job, error))
+            return run_class_for(job.required_assignment.task.spec)(
+                self._context, self._number, job, job.required_assignment
+            ).run()
+        except Exception as error:  # noqa: BLE001 - no error may kill the slot's thread
+            return RunOutcome(finished=self._report_internal_error(job, error))
 
-    def _failed(self, job: Job, error: Exception) -> Finished:
+    def _report_internal_error(self, job: Job, error: Exception) -> FinishedReplica:
         _log.exception(
-            "A slot failed; the replica is reported and the slot goes on",
+            "Unexpected error in a slot; reporting the replica as failed",
             extra={"action": "slot_failed", "task": job.key[0], "slot": self._number},
         )
-        return unforeseen(job, error)
+        return finished_with_internal_error(job, error)
 
-    def _spooled(self, job: Job, ended: RunEnd) -> tuple[Finished, Spooled | None]:
-        finished = ended.finished
+    def _spool_outcome(
+        self, job: Job, outcome: RunOutcome
+    ) -> tuple[FinishedReplica, SpoolEntry | None]:
+        finished = outcome.finished
         try:
             if not isinstance(finished.end, Result):
-                self._tools.spool.drop_files(job.key)
+                self._context.spool.drop_files(job.key)
             if finished.end is None:
-                return finished, None  # the end of this registration would say as much
-            return finished, self._tools.spool.put(finished, ended.files)
+                return finished, None  # no need to spool: the end of the registration implies it
+            return finished, self._context.spool.put(finished, outcome.files)
         except OSError as error:
             _log.exception(
                 "A result could not be spooled; it is kept in memory",
                 extra={"action": "spool_failed", "task": job.key[0], "why": error.strerror},
             )
-            return _without_files(ended, error), None
-        except Exception as error:  # noqa: BLE001 - else the slot would be busy for ever
-            return self._failed(job, error), None
+            return _unspooled_outcome(outcome, error), None
+        except Exception as error:  # noqa: BLE001 - otherwise the slot would stay busy forever
+            return self._report_internal_error(job, error), None
 
 
-def _without_files(ended: RunEnd, error: OSError) -> Finished:
-    finished = ended.finished
-    if not ended.files or not isinstance(finished.end, Result):
+def _unspooled_outcome(outcome: RunOutcome, error: OSError) -> FinishedReplica:
+    """Return what to report if spooling failed: the result if it needs no files, otherwise a failure."""
+    finished = outcome.finished
+    if not outcome.files or not isinstance(finished.end, Result):
         return finished
     failure = Failure(
         error_class=ErrorClass.RESOURCE_FAIL,
         message=f"The executor could not keep the output on its disk: {error.strerror}.",
         started=True,
     )
-    return Finished(
+    return FinishedReplica(
         task=finished.task, number=finished.number, registration=finished.registration, end=failure
     )
 
 
-KILL_BOUND = 10.0
-"""Seconds that killed runs get to be seen empty, at a stop."""
-DELIVERY_BOUND = 5.0
-"""Seconds; an outage of the judicator at the same moment must not hold up the stop for longer."""
-HUNG_BOUND = 1.0
-"""Seconds for each thread to end where reports hang: some will not."""
-_RESTART = 1.0
-"""Seconds before a thread that failed goes on."""
+KILL_TIMEOUT_SECONDS = 10.0
+"""How long shutdown waits for the processes of killed runs to exit."""
+DELIVERY_TIMEOUT_SECONDS = 5.0
+"""Keeps a judicator outage from delaying shutdown any longer."""
+HUNG_JOIN_TIMEOUT_SECONDS = 1.0
+"""Per thread. Short, because some threads never exit while reports hang."""
+_THREAD_RESTART_DELAY_SECONDS = 1.0
 
-_log = logs.get("executor")
+_log = logs.get_logger("executor")
 
 
 class ExecutorService:
-    """One machine's executor, from ``start`` to ``stop``; both may be called twice.
+    """The executor of one host. ``start`` and ``stop`` are idempotent.
 
-    ``polls`` and ``pushes`` are two ways to one judicator, so that a held poll delays nothing;
-    ``rebuild`` makes their connections anew, and fails the calls that are under way.
-    ``judicators`` are the addresses that no program with network may reach.
-    ``data`` is the executor's own directory, ``home`` what ``~`` means in presets, ``delivery`` for how
-    many seconds a stop tries to deliver; what is left then stays in the spool.
+    Args:
+        data: the executor's own directory.
+        polls: the client for polls.
+        pushes: a second client of the same judicator, so that a held poll delays nothing.
+        home: what ``~`` expands to in presets.
+        delivery_timeout: seconds that ``stop`` spends delivering results; the rest stay in the spool.
+        reconnect: reopens the connections of both clients, failing the calls in flight.
+        judicators: addresses that programs with network access must not reach.
     """
 
     def __init__(
@@ -214,52 +229,52 @@ class ExecutorService:
         *,
         polls: ExecutorCalls,
         pushes: ExecutorCalls,
-        sandbox: Sandbox,
+        sandbox: SandboxProvider,
         clock: Clock,
-        ids: Ids,
+        ids: IdGenerator,
         home: Path | None = None,
         presets: Mapping[str, Preset] = PRESETS,
-        delivery: float = DELIVERY_BOUND,
-        rebuild: Callable[[], None] = lambda: None,
+        delivery_timeout: float = DELIVERY_TIMEOUT_SECONDS,
+        reconnect: Callable[[], None] = lambda: None,
         judicators: Sequence[str] = (),
     ) -> None:
         self._settings = settings
         self._data = data
         self._polls = polls
         self._pushes = pushes
-        self._sandbox = sandbox
+        self._sandbox_provider = sandbox
         self._clock = clock
         self._ids = ids
         self._toolchains = Toolchains(
             settings.sandbox.mounts,
             home or Path.home(),
-            presets_with(settings.executor.languages, presets),
+            merge_presets(settings.executor.languages, presets),
         )
-        self._delivery = delivery
-        self._rebuild = rebuild
+        self._delivery_timeout = delivery_timeout
+        self._reconnect = reconnect
         self._judicators = judicators
-        self._slots = host_info.slots(settings.executor)
+        self._slots = host_info.slot_count(settings.executor)
         self._spool = Spool(data / "spool")
-        offered = ExecutorResources(self._slots, host_info.cores(), host_info.memory())
-        self._jobs = JobTable(clock, self._slots, lambda: self._spool.full, offered)
-        self._lock = host_info.DirectoryLock(data)
-        self._calls = threading.Lock()
+        resources = ExecutorResources(self._slots, host_info.core_count(), host_info.memory_bytes())
+        self._jobs = JobTable(clock, self._slots, lambda: self._spool.is_full, resources)
+        self._directory_lock = host_info.DirectoryLock(data)
+        self._lifecycle_lock = threading.Lock()
         self._threads: list[threading.Thread] = []
-        self._link: LinkState | None = None
-        self._poll_link: Poller | None = None
+        self._state: RegistrationState | None = None
+        self._poller: Poller | None = None
         self._stopped = False
-        self._over = threading.Event()
+        self._terminated = threading.Event()
         self._failure: str | None = None
         self._hung = False
 
     @property
     def failure(self) -> str | None:
-        """The reason why the executor cannot go on and must be stopped; None while it can."""
+        """The fatal error that requires the executor to stop, or None."""
         return self._failure
 
     @property
     def hung(self) -> bool:
-        """True if it cannot go on because reports hang: another process may fare better."""
+        """True if the fatal error is that reports hang, which a restart may fix."""
         return self._hung
 
     @property
@@ -267,76 +282,81 @@ class ExecutorService:
         return dict(self._toolchains.versions)
 
     def start(self) -> None:
-        """Check the box, find the languages, and begin to take work. Raises SandboxError, NameTaken."""
-        with self._calls:
+        """Verify the sandbox, detect languages and start taking work.
+
+        Raises SandboxError if the sandbox is not secure, or NameTaken if the data directory is in use.
+        """
+        with self._lifecycle_lock:
             if self._threads or self._stopped:
                 return
-            self._lock.acquire()
+            self._directory_lock.acquire()
             try:
-                self._begin()
-            except BaseException:  # whatever it is, the directory must be free for the next attempt
-                self._lock.release()
+                self._start_up()
+            except BaseException:  # unlock the directory for the next attempt
+                self._directory_lock.release()
                 raise
 
     def wait(self, timeout: float | None = None) -> bool:
-        """Wait until the executor cannot go on or was stopped. Return whether that is so."""
-        return self._clock.wait_event(self._over, timeout)
+        """Wait until the executor fails or is stopped. Return False after ``timeout`` seconds."""
+        return self._clock.wait_event(self._terminated, timeout)
 
-    def wait_known(self) -> bool:
-        """Wait until a judicator has accepted this registration. Return False where it cannot go on."""
+    def wait_until_registered(self) -> bool:
+        """Wait until a judicator accepts the registration. Return False if the executor fails or stops
+        first.
+        """
         with self._jobs.changed:
-            while not (self._over.is_set() or (self._link and self._link.introduced)):
+            while not (self._terminated.is_set() or (self._state and self._state.is_registered)):
                 self._clock.wait(self._jobs.changed, 1.0)
-        return not self._over.is_set()
+        return not self._terminated.is_set()
 
     def samples(self) -> list[Sample]:
-        known = self._link is not None and self._link.introduced
+        registered = self._state is not None and self._state.is_registered
         size, _, free = shutil.disk_usage(self._data)
         return [
-            Sample(catalog.CONNECTED, known),
+            Sample(catalog.EXECUTOR_CONNECTED, registered),
             Sample(catalog.EXECUTOR_DISK_FREE, free),
             Sample(catalog.EXECUTOR_DISK_SIZE, size),
             *self._jobs.samples(),
         ]
 
     def drain(self, timeout: float | None = None) -> bool:
-        """Take no more work, and let runs finish, at most ``timeout`` seconds. Return whether they did."""
+        """Stop taking work and wait up to ``timeout`` seconds for runs to finish. Return whether they did."""
         self._jobs.drain()
         return self._jobs.wait_for_runs(timeout)
 
     def stop(self) -> None:
-        """Drain for as long as the settings say, kill the rest, deliver what can be, and end."""
-        with self._calls:
+        """Drain for the configured time, kill the remaining runs, deliver pending results and shut down."""
+        with self._lifecycle_lock:
             if self._stopped:
                 return
             self._stopped = True
             if self._threads:
-                self._end()
-            self._sandbox.close()
-            self._lock.release()
-            self._over.set()
+                self._shut_down()
+            self._sandbox_provider.close()
+            self._directory_lock.release()
+            self._terminated.set()
 
-    # -- the start -----------------------------------------------------------------------
+    # -- startup -------------------------------------------------------------------------
 
-    def _begin(self) -> None:
-        isolation = self._isolation()
+    def _start_up(self) -> None:
+        isolation = self._verify_isolation()
         self._check_network()
-        self._toolchains.probe(self._sandbox, self._slots)
+        self._toolchains.probe(self._sandbox_provider, self._slots)
         info = host_info.executor_info(
             self._settings.executor,
-            key=host_info.instance_key(self._data, self._ids),
-            registration=RegistrationId(self._ids.random()),
+            key=host_info.load_instance_key(self._data, self._ids),
+            registration=RegistrationId(self._ids.random_string()),
             languages=self._toolchains.versions,
             isolation=isolation,
             network=self._settings.sandbox.network,
         )
         self._jobs.restore(self._spool.restore())
         lease = self._settings.executor.lease
-        watchdog = Watchdog(self._clock, lease, self._rebuild, self._hangs)
-        self._link = link = LinkState(
+        watchdog = Watchdog(self._clock, lease, self._reconnect, self._on_hang)
+        self._state = state = RegistrationState(
             info, self._jobs, self._clock, self._ids, self._fail, watchdog
         )
-        self._start_threads(link)
+        self._start_threads(state)
         _log.info(
             "The executor is ready",
             extra={
@@ -348,37 +368,41 @@ class ExecutorService:
             },
         )
 
-    def _isolation(self) -> Isolation:
-        isolation = self._sandbox.isolation()
-        bad = {
-            name: found
-            for name, found in isolation.checks.items()
-            if not found.startswith(("held", "not run"))
+    def _verify_isolation(self) -> Isolation:
+        isolation = self._sandbox_provider.isolation()
+        failed_checks = {
+            name: outcome
+            for name, outcome in isolation.checks.items()
+            if not outcome.startswith(("held", "not run"))
         }
-        if bad:
-            listed = "; ".join(f"{name}: {found}" for name, found in sorted(bad.items()))
+        if failed_checks:
+            details = "; ".join(
+                f"{name}: {outcome}" for name, outcome in sorted(failed_checks.items())
+            )
             raise SandboxError(
-                f"The box is not secure on this machine, so no program runs: {listed}."
+                f"The sandbox is not secure on this machine, so no program runs: {details}."
             )
         return isolation
 
     def _check_network(self) -> None:
-        chosen = self._settings.sandbox
-        if chosen.network and not chosen.network_unguarded:
-            first = self._settings.executor.first_uid
-            check_guarded(self._sandbox, self._judicators, range(first, first + self._slots))
+        sandbox_settings = self._settings.sandbox
+        if sandbox_settings.network and not sandbox_settings.network_unguarded:
+            first_uid = self._settings.executor.first_uid
+            check_firewall(
+                self._sandbox_provider, self._judicators, range(first_uid, first_uid + self._slots)
+            )
 
-    def _start_threads(self, link: LinkState) -> None:
+    def _start_threads(self, state: RegistrationState) -> None:
         settings = self._settings.executor
         cache = DiskCache(self._data / "cache", settings.cache_bytes)
-        inputs = Inputs(self._pushes, cache, self._clock, self._ids)
-        tools = Tools(
-            sandbox=self._sandbox,
-            libraries=Libraries(self._data / "libraries", self._sandbox, self._clock),
-            environments=EnvironmentFolder(
+        inputs = InputFetcher(self._pushes, cache, self._clock, self._ids)
+        context = RunContext(
+            sandbox_provider=self._sandbox_provider,
+            libraries=LibraryCache(self._data / "libraries", self._sandbox_provider, self._clock),
+            environments=EnvironmentCache(
                 self._data / "environments",
                 settings.environment_bytes,
-                self._sandbox,
+                self._sandbox_provider,
                 inputs,
                 self._clock,
             ),
@@ -389,69 +413,73 @@ class ExecutorService:
             jobs=self._jobs,
             settings=self._settings.sandbox,
         )
-        self._poll_link = Poller(link, self._polls, settings)
+        self._poller = Poller(state, self._polls, settings)
         outbox = Outbox(self._jobs, self._spool, self._clock)
-        push = Pusher(link, self._pushes, outbox, settings)
-        uploads = Uploader(self._pushes, self._jobs, self._spool, self._clock, self._ids)
+        pusher = Pusher(state, self._pushes, outbox, settings)
+        uploader = Uploader(self._pushes, self._jobs, self._spool, self._clock, self._ids)
         for number in range(self._slots):
-            self._thread(f"slot-{number}", Slot(number, tools, self._exhausted).run)
-        for number in range(POLLERS):
-            self._thread(f"poll-{number}", self._poll_link.run)
-        self._thread("push", push.run)
-        self._thread("uploads", uploads.run)
-        self._thread("watchdog", lambda: link.watchdog.run(self._jobs.ended))
+            self._start_thread(f"slot-{number}", Slot(number, context, self._on_no_slots).run)
+        for number in range(POLLER_THREADS):
+            self._start_thread(f"poll-{number}", self._poller.run)
+        self._start_thread("push", pusher.run)
+        self._start_thread("uploads", uploader.run)
+        self._start_thread("watchdog", lambda: state.watchdog.run(self._jobs.closed_event))
 
-    def _thread(self, name: str, body: Callable[[], None]) -> None:
+    def _start_thread(self, name: str, target: Callable[[], None]) -> None:
         thread = threading.Thread(
-            target=self._supervised, args=(name, body), name=f"executor-{name}", daemon=True
+            target=self._restart_on_error, args=(name, target), name=f"executor-{name}", daemon=True
         )
         self._threads.append(thread)
         thread.start()
 
-    def _supervised(self, name: str, body: Callable[[], None]) -> None:
+    def _restart_on_error(self, name: str, target: Callable[[], None]) -> None:
         while not self._jobs.closed:
             try:
-                body()
-            except Exception:  # noqa: BLE001 - the supervised place of its threads
+                target()
+            except Exception:  # noqa: BLE001 - top-level handler of the executor's threads
                 _log.exception(
-                    "A thread of the executor failed; it goes on in a moment",
+                    "An executor thread failed and will be restarted",
                     extra={"action": "thread_failed", "part": name},
                 )
-                self._clock.wait_event(self._jobs.ended, _RESTART)
+                self._clock.wait_event(self._jobs.closed_event, _THREAD_RESTART_DELAY_SECONDS)
             else:
                 return
 
-    # -- the end -------------------------------------------------------------------------
+    # -- shutdown ------------------------------------------------------------------------
 
-    def _exhausted(self) -> None:
-        self._fail("All slots have boxes that cannot be emptied. Restart the executor.")
+    def _on_no_slots(self) -> None:
+        self._fail("No slot's sandbox can be cleaned up. Restart the executor.")
 
-    def _hangs(self, message: str) -> None:
+    def _on_hang(self, message: str) -> None:
         self._hung = True
         self._fail(message)
 
     def _fail(self, message: str) -> None:
         if self._failure is None:
             self._failure = message
-            _log.error("The executor cannot go on", extra={"action": "failed", "why": message})
-        self._over.set()
+            _log.error("The executor cannot continue", extra={"action": "failed", "why": message})
+        self._terminated.set()
 
-    def _end(self) -> None:
-        patience = 0.0 if self._failure else self._settings.executor.drain
-        if not self.drain(patience):
+    def _shut_down(self) -> None:
+        drain_timeout = 0.0 if self._failure else self._settings.executor.drain
+        if not self.drain(drain_timeout):
             self._jobs.stop_all()
-            self._jobs.wait_for_runs(KILL_BOUND)
-        delivered = not self._failure and self._jobs.wait_for_delivery(self._delivery)
+            self._jobs.wait_for_runs(KILL_TIMEOUT_SECONDS)
+        delivered = not self._failure and self._jobs.wait_for_delivery(self._delivery_timeout)
         self._jobs.close()
         if self._hung:
-            self._rebuild()  # so that the calls under way end
-        elif self._poll_link is not None:
-            self._poll_link.farewell()
-        bound = HUNG_BOUND if self._hung else self._settings.executor.poll + KILL_BOUND
+            self._reconnect()  # abort the calls in flight
+        elif self._poller is not None:
+            self._poller.send_final_poll()
+        join_timeout = (
+            HUNG_JOIN_TIMEOUT_SECONDS
+            if self._hung
+            else self._settings.executor.poll + KILL_TIMEOUT_SECONDS
+        )
         for thread in self._threads:
-            thread.join(bound)
-        left = [thread.name for thread in self._threads if thread.is_alive()]
+            thread.join(join_timeout)
+        still_alive = [thread.name for thread in self._threads if thread.is_alive()]
         _log.info(
             "The executor has stopped",
-            extra={"action": "stopped", "all_delivered": delivered, "threads_left": left},
+            extra={"action": "stopped", "all_delivered": delivered, "threads_left": still_alive},
         )

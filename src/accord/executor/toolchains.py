@@ -1,6 +1,6 @@
-"""Find the languages of this machine, and say what a box must show for each.
+"""Detects the languages installed on this host, and the mounts that each needs in a sandbox.
 
-A language is announced only where its probe ran in a box, as its tasks will.
+A language is advertised only if its probe succeeds in a sandbox, where its tasks will run.
 """
 
 from __future__ import annotations
@@ -15,26 +15,26 @@ import msgspec
 from accord import logs
 from accord.config import LanguageSettings
 from accord.core.model.errors import SandboxError
-from accord.core.model.languages import PRESETS, QUICK_JAVA, Preset
+from accord.core.model.languages import JAVA_STARTUP_FLAGS, PRESETS, Preset
 from accord.core.model.limits import MIB, Limits
 from accord.core.model.spec import Spec
-from accord.core.scheduling.executor import base_of, toolchain_for
-from accord.ports.sandbox import Box, Command, Mount, Ran, Sandbox
+from accord.core.scheduling.executor import toolchain_for, toolchain_language
+from accord.ports.sandbox import Command, CommandResult, Mount, Sandbox, SandboxProvider
 
-PATH = "/usr/local/bin:/usr/bin:/bin"
+DEFAULT_PATH = "/usr/local/bin:/usr/bin:/bin"
 _PROBE_LIMITS = Limits(wall=120.0, cpu=20.0, memory=1024 * MIB, output=64 << 10)
-_VERSION_LENGTH = 200
-_LARGEST_STACK = 128 * MIB
-_PERL_FLUSHES = (
+_MAX_VERSION_CHARS = 200
+_MAX_STACK_BYTES = 128 * MIB
+_PERL_FLUSH_FLAG = (
     "-M5;$SIG{NUM63}=$SIG{XCPU}=sub{select STDOUT;$|=1;$SIG{$_[0]}='DEFAULT';kill $_[0],$$}"
 )
-"""The flag by which Perl writes what it holds back when it gets the signal of a time limit."""
+"""Makes Perl flush stdout when it receives a time limit signal."""
 
-_log = logs.get("executor.toolchains")
+_log = logs.get_logger("executor.toolchains")
 
 
 class Toolchain(msgspec.Struct, frozen=True, kw_only=True):
-    """Mounts and variables that the programs of a language need, beside what every box shows."""
+    """The mounts and environment variables that a language needs, beyond those of every sandbox."""
 
     mounts: tuple[Mount, ...] = ()
     env: Mapping[str, str] = {}
@@ -42,24 +42,25 @@ class Toolchain(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Toolchains:
-    """The languages of this machine, by their presets. Every box shows the administrator's mounts."""
+    """The languages on this host. ``shared_mounts`` are the operator's mounts, present in every sandbox."""
 
     def __init__(
-        self, shown: Sequence[Mount], home: Path, presets: Mapping[str, Preset] = PRESETS
+        self, shared_mounts: Sequence[Mount], home: Path, presets: Mapping[str, Preset] = PRESETS
     ) -> None:
-        self._shown = tuple(shown)
+        self._shared_mounts = tuple(shared_mounts)
         self._home = home
         self._presets = presets
         self._versions: dict[str, str] = {}
-        self._absent: dict[str, str] = {}
+        self._probe_failures: dict[str, str] = {}
 
     @property
-    def shown(self) -> tuple[Mount, ...]:
-        return self._shown
+    def shared_mounts(self) -> tuple[Mount, ...]:
+        return self._shared_mounts
 
     @property
-    def absent(self) -> Mapping[str, str]:
-        return self._absent
+    def probe_failures(self) -> Mapping[str, str]:
+        """Why each unavailable language failed its probe."""
+        return self._probe_failures
 
     @property
     def versions(self) -> Mapping[str, str]:
@@ -68,153 +69,173 @@ class Toolchains:
 
     def for_task(self, spec: Spec) -> Toolchain:
         if not spec.language:
-            return self.of(None)
-        found = toolchain_for(self._versions, spec.language, spec.requires.language_version)
-        return self.of(found or spec.language)
+            return self.for_language(None)
+        name = toolchain_for(self._versions, spec.language, spec.requires.language_version)
+        return self.for_language(name or spec.language)
 
     def version_for(self, spec: Spec) -> str:
-        wish = spec.requires.language_version
+        constraint = spec.requires.language_version
         return self._versions.get(
-            toolchain_for(self._versions, spec.language or "", wish) or "", ""
+            toolchain_for(self._versions, spec.language or "", constraint) or "", ""
         )
 
-    def of(self, name: str | None) -> Toolchain:
+    def for_language(self, name: str | None) -> Toolchain:
         preset = self._presets.get(name or "")
         if preset is None:
-            return Toolchain(env={"PATH": _path(self._shown)})
-        own = tuple(
-            Mount(source=str(path)) for text in preset.mounts if (path := self._at(text)).is_dir()
+            return Toolchain(env={"PATH": _search_path(self._shared_mounts)})
+        mounts = tuple(
+            Mount(source=str(path))
+            for text in preset.mounts
+            if (path := self._expand_path(text)).is_dir()
         )
-        env = {name: self._value(value) for name, value in preset.env.items()}
-        return Toolchain(mounts=own, env={"PATH": _path((*own, *self._shown)), **env})
+        env = {name: self._expand_home(value) for name, value in preset.env.items()}
+        return Toolchain(
+            mounts=mounts, env={"PATH": _search_path((*mounts, *self._shared_mounts)), **env}
+        )
 
-    def probe(self, sandbox: Sandbox, slots: int) -> None:
-        """Try every preset in a box. What does not run is logged with the reason, and left out."""
-        free = list(range(slots))
+    def probe(self, provider: SandboxProvider, slots: int) -> None:
+        """Probe every preset in a sandbox. Those that fail are logged and left out."""
+        free_slots = list(range(slots))
         lock = threading.Lock()
 
-        def one(preset: Preset) -> str | None:
+        def probe_on_free_slot(preset: Preset) -> str | None:
             with lock:
-                slot = free.pop()
+                slot = free_slots.pop()
             try:
-                return self._probed(sandbox, slot, preset)
+                return self._detect_version(provider, slot, preset)
             finally:
                 with lock:
-                    free.append(slot)
+                    free_slots.append(slot)
 
         presets = list(self._presets.values())
         with ThreadPoolExecutor(max_workers=slots, thread_name_prefix="probe") as pool:
-            found = zip(presets, pool.map(one, presets), strict=True)
-        self._versions = {preset.name: version for preset, version in found if version is not None}
+            results = zip(presets, pool.map(probe_on_free_slot, presets), strict=True)
+        self._versions = {
+            preset.name: version for preset, version in results if version is not None
+        }
 
-    def _probed(self, sandbox: Sandbox, slot: int, preset: Preset) -> str | None:
+    def _detect_version(self, provider: SandboxProvider, slot: int, preset: Preset) -> str | None:
         try:
-            version, why = self._run(sandbox, slot, preset)
+            version, reason = self._probe_in_sandbox(provider, slot, preset)
         except SandboxError as error:
-            version, why = None, error.message
+            version, reason = None, error.message
         if version is None:
-            self._absent[preset.name] = why
+            self._probe_failures[preset.name] = reason
             _log.info(
                 "A language is not offered here",
-                extra={"action": "language_absent", "language": preset.name, "why": why},
+                extra={"action": "language_absent", "language": preset.name, "why": reason},
             )
         return version
 
-    def _run(self, sandbox: Sandbox, slot: int, preset: Preset) -> tuple[str | None, str]:
-        toolchain = self.of(preset.name)
-        box = sandbox.open(slot, 16 * MIB, toolchain.mounts)
+    def _probe_in_sandbox(
+        self, provider: SandboxProvider, slot: int, preset: Preset
+    ) -> tuple[str | None, str]:
+        toolchain = self.for_language(preset.name)
+        sandbox = provider.open(slot, 16 * MIB, toolchain.mounts)
         try:
-            return _ask(box, preset, environment(toolchain.env))
+            return _run_probe(sandbox, preset, sandbox_env(toolchain.env))
         finally:
-            box.close()
+            sandbox.close()
 
-    def _at(self, text: str) -> Path:
-        return Path(self._value(text))
+    def _expand_path(self, text: str) -> Path:
+        return Path(self._expand_home(text))
 
-    def _value(self, text: str) -> str:
+    def _expand_home(self, text: str) -> str:
         return str(self._home) + text[1:] if text == "~" or text.startswith("~/") else text
 
 
-def presets_with(
-    more: Sequence[LanguageSettings], presets: Mapping[str, Preset] = PRESETS
+def merge_presets(
+    languages: Sequence[LanguageSettings], presets: Mapping[str, Preset] = PRESETS
 ) -> dict[str, Preset]:
-    """Return the presets, and the toolchains that the administrator has added."""
-    found = dict(presets)
-    for one in more:
-        if (base := presets.get(base_of(one.name))) is not None:
-            found[one.name] = msgspec.structs.replace(
+    """Return the presets plus the toolchains that the operator has configured."""
+    merged = dict(presets)
+    for language in languages:
+        if (base := presets.get(toolchain_language(language.name))) is not None:
+            merged[language.name] = msgspec.structs.replace(
                 base,
-                name=one.name,
-                mounts=one.mounts or base.mounts,
-                env={**base.env, **one.env},
-                probe=one.probe or base.probe,
+                name=language.name,
+                mounts=language.mounts or base.mounts,
+                env={**base.env, **language.env},
+                probe=language.probe or base.probe,
             )
-    return found
+    return merged
 
 
-def environment(*more: Mapping[str, str]) -> dict[str, str]:
-    """Return the whole environment of a program in a box; later maps win."""
-    env = {"PATH": PATH, "HOME": "/box", "USER": "box", "LANG": "C.UTF-8", "TMPDIR": "/tmp"}  # noqa: S108 - of the box
-    # Programs that clear the screen want a terminal, and those for contests open files without a judge.
+def sandbox_env(*overrides: Mapping[str, str]) -> dict[str, str]:
+    """Return all environment variables of a sandboxed program. Later overrides win."""
+    env = {"PATH": DEFAULT_PATH, "HOME": "/box", "USER": "box", "LANG": "C.UTF-8", "TMPDIR": "/tmp"}  # noqa: S108 - in sandbox
+    # Programs that clear the screen need TERM. Contest programs read local files unless ONLINE_JUDGE is set.
     env |= {"TERM": "dumb", "ONLINE_JUDGE": "1"}
-    env["ASAN_OPTIONS"] = "detect_leaks=0"  # the search needs ptrace, and fails a right program
-    for variables in more:
+    env["ASAN_OPTIONS"] = (
+        "detect_leaks=0"  # leak detection needs ptrace and would fail correct programs
+    )
+    for variables in overrides:
         env.update(variables)
     return env
 
 
-def fitted(argv: tuple[str, ...], limits: Limits, own: str = "") -> tuple[str, ...]:
-    """Return a command whose runtime keeps to the memory of its step, and writes all of its output. By
-    themselves runtimes go by the memory of the machine, and collect no garbage before the step is over its
-    limit. What the command says itself comes later, and wins. ``own`` is ``Sandbox.recorder``.
+def add_runtime_flags(
+    argv: tuple[str, ...], limits: Limits, recorder_dir: str = ""
+) -> tuple[str, ...]:
+    """Add flags that make a language runtime respect the step's memory limit and flush its output.
+
+    By default, runtimes size their heap from the host's memory and exceed the limit before they collect
+    garbage. The command's own flags come later and take precedence. ``recorder_dir`` is the sandbox
+    provider's recorder directory.
     """
-    heap, stack = limits.memory * 3 // 4 // MIB, min(limits.memory // 8, _LARGEST_STACK) // MIB
+    heap, stack = limits.memory * 3 // 4 // MIB, min(limits.memory // 8, _MAX_STACK_BYTES) // MIB
     name = argv[0].rpartition("/")[2]
-    if name == "java" and not any("RAMPercentage" in word for word in argv):
+    if name == "java" and not any("RAMPercentage" in arg for arg in argv):
         return (argv[0], f"-Xmx{heap}m", f"-Xss{stack}m", *argv[1:])
     if name == "javac":
-        return (argv[0], f"-J-Xmx{heap}m", *(f"-J{flag}" for flag in QUICK_JAVA), *argv[1:])
+        return (
+            argv[0],
+            f"-J-Xmx{heap}m",
+            *(f"-J{flag}" for flag in JAVA_STARTUP_FLAGS),
+            *argv[1:],
+        )
     if name == "node":
         flags = [f"--max-old-space-size={heap}", f"--stack-size={stack * 1000}"]
-        flags += [f"--require={own}/output.js"] if own else []
+        flags += [f"--require={recorder_dir}/output.js"] if recorder_dir else []
         return (argv[0], *flags, *argv[1:])
-    if name == "ruby" and own:
-        return (argv[0], f"-r{own}/output.rb", *argv[1:])
+    if name == "ruby" and recorder_dir:
+        return (argv[0], f"-r{recorder_dir}/output.rb", *argv[1:])
     if name == "perl":
-        return (argv[0], _PERL_FLUSHES, *argv[1:])
+        return (argv[0], _PERL_FLUSH_FLAG, *argv[1:])
     return argv
 
 
-def go_limit(limits: Limits) -> dict[str, str]:
-    """Return the variable by which programs in Go do the same; others do not look at it."""
+def go_memory_env(limits: Limits) -> dict[str, str]:
+    """Return the variable that makes Go programs respect the memory limit. Other programs ignore it."""
     return {"GOMEMLIMIT": str(limits.memory * 7 // 8)}
 
 
-def _ask(box: Box, preset: Preset, env: Mapping[str, str]) -> tuple[str | None, str]:
-    said = bytearray()
+def _run_probe(sandbox: Sandbox, preset: Preset, env: Mapping[str, str]) -> tuple[str | None, str]:
+    """Return the version and an empty string, or None and the reason for the failure."""
+    output = bytearray()
     command = Command(argv=preset.probe, env=env, limits=_PROBE_LIMITS)
-    ran = box.run(command, said.extend, said.extend, threading.Event())
-    text = bytes(said).decode(errors="replace").strip()
-    line = text.splitlines()[0][:_VERSION_LENGTH] if text else ""
-    if ran.exit_code != 0 or ran.limit is not None:
-        return None, f"{' '.join(preset.probe)} {_ending(ran)}: {line or 'no output'}"
+    result = sandbox.run(command, output.extend, output.extend, threading.Event())
+    text = bytes(output).decode(errors="replace").strip()
+    line = text.splitlines()[0][:_MAX_VERSION_CHARS] if text else ""
+    if result.exit_code != 0 or result.limit is not None:
+        return None, f"{' '.join(preset.probe)} {_describe_exit(result)}: {line or 'no output'}"
     return line or "unknown", ""
 
 
-def _ending(ran: Ran) -> str:
-    if ran.limit is not None:
-        return f"hit the limit {ran.limit}"
-    if ran.signal is not None:
-        return f"ended by signal {ran.signal}"
-    return f"exited with {ran.exit_code}"
+def _describe_exit(result: CommandResult) -> str:
+    if result.limit is not None:
+        return f"hit the limit {result.limit}"
+    if result.signal is not None:
+        return f"ended by signal {result.signal}"
+    return f"exited with {result.exit_code}"
 
 
-def _path(mounts: Sequence[Mount]) -> str:
-    folders = []
+def _search_path(mounts: Sequence[Mount]) -> str:
+    directories = []
     for mount in mounts:
         source, target = Path(mount.source), mount.target or mount.source
         if source.name == "bin":
-            folders.append(target)
+            directories.append(target)
         elif (source / "bin").is_dir():
-            folders.append(f"{target}/bin")
-    return ":".join([*folders, PATH])
+            directories.append(f"{target}/bin")
+    return ":".join([*directories, DEFAULT_PATH])

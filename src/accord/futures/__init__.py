@@ -1,4 +1,4 @@
-"""Python functions on many machines, by the interface of ``concurrent.futures``."""
+"""Runs Python functions on a cluster through the ``concurrent.futures`` interface."""
 
 from accord.futures.executor import Executor, RemoteFuture, TaskFailed
 

@@ -1,13 +1,13 @@
-"""Runs Python functions on the machines of a platform, by the interface of ``concurrent.futures``.
+"""Runs Python functions on a cluster through the ``concurrent.futures`` interface.
 
     from accord.futures import Executor
 
     with Executor() as executor:
         print(sum(executor.map(simulate, range(5000), chunksize=10)))
 
-Functions, arguments and results travel as pickles (cloudpickle), so closures, lambdas and functions of a
-notebook work. Each call, or each chunk of ``map``, is a task of one batch. Results are unpickled here: use
-platforms whose executors you trust.
+Functions, arguments and results are serialized with cloudpickle, so closures, lambdas and notebook
+functions work. Each call, or each chunk of ``map``, becomes a task in one batch. Results are unpickled
+locally, so use only clusters whose executors you trust.
 """
 
 from __future__ import annotations
@@ -32,28 +32,32 @@ from typing import Any, TypeVar, cast
 import cloudpickle
 
 from accord.client import Client, Conflict, Invalid, Unavailable, Unreachable, spec
-from accord.client.batch_watcher import Following
-from accord.client.environments import OWN_VERSION, create, installed, target_of
-from accord.client.model import OPEN
-from accord.client.specs import Uploaded
+from accord.client.batch_watcher import BatchWatcher
+from accord.client.environments import (
+    LOCAL_PYTHON_VERSION,
+    create_environment,
+    detect_target,
+    pin_installed_packages,
+)
+from accord.client.model import UNFINISHED_STATUSES
+from accord.client.specs import UploadRef
 from accord.futures.pickling import pickle_value
 
 __all__ = ["Executor", "RemoteFuture", "TaskFailed"]
 
 T = TypeVar("T")
-Content = str | bytes | Uploaded
+Content = str | bytes | UploadRef
 
-_FOLDER = ".accord"
-"""The folder in the work directory that has our files."""
-_RESULT = f"{_FOLDER}/result"
-_SHARED = 4 * 1024
-"""Bytes from which a content that many calls need is uploaded once."""
-_LARGE = 256 * 1024
-"""Bytes from which the arguments of one call are uploaded by themselves."""
-_PORTION = 1000
-"""Tasks that are sent together at most."""
-_HELD = 0.5
-"""Seconds after which the other calls are looked at, while the oldest still runs."""
+_RUNTIME_DIR = ".accord"
+"""Holds the worker script and the pickles, inside the task's working directory."""
+_RESULT_PATH = f"{_RUNTIME_DIR}/result"
+_MAX_INLINE_SHARED_BYTES = 4 * 1024
+"""Larger content that many calls share is uploaded once."""
+_MAX_INLINE_ARGUMENT_BYTES = 256 * 1024
+"""Larger arguments are uploaded separately."""
+_MAX_TASKS_PER_REQUEST = 1000
+_MAX_POLL_INTERVAL_SECONDS = 0.5
+"""How long to wait for the oldest call before checking the others."""
 
 
 class TaskFailed(RuntimeError):
@@ -61,7 +65,7 @@ class TaskFailed(RuntimeError):
 
 
 class RemoteTraceback(Exception):
-    """The cause of an exception that a function raised: its traceback on the other machine."""
+    """The remote traceback of an exception, attached as its ``__cause__``."""
 
     def __init__(self, text: str) -> None:
         super().__init__(text)
@@ -72,26 +76,26 @@ class RemoteTraceback(Exception):
 
 
 class RemoteFuture(futures.Future[T]):
-    """The future result of a call. ``task`` is the id of its task, whose output has what was printed."""
+    """The future of a remote call. ``task`` is the ID of its task, which holds any printed output."""
 
     task: str = ""
     _started: bool | None = None
 
-    def start(self) -> bool:
-        """Return False if it was cancelled. Else it cannot be cancelled any more."""
+    def mark_running(self) -> bool:
+        """Mark the future as running, which prevents cancellation. Return False if it was cancelled."""
         if self._started is None:
             self._started = self.set_running_or_notify_cancel()
         return self._started
 
 
-class _Each:
-    """A function that one task calls for many arguments."""
+class _MappedFunction:
+    """A function, pickled once, that each task applies to a chunk of arguments."""
 
     def __init__(self, function: Callable[..., Any]) -> None:
         self.pickled = pickle_value(function)
 
 
-class _Bar:
+class _ProgressBar:
     """A bar that shows how many calls are done, in a terminal or a notebook."""
 
     def __init__(self, name: str) -> None:
@@ -104,26 +108,29 @@ class _Bar:
         self._total = 0
 
     def add(self, future: RemoteFuture[Any], calls: int) -> None:
-        """Count so many calls, which are done with the future."""
+        """Add ``calls`` to the total, and count them as done when the future completes."""
         self._total += calls
         self._progress.update(self._task, total=self._total)
         self._progress.start()
         future.add_done_callback(lambda _: self._progress.advance(self._task, calls))
 
-    def end(self) -> None:
-        """Leave the bar as it is."""
+    def stop(self) -> None:
         self._progress.stop()
 
 
 class Executor(futures.Executor):
-    """Calls functions on the executors of a platform. Close it by ``with``, or by ``shutdown``.
+    """Runs functions on a cluster. Use it as a context manager, or call ``shutdown``.
 
-    ``url`` and ``token`` are those of ``accord.client.Client``. ``files`` are put into the folder in which
-    the functions run. ``progress`` shows a bar in a terminal or notebook. All else is what a task takes, such
-    as ``limits={"wall": 3600}``, ``requires``, ``env``, ``network`` or ``redundancy``. The packages that
-    functions use are installed for them, and the caller's Python if the executors have another one.
-    ``environment`` names other packages, or is None where the executors have them. Raises AccordClientError
-    where no platform answers, and RuntimeError if ``environment`` has another version of Python.
+    ``url`` and ``token`` are as in ``accord.client.Client``. ``files`` are placed in the functions'
+    working directory. ``progress`` shows a progress bar in a terminal or notebook. Other keywords are task
+    fields, such as ``limits={"wall": 3600}``, ``requires``, ``env``, ``network`` or ``redundancy``.
+
+    The packages that functions use are installed automatically, as is the caller's Python version if no
+    executor has it. Pass ``environment`` to use a named environment instead, or None if the executors have
+    the packages.
+
+    Raises AccordClientError if the server does not respond, and RuntimeError if ``environment`` has a
+    different Python version.
     """
 
     def __init__(
@@ -136,75 +143,89 @@ class Executor(futures.Executor):
         progress: bool = False,
         **options: Any,
     ) -> None:
-        self._bar = _Bar(name) if progress else None
+        self._progress_bar = _ProgressBar(name) if progress else None
         self._client = Client(url, token)
         self._name = name
         self._options = options
-        self._uploads: set[str] = set()
-        """SHA-256 of what is there. It stays as long as a task names it."""
-        self._target = target_of(self._client)
+        self._uploaded_digests: set[str] = set()
+        """The server keeps an upload for as long as a task references it."""
+        self._target = detect_target(self._client)
         if "environment" in options:
-            self._check_python(options["environment"])
-        if not self._target.missing and not options.get("environment"):
-            options["requires"] = {"language_version": OWN_VERSION, **options.get("requires", {})}
-        self._files = {path: self._shared(content) for path, content in (files or {}).items()}
-        self._own = self._own_files()
+            self._check_python_version(options["environment"])
+        if not self._target.needs_interpreter and not options.get("environment"):
+            options["requires"] = {
+                "language_version": LOCAL_PYTHON_VERSION,
+                **options.get("requires", {}),
+            }
+        self._files = {
+            path: self._upload_if_large(content) for path, content in (files or {}).items()
+        }
+        self._runtime_files = self._prepare_runtime_files()
         self._environments: dict[frozenset[str], str | None] = {}
-        """The names of environments, by the modules for which they were made."""
-        self._making = threading.Lock()
-        self._changed = threading.Condition()
-        self._waiting: deque[tuple[RemoteFuture[Any], dict[str, Any]]] = deque()
-        self._sent: dict[int, RemoteFuture[Any]] = {}
-        """The calls whose end is not known, by their place in the batch."""
-        self._shut = False
+        """Environment names, by the set of modules that each provides."""
+        self._environment_lock = threading.Lock()
+        self._state_changed = threading.Condition()
+        self._unsent: deque[tuple[RemoteFuture[Any], dict[str, Any]]] = deque()
+        self._in_flight: dict[int, RemoteFuture[Any]] = {}
+        """Calls that were sent and are not known to be done, by batch index."""
+        self._is_shut_down = False
         self._all_sent = False
-        self._broken: BaseException | None = None
-        self._batch = ""
-        self._total = 0
+        self._fatal_error: BaseException | None = None
+        self._batch_id = ""
+        self._next_index = 0
         self._threads = [
-            threading.Thread(target=self._guarded, args=(work,), name=f"accord-{name}", daemon=True)
-            for work in (self._send, self._receive)
+            threading.Thread(
+                target=self._run_thread, args=(loop,), name=f"accord-{name}", daemon=True
+            )
+            for loop in (self._send_loop, self._receive_loop)
         ]
-        _open.add(self)
+        _live_executors.add(self)
         for thread in self._threads:
             thread.start()
 
-    # -- what users call -----------------------------------------------------------------
+    # -- public interface----------------------------------------------------------------
 
     def submit(self, fn: Callable[..., T], /, *args: Any, **kwargs: Any) -> RemoteFuture[T]:
-        """Return the future result of ``fn(*args, **kwargs)``. Raises what pickling raises."""
-        called: object = fn
-        if isinstance(called, _Each):
+        """Schedule ``fn(*args, **kwargs)`` and return its future. Pickling errors are raised immediately."""
+        target: object = fn
+        if isinstance(target, _MappedFunction):
             arguments: tuple[bool, list[tuple[Any, dict[str, Any]]]]
-            function, arguments = called.pickled, (True, [(one, {}) for one in args[0]])
+            function, arguments = target.pickled, (True, [(call_args, {}) for call_args in args[0]])
         else:
             function, arguments = pickle_value(fn), (False, [(args, kwargs)])
         arrays: list[Content] = []
-        given = pickle_value(arguments, lambda array: self._apart(array, arrays))
+        pickled_args = pickle_value(
+            arguments, lambda array: self._inline_or_upload_array(array, arrays)
+        )
         files = {
             **self._files,
-            **self._own,
-            f"{_FOLDER}/function": self._shared(function.data),
-            f"{_FOLDER}/arguments": self._shared(given.data, _LARGE),
-            **{f"{_FOLDER}/array-{number}": array for number, array in enumerate(arrays)},
+            **self._runtime_files,
+            f"{_RUNTIME_DIR}/function": self._upload_if_large(function.data),
+            f"{_RUNTIME_DIR}/arguments": self._upload_if_large(
+                pickled_args.data, _MAX_INLINE_ARGUMENT_BYTES
+            ),
+            **{f"{_RUNTIME_DIR}/array-{number}": array for number, array in enumerate(arrays)},
         }
         task = spec(
             files,
             language="python",
-            execute=["python3", f"{_FOLDER}/call.py"],
-            outputs=[_RESULT],
-            **{"environment": self._environment(function.modules | given.modules), **self._options},
+            execute=["python3", f"{_RUNTIME_DIR}/call.py"],
+            outputs=[_RESULT_PATH],
+            **{
+                "environment": self._environment_for(function.modules | pickled_args.modules),
+                **self._options,
+            },
         )
         future: RemoteFuture[T] = RemoteFuture()
-        with self._changed:
-            if self._broken is not None:
-                raise futures.BrokenExecutor(str(self._broken)) from self._broken
-            if self._shut:
+        with self._state_changed:
+            if self._fatal_error is not None:
+                raise futures.BrokenExecutor(str(self._fatal_error)) from self._fatal_error
+            if self._is_shut_down:
                 raise RuntimeError("cannot schedule new futures after shutdown")
-            self._waiting.append((future, task))
-            self._changed.notify_all()
-            if self._bar:
-                self._bar.add(future, len(arguments[1]))
+            self._unsent.append((future, task))
+            self._state_changed.notify_all()
+            if self._progress_bar:
+                self._progress_bar.add(future, len(arguments[1]))
         return future
 
     def map(
@@ -214,253 +235,278 @@ class Executor(futures.Executor):
         timeout: float | None = None,
         chunksize: int = 1,
     ) -> Iterator[T]:
-        """Return the results of ``fn`` for each of the arguments, in their order. One task calls it
-        ``chunksize`` times: take so many that a task lasts a second or more. Raises TimeoutError after
-        ``timeout`` seconds.
+        """Return the results of ``fn`` for each set of arguments, in order.
+
+        Each task makes ``chunksize`` calls: choose it so that a task takes at least a second. Raises
+        TimeoutError after ``timeout`` seconds.
         """
         if chunksize < 1:
             raise ValueError("chunksize must be >= 1.")
-        calls = zip(*iterables)  # noqa: B905  # ends with the shortest, as that of concurrent.futures
+        calls = zip(*iterables)  # noqa: B905  # stops at the shortest, like the base class
         chunks = iter(lambda: list(itertools.islice(calls, chunksize)), [])
-        each = cast("Callable[..., list[T]]", _Each(fn))
-        return _one_by_one(super().map(each, chunks, timeout=timeout))
+        mapped = cast("Callable[..., list[T]]", _MappedFunction(fn))
+        return _flatten_chunks(super().map(mapped, chunks, timeout=timeout))
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:  # noqa: FBT001, FBT002  # the signature of the base
-        """Take no more calls. ``wait`` for all that run; ``cancel_futures`` that have not begun."""
-        with self._changed:
-            self._shut = True
-            known = [*self._sent.values(), *(future for future, _ in self._waiting)]
-            self._changed.notify_all()
+        """Stop accepting calls. ``wait`` blocks until all are done; ``cancel_futures`` cancels pending
+        ones.
+        """
+        with self._state_changed:
+            self._is_shut_down = True
+            outstanding = [*self._in_flight.values(), *(future for future, _ in self._unsent)]
+            self._state_changed.notify_all()
         if cancel_futures:
-            for future in known:
+            for future in outstanding:
                 future.cancel()
         if wait:
             for thread in self._threads:
                 thread.join()
             self._client.close()
-            if self._bar:
-                self._bar.end()
+            if self._progress_bar:
+                self._progress_bar.stop()
 
     def abort(self) -> None:
-        """Cancel all calls, also those that run, and take no more. Returns when their programs are dead."""
+        """Cancel all calls, including running ones, and shut down. Blocks until their processes are gone."""
         self.shutdown(wait=False, cancel_futures=True)
-        self._threads[0].join()  # what it still sends is cancelled too
-        if self._batch:
-            with contextlib.suppress(Conflict):  # it is done
-                _lasting(lambda: self._client.cancel_batch(self._batch))
+        self._threads[0].join()  # let the sender finish, so that its tasks are cancelled too
+        if self._batch_id:
+            with contextlib.suppress(Conflict):  # already done
+                _retry_forever(lambda: self._client.cancel_batch(self._batch_id))
         self.shutdown()
 
     # -- contents ------------------------------------------------------------------------
 
-    def _check_python(self, environment: str | None) -> None:
-        """Raise RuntimeError if functions would meet another version of Python, which cannot read them."""
-        versions = {one["name"]: one["python"] for one in self._client.environments()}
-        if environment is None and self._target.missing:
-            why = "no executor has it. Leave out environment=None, and it is brought along"
-        elif (other := versions.get(environment)) and other != OWN_VERSION:
-            why = f"{environment} is for {other}. Create it again with --python {OWN_VERSION}"
+    def _check_python_version(self, environment: str | None) -> None:
+        """Raise RuntimeError if tasks would run another Python version, which could not load the pickles."""
+        versions = {entry["name"]: entry["python"] for entry in self._client.environments()}
+        if environment is None and self._target.needs_interpreter:
+            reason = "no executor has it. Leave out environment=None, and it is brought along"
+        elif (version := versions.get(environment)) and version != LOCAL_PYTHON_VERSION:
+            reason = f"{environment} is for {version}. Create it again with --python {LOCAL_PYTHON_VERSION}"
         else:
             return
         self._client.close()
-        raise RuntimeError(f"Your functions need Python {OWN_VERSION}, but {why}.")
+        raise RuntimeError(f"Your functions need Python {LOCAL_PYTHON_VERSION}, but {reason}.")
 
-    def _environment(self, modules: frozenset[str]) -> str | None:
-        """Return the name of an environment that has some modules as they are here. It is made once."""
-        if not (modules or self._target.missing) or "environment" in self._options:
+    def _environment_for(self, modules: frozenset[str]) -> str | None:
+        """Return the name of a cached environment with the local versions of ``modules``, or None if
+        unneeded.
+        """
+        if not (modules or self._target.needs_interpreter) or "environment" in self._options:
             return None
-        with self._making:
-            for known, name in self._environments.items():
-                if modules <= known:
+        with self._environment_lock:
+            for provided, name in self._environments.items():
+                if modules <= provided:
                     return name
-            name = self._environments[modules] = self._made(*installed(modules))
+            name = self._environments[modules] = self._ensure_environment(
+                *pin_installed_packages(modules)
+            )
             return name
 
-    def _made(self, packages: Sequence[str], versions: str) -> str | None:
-        if not packages and not self._target.missing:
+    def _ensure_environment(self, packages: Sequence[str], versions: str) -> str | None:
+        if not packages and not self._target.needs_interpreter:
             return None
-        about = f"{self._target} {versions}"
-        name = f"functions-{hashlib.sha256(about.encode()).hexdigest()[:12]}"
-        if any(one["name"] == name for one in self._client.environments()):
+        fingerprint = f"{self._target} {versions}"
+        name = f"functions-{hashlib.sha256(fingerprint.encode()).hexdigest()[:12]}"
+        if any(entry["name"] == name for entry in self._client.environments()):
             return name
         sys.stderr.write(
             f"Accord installs {', '.join(packages) or 'Python'} for your functions. This is done once, "
             "and may take some minutes.\n"
         )
-        with tempfile.TemporaryDirectory(prefix="accord-env-") as folder:
-            constraints = Path(folder, "versions.txt")
+        with tempfile.TemporaryDirectory(prefix="accord-env-") as temp_dir:
+            constraints = Path(temp_dir, "versions.txt")
             constraints.write_text(versions)
-            wanted = ["--quiet", *packages, "-c", str(constraints)] if packages else []
-            create(self._client, name, wanted, self._target)
+            pip_args = ["--quiet", *packages, "-c", str(constraints)] if packages else []
+            create_environment(self._client, name, pip_args, self._target)
         return name
 
-    def _own_files(self) -> dict[str, Content]:
-        found = {f"{_FOLDER}/call.py": _source_of("accord.futures.worker")}
+    def _prepare_runtime_files(self) -> dict[str, Content]:
+        files = {f"{_RUNTIME_DIR}/call.py": _read_module_source("accord.futures.worker")}
         package = Path(cloudpickle.__file__).parent
         for path in sorted(package.glob("*.py")):
-            found[f"{_FOLDER}/cloudpickle/{path.name}"] = path.read_bytes()
-        return {path: self._shared(data) for path, data in found.items()}
+            files[f"{_RUNTIME_DIR}/cloudpickle/{path.name}"] = path.read_bytes()
+        return {path: self._upload_if_large(data) for path, data in files.items()}
 
-    def _apart(self, array: pickle.PickleBuffer, arrays: list[Content]) -> bool:
-        """Return True if an array belongs into the pickle of its call. A large one gets a file: many calls
-        have the same.
+    def _inline_or_upload_array(self, array: pickle.PickleBuffer, arrays: list[Content]) -> bool:
+        """A pickle buffer callback: return True to keep a small array in the pickle.
+
+        A large array becomes a separate file, because many calls often share it.
         """
         data = array.raw()
-        if data.nbytes <= _LARGE:
+        if data.nbytes <= _MAX_INLINE_ARGUMENT_BYTES:
             return True
-        arrays.append(self._shared(data))
+        arrays.append(self._upload_if_large(data))
         return False
 
-    def _shared(self, content: Content | memoryview, most: int = _SHARED) -> Content:
-        """Return a content as tasks name it: one that is large is uploaded, once for all calls."""
+    def _upload_if_large(
+        self, content: Content | memoryview, max_inline_bytes: int = _MAX_INLINE_SHARED_BYTES
+    ) -> Content:
+        """Return small content unchanged. Upload large content once, and return a reference to it."""
         if isinstance(content, str):
             content = content.encode()
-        if isinstance(content, Mapping) or (isinstance(content, bytes) and len(content) <= most):
+        if isinstance(content, Mapping) or (
+            isinstance(content, bytes) and len(content) <= max_inline_bytes
+        ):
             return content
         digest = hashlib.sha256(content).hexdigest()
-        if digest not in self._uploads:
+        if digest not in self._uploaded_digests:
             self._client.upload(io.BytesIO(content))
-            self._uploads.add(digest)
+            self._uploaded_digests.add(digest)
         return {"sha256": digest}
 
     # -- threads -------------------------------------------------------------------------
 
-    def _guarded(self, work: Callable[[], None]) -> None:
-        """Do the work of a thread. What it cannot handle ends every call with that error."""
+    def _run_thread(self, loop: Callable[[], None]) -> None:
+        """Run a background loop. An unhandled error fails every outstanding future."""
         try:
-            work()
-        except BaseException as error:  # noqa: BLE001  # told by every future
-            with self._changed:
-                self._broken = self._broken or error
-                left = [*self._sent.values(), *(future for future, _ in self._waiting)]
-                self._sent.clear()
-                self._waiting.clear()
-                self._changed.notify_all()
-            for future in left:
-                _end(future, error=error)
+            loop()
+        except BaseException as error:  # noqa: BLE001  # propagated to every future
+            with self._state_changed:
+                self._fatal_error = self._fatal_error or error
+                outstanding = [*self._in_flight.values(), *(future for future, _ in self._unsent)]
+                self._in_flight.clear()
+                self._unsent.clear()
+                self._state_changed.notify_all()
+            for future in outstanding:
+                _resolve_future(future, error=error)
 
-    def _send(self) -> None:
-        """Send calls as they come, together where there are many."""
-        while portion := self._portion():
-            places = range(self._total, self._total + len(portion))
-            with self._changed:  # before they are sent: they may end at once
-                self._sent.update(zip(places, (future for future, _ in portion), strict=True))
+    def _send_loop(self) -> None:
+        """Submit queued calls in chunks, and close the batch after shutdown."""
+        while chunk := self._next_chunk():
+            indexes = range(self._next_index, self._next_index + len(chunk))
+            with self._state_changed:  # register first: a task may finish immediately
+                self._in_flight.update(zip(indexes, (future for future, _ in chunk), strict=True))
             try:
-                _lasting(functools.partial(self._add, [task for _, task in portion]))
-                self._total = places.stop
+                _retry_forever(functools.partial(self._add_to_batch, [task for _, task in chunk]))
+                self._next_index = indexes.stop
             except Invalid as error:
-                self._refused(places, error)
-            with self._changed:
-                self._changed.notify_all()
-        if self._batch:
-            _lasting(lambda: self._client.close_batch(self._batch))
-        with self._changed:
+                self._fail_rejected(indexes, error)
+            with self._state_changed:
+                self._state_changed.notify_all()
+        if self._batch_id:
+            _retry_forever(lambda: self._client.close_batch(self._batch_id))
+        with self._state_changed:
             self._all_sent = True
-            self._changed.notify_all()
+            self._state_changed.notify_all()
 
-    def _refused(self, places: range, error: Invalid) -> None:
-        with self._changed:
-            ended = [self._sent.pop(place) for place in places if place in self._sent]
-        for future in ended:
-            _end(future, error=error)
-        if self._batch:
-            self._total = _lasting(lambda: self._client.batch(self._batch)).total
+    def _fail_rejected(self, indexes: range, error: Invalid) -> None:
+        with self._state_changed:
+            rejected = [self._in_flight.pop(index) for index in indexes if index in self._in_flight]
+        for future in rejected:
+            _resolve_future(future, error=error)
+        if self._batch_id:
+            self._next_index = _retry_forever(lambda: self._client.batch(self._batch_id)).total
 
-    def _portion(self) -> list[tuple[RemoteFuture[Any], dict[str, Any]]]:
-        """Wait for calls and return them; none where there will be no more."""
+    def _next_chunk(self) -> list[tuple[RemoteFuture[Any], dict[str, Any]]]:
+        """Block until calls are queued and return them. An empty list means that no more will come."""
         while True:
-            with self._changed:
-                self._changed.wait_for(lambda: self._waiting or self._shut or self._broken)
-                if not self._waiting or self._broken:
+            with self._state_changed:
+                self._state_changed.wait_for(
+                    lambda: self._unsent or self._is_shut_down or self._fatal_error
+                )
+                if not self._unsent or self._fatal_error:
                     return []
-                count = min(len(self._waiting), _PORTION)
-                taken = [self._waiting.popleft() for _ in range(count)]
-            left = [one for one in taken if not one[0].cancelled() or one[0].start()]
-            if left:
-                return left
+                count = min(len(self._unsent), _MAX_TASKS_PER_REQUEST)
+                taken = [self._unsent.popleft() for _ in range(count)]
+            # On a cancelled future, mark_running notifies its waiters and returns False.
+            not_cancelled = [
+                call for call in taken if not call[0].cancelled() or call[0].mark_running()
+            ]
+            if not_cancelled:
+                return not_cancelled
 
-    def _add(self, tasks: Sequence[Mapping[str, Any]]) -> None:
-        if not self._batch:
-            self._batch = self._client.create_batch(tasks=[], open=True, name=self._name).id
-        self._client.extend_batch(self._batch, tasks, at=self._total)
+    def _add_to_batch(self, tasks: Sequence[Mapping[str, Any]]) -> None:
+        if not self._batch_id:
+            self._batch_id = self._client.create_batch(tasks=[], open=True, name=self._name).id
+        self._client.extend_batch(self._batch_id, tasks, at=self._next_index)
 
-    def _receive(self) -> None:
-        """Bring results home as tasks end."""
+    def _receive_loop(self) -> None:
+        """Collect results as tasks finish."""
         with ThreadPoolExecutor(8, "accord-results") as pool:
-            following: Following | None = None
-            while self._expects():
-                following = following or Following(self._client, self._batch)
-                news = _lasting(functools.partial(self._look, following, pool))
-                _lasting(functools.partial(following.wait, _HELD, news=news))
+            watcher: BatchWatcher | None = None
+            while self._wait_for_in_flight():
+                watcher = watcher or BatchWatcher(self._client, self._batch_id)
+                had_results = _retry_forever(functools.partial(self._poll_results, watcher, pool))
+                _retry_forever(
+                    functools.partial(
+                        watcher.wait, _MAX_POLL_INTERVAL_SECONDS, had_results=had_results
+                    )
+                )
 
-    def _expects(self) -> bool:
-        with self._changed:
-            self._changed.wait_for(
-                lambda: (self._sent and self._batch) or self._all_sent or self._broken
+    def _wait_for_in_flight(self) -> bool:
+        """Block until a call is in flight. Return False if no more results will come."""
+        with self._state_changed:
+            self._state_changed.wait_for(
+                lambda: (self._in_flight and self._batch_id) or self._all_sent or self._fatal_error
             )
-            return bool(self._sent) and self._broken is None
+            return bool(self._in_flight) and self._fatal_error is None
 
-    def _look(self, following: Following, pool: futures.Executor) -> bool:
-        """Have the results of calls that ended fetched. Return whether there were any."""
-        news = False
-        for line in following.look():
-            with self._changed:
-                future = self._sent.get(line["index"])
+    def _poll_results(self, watcher: BatchWatcher, pool: futures.Executor) -> bool:
+        """Schedule the download of each finished call's result. Return whether there were any."""
+        had_results = False
+        for result in watcher.poll():
+            with self._state_changed:
+                future = self._in_flight.get(result["index"])
             if future is None:
                 continue
-            if line["status"] in OPEN:
-                self._follow(future, line)
+            if result["status"] in UNFINISHED_STATUSES:
+                self._sync_unfinished(future, result)
             else:
-                self._forget(line["index"])
-                pool.submit(self._settle, future, line)
-                news = True
-        return news
+                self._untrack(result["index"])
+                pool.submit(self._resolve_from_task, future, result)
+                had_results = True
+        return had_results
 
-    def _follow(self, future: RemoteFuture[Any], line: Mapping[str, Any]) -> None:
-        future.task = line["id"]
-        if (future.cancelled() or line["status"] != "pending") and not future.start():
-            with contextlib.suppress(Conflict):  # it is done
-                _lasting(functools.partial(self._client.cancel, line["id"]))
-            self._forget(line["index"])
+    def _sync_unfinished(self, future: RemoteFuture[Any], result: Mapping[str, Any]) -> None:
+        """Mark the future of a started task as running, or cancel the task of a cancelled future."""
+        future.task = result["id"]
+        if (future.cancelled() or result["status"] != "pending") and not future.mark_running():
+            with contextlib.suppress(Conflict):  # already done
+                _retry_forever(functools.partial(self._client.cancel, result["id"]))
+            self._untrack(result["index"])
 
-    def _forget(self, place: int) -> None:
-        with self._changed:
-            del self._sent[place]
+    def _untrack(self, index: int) -> None:
+        with self._state_changed:
+            del self._in_flight[index]
 
-    def _settle(self, future: RemoteFuture[Any], line: Mapping[str, Any]) -> None:
-        """Give a future the result of its task."""
-        future.task = line["id"]
+    def _resolve_from_task(self, future: RemoteFuture[Any], result: Mapping[str, Any]) -> None:
+        """Complete a future with the outcome of its task."""
+        future.task = result["id"]
         try:
-            error, found = _lasting(functools.partial(self._result, line))
-        except Exception as wrong:  # noqa: BLE001  # whatever the function returned is built here
-            error, found = wrong, None
+            error, value = _retry_forever(functools.partial(self._fetch_outcome, result))
+        except Exception as fetch_error:  # noqa: BLE001  # unpickling can raise anything
+            error, value = fetch_error, None
         else:
             if error is not None:
-                error.__cause__ = RemoteTraceback(found)
-        _end(future, found, error)
+                error.__cause__ = RemoteTraceback(value)
+        _resolve_future(future, value, error)
 
-    def _result(self, line: Mapping[str, Any]) -> tuple[BaseException | None, Any]:
-        """Return the exception of a call and its traceback, or None and its result."""
-        task = line["id"]
-        if _RESULT in line["files"]:
-            data = self._client.file(task, f"outputs/{_RESULT}")
-            return cast("tuple[BaseException | None, Any]", pickle.loads(data))  # noqa: S301  # see the top
-        why = self._client.explain(task)
-        if line["status"] == "success":
-            why = "The result is larger than the files that a task may keep."
-        raise TaskFailed(f"{why} (Task {task}.)")
+    def _fetch_outcome(self, result: Mapping[str, Any]) -> tuple[BaseException | None, Any]:
+        """Return ``(exception, traceback)`` or ``(None, result)``. Raises TaskFailed if there is neither."""
+        task_id = result["id"]
+        if _RESULT_PATH in result["files"]:
+            data = self._client.file(task_id, f"outputs/{_RESULT_PATH}")
+            return cast("tuple[BaseException | None, Any]", pickle.loads(data))  # noqa: S301  # trusted executors
+        reason = self._client.explain(task_id)
+        if result["status"] == "success":
+            reason = "The result is larger than the size limit for output files."
+        raise TaskFailed(f"{reason} (Task {task_id}.)")
 
 
-def _one_by_one(chunks: Iterator[list[T]]) -> Iterator[T]:
-    """Yield what is in some lists, and keep nothing of it."""
+def _flatten_chunks(chunks: Iterator[list[T]]) -> Iterator[T]:
+    """Yield the items of each chunk, dropping references to them along the way."""
     for chunk in chunks:
         chunk.reverse()
         while chunk:
             yield chunk.pop()
 
 
-def _end(future: RemoteFuture[Any], result: Any = None, error: BaseException | None = None) -> None:
-    """Settle a future, unless it was cancelled."""
-    if not future.start():
+def _resolve_future(
+    future: RemoteFuture[Any], result: Any = None, error: BaseException | None = None
+) -> None:
+    """Set a future's result or exception, unless it was cancelled."""
+    if not future.mark_running():
         return
     if error is None:
         future.set_result(result)
@@ -468,28 +514,28 @@ def _end(future: RemoteFuture[Any], result: Any = None, error: BaseException | N
         future.set_exception(error)
 
 
-def _lasting(call: Callable[[], T]) -> T:
-    """Return what a call to the platform returns, however long it is away: nothing of it is lost."""
+def _retry_forever(call: Callable[[], T]) -> T:
+    """Retry a request for as long as the server is unavailable, so that no call is lost."""
     while True:
         try:
             return call()
-        except (Unreachable, Unavailable):  # the client has waited between its own attempts
+        except (Unreachable, Unavailable):  # the client has already backed off
             continue
 
 
-_open: weakref.WeakSet[Executor] = weakref.WeakSet()
+_live_executors: weakref.WeakSet[Executor] = weakref.WeakSet()
 
 
-def _finish() -> None:
-    """Wait for the calls of a program that ends, as the executors of Python do."""
-    for executor in list(_open):
+def _shutdown_at_exit() -> None:
+    """Wait for outstanding calls at interpreter exit, as the standard executors do."""
+    for executor in list(_live_executors):
         executor.shutdown()
 
 
-# This runs before the end of the thread pools that were imported above; ``atexit`` would run after it.
-threading._register_atexit(_finish)  # type: ignore[attr-defined]
+# This hook runs before ThreadPoolExecutor's own shutdown hook; an ``atexit`` hook would run after it.
+threading._register_atexit(_shutdown_at_exit)  # type: ignore[attr-defined]
 
 
-def _source_of(module: str) -> bytes:
-    found = sys.modules.get(module) or __import__(module, fromlist=["_"])
-    return Path(str(found.__file__)).read_bytes()
+def _read_module_source(module: str) -> bytes:
+    loaded = sys.modules.get(module) or __import__(module, fromlist=["_"])
+    return Path(str(loaded.__file__)).read_bytes()

@@ -16,26 +16,30 @@ import cloudpickle
 
 
 class Pickled(NamedTuple):
-    """A pickle, with what it needs."""
+    """A pickle and its dependencies."""
 
     data: bytes
     modules: frozenset[str]
-    """Modules of installed packages that are needed to read it, or to call what is in it."""
+    """The installed top-level modules needed to load the pickle or to call its functions."""
 
 
-class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]  # cloudpickle has no types
+class _ModuleTrackingPickler(cloudpickle.Pickler):  # type: ignore[misc]  # cloudpickle has no types
     """Notes the modules of what it pickles, and those that pickled functions import."""
 
     def __init__(
-        self, file: io.BytesIO, array: Callable[[pickle.PickleBuffer], bool] | None
+        self, file: io.BytesIO, buffer_callback: Callable[[pickle.PickleBuffer], bool] | None
     ) -> None:
-        super().__init__(file, buffer_callback=array)
+        super().__init__(file, buffer_callback=buffer_callback)
         self.modules: set[str] = set()
 
     def reducer_override(self, value: Any) -> Any:
         if isinstance(value, CodeType):
-            steps = dis.get_instructions(value)
-            self.modules |= {str(step.argval) for step in steps if step.opname == "IMPORT_NAME"}
+            instructions = dis.get_instructions(value)
+            self.modules |= {
+                str(instruction.argval)
+                for instruction in instructions
+                if instruction.opname == "IMPORT_NAME"
+            }
         elif isinstance(value, ModuleType):
             self.modules.add(value.__name__)
         else:
@@ -44,37 +48,45 @@ class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]  # cloudpickle has no
 
 
 def pickle_value(
-    value: object, array: Callable[[pickle.PickleBuffer], bool] | None = None
+    value: object, buffer_callback: Callable[[pickle.PickleBuffer], bool] | None = None
 ) -> Pickled:
-    """Return a pickle that needs only installed packages: modules of the caller's own travel in it. ``array``
-    returns False for arrays that are not to be in it.
+    """Pickle a value so that it depends only on installed packages: user modules are pickled by value.
+
+    ``buffer_callback`` returns False for buffers that are to be stored out of band.
     """
-    own = [module for module in list(sys.modules.values()) if _is_own(module)]
-    for module in own:
+    user_modules = [module for module in list(sys.modules.values()) if _is_user_module(module)]
+    for module in user_modules:
         cloudpickle.register_pickle_by_value(module)
     file = io.BytesIO()
-    pickler = _Pickler(file, array)
+    pickler = _ModuleTrackingPickler(file, buffer_callback)
     try:
         pickler.dump(value)
     finally:
-        for module in own:
+        for module in user_modules:
             cloudpickle.unregister_pickle_by_value(module)
     used = {name.partition(".")[0] for name in pickler.modules}
-    travel = {module.__name__.partition(".")[0] for module in own}
-    return Pickled(file.getvalue(), frozenset(used - travel - _THERE))
+    embedded = {module.__name__.partition(".")[0] for module in user_modules}
+    return Pickled(file.getvalue(), frozenset(used - embedded - _ALWAYS_AVAILABLE_MODULES))
 
 
-_THERE = {*sys.stdlib_module_names, "__main__", "accord", "cloudpickle", "None", ""}
+_ALWAYS_AVAILABLE_MODULES = {
+    *sys.stdlib_module_names,
+    "__main__",
+    "accord",
+    "cloudpickle",
+    "None",
+    "",
+}
 """Modules that need no environment."""
-_STANDARD = sysconfig.get_path("stdlib")
-_PACKAGES = {"site-packages", "dist-packages"}
+_STDLIB_PATH = sysconfig.get_path("stdlib")
+_SITE_DIRECTORY_NAMES = {"site-packages", "dist-packages"}
 
 
-def _is_own(module: ModuleType) -> bool:
-    """Return whether a module is neither installed nor of Python itself."""
+def _is_user_module(module: ModuleType) -> bool:
+    """Return whether a module is neither installed nor part of the standard library."""
     file = getattr(module, "__file__", None)
-    if not file or file.startswith(_STANDARD):
+    if not file or file.startswith(_STDLIB_PATH):
         return False
     if module.__name__.partition(".")[0] in ("__main__", "accord"):
         return False
-    return _PACKAGES.isdisjoint(Path(file).parts)
+    return _SITE_DIRECTORY_NAMES.isdisjoint(Path(file).parts)

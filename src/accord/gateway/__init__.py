@@ -1,1 +1,1 @@
-"""The gateway: the HTTP API and the website. Both are translations of calls to a judicator."""
+"""The gateway: the HTTP API and the website. Both translate requests into judicator calls."""

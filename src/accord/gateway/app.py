@@ -1,4 +1,4 @@
-"""The gateway's WSGI application, put together. Connections are made on first use, in uWSGI's worker."""
+"""Builds the gateway's WSGI application. Connections are opened on first use, in the uWSGI worker."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from pydantic import ValidationError
 from werkzeug.routing import PathConverter
 
 from accord import __version__
-from accord.config import Settings, misconfigured
+from accord.config import Settings, config_error
 from accord.core.model.errors import AccordError
 from accord.gateway import web
 from accord.gateway.api import (
@@ -35,64 +35,67 @@ from accord.gateway.api import (
     metrics,
     tasks,
 )
-from accord.gateway.api.intake.schemas import schemas
+from accord.gateway.api.intake.schemas import request_schemas
 from accord.gateway.extension import EXTENSIONS_KEY, GatewayExtension
 from accord.gateway.http import auth, errors, middleware, parsing
-from accord.gateway.http.overview import glance
+from accord.gateway.http.overview import fetch_overview
 from accord.gateway.http.parsing import Environ, StartResponse
 from accord.gateway.web import site
-from accord.ports.clock import Clock, Ids
+from accord.ports.clock import Clock, IdGenerator
 from accord.ports.judicator import Judicator
 
-Application = Callable[[Environ, StartResponse], Iterable[bytes]]
+WsgiApp = Callable[[Environ, StartResponse], Iterable[bytes]]
 
 
 class PortRouter:
-    """WSGI: answers each request by the port that it came to, which no header can change.
+    """WSGI application that routes by the server port, which no request header can spoof.
 
     Args:
-        site: answers on every port but the one below.
-        port: that of the debug service.
-        make: makes the debug service when it is first asked.
+        site: serves every port except ``debug_port``.
+        debug_port: the port of the debug service.
+        make_debug_app: builds the debug service on its first request.
     """
 
-    def __init__(self, site: Application, port: int, make: Callable[[], Application]) -> None:
+    def __init__(
+        self, site: WsgiApp, debug_port: int, make_debug_app: Callable[[], WsgiApp]
+    ) -> None:
         self._site = site
-        self._port = str(port)
-        self._make = make
+        self._debug_port = str(debug_port)
+        self._make_debug_app = make_debug_app
         self._lock = threading.Lock()
-        self._debug: Application | None = None
+        self._debug_app: WsgiApp | None = None
 
     def __call__(self, environ: Environ, start_response: StartResponse) -> Iterable[bytes]:
-        if environ["SERVER_PORT"] != self._port:
+        if environ["SERVER_PORT"] != self._debug_port:
             return self._site(environ, start_response)
         with self._lock:
-            debug = self._debug = self._debug or self._make()
-        return debug(environ, start_response)
+            debug_app = self._debug_app = self._debug_app or self._make_debug_app()
+        return debug_app(environ, start_response)
 
 
-_GLANCE_KEPT = 1.0
-"""Seconds for which the first page shows the same, however many people look."""
-_WARNING_KEPT = 10.0
-"""Seconds for which a user's warning is cached."""
+_OVERVIEW_TTL_SECONDS = 1.0
+"""Limits the load that the home page causes, however many people have it open."""
+_STORAGE_WARNING_TTL_SECONDS = 10.0
 
 
-class _AnyPath(PathConverter):
-    """A path with whatever a program may name a file by, line ends included."""
+class _AnyPathConverter(PathConverter):
+    """Matches any file name that a program can create, including names with newlines."""
 
     regex = r"[^/][\s\S]*?"
 
 
 class GatewayApp(OpenAPI):
-    """The application: a Flask one whose requests are read strictly."""
+    """The Flask application, with strict request parsing."""
 
     request_class = parsing.Request
     jinja_options = {"undefined": StrictUndefined}  # noqa: RUF012  # Flask declares it so
 
     def generate_spec_json(self) -> None:
-        """Make the schemas when the API's document is first asked for, so that no start waits for them."""
-        self.components_schemas = schemas(self.extensions[EXTENSIONS_KEY]) | self.components_schemas
-        super().generate_spec_json()  # type: ignore[no-untyped-call]  # the library's
+        """Build the schemas on the first request for the OpenAPI document, to keep startup fast."""
+        self.components_schemas = (
+            request_schemas(self.extensions[EXTENSIONS_KEY]) | self.components_schemas
+        )
+        super().generate_spec_json()  # type: ignore[no-untyped-call]  # untyped library
 
 
 T = TypeVar("T", bound=GatewayApp)
@@ -102,48 +105,55 @@ def make_app(
     judicator: Judicator,
     settings: Settings,
     clock: Clock,
-    ids: Ids,
+    ids: IdGenerator,
     extensions: Sequence[GatewayExtension] = (),
 ) -> GatewayApp:
-    """Return the application that speaks for ``judicator``: the API and the website. Raises Invalid if
-    the settings name a compatible API that no extension provides.
+    """Build the application that serves the API and the website on top of ``judicator``.
+
+    Raises Invalid if the settings name a compatible API that no extension provides.
     """
     app = make_api(GatewayApp, judicator, settings, clock, ids, extensions)
     app.register_blueprint(site.blueprint)
     for extension in extensions:
-        for pages in extension.pages:  # under "web", so that the site's error handler applies
-            app.register_blueprint(pages, name=f"{site.blueprint.name}.{pages.name}")
+        for (
+            page_blueprint
+        ) in extension.pages:  # under "web", so that the site's error handler applies
+            app.register_blueprint(
+                page_blueprint, name=f"{site.blueprint.name}.{page_blueprint.name}"
+            )
     compat_apis = {api.name: api for extension in extensions for api in extension.compat_apis}
     for name in settings.gateway.doors:
         if name not in compat_apis:
-            raise misconfigured(f"gateway.doors: no installed app provides {name!r}.")
+            raise config_error(f"gateway.doors: no installed app provides {name!r}.")
         app.register_blueprint(compat_apis[name])
     app.register_blueprint(metrics.blueprint)
     return app
 
 
 def make_api(
-    kind: type[T],
+    app_class: type[T],
     judicator: Judicator,
     settings: Settings,
     clock: Clock,
-    ids: Ids,
+    ids: IdGenerator,
     extensions: Sequence[GatewayExtension] = (),
 ) -> T:
-    """Return the API alone, as an application of that kind."""
-    app = _bare(kind, settings)
+    """Build an ``app_class`` application that serves only the API."""
+    app = _make_base_app(app_class, settings)
     app.extensions["accord"] = auth.Services(
         judicator=judicator,
         settings=settings,
         clock=clock,
         ids=ids,
-        token_of=auth.TokenCache(judicator.authenticate, clock),
-        warning_of=auth.Cache(partial(_warning, judicator), clock, _WARNING_KEPT),
-        glance=auth.Cache(lambda _: glance(judicator), clock, _GLANCE_KEPT),
-        backlog=auth.Cache(lambda _: judicator.backlog(), clock, _GLANCE_KEPT),
-        hold=auth.holder(settings.gateway),
-        large=auth.turns(),
-        task_policies=[one.task_policy for one in extensions if one.task_policy],
+        lookup_token=auth.TokenCache(judicator.authenticate, clock),
+        storage_warning=auth.TtlCache(
+            partial(_storage_warning, judicator), clock, _STORAGE_WARNING_TTL_SECONDS
+        ),
+        overview=auth.TtlCache(lambda _: fetch_overview(judicator), clock, _OVERVIEW_TTL_SECONDS),
+        backlog=auth.TtlCache(lambda _: judicator.backlog(), clock, _OVERVIEW_TTL_SECONDS),
+        acquire_request_slot=auth.make_request_limiter(settings.gateway),
+        upload_slots=auth.make_upload_slots(),
+        task_policies=[extension.task_policy for extension in extensions if extension.task_policy],
     )
     app.extensions[EXTENSIONS_KEY] = extensions
     middleware.install(app)
@@ -165,48 +175,48 @@ def make_api(
     for extension in extensions:
         for api in extension.apis:
             app.register_api(api)
-    app.wsgi_app = parsing.RequestMiddleware(  # type: ignore[method-assign]  # Flask's own way
-        app.wsgi_app, chunk_reader(), settings.gateway.largest_body, clock
+    app.wsgi_app = parsing.RequestMiddleware(  # type: ignore[method-assign]  # as Flask documents
+        app.wsgi_app, uwsgi_chunk_reader(), settings.gateway.largest_body, clock
     )
     return app
 
 
-def _warning(judicator: Judicator, user: str) -> str:
-    """Return ``UserStorage.warning``. No request fails because of it."""
+def _storage_warning(judicator: Judicator, user: str) -> str:
+    """Return ``UserStorage.warning``, or "" on error: a warning must never fail a request."""
     try:
         return judicator.storage(user).users[0].warning
     except AccordError:
         return ""
 
 
-def _bare(kind: type[T], settings: Settings) -> T:
-    folder = Path(web.__file__).parent
-    app = kind(
+def _make_base_app(app_class: type[T], settings: Settings) -> T:
+    web_dir = Path(web.__file__).parent
+    app = app_class(
         __name__,
         info=Info(title="Accord", version=__version__),
         security_schemes={"token": {"type": "http", "scheme": "bearer"}},
         doc_prefix="/api",
         validation_error_model=errors.ErrorDocument,
-        validation_error_callback=_refuse,
-        template_folder=str(folder / "templates"),
-        static_folder=str(folder / "static"),
+        validation_error_callback=_raise_validation_error,
+        template_folder=str(web_dir / "templates"),
+        static_folder=str(web_dir / "static"),
     )
     app.config.update(
         MAX_CONTENT_LENGTH=settings.gateway.largest_body,
-        MAX_FORM_MEMORY_SIZE=parsing.LARGEST_DOCUMENT,
+        MAX_FORM_MEMORY_SIZE=parsing.MAX_DOCUMENT_BYTES,
         BOOTSTRAP_SERVE_LOCAL=True,
         SEND_FILE_MAX_AGE_DEFAULT=300,
-        OPENAPI_HTML_STRING=web.API_HOME,
-        SWAGGER_HTML_STRING=web.API_BROWSER,
+        OPENAPI_HTML_STRING=web.API_HOME_TEMPLATE,
+        SWAGGER_HTML_STRING=web.API_BROWSER_TEMPLATE,
     )
-    app.url_map.converters["path"] = _AnyPath
-    app.url_map.merge_slashes = False  # an id of dots and slashes is unknown, not elsewhere
+    app.url_map.converters["path"] = _AnyPathConverter
+    app.url_map.merge_slashes = False  # an id with slashes gets 404, not a redirect
     Bootstrap5(app)
     app.jinja_env.globals["viewer"] = None  # the debug service shows /api/ without the website
     return app
 
 
-def chunk_reader() -> Callable[[], bytes] | None:
+def uwsgi_chunk_reader() -> Callable[[], bytes] | None:
     """Return uWSGI's function that reads a chunked body, or None outside of uWSGI."""
     try:
         read: Callable[[], bytes] = importlib.import_module("uwsgi").chunked_read
@@ -215,5 +225,6 @@ def chunk_reader() -> Callable[[], bytes] | None:
     return read
 
 
-def _refuse(error: ValidationError) -> Response:
+def _raise_validation_error(error: ValidationError) -> Response:
+    """Pass flask-openapi3's validation errors on to our own error handlers."""
     raise error

@@ -23,7 +23,7 @@ class MenuItem(msgspec.Struct, frozen=True):
     """The menu is sorted by it. The kernel's items are at multiples of ten."""
     endpoint: str
     label: str
-    is_for: Callable[[Caller], bool]
+    is_visible_to: Callable[[Caller], bool]
 
 
 class GatewayExtension(msgspec.Struct, frozen=True, kw_only=True):
@@ -32,14 +32,14 @@ class GatewayExtension(msgspec.Struct, frozen=True, kw_only=True):
     apis: Sequence[APIBlueprint] = ()
     """Served by the gateway and its debug service, and described in the OpenAPI document."""
     compat_apis: Sequence[Blueprint] = ()
-    """Other services' APIs. Each is served only if the setting ``gateway.doors`` has its name."""
+    """Compatible APIs. Each is served only if the setting ``gateway.doors`` lists its name."""
     schemas: Mapping[type[msgspec.Struct], Mapping[str, Any]] = {}
     """Request bodies that the app parses itself, each with an example for the OpenAPI document."""
     pages: Sequence[Blueprint] = ()
     """Parts of the website. Their endpoints are ``web.BLUEPRINT.VIEW``."""
     menu: Sequence[MenuItem] = ()
     includes: Mapping[str, str] = {}
-    """By the name of a template of the kernel: the app's template that it includes."""
+    """Maps the name of a kernel template to the app's template that it includes."""
     metrics: Callable[[], Iterable[Sample]] = tuple
     """Returns the app's samples during a request for ``/metrics``. May raise AccordError."""
     task_policy: TaskPolicy | None = None

@@ -1,12 +1,10 @@
-"""The process at the gateway's address, where that has HTTPS or doors: it passes on what clients say to the
-gateway beside it.
+"""The reverse proxy that listens on the gateway's address when HTTPS or a compatible API is enabled.
 
-It speaks TLS, which uWSGI as it comes from PyPI does not. Programs on this machine may use plain HTTP at the
-same port, so that no command needs to know the certificate. Others who do are sent to the address with
-``https``.
+It terminates TLS, which the PyPI build of uWSGI cannot. Local clients may use plain HTTP on the same port,
+so that no command needs the certificate. Remote plain HTTP requests are redirected to ``https``.
 
-It also outlives the gateway, so it keeps the requests of clients that take any failure for a wrong program
-(``retried_paths``): it asks again until there is a result.
+The proxy also outlives gateway restarts. Some clients count any failure as a wrong program, so it buffers
+their requests (``retried_paths``) and retries them until there is a result.
 """
 
 from __future__ import annotations
@@ -29,292 +27,311 @@ from gevent.server import StreamServer
 from accord import logs
 from accord.clock import SystemClock
 from accord.config import Settings, is_loopback
-from accord.tls.credentials import MARK, SOCKET, website_files
+from accord.tls.credentials import GATEWAY_SOCKET_NAME, PROXY_PEER_PREFIX, website_files
 
-_PATIENCE = 15.0
-"""Seconds for a client to begin, to agree on a key, and to say what it wants; also for a gateway to start."""
-_FAREWELL = 1.0
-"""Seconds for a client to say that it has read all."""
-_PIECE = 64 << 10
-_PLACE = 256 << 10
-"""Bytes as which a connection counts, beside its request or answer."""
-_SLOW_ROOM = 512 << 20
-"""Bytes of all connections for whose clients we wait."""
-_RELOAD = 60.0
-"""Seconds between two looks whether there is a new certificate."""
-_PAUSE = 0.2
-"""Seconds between two attempts to reach a gateway, or to ask it again."""
-_LONGEST_PAUSE = 2.0
-_HANDSHAKE = b"\x16"
-_HOST = re.compile(rb"\r\nHost: *([\w.:\[\]-]+)", re.IGNORECASE)
-_LENGTH = re.compile(rb"\r\nContent-Length: *(\d{1,18})\b", re.IGNORECASE)
-_LARGEST = 4 << 20
-"""Bytes of a request that is kept, as the gateway takes them in a document."""
+_SETUP_TIMEOUT_SECONDS = 15.0
+"""For a client to finish the TLS handshake and send its request; also for a gateway to start."""
+_TLS_SHUTDOWN_TIMEOUT_SECONDS = 1.0
+_CHUNK_BYTES = 64 << 10
+_CONNECTION_OVERHEAD_BYTES = 256 << 10
+"""What each connection is charged in addition to its request or response."""
+_SLOW_CLIENT_BUDGET_BYTES = 512 << 20
+"""Shared by all connections that are waiting for their client."""
+_CERTIFICATE_POLL_SECONDS = 60.0
+_RETRY_DELAY_SECONDS = 0.2
+"""Between attempts to connect to the gateway, or to repeat a request."""
+_MAX_RETRY_DELAY_SECONDS = 2.0
+_TLS_HANDSHAKE_BYTE = b"\x16"
+_HOST_PATTERN = re.compile(rb"\r\nHost: *([\w.:\[\]-]+)", re.IGNORECASE)
+_CONTENT_LENGTH_PATTERN = re.compile(rb"\r\nContent-Length: *(\d{1,18})\b", re.IGNORECASE)
+_MAX_BUFFERED_BODY_BYTES = 4 << 20
+"""The same as the gateway's limit for a JSON body."""
 
-_ROOM = 1 << 30
-"""Bytes of all requests that are kept. Others go on unread to the gateway, which looks at the token first."""
-_FETCHED = 60.0
-"""Seconds for a client to take its answer."""
+_MAX_TOTAL_BUFFERED_BYTES = 1 << 30
+"""Further requests are passed on unread to the gateway, which checks the token first."""
+_SEND_TIMEOUT_SECONDS = 60.0
+"""For a client to read its response."""
 
-# Clients that reward programs give up 10 seconds after both time-outs. They ask again after 504 alone, and
-# three times in all.
-_TIMES = re.compile(rb'"(compile|run)_timeout" *: *(\d+(?:\.\d+)?)')
-_USUAL_TIME = 10.0
-_MARGIN = 2.0
-_ATTEMPTS = 3
-_LAST = 3600.0
-"""Seconds for which the last attempt is kept."""
-_BEAT = 4.0
-"""Seconds between two signs of life to whoever makes the last attempt."""
-_ALIVE = b"HTTP/1.1 100 Continue\r\n\r\n"
-_WHY = b'{"detail": "The program is not done yet. Ask again to get its result."}'
-_LATE = (
+# Reward clients (RL training) give up 10 seconds after the sum of both timeouts. They retry only on 504, and
+# make three attempts in total.
+_TIMEOUT_FIELD_PATTERN = re.compile(rb'"(compile|run)_timeout" *: *(\d+(?:\.\d+)?)')
+_DEFAULT_STEP_TIMEOUT_SECONDS = 10.0
+_DEADLINE_MARGIN_SECONDS = 2.0
+_CLIENT_ATTEMPTS = 3
+_FINAL_ATTEMPT_TIMEOUT_SECONDS = 3600.0
+_KEEPALIVE_INTERVAL_SECONDS = 4.0
+"""Between "100 Continue" responses during a client's final attempt."""
+_CONTINUE_RESPONSE = b"HTTP/1.1 100 Continue\r\n\r\n"
+_TIMEOUT_BODY = b'{"detail": "The program is not done yet. Ask again to get its result."}'
+_TIMEOUT_RESPONSE = (
     b"HTTP/1.1 504 Gateway Timeout\r\nContent-Type: application/json\r\nConnection: close\r\n"
-    b"Content-Length: %d\r\n\r\n%s" % (len(_WHY), _WHY)
+    b"Content-Length: %d\r\n\r\n%s" % (len(_TIMEOUT_BODY), _TIMEOUT_BODY)
 )
-_AGAIN = frozenset({429, 500, 502, 503, 504, 507})
-"""The answers that speak of the platform, and never of the program."""
-_REMEMBERED = 100_000
-_ENTRANCES, _ENTRANCE = 10, 0.05
-"""So many requests go on to a process of the gateway in so many seconds: about as many as it can answer."""
+_RETRYABLE_STATUSES = frozenset({429, 500, 502, 503, 504, 507})
+"""These describe the state of the server, never the outcome of the program."""
+_MAX_TRACKED_REQUESTS = 100_000
+_REQUESTS_PER_WINDOW, _RATE_WINDOW_SECONDS = 10, 0.05
+"""The rate limit per gateway process: about as many requests as it can handle."""
 
-_log = logs.get("gateway")
+_log = logs.get_logger("gateway")
 _clock = SystemClock()
-_numbers = itertools.count()
+_connection_numbers = itertools.count()
 
 
-def patience(body: bytes | bytearray) -> float:
-    """Return for how many seconds the sender of a request to run a program waits, less a margin.
+def client_timeout(body: bytes | bytearray) -> float:
+    """Return the seconds for which the sender of a run request will wait, minus a safety margin.
 
-    >>> patience(b'{"code": "1", "compile_timeout": 5, "run_timeout": 2.5}'), patience(b"{}")
+    >>> client_timeout(b'{"code": "1", "compile_timeout": 5, "run_timeout": 2.5}'), client_timeout(b"{}")
     (15.5, 28.0)
     """
-    times = {name: float(seconds) for name, seconds in _TIMES.findall(body)}
-    given = (times.get(name, _USUAL_TIME) for name in (b"compile", b"run"))
-    return min(sum(given), _LAST) + 10.0 - _MARGIN
+    timeouts = {name: float(seconds) for name, seconds in _TIMEOUT_FIELD_PATTERN.findall(body)}
+    step_timeouts = (
+        timeouts.get(name, _DEFAULT_STEP_TIMEOUT_SECONDS) for name in (b"compile", b"run")
+    )
+    return min(sum(step_timeouts), _FINAL_ATTEMPT_TIMEOUT_SECONDS) + 10.0 - _DEADLINE_MARGIN_SECONDS
 
 
-class SlowClients:
-    """The connections for whose clients we wait. If they take more than ``room`` bytes, the address that has
-    the most loses its oldest. So nobody keeps others out by saying nothing, or by reading nothing.
+class SlowClientBudget:
+    """A memory budget for connections that are waiting for their client.
+
+    When they exceed ``budget_bytes``, the host that uses the most loses its oldest connection. A client
+    therefore cannot lock others out by sending nothing or reading nothing.
     """
 
-    def __init__(self, room: int) -> None:
-        self._free = room
-        self._taken: Counter[str] = Counter()
-        self._waiting: dict[str, dict[gevent.Greenlet, int]] = {}
+    def __init__(self, budget_bytes: int) -> None:
+        self._free_bytes = budget_bytes
+        self._bytes_by_host: Counter[str] = Counter()
+        self._greenlets_by_host: dict[str, dict[gevent.Greenlet, int]] = {}
 
     @contextmanager
-    def waiting(self, host: str, seconds: float | None, size: int = 0) -> Iterator[None]:
-        """Wait for a client while ``size`` bytes are kept for it. Raises TimeoutError after ``seconds``."""
-        own = gevent.getcurrent()
-        self._waiting.setdefault(host, {})[own] = size = size + _PLACE
-        self._taken[host] += size
-        self._free -= size
-        while self._free < 0:
-            [(worst, _)] = self._taken.most_common(1)
-            oldest = next(iter(self._waiting[worst]))
-            self._leave(worst, oldest)
+    def wait_for_client(self, host: str, timeout: float | None, size: int = 0) -> Iterator[None]:
+        """Charge ``size`` bytes to ``host`` during the block. Raises TimeoutError after ``timeout``
+        seconds.
+        """
+        current = gevent.getcurrent()
+        self._greenlets_by_host.setdefault(host, {})[current] = size = (
+            size + _CONNECTION_OVERHEAD_BYTES
+        )
+        self._bytes_by_host[host] += size
+        self._free_bytes -= size
+        while self._free_bytes < 0:
+            [(heaviest_host, _)] = self._bytes_by_host.most_common(1)
+            oldest = next(iter(self._greenlets_by_host[heaviest_host]))
+            self._release(heaviest_host, oldest)
             oldest.kill(block=False)
         try:
-            with gevent.Timeout(seconds, TimeoutError):
+            with gevent.Timeout(timeout, TimeoutError):
                 yield
         finally:
-            self._leave(host, own)
+            self._release(host, current)
 
-    def _leave(self, host: str, one: gevent.Greenlet) -> None:
-        if size := self._waiting.get(host, {}).pop(one, 0):
-            self._free += size
-            self._taken[host] -= size
-            if not self._taken[host]:
-                del self._taken[host], self._waiting[host]
+    def _release(self, host: str, greenlet: gevent.Greenlet) -> None:
+        if size := self._greenlets_by_host.get(host, {}).pop(greenlet, 0):
+            self._free_bytes += size
+            self._bytes_by_host[host] -= size
+            if not self._bytes_by_host[host]:
+                del self._bytes_by_host[host], self._greenlets_by_host[host]
 
 
-class Front:
-    """Answers at the gateway's address. See the module's docstring."""
+class Proxy:
+    """Terminates TLS, forwards connections to the gateway, and retries requests to ``retried_paths``."""
 
     def __init__(self, settings: Settings, retried_paths: Sequence[bytes]) -> None:
         self._settings = settings.gateway
-        self._retried = tuple(b"POST %s " % path for path in retried_paths)
-        self._files = website_files(settings) if settings.gateway.secure else ()
-        self._context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-        self._context.minimum_version = ssl.TLSVersion.TLSv1_2
-        self._loaded: list[int] = []
-        self._places = BoundedSemaphore(max(1, settings.gateway.held))
-        self._entrances = BoundedSemaphore(_ENTRANCES * settings.gateway.processes)
-        self._most_files = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
-        self._slow = SlowClients(min(_SLOW_ROOM, self._most_files // 4 * _PLACE))
-        self._taken = 0
-        """Bytes of the requests that are kept now."""
-        self._put_off: Counter[bytes] = Counter()
-        """How often each request was answered with 504, by its digest."""
+        self._retried_prefixes = tuple(b"POST %s " % path for path in retried_paths)
+        self._tls_files = website_files(settings) if settings.gateway.uses_https else ()
+        self._tls_context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        self._tls_context.minimum_version = ssl.TLSVersion.TLSv1_2
+        self._loaded_mtimes: list[int] = []
+        self._in_flight = BoundedSemaphore(max(1, settings.gateway.max_held_requests))
+        self._rate_tokens = BoundedSemaphore(_REQUESTS_PER_WINDOW * settings.gateway.processes)
+        self._max_open_files = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
+        self._slow_clients = SlowClientBudget(
+            min(_SLOW_CLIENT_BUDGET_BYTES, self._max_open_files // 4 * _CONNECTION_OVERHEAD_BYTES)
+        )
+        self._buffered_bytes = 0
+        self._timeout_counts: Counter[bytes] = Counter()
+        """How many times each request got a 504, by its SHA-256."""
 
     def serve(self, hosts: Sequence[str]) -> None:
-        """Answer for ever. Raises OSError where the certificate cannot be used."""
-        self._load()
-        resource.setrlimit(resource.RLIMIT_NOFILE, (self._most_files,) * 2)
-        places = Pool(self._most_files // 2)  # each has a second connection, to the gateway
+        """Serve forever. Raises OSError if the TLS certificate cannot be loaded."""
+        self._reload_certificate()
+        resource.setrlimit(resource.RLIMIT_NOFILE, (self._max_open_files,) * 2)
+        pool = Pool(self._max_open_files // 2)  # each has a second connection, to the gateway
         for host in hosts:
-            there = host, self._settings.port
-            StreamServer(there, self._answer, spawn=places, backlog=1024).start()
+            address = host, self._settings.port
+            StreamServer(address, self._handle_connection, spawn=pool, backlog=1024).start()
         while True:
-            gevent.sleep(_RELOAD)
+            gevent.sleep(_CERTIFICATE_POLL_SECONDS)
             try:
-                self._load()
-            except OSError as error:  # the old one stays
+                self._reload_certificate()
+            except OSError as error:  # keep using the old certificate
                 _log.error(
                     "The new certificate of the website cannot be used",
                     extra={"action": "certificate_failed", "error": str(error)},
                 )
 
-    def _load(self) -> None:
-        found = [path.stat().st_mtime_ns for path in self._files]
-        if found != self._loaded:
-            self._context.load_cert_chain(*self._files)
-            self._loaded = found
+    def _reload_certificate(self) -> None:
+        mtimes = [path.stat().st_mtime_ns for path in self._tls_files]
+        if mtimes != self._loaded_mtimes:
+            self._tls_context.load_cert_chain(*self._tls_files)
+            self._loaded_mtimes = mtimes
 
-    def _answer(self, client: socket.socket, peer: tuple[str, int]) -> None:
+    def _handle_connection(self, client: socket.socket, peer: tuple[str, int]) -> None:
         host = peer[0]
-        # the client has gone, or does not speak TLS
-        with suppress(OSError), ExitStack() as opened:
-            with self._slow.waiting(host, _PATIENCE):
-                if (agreed := self._agreed(client, host)) is None:
+        # OSError: the client disconnected, or the TLS handshake failed.
+        with suppress(OSError), ExitStack() as stack:
+            with self._slow_clients.wait_for_client(host, _SETUP_TIMEOUT_SECONDS):
+                if (connection := self._negotiate(client, host)) is None:
                     return
-                begun = _head(opened.enter_context(agreed))
-            if self._settings.doors and begun.startswith(self._retried):
-                begun = self._kept(agreed, host, begun)
-            if begun:
-                self._connect(agreed, host, begun)
-            if isinstance(agreed, ssl.SSLSocket):
-                with self._slow.waiting(host, _FAREWELL):
-                    agreed.unwrap()
+                received = _read_headers(stack.enter_context(connection))
+            if self._settings.doors and received.startswith(self._retried_prefixes):
+                received = self._serve_with_retries(connection, host, received)
+            if received:
+                self._forward(connection, host, received)
+            if isinstance(connection, ssl.SSLSocket):
+                with self._slow_clients.wait_for_client(host, _TLS_SHUTDOWN_TIMEOUT_SECONDS):
+                    connection.unwrap()
 
-    def _connect(self, client: socket.socket, host: str, begun: bytes) -> None:
-        """Pass on what client and gateway say to each other, until the gateway has said all."""
-        with socket.socket(socket.AF_UNIX) as inner:
-            inner.bind(MARK + f"{host}/{os.getpid()}/{next(_numbers)}".encode())
-            with self._slow.waiting(host, _PATIENCE):
-                _reach(inner)
-            inner.sendall(begun)
-            asking = gevent.spawn(_copy, client, inner)
+    def _forward(self, client: socket.socket, host: str, received: bytes) -> None:
+        """Send ``received`` to the gateway, then relay in both directions until the gateway closes."""
+        with socket.socket(socket.AF_UNIX) as upstream:
+            # The socket's name tells the gateway the client's address.
+            upstream.bind(
+                PROXY_PEER_PREFIX + f"{host}/{os.getpid()}/{next(_connection_numbers)}".encode()
+            )
+            with self._slow_clients.wait_for_client(host, _SETUP_TIMEOUT_SECONDS):
+                _connect_to_gateway(upstream)
+            upstream.sendall(received)
+            uploader = gevent.spawn(_relay_request, client, upstream)
             try:
-                while piece := inner.recv(_PIECE):
-                    with self._slow.waiting(host, None):  # a reader may pause, as a pager does
-                        client.sendall(piece)
+                while chunk := upstream.recv(_CHUNK_BYTES):
+                    with self._slow_clients.wait_for_client(
+                        host, None
+                    ):  # a reader may pause, as a pager does
+                        client.sendall(chunk)
             finally:
-                asking.kill()
+                uploader.kill()
 
-    def _agreed(self, client: socket.socket, host: str) -> socket.socket | None:
-        """Return the connection as it is to be read; None where the client was sent elsewhere."""
-        if not self._settings.secure:
+    def _negotiate(self, client: socket.socket, host: str) -> socket.socket | None:
+        """Return the socket to read from, wrapped in TLS if needed, or None if the client was redirected."""
+        if not self._settings.uses_https:
             return client
-        if client.recv(1, socket.MSG_PEEK) == _HANDSHAKE:
-            return self._context.wrap_socket(client, server_side=True)
+        if client.recv(1, socket.MSG_PEEK) == _TLS_HANDSHAKE_BYTE:
+            return self._tls_context.wrap_socket(client, server_side=True)
         if is_loopback(host) or host == client.getsockname()[0]:
             return client
-        client.sendall(_elsewhere(client.recv(_PIECE)))
+        client.sendall(_https_redirect(client.recv(_CHUNK_BYTES)))
         return None
 
-    def _kept(self, client: socket.socket, host: str, begun: bytes) -> bytes:
-        """Answer a request as soon as there is a result. Return what was read of one that cannot be kept."""
-        head = begun.partition(b"\r\n\r\n")[0]
-        length = _LENGTH.search(head)
-        if length is None or int(length[1]) > _LARGEST:
-            return begun
-        size = len(head) + 4 + int(length[1])
-        request = bytearray(begun)  # to which a byte is added without copying the others
-        self._taken += _PIECE + len(request)  # only what has come counts: a promise costs nothing
-        try:
-            with self._slow.waiting(host, _PATIENCE):
-                while len(request) < size and self._taken <= _ROOM:
-                    if not (piece := client.recv(_PIECE)):
-                        return b""
-                    request += piece
-                    self._taken += len(piece)
-            if self._taken > _ROOM:
-                return bytes(request)
-            answer = self.result(request, patience(request), client.sendall)
-            with self._slow.waiting(host, _FETCHED, len(answer)):
-                client.sendall(answer)
-        finally:
-            self._taken -= _PIECE + len(request)
-        return b""
+    def _serve_with_retries(self, client: socket.socket, host: str, received: bytes) -> bytes:
+        """Buffer a request, and respond once there is a result.
 
-    def result(
-        self, request: bytes | bytearray, patient: float, tell: Callable[[bytes], object]
-    ) -> bytes:
-        """Return the gateway's answer, or 504 shortly before the client gives up. It does not ask again after
-        its last attempt, so that one is told that somebody is there for as long as it takes.
+        Returns b"" if nothing is left to do, or the bytes read so far if the request cannot be buffered.
         """
-        name = hashlib.sha256(request).digest()
-        last = self._put_off[name] >= _ATTEMPTS - 1
-        until = _clock.monotonic() + (_LAST if last else patient)
-        asking = gevent.spawn(self._ask, request)
+        head = received.partition(b"\r\n\r\n")[0]
+        length = _CONTENT_LENGTH_PATTERN.search(head)
+        if length is None or int(length[1]) > _MAX_BUFFERED_BODY_BYTES:
+            return received
+        size = len(head) + 4 + int(length[1])
+        request = bytearray(received)  # appending does not copy
+        self._buffered_bytes += _CHUNK_BYTES + len(request)  # not Content-Length: it may lie
         try:
-            while (left := until - _clock.monotonic()) > 0:
-                asking.join(min(left, _BEAT) if last else left)
-                if asking.ready():
-                    self._put_off.pop(name, None)
-                    return bytes(asking.get())
-                if last:
-                    tell(_ALIVE)
+            with self._slow_clients.wait_for_client(host, _SETUP_TIMEOUT_SECONDS):
+                while len(request) < size and self._buffered_bytes <= _MAX_TOTAL_BUFFERED_BYTES:
+                    if not (chunk := client.recv(_CHUNK_BYTES)):
+                        return b""
+                    request += chunk
+                    self._buffered_bytes += len(chunk)
+            if self._buffered_bytes > _MAX_TOTAL_BUFFERED_BYTES:
+                return bytes(request)
+            response = self.fetch_response(request, client_timeout(request), client.sendall)
+            with self._slow_clients.wait_for_client(host, _SEND_TIMEOUT_SECONDS, len(response)):
+                client.sendall(response)
         finally:
-            asking.kill()
-        if len(self._put_off) >= _REMEMBERED:
-            self._put_off.clear()
-        self._put_off[name] += 1
-        return _LATE
-
-    def _ask(self, request: bytes) -> bytes:
-        """Ask the gateway until it has a result."""
-        with self._places:
-            self._enter()
-            pause = _PAUSE
-            while not (answer := _answer_of(request)):
-                gevent.sleep(pause)
-                # longer each time, since it may be the request that it cannot answer
-                pause = min(1.2 * pause, _LONGEST_PAUSE)
-        return answer
-
-    def _enter(self) -> None:
-        """Wait until the gateway can take one more. Else a burst would go before the pages of others."""
-        self._entrances.acquire()
-        gevent.spawn_later(_ENTRANCE, self._entrances.release)
-
-
-def _answer_of(request: bytes) -> bytes:
-    """Return the gateway's answer; b"" where it is not whole, or speaks of the platform alone."""
-    found = bytearray()
-    with suppress(OSError), socket.socket(socket.AF_UNIX) as inner:
-        inner.connect(SOCKET)
-        inner.sendall(request)
-        while piece := inner.recv(_PIECE):
-            found += piece
-    answer = bytes(found)
-    head, _, body = answer.partition(b"\r\n\r\n")
-    length = _LENGTH.search(head)
-    if length is None or len(body) < int(length[1]) or int(head.split(maxsplit=2)[1]) in _AGAIN:
+            self._buffered_bytes -= _CHUNK_BYTES + len(request)
         return b""
-    return answer
+
+    def fetch_response(
+        self, request: bytes | bytearray, timeout: float, send_to_client: Callable[[bytes], object]
+    ) -> bytes:
+        """Return the gateway's response, or a 504 shortly before the client would time out.
+
+        A client does not retry after its final attempt, so that one is kept alive with "100 Continue"
+        instead.
+        """
+        digest = hashlib.sha256(request).digest()
+        is_final = self._timeout_counts[digest] >= _CLIENT_ATTEMPTS - 1
+        deadline = _clock.monotonic() + (_FINAL_ATTEMPT_TIMEOUT_SECONDS if is_final else timeout)
+        retrier = gevent.spawn(self._retry_until_result, request)
+        try:
+            while (remaining := deadline - _clock.monotonic()) > 0:
+                retrier.join(min(remaining, _KEEPALIVE_INTERVAL_SECONDS) if is_final else remaining)
+                if retrier.ready():
+                    self._timeout_counts.pop(digest, None)
+                    return bytes(retrier.get())
+                if is_final:
+                    send_to_client(_CONTINUE_RESPONSE)
+        finally:
+            retrier.kill()
+        if len(self._timeout_counts) >= _MAX_TRACKED_REQUESTS:
+            self._timeout_counts.clear()
+        self._timeout_counts[digest] += 1
+        return _TIMEOUT_RESPONSE
+
+    def _retry_until_result(self, request: bytes) -> bytes:
+        with self._in_flight:
+            self._throttle()
+            delay = _RETRY_DELAY_SECONDS
+            while not (response := _try_request(request)):
+                gevent.sleep(delay)
+                # Back off: the request itself may be what makes the gateway fail.
+                delay = min(1.2 * delay, _MAX_RETRY_DELAY_SECONDS)
+        return response
+
+    def _throttle(self) -> None:
+        """Wait for the rate limit, so that a burst does not delay other users' page loads."""
+        self._rate_tokens.acquire()
+        gevent.spawn_later(_RATE_WINDOW_SECONDS, self._rate_tokens.release)
 
 
-def _head(client: socket.socket) -> bytes:
-    """Return what a client says, at least to the end of the headers; b"" where it has gone."""
-    found = b""
-    while b"\r\n\r\n" not in found and len(found) < _PIECE:
-        if not (piece := client.recv(_PIECE)):
+def _try_request(request: bytes) -> bytes:
+    """Return the gateway's response, or b"" if it is incomplete or has a retryable status."""
+    received = bytearray()
+    with suppress(OSError), socket.socket(socket.AF_UNIX) as upstream:
+        upstream.connect(GATEWAY_SOCKET_NAME)
+        upstream.sendall(request)
+        while chunk := upstream.recv(_CHUNK_BYTES):
+            received += chunk
+    response = bytes(received)
+    head, _, body = response.partition(b"\r\n\r\n")
+    length = _CONTENT_LENGTH_PATTERN.search(head)
+    if (
+        length is None
+        or len(body) < int(length[1])
+        or int(head.split(maxsplit=2)[1]) in _RETRYABLE_STATUSES
+    ):
+        return b""
+    return response
+
+
+def _read_headers(client: socket.socket) -> bytes:
+    """Read at least to the end of the headers, or one chunk. Returns b"" if the client disconnected."""
+    received = b""
+    while b"\r\n\r\n" not in received and len(received) < _CHUNK_BYTES:
+        if not (chunk := client.recv(_CHUNK_BYTES)):
             return b""
-        found += piece
-    return found
+        received += chunk
+    return received
 
 
-def _elsewhere(request: bytes) -> bytes:
-    r"""Return the answer that sends whoever asked in plain text to the same page with ``https``.
+def _https_redirect(request: bytes) -> bytes:
+    r"""Return the response that redirects a plain HTTP request to the same URL with ``https``.
 
-    >>> _elsewhere(b"GET /problems HTTP/1.1\r\nHost: lab:7000\r\n\r\n").split(b"\r\n")[1]
+    >>> _https_redirect(b"GET /problems HTTP/1.1\r\nHost: lab:7000\r\n\r\n").split(b"\r\n")[1]
     b'Location: https://lab:7000/problems'
     """
-    host = _HOST.search(request)
+    host = _HOST_PATTERN.search(request)
     words = request.split(maxsplit=2)
     if host is None or len(words) < 3 or not words[1].startswith(b"/"):
         return b"HTTP/1.1 400 Bad Request\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
@@ -324,15 +341,15 @@ def _elsewhere(request: bytes) -> bytes:
     )
 
 
-def _reach(inner: socket.socket) -> None:
-    """Connect to the gateway, which may just be started again."""
-    while inner.connect_ex(SOCKET):
-        gevent.sleep(_PAUSE)
+def _connect_to_gateway(upstream: socket.socket) -> None:
+    """Retry until connected: the gateway may be restarting."""
+    while upstream.connect_ex(GATEWAY_SOCKET_NAME):
+        gevent.sleep(_RETRY_DELAY_SECONDS)
 
 
-def _copy(client: socket.socket, inner: socket.socket) -> None:
-    with suppress(OSError):  # one of them has gone, which ends the other
-        while piece := client.recv(_PIECE):
-            inner.sendall(piece)
+def _relay_request(client: socket.socket, upstream: socket.socket) -> None:
+    with suppress(OSError):  # either side disconnected
+        while chunk := client.recv(_CHUNK_BYTES):
+            upstream.sendall(chunk)
     with suppress(OSError):
-        inner.shutdown(socket.SHUT_WR)
+        upstream.shutdown(socket.SHUT_WR)

@@ -1,1 +1,1 @@
-"""The judicator: keeps the tasks, hands them to executors, and takes their results."""
+"""The judicator (the scheduler): stores tasks, assigns them to executors and collects the results."""

@@ -1,8 +1,8 @@
-"""Limit what each node may ask of a judicator.
+"""Authorize the remote calls that each node makes to a judicator.
 
-Each call declares its callers (``ports.calls``). An executor also speaks for itself alone, and
-reads what it was assigned. One of a stranger also uploads only so much, names only its own uploads in
-results, and does not say itself whose it is.
+Each call declares its allowed callers (``ports.calls``). In addition, an executor may report only for
+itself and read only the blobs of its own tasks. A volunteer's executor also has a daily upload limit, may
+reference only its owner's uploads in results, and cannot choose its owner.
 """
 
 from __future__ import annotations
@@ -14,126 +14,139 @@ from typing import Any
 
 import msgspec
 
-from accord.core.cluster.node_identity import EXECUTOR, GATEWAY, JUDICATOR, PUBLIC, Peer, shut_out
+from accord.core.cluster.node_identity import (
+    EXECUTOR,
+    GATEWAY,
+    JUDICATOR,
+    PUBLIC_ROLE,
+    Peer,
+    revoked_error,
+)
 from accord.core.model.errors import Forbidden
 from accord.core.model.ids import Digest, ExecutorName, TaskId
 from accord.core.model.result import ErrorClass, Failure, Result
 from accord.core.model.task import Task
-from accord.core.model.user import LEAST_FILE, SHARE
-from accord.core.scheduling.matching import remote
-from accord.judicator.scheduler.claims import assignment
-from accord.judicator.scheduler.reports import running_on
+from accord.core.model.user import DEFAULT_QUOTA_DIVISOR, MIN_CHARGED_FILE_BYTES
+from accord.core.scheduling.matching import blob_contents
+from accord.judicator.scheduler.claims import make_assignment
+from accord.judicator.scheduler.reports import runs_on_executor
 from accord.ports.calls import Callers, Channel, RemoteCall, bind_handlers
-from accord.ports.nodes import Admission, Application, Nodes, Renewal
-from accord.ports.reports import ExecutorCalls, Finished, LiveInput, Orders, Report
+from accord.ports.nodes import CertificateRequest, NodeCalls, NodeCredentials, RenewalRequest
+from accord.ports.reports import ExecutorCalls, FinishedReplica, LiveInput, Report, ReportResponse
 from accord.ports.store import Store
 from accord.ports.stub import JudicatorStub
 
-REMEMBERED = 4_096
-"""Blobs that are remembered of one executor."""
-UPLOADED = 8 << 30
-"""Bytes that the machines of one stranger may upload in a day: what no task uses is kept for so long."""
-_BROUGHT = 50_000
-"""Uploads that are remembered of one stranger."""
-_NOT_BROUGHT = Failure(
+MAX_ASSIGNED_BLOBS_PER_EXECUTOR = 4_096
+MAX_DAILY_UPLOAD_BYTES = 8 << 30
+"""Per volunteer. The limit is daily because unreferenced blobs are kept for a day."""
+_MAX_TRACKED_UPLOADS_PER_OWNER = 50_000
+_FOREIGN_BLOB_FAILURE = Failure(
     error_class=ErrorClass.INTERNAL_FAIL,
     message="The result names a file that its executor did not upload to this judicator.",
     started=True,
 )
-_DAY = 86400.0
+_SECONDS_PER_DAY = 86400.0
 _replace = msgspec.structs.replace
 
 
-_ROLES = {JUDICATOR: Callers.JUDICATOR, GATEWAY: Callers.GATEWAY, EXECUTOR: Callers.EXECUTOR}
+_CALLERS_BY_ROLE = {
+    JUDICATOR: Callers.JUDICATOR,
+    GATEWAY: Callers.GATEWAY,
+    EXECUTOR: Callers.EXECUTOR,
+}
 
 
-def check_call(peer: Peer | None, call: RemoteCall) -> None:
-    """Raise Forbidden unless the node is among the call's callers; None is one without a certificate."""
+def authorize_call(peer: Peer | None, call: RemoteCall) -> None:
+    """Raise Forbidden unless the node may make this call. ``peer`` is None without a certificate."""
     if peer is None:
         if Callers.ANONYMOUS not in call.callers:
             raise Forbidden(
                 "A node needs a certificate for this. Let it join with a token: accord token create "
                 "--node ROLE"
             )
-    elif (Callers.PUBLIC_EXECUTOR if peer.owner else _ROLES[peer.role]) not in call.callers:
+    elif (
+        Callers.PUBLIC_EXECUTOR if peer.owner else _CALLERS_BY_ROLE[peer.role]
+    ) not in call.callers:
         raise Forbidden(
             f"The certificate of the {peer.role} {peer.name} does not allow {call.name}."
         )
 
 
-class Permissions:
-    """Hands each node a channel to ``inner`` that authorizes its calls.
+class Authorizer:
+    """Gives each node a channel that authorizes its calls before forwarding them to ``inner``.
 
-    ``revoked`` returns the serial numbers of revoked certificates.
+    ``get_revoked_serials`` returns the serial numbers of revoked certificates.
     """
 
     def __init__(
-        self, inner: Channel, store: Store, revoked: Callable[[], Collection[str]]
+        self, inner: Channel, store: Store, get_revoked_serials: Callable[[], Collection[str]]
     ) -> None:
         self._inner = inner
         self._judicator = JudicatorStub(inner)
-        self._revoked = revoked
+        self._get_revoked_serials = get_revoked_serials
         self._access = _ExecutorAccess(store)
 
     def channel_for(self, peer: Peer | None) -> Channel:
-        """Return the channel of that node; None is one without a certificate."""
+        """Return the channel for a node. ``peer`` is None if it has no certificate."""
         guards: list[object] = [_CertificateGuard(self._judicator, peer)]
         if peer is not None and (peer.role == EXECUTOR or peer.owner):
             guards.append(_ExecutorGuard(self._judicator, self._access, peer))
-        return _AuthorizedChannel(self._inner, peer, self._revoked, guards)
+        return _AuthorizedChannel(self._inner, peer, self._get_revoked_serials, guards)
 
 
 class _AuthorizedChannel(Channel):
-    """Checks the caller's certificate. ``guards`` take the calls whose arguments need checks too."""
+    """Checks the caller's certificate. ``guards`` handle the calls whose arguments need checks too."""
 
     def __init__(
         self,
         inner: Channel,
         peer: Peer | None,
-        revoked: Callable[[], Collection[str]],
+        get_revoked_serials: Callable[[], Collection[str]],
         guards: Iterable[object],
     ) -> None:
         self._inner = inner
         self._peer = peer
-        self._revoked = revoked
+        self._get_revoked_serials = get_revoked_serials
         self._guards = bind_handlers(guards)
 
     def send(self, call: RemoteCall, arguments: tuple[Any, ...]) -> Any:
         self._check_not_revoked()
-        check_call(self._peer, call)
+        authorize_call(self._peer, call)
         guard = self._guards.get(call)
         result = guard(*arguments) if guard else self._inner.send(call, arguments)
-        self._check_not_revoked()  # the call may have been held for a minute
+        self._check_not_revoked()  # a long poll may have blocked for a minute
         return result
 
     def _check_not_revoked(self) -> None:
-        if self._peer is not None and self._peer.serial in self._revoked():
-            raise shut_out(self._peer)
+        if self._peer is not None and self._peer.serial in self._get_revoked_serials():
+            raise revoked_error(self._peer)
 
 
-class _CertificateGuard(Nodes):
+class _CertificateGuard(NodeCalls):
     """Without a join token, a node can only renew its own certificate."""
 
-    def __init__(self, inner: Nodes, peer: Peer | None) -> None:
+    def __init__(self, inner: NodeCalls, peer: Peer | None) -> None:
         self._inner = inner
         self._peer = peer
 
     def authority(self) -> bytes:
         return self._inner.authority()
 
-    def certify(self, application: Application) -> Admission:
-        if application.token:
-            return self._inner.certify(application)
+    def issue_certificate(self, request: CertificateRequest) -> NodeCredentials:
+        if request.token:
+            return self._inner.issue_certificate(request)
         peer = self._peer
         if peer is None:
             raise Forbidden(
                 "A node needs a token to join. Create one on the machine of a judicator: "
                 "accord token create --node ROLE"
             )
-        if (application.role, application.name) != (peer.role, peer.name):
+        if (request.role, request.name) != (peer.role, peer.name):
             raise Forbidden(f"The {peer.role} {peer.name} can renew only its own certificate.")
-        fields = msgspec.structs.asdict(application)
-        return self._inner.certify(Renewal(**fields, serial=peer.serial, owner=peer.owner))
+        fields = msgspec.structs.asdict(request)
+        return self._inner.issue_certificate(
+            RenewalRequest(**fields, serial=peer.serial, owner=peer.owner)
+        )
 
 
 class _ExecutorGuard(ExecutorCalls):
@@ -145,7 +158,7 @@ class _ExecutorGuard(ExecutorCalls):
         self._name = ExecutorName(peer.name)
         self._owner = peer.owner
 
-    def report(self, report: Report) -> Orders:
+    def report(self, report: Report) -> ReportResponse:
         if report.executor != self._name:
             raise Forbidden(f"The executor {self._name} cannot report for {report.executor}.")
         if self._owner:
@@ -155,25 +168,28 @@ class _ExecutorGuard(ExecutorCalls):
             owner = self._owner or report.hello.owner
             hello = _replace(report.hello, owner=owner, public=bool(self._owner))
             report = _replace(report, hello=hello)
-        orders = self._inner.report(report)
-        if orders.assign:
-            self._access.note_assigned(self._name, (one.task for one in orders.assign))
-        return orders
+        response = self._inner.report(report)
+        if response.assign:
+            self._access.record_assignment(
+                self._name, (assigned.task for assigned in response.assign)
+            )
+        return response
 
-    def read_input(self, id_: TaskId, offset: int, wait: float) -> LiveInput:
-        if not self._access.runs(self._name, id_):
+    def read_input(self, task_id: TaskId, offset: int, wait: float) -> LiveInput:
+        if not self._access.is_running_task(self._name, task_id):
             raise Forbidden(f"The executor {self._name} does not run this task.")
-        return self._inner.read_input(id_, offset, wait)
+        return self._inner.read_input(task_id, offset, wait)
 
     def write_blob(self, upload: str, offset: int, data: bytes) -> None:
         if self._owner:
-            self._access.charge_upload(self._owner, max(len(data), LEAST_FILE))
-        self._inner.write_blob(self._qualify(upload), offset, data)
+            self._access.charge_upload(self._owner, max(len(data), MIN_CHARGED_FILE_BYTES))
+        self._inner.write_blob(self._namespace_upload(upload), offset, data)
 
-    def commit_blob(self, upload: str, user: str = "", expected: str = "") -> tuple[Digest, int]:  # noqa: ARG002  # it would count against that user's quota
-        digest, size = self._inner.commit_blob(self._qualify(upload), "", expected)
+    def commit_blob(self, upload: str, user: str = "", expected: str = "") -> tuple[Digest, int]:  # noqa: ARG002  # see below
+        # Ignore ``user``: an executor must not charge an upload to somebody's quota.
+        digest, size = self._inner.commit_blob(self._namespace_upload(upload), "", expected)
         if self._owner:
-            self._access.note_uploaded(self._owner, digest)
+            self._access.record_upload(self._owner, digest)
         return digest, size
 
     def read_blob(self, digest: Digest, offset: int, size: int) -> bytes:
@@ -185,94 +201,115 @@ class _ExecutorGuard(ExecutorCalls):
         return self._inner.blob_size(digest, user)
 
     def _check_readable(self, digest: Digest) -> None:
-        if not self._access.may_read(self._name, digest):
+        if not self._access.can_read_blob(self._name, digest):
             raise Forbidden(f"The executor {self._name} has no task that needs this file.")
 
-    def _qualify(self, upload: str) -> str:
-        """Prefix the name of an upload. The part before the last slash has one share of the spool."""
-        prefix = f"{PUBLIC}/{self._owner}" if self._owner else f"{EXECUTOR}/{self._name}"
+    def _namespace_upload(self, upload: str) -> str:
+        """Prefix an upload's name with its owner. The spool limits space per prefix (up to the last
+        slash).
+        """
+        prefix = f"{PUBLIC_ROLE}/{self._owner}" if self._owner else f"{EXECUTOR}/{self._name}"
         return f"{prefix}/{upload.replace('/', ' ')}"
 
 
 class _ExecutorAccess:
-    """What executors were assigned and have uploaded, across all of their connections."""
+    """Tracks the blobs that executors were assigned and have uploaded, across all their connections."""
 
     def __init__(self, store: Store) -> None:
         self._store = store
         self._lock = threading.Lock()
-        self._assigned: dict[str, OrderedDict[Digest, None]] = {}
-        self._room: dict[str, tuple[float, int]] = {}
-        """By owner: the day, and the bytes that may still come on it."""
-        self._brought: dict[str, OrderedDict[Digest, None]] = {}
-        """By owner: the blobs that were uploaded."""
+        self._assigned_blobs: dict[str, OrderedDict[Digest, None]] = {}
+        self._upload_allowance: dict[str, tuple[float, int]] = {}
+        """By owner: the day number, and the bytes that may still be uploaded on that day."""
+        self._uploaded_blobs: dict[str, OrderedDict[Digest, None]] = {}
+        """By owner, least recent first."""
 
-    def runs(self, name: ExecutorName, id_: TaskId) -> bool:
-        task = self._store.get([id_]).get(id_)
-        return task is not None and bool(running_on(task, name))
+    def is_running_task(self, name: ExecutorName, task_id: TaskId) -> bool:
+        task = self._store.get([task_id]).get(task_id)
+        return task is not None and bool(runs_on_executor(task, name))
 
     def charge_upload(self, owner: str, size: int) -> None:
-        """Count bytes against the owner's daily limit. Raises Forbidden beyond it."""
-        today = self._store.now() // _DAY
+        """Count bytes against the owner's daily limit. Raises Forbidden if they exceed it."""
+        today = self._store.now() // _SECONDS_PER_DAY
         with self._lock:
-            day, left = self._room.get(owner, (None, 0))
-            if day != today:  # two days together take no more of the disk than a user
-                left = min(UPLOADED, self._store.space().size // SHARE // 2)
-            if size > left:
-                raise Forbidden(f"The machines of {owner} have uploaded all that they may today.")
-            self._room[owner] = today, left - size
+            day, remaining_bytes = self._upload_allowance.get(owner, (None, 0))
+            if day != today:  # two days' uploads must fit into one user's share of the disk
+                remaining_bytes = min(
+                    MAX_DAILY_UPLOAD_BYTES,
+                    self._store.disk_space().size // DEFAULT_QUOTA_DIVISOR // 2,
+                )
+            if size > remaining_bytes:
+                raise Forbidden(f"The executors of {owner} have reached today's upload limit.")
+            self._upload_allowance[owner] = today, remaining_bytes - size
 
-    def note_uploaded(self, owner: str, digest: Digest) -> None:
+    def record_upload(self, owner: str, digest: Digest) -> None:
         with self._lock:
-            _remember(self._brought.setdefault(owner, OrderedDict()), [digest], _BROUGHT)
+            _add_to_lru(
+                self._uploaded_blobs.setdefault(owner, OrderedDict()),
+                [digest],
+                _MAX_TRACKED_UPLOADS_PER_OWNER,
+            )
 
     def reject_foreign_blobs(
-        self, owner: str, complete: Iterable[Finished]
-    ) -> tuple[Finished, ...]:
-        """Turn each result that names a blob which this owner did not upload into a failure.
+        self, owner: str, finished_runs: Iterable[FinishedReplica]
+    ) -> tuple[FinishedReplica, ...]:
+        """Replace each result that references a blob which this owner did not upload with a failure.
 
-        The task's user could otherwise read that blob.
+        Otherwise the task's user would gain read access to that blob.
         """
         with self._lock:
-            own = self._brought.get(owner, ())
-            return tuple(_believed(one, own) for one in complete)
+            uploaded = self._uploaded_blobs.get(owner, ())
+            return tuple(_fail_if_foreign_blob(finished, uploaded) for finished in finished_runs)
 
-    def may_read(self, name: str, digest: Digest) -> bool:
+    def can_read_blob(self, name: str, digest: Digest) -> bool:
         with self._lock:
-            if digest in self._assigned.get(name, ()):
+            if digest in self._assigned_blobs.get(name, ()):
                 return True
-        held = self._store.held_by(ExecutorName(name))
-        self.note_assigned(
-            name, (sent for task in held for sent in _sent(task, ExecutorName(name)))
+        # Cache miss: the entry was evicted, or another judicator made the assignment.
+        held_tasks = self._store.tasks_held_by(ExecutorName(name))
+        self.record_assignment(
+            name,
+            (
+                assigned
+                for task in held_tasks
+                for assigned in _tasks_as_assigned(task, ExecutorName(name))
+            ),
         )
         with self._lock:
-            return digest in self._assigned.get(name, ())
+            return digest in self._assigned_blobs.get(name, ())
 
-    def note_assigned(self, name: str, tasks: Iterable[Task]) -> None:
-        blobs = [content.digest for task in tasks for content in remote(task.spec)]
-        if not blobs:
+    def record_assignment(self, name: str, tasks: Iterable[Task]) -> None:
+        digests = [content.digest for task in tasks for content in blob_contents(task.spec)]
+        if not digests:
             return
         with self._lock:
-            _remember(self._assigned.setdefault(name, OrderedDict()), blobs, REMEMBERED)
+            _add_to_lru(
+                self._assigned_blobs.setdefault(name, OrderedDict()),
+                digests,
+                MAX_ASSIGNED_BLOBS_PER_EXECUTOR,
+            )
 
 
-def _remember(known: OrderedDict[Digest, None], blobs: Collection[Digest], most: int) -> None:
-    for digest in blobs:
-        known[digest] = None
-        known.move_to_end(digest)
-    while len(known) > max(most, len(blobs)):
-        known.popitem(last=False)
+def _add_to_lru(lru: OrderedDict[Digest, None], digests: Collection[Digest], max_size: int) -> None:
+    for digest in digests:
+        lru[digest] = None
+        lru.move_to_end(digest)
+    while len(lru) > max(max_size, len(digests)):
+        lru.popitem(last=False)
 
 
-def _believed(finished: Finished, own: Collection[Digest]) -> Finished:
-    named = finished.end.contents() if isinstance(finished.end, Result) else ()
-    if all(one.inline is not None or one.digest in own for one in named):
+def _fail_if_foreign_blob(
+    finished: FinishedReplica, uploaded: Collection[Digest]
+) -> FinishedReplica:
+    contents = finished.end.contents() if isinstance(finished.end, Result) else ()
+    if all(content.inline is not None or content.digest in uploaded for content in contents):
         return finished
-    return _replace(finished, end=_NOT_BROUGHT)
+    return _replace(finished, end=_FOREIGN_BLOB_FAILURE)
 
 
-def _sent(task: Task, name: ExecutorName) -> Iterable[Task]:
+def _tasks_as_assigned(task: Task, name: ExecutorName) -> Iterable[Task]:
     return [
-        assignment(task, number, registration).task
-        for number, registration, _ in running_on(task, name)
+        make_assignment(task, number, registration).task
+        for number, registration, _ in runs_on_executor(task, name)
         if registration is not None
     ]

@@ -1,40 +1,43 @@
-"""The objects that all parts of one judicator use. After a restart they are filled from the store again."""
+"""The objects shared by all parts of one judicator. Their state is reloaded from the store on restart."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 
-from accord.clock import Loop
+from accord.clock import BackgroundLoop
 from accord.config import JudicatorSettings
 from accord.core.model.policy import Policy
 from accord.core.scheduling.reputation import TrustPolicy
-from accord.judicator.state.executor_sessions import ExecutorCache, Registrations
-from accord.judicator.state.long_poll import Polls, Watchers
-from accord.judicator.state.recent_runs import RecentRuns
-from accord.judicator.state.reputation import Reputation
-from accord.judicator.state.storage_quota import StorageLimits
-from accord.judicator.state.task_updater import Changes
+from accord.judicator.state.executor_sessions import ExecutorCache, SessionRegistry
+from accord.judicator.state.long_poll import PollRegistry, WatchRegistry
+from accord.judicator.state.recent_runs import RecentRunTracker
+from accord.judicator.state.reputation import ReputationTracker
+from accord.judicator.state.storage_quota import StorageQuota
+from accord.judicator.state.task_updater import TaskUpdater
 from accord.metrics.counters import ReplicaMetrics
-from accord.ports.blobs import Blobs
+from accord.ports.blobs import BlobStore
 from accord.ports.clock import Clock
 from accord.ports.store import Store
 
-_NO_ARRIVAL = 3600.0
-"""Seconds until arrivals are written down though there was none."""
+_IDLE_FLUSH_INTERVAL_SECONDS = 3600.0
+"""Long, because every arriving executor wakes the loop."""
 
 
-class Shared:
-    """See the module's docstring. ``learnt`` is called when there is much of executors to write down."""
+class JudicatorContext:
+    """The ports, settings and shared state that handlers and periodic jobs depend on.
+
+    ``request_flush`` is called when reputation changes should be stored without delay.
+    """
 
     def __init__(
         self,
         store: Store,
-        blobs: Blobs,
+        blobs: BlobStore,
         clock: Clock,
         settings: JudicatorSettings,
         policy: Policy,
-        trust: TrustPolicy,
-        learnt: Callable[[], None],
+        trust_policy: TrustPolicy,
+        request_flush: Callable[[], None],
     ) -> None:
         self.store = store
         self.blobs = blobs
@@ -42,19 +45,23 @@ class Shared:
         self.settings = settings
         self.policy = policy
         self.executors = ExecutorCache(store)
-        self.reputation = Reputation(store, self.executors, trust, learnt)
-        self.runs = RecentRuns(self.executors.get, self.reputation.learn)
-        self.tally = ReplicaMetrics(self.runs.learn)
-        self.changes = Changes(store, blobs, policy, self.tally.learn, self.executors.benchmarks)
-        self.arrivals = Loop("arrivals", self._write_arrivals, clock)
-        self.registrations = Registrations(
-            store, self.executors, settings.lease, self.reputation.renew, self.arrivals.kick
+        self.reputation = ReputationTracker(store, self.executors, trust_policy, request_flush)
+        self.recent_runs = RecentRunTracker(self.executors.get, self.reputation.observe_change)
+        self.replica_metrics = ReplicaMetrics(self.recent_runs.observe_change)
+        self.task_updater = TaskUpdater(
+            store, blobs, policy, self.replica_metrics.learn, self.executors.benchmarks
         )
-        self.storage = StorageLimits(store, blobs, clock, settings)
-        self.polls = Polls(clock)
-        self.watchers = Watchers(clock)
+        self.arrival_loop = BackgroundLoop("arrivals", self._flush_arrivals, clock)
+        self.sessions = SessionRegistry(
+            store, self.executors, settings.lease, self.reputation.reset, self.arrival_loop.wake
+        )
+        self.storage = StorageQuota(store, blobs, clock, settings)
+        self.polls = PollRegistry(clock)
+        self.watchers = WatchRegistry(clock)
 
-    def _write_arrivals(self) -> float:
-        """Write down at once who reports here now, lest the judicator that it left holds it for lost."""
-        self.registrations.flush()
-        return _NO_ARRIVAL
+    def _flush_arrivals(self) -> float:
+        """Store the report times of newly arrived executors before their last judicator declares them
+        lost.
+        """
+        self.sessions.flush()
+        return _IDLE_FLUSH_INTERVAL_SECONDS

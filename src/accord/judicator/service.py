@@ -1,10 +1,11 @@
-"""The judicator keeps the tasks. This module puts its parts together.
+"""Wires the parts of a judicator together.
 
-It has no state that it could not read from the store again, so any judicator over the same store can answer
-any call. Each call goes to the handler that inherits its Protocol; see ``ports.calls``.
+All state can be reloaded from the store, so any judicator on the same store can serve any call. Each call
+goes to the handler that inherits its Protocol; see ``ports.calls``.
 
-Besides, threads pass on the store's notices (``polls``), and do the duties of the leader (``leader``) and
-those of every judicator (``housekeeping``). ``changes`` is the one way to change a stored task.
+Background threads dispatch the store's change feed (``state.long_poll``), and run the periodic jobs of the
+leader (``leader``) and of every judicator (``housekeeping``). All changes to stored tasks go through
+``TaskUpdater``.
 """
 
 from __future__ import annotations
@@ -17,259 +18,292 @@ from types import MappingProxyType
 from accord import logs
 from accord.config import JudicatorSettings
 from accord.core.model.errors import NotRegistered
-from accord.core.model.limits import CAPS, Limits
+from accord.core.model.limits import DEFAULT_MAX_LIMITS, Limits
 from accord.core.model.policy import Policy
 from accord.core.scheduling.reputation import AuditPolicy, TrustPolicy
-from accord.judicator.context import Shared
-from accord.judicator.daemons.assimilator import Append
-from accord.judicator.daemons.audits import Audits
-from accord.judicator.daemons.leader import Leader
-from accord.judicator.daemons.periodic import Duties
-from accord.judicator.daemons.transitioner import Expire
-from accord.judicator.extension import Extend, Extensions, Kernel
+from accord.judicator.context import JudicatorContext
+from accord.judicator.daemons.assimilator import AppendAssimilator
+from accord.judicator.daemons.audits import Auditor
+from accord.judicator.daemons.leader import LeaderJobs
+from accord.judicator.daemons.periodic import JobRunner
+from accord.judicator.daemons.transitioner import ExpireExecutors
+from accord.judicator.extension import CompositeExtension, ExtensionFactory, Kernel
 from accord.judicator.handlers.accounts import AccountHandler
-from accord.judicator.handlers.batches import BatchService
-from accord.judicator.handlers.cluster import Ask, Members, NoAuthority
-from accord.judicator.handlers.environments import EnvironmentService
-from accord.judicator.handlers.executors import ExecutorControl
-from accord.judicator.handlers.live_input import LiveInputs
-from accord.judicator.handlers.statistics import Statistics
+from accord.judicator.handlers.batches import BatchHandler
+from accord.judicator.handlers.cluster import ClusterHandler, NullCertificateAuthority, PeerCaller
+from accord.judicator.handlers.environments import EnvironmentHandler
+from accord.judicator.handlers.executors import ExecutorAdminHandler
+from accord.judicator.handlers.live_input import LiveInputHandler
+from accord.judicator.handlers.statistics import StatisticsHandler
 from accord.judicator.handlers.task_reader import TaskReader
-from accord.judicator.handlers.tasks import Adding, Tasks
-from accord.judicator.scheduler.claims import Claims
-from accord.judicator.scheduler.evaluator import Evaluator, Shares
-from accord.judicator.scheduler.reports import DropOutput, Reporting, ReportIntake
-from accord.judicator.state.dependencies import Dependencies
-from accord.judicator.state.long_poll import Notices
+from accord.judicator.handlers.tasks import TaskFactory, TaskHandler
+from accord.judicator.scheduler.claims import ReplicaClaimer
+from accord.judicator.scheduler.evaluator import Evaluator, FairShareTracker
+from accord.judicator.scheduler.reports import DropLiveOutput, ReportHandler, ReportIntake
+from accord.judicator.state.dependencies import DependencyTracker
+from accord.judicator.state.long_poll import ChangeFeedListener
 from accord.judicator.state.storage_quota import UploadSpool
 from accord.metrics import catalog
 from accord.metrics.catalog import Sample
-from accord.ports.assimilator import AUDIT, Assimilator
-from accord.ports.blobs import Blobs
+from accord.ports.assimilator import AUDIT_ASSIMILATOR, Assimilator
+from accord.ports.blobs import BlobStore
 from accord.ports.calls import HandlerChannel
-from accord.ports.clock import Clock, Ids
-from accord.ports.judicator import Served, Server
-from accord.ports.nodes import Nodes, Signer
-from accord.ports.registry import Member, Registry
+from accord.ports.clock import Clock, IdGenerator
+from accord.ports.judicator import JudicatorEndpoint, ServerStatus
+from accord.ports.nodes import NodeCalls, Signer
+from accord.ports.registry import RegisteredJudicator, Registry
 from accord.ports.store import AccountStore, Store
 from accord.ports.stub import JudicatorStub
 
 
-class Presence:
-    """Writes down who reported, and learns what became of executors elsewhere."""
+class SyncExecutorPresence:
+    """Stores report times, expires disconnected executors and ends sessions that are no longer registered."""
 
     name = "presence"
-    every = 0.0
+    interval_seconds = 0.0
 
-    def __init__(self, shared: Shared, expire: Expire) -> None:
-        self._executors = shared.executors
-        self._registrations = shared.registrations
-        self._polls = shared.polls
-        self._expire = expire
+    def __init__(self, context: JudicatorContext, expire_executors: ExpireExecutors) -> None:
+        self._executors = context.executors
+        self._sessions = context.sessions
+        self._polls = context.polls
+        self._expire_executors = expire_executors
 
     def run(self, now: float) -> int:
-        """One pass. Never more to do at once."""
-        self._registrations.flush()
-        self._executors.recent()
-        self._expire.run_cut_off(now)
-        for reporter in self._registrations.drop_strangers():
-            self._polls.end(reporter.name, NotRegistered(executor=reporter.name))
+        """Run one pass. Returns 0, because nothing is left over."""
+        self._sessions.flush()
+        self._executors.refresh_if_stale()
+        self._expire_executors.expire_disconnected(now)
+        for session in self._sessions.end_stale_sessions():
+            self._polls.abort(session.name, NotRegistered(executor=session.name))
         return 0
 
 
-class Weights:
-    """Reads the weights of users from the store."""
+class LoadUserWeights:
+    """Loads the users' fair-share weights from the store."""
 
     name = "weights"
-    every = 5.0
+    interval_seconds = 5.0
 
-    def __init__(self, store: AccountStore, shares: Shares) -> None:
+    def __init__(self, store: AccountStore, shares: FairShareTracker) -> None:
         self._store = store
         self._shares = shares
 
-    def run(self, now: float) -> int:  # noqa: ARG002  # part of the duty's shape
-        """One pass. Never more to do at once."""
+    def run(self, now: float) -> int:  # noqa: ARG002  # required by PeriodicJob
+        """Run one pass. Returns 0, because nothing is left over."""
         users = self._store.users()
         self._shares.weights = {user.name: user.weight for user in users if user.weight != 1.0}
         return 0
 
 
-class ForgetUploads:
-    """UploadSpool that nobody goes on with."""
+class DiscardStaleUploads:
+    """Discards unfinished uploads that were abandoned."""
 
     name = "forget_uploads"
-    every = 60.0
+    interval_seconds = 60.0
 
     def __init__(self, uploads: UploadSpool) -> None:
         self._uploads = uploads
 
-    def run(self, now: float) -> int:  # noqa: ARG002  # part of the duty's shape
-        """Forget those that are old enough; how many."""
-        return self._uploads.forget()
+    def run(self, now: float) -> int:  # noqa: ARG002  # required by PeriodicJob
+        """Return the number of uploads discarded."""
+        return self._uploads.discard_stale()
 
 
-_log = logs.get("judicator")
+_log = logs.get_logger("judicator")
 
 
 class JudicatorService(JudicatorStub):
-    """Runs the handlers and the daemons. A server takes ``served``; callers in this process use the stub.
+    """Runs the handlers and periodic jobs. An RPC server exposes ``served``; local callers use the stub
+    methods.
 
-    ``start`` and ``stop`` may each be called twice. Store, blobs and registry belong to the
-    caller, who closes them after ``stop``. ``spool`` is a directory for uploads, of this process
-    alone; ``address`` is what the registry is told. ``ask`` asks another judicator by its address,
-    within seconds; ``servers`` tells of what is below; ``nodes`` lets others into the cluster. ``apps``
-    build the extensions; see ``extension``.
+    ``start`` and ``stop`` are idempotent. The caller owns the store, the blob store and the registry, and
+    closes them after ``stop``.
+
+    Args:
+        spool: A directory for unfinished uploads, used by this process alone.
+        address: The address announced to the registry.
+        assimilators: The assimilators by name.
+        call_peer: Calls another judicator by address, with a timeout of seconds.
+        servers: Returns the status of the backing servers.
+        nodes: Issues certificates to nodes that join the cluster.
+        apps: The factories of the extensions; see ``extension``.
     """
 
     def __init__(
         self,
         *,
         store: Store,
-        blobs: Blobs,
+        blobs: BlobStore,
         registry: Registry,
         clock: Clock,
-        ids: Ids,
+        ids: IdGenerator,
         signer: Signer,
         spool: Path,
         settings: JudicatorSettings = JudicatorSettings(),
         policy: Policy = Policy(),
-        trust: TrustPolicy = TrustPolicy(),
-        audits: AuditPolicy = AuditPolicy(),
-        caps: Limits = CAPS,
+        trust_policy: TrustPolicy = TrustPolicy(),
+        audit_policy: AuditPolicy = AuditPolicy(),
+        max_limits: Limits = DEFAULT_MAX_LIMITS,
         address: str = "",
-        handlers: Mapping[str, Assimilator] = MappingProxyType({}),
-        ask: Ask | None = None,
-        servers: Callable[[], Sequence[Server]] = lambda: (),
-        nodes: Nodes | None = None,
-        apps: Sequence[Extend] = (),
+        assimilators: Mapping[str, Assimilator] = MappingProxyType({}),
+        call_peer: PeerCaller | None = None,
+        servers: Callable[[], Sequence[ServerStatus]] = lambda: (),
+        nodes: NodeCalls | None = None,
+        apps: Sequence[ExtensionFactory] = (),
     ) -> None:
         self._lock = threading.Lock()
         self._started = self._stopped = False
-        me = Member(name=settings.name, address=address)
-        self.shared = shared = Shared(
-            store, blobs, clock, settings, policy, trust, lambda: self.housekeeping.kick()
+        member = RegisteredJudicator(name=settings.name, address=address)
+        self.context = context = JudicatorContext(
+            store, blobs, clock, settings, policy, trust_policy, lambda: self.housekeeping.kick()
         )
-        auditing = Audits(shared, ids, audits)
-        evaluator = Evaluator(store, policy, settings.weakest_isolation, shared.storage.sendable)
-        dependencies = Dependencies(store, blobs, shared.changes)
-        adding = Adding(
-            store, blobs, ids, caps, policy, handlers, shared.storage.admit, dependencies
+        auditor = Auditor(context, ids, audit_policy)
+        evaluator = Evaluator(
+            store, policy, settings.weakest_isolation, context.storage.filter_sendable
         )
-        control = ExecutorControl(shared)
-        batches = BatchService(shared, ids, adding)
-        kernel = Kernel(shared=shared, ids=ids, batches=batches)
-        self.extensions = extensions = Extensions(extend(kernel) for extend in apps)
-        shared.storage.besides = lambda: sum(
-            (one.stored() for one in handlers.values() if isinstance(one, Append)),
+        dependencies = DependencyTracker(store, blobs, context.task_updater)
+        task_factory = TaskFactory(
+            store,
+            blobs,
+            ids,
+            max_limits,
+            policy,
+            assimilators,
+            context.storage.charge_tasks,
+            dependencies,
+        )
+        executor_admin = ExecutorAdminHandler(context)
+        batches = BatchHandler(context, ids, task_factory)
+        kernel = Kernel(context=context, ids=ids, batches=batches)
+        self.extensions = extensions = CompositeExtension(
+            create_extension(kernel) for create_extension in apps
+        )
+        context.storage.get_other_usage = lambda: sum(
+            (
+                assimilator.storage_usage()
+                for assimilator in assimilators.values()
+                if isinstance(assimilator, AppendAssimilator)
+            ),
             extensions.storage_usage(),
         )
-        self.leader = Leader(
-            shared,
+        self.leader = LeaderJobs(
+            context,
             registry,
-            me,
-            adding,
+            member,
+            task_factory,
             dependencies,
-            {**handlers, AUDIT: auditing},
+            {**assimilators, AUDIT_ASSIMILATOR: auditor},
             jobs=extensions.leader_jobs,
             blob_roots=extensions.blob_roots,
             forecast=extensions.forecast,
         )
-        self._uploads = UploadSpool(blobs, clock, spool, settings.upload_space, shared.storage)
-        drop_output = DropOutput(store)
-        self.housekeeping = Duties(
+        self._uploads = UploadSpool(blobs, clock, spool, settings.upload_space, context.storage)
+        drop_output = DropLiveOutput(store)
+        self.housekeeping = JobRunner(
             [
-                Presence(shared, Expire(shared, settings.lease / 2)),
-                shared.reputation,  # after the executors are as the store has them
-                auditing,
-                ForgetUploads(self._uploads),
+                SyncExecutorPresence(context, ExpireExecutors(context, settings.lease / 2)),
+                context.reputation,  # must follow the refresh of the executor cache
+                auditor,
+                DiscardStaleUploads(self._uploads),
                 drop_output,
-                Weights(store, evaluator.shares),
-                shared.storage,
+                LoadUserWeights(store, evaluator.shares),
+                context.storage,
             ],
             store,
             clock,
             lambda: True,
             settings.lease / 5,
         )
-        """The duties of every judicator, with counters."""
-        self._notices = Notices(
+        """The periodic jobs that every judicator runs."""
+        self._feed_listener = ChangeFeedListener(
             store,
             clock,
-            shared.polls,
-            shared.watchers,
-            self.leader.batch_duties.kick,
+            context.polls,
+            context.watchers,
+            self.leader.batch_jobs.kick,
             self.leader.kick,
         )
 
-        reading = TaskReader(shared, signer)
-        statistics = Statistics(shared)
-        claims = Claims(shared, evaluator, ids.jitter)
-        results = ReportIntake(shared, drop_output.note, caps.output)
+        task_reader = TaskReader(context, signer)
+        statistics = StatisticsHandler(context)
+        claimer = ReplicaClaimer(context, evaluator, ids.jitter)
+        intake = ReportIntake(context, drop_output.schedule, max_limits.output)
         channel = HandlerChannel(
             [
-                Tasks(
-                    shared, adding, reading, control, extensions.forecast, evaluator, dependencies
+                TaskHandler(
+                    context,
+                    task_factory,
+                    task_reader,
+                    executor_admin,
+                    extensions.forecast,
+                    evaluator,
+                    dependencies,
                 ),
-                reading,
-                LiveInputs(shared, reading),
+                task_reader,
+                LiveInputHandler(context, task_reader),
                 batches,
-                EnvironmentService(shared),
+                EnvironmentHandler(context),
                 self._uploads,
-                shared.storage,
-                Reporting(shared, claims, results),
-                control,
+                context.storage,
+                ReportHandler(context, claimer, intake),
+                executor_admin,
                 statistics,
                 AccountHandler(store, extensions.check_token),
-                Members(shared, self.leader.leadership, statistics, spool.parent, ask, servers),
-                nodes or NoAuthority(),
+                ClusterHandler(
+                    context, self.leader.elector, statistics, spool.parent, call_peer, servers
+                ),
+                nodes or NullCertificateAuthority(),
                 *extensions.handlers,
             ]
         )
         super().__init__(channel)
-        self.served = Served(channel, channel.calls, shared.registrations)
+        self.served = JudicatorEndpoint(channel, channel.calls, context.sessions)
 
     def start(self) -> None:
-        """Begin: the feed first, so that no write after this goes unseen."""
+        """Start the background threads, the change feed first so that no later write is missed."""
         with self._lock:
             if self._started or self._stopped:
                 return
             self._started = True
         self._uploads.start()
-        self._notices.start()
-        self.shared.executors.refresh()
-        self.shared.reputation.flush()
+        self._feed_listener.start()
+        self.context.executors.refresh()
+        self.context.reputation.flush()
         self.housekeeping.start()
-        self.shared.arrivals.start()
+        self.context.arrival_loop.start()
         self.leader.start()
-        name = self.shared.settings.name
-        _log.info("The judicator serves", extra={"action": "started", "name_": name})
+        name = self.context.settings.name
+        _log.info("The judicator started", extra={"action": "started", "name_": name})
 
     def stop(self) -> None:
-        """End: held calls are answered, the term is resigned, what is known is written down."""
+        """Release long polls, resign the leadership, stop the threads and flush buffered state."""
         with self._lock:
             if self._stopped:
                 return
             self._stopped = True
-        self.shared.polls.close()
-        self.shared.watchers.close()
+        self.context.polls.close()
+        self.context.watchers.close()
         if not self._started:
             return
         self.leader.stop()
         self.housekeeping.stop()
-        self.shared.arrivals.stop()
-        self._notices.stop()
-        self.shared.registrations.flush()
-        self.shared.reputation.flush()
+        self.context.arrival_loop.stop()
+        self._feed_listener.stop()
+        self.context.sessions.flush()
+        self.context.reputation.flush()
         _log.info("The judicator stopped", extra={"action": "stopped"})
 
-    def samples(self) -> list[Sample]:
-        """Return what this judicator counts of itself, for Prometheus."""
-        clock, store = self.shared.clock, self.shared.store
-        loops = (*self.leader.loops, self.housekeeping)
-        jobs = [job for duties in loops for job in duties.counters.items()]
+    def collect_metrics(self) -> list[Sample]:
+        """Return this judicator's own Prometheus metrics."""
+        clock, store = self.context.clock, self.context.store
+        loops = (*self.leader.runners, self.housekeeping)
+        jobs = [job for runner in loops for job in runner.counters.items()]
         return [
-            Sample(catalog.LEADS, self.leader.leadership.leading),
+            Sample(catalog.IS_LEADER, self.leader.elector.is_leader),
             Sample(catalog.CLOCK_OFFSET, clock.now() - store.now()),
-            *(Sample(catalog.DUTY_FAILURES, count.failures, (name,)) for name, count in jobs),
-            *self.shared.tally.read(),
+            *(
+                Sample(catalog.PERIODIC_JOB_FAILURES, counters.failures, (name,))
+                for name, counters in jobs
+            ),
+            *self.context.replica_metrics.read(),
         ]

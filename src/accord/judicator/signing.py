@@ -1,4 +1,4 @@
-"""Ed25519: the cluster's signatures, and their verification (port ``Signer``)."""
+"""Ed25519 signing with the cluster's key (the ``Signer`` port), and verification."""
 
 from __future__ import annotations
 
@@ -8,12 +8,11 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey,
 from accord.core.model.errors import Corrupt
 from accord.ports.store import KeyValueStore
 
-NAME = "cluster-key"
-"""Under which the store keeps the seed."""
+SEED_STORE_KEY = "cluster-key"
 
 
 class StoreSigner:
-    """Signs with the key whose seed the store keeps. The first that is stored is everybody's."""
+    """Signs with a key whose seed is in the store. All judicators use the first seed that was stored."""
 
     def __init__(self, store: KeyValueStore) -> None:
         self._store = store
@@ -21,27 +20,29 @@ class StoreSigner:
 
     @property
     def public_key(self) -> bytes:
-        return self._known().public_key().public_bytes_raw()
+        return self._load_or_create_key().public_key().public_bytes_raw()
 
     def sign(self, data: bytes) -> bytes:
-        return self._known().sign(data)
+        return self._load_or_create_key().sign(data)
 
-    def _known(self) -> Ed25519PrivateKey:
+    def _load_or_create_key(self) -> Ed25519PrivateKey:
         if self._key is None:
-            fresh = Ed25519PrivateKey.generate().private_bytes_raw()
-            self._key = _key_of(self._store.keep(NAME, fresh))
+            new_seed = Ed25519PrivateKey.generate().private_bytes_raw()
+            self._key = _key_from_seed(self._store.put_if_absent(SEED_STORE_KEY, new_seed))
         return self._key
 
 
-def _key_of(seed: bytes) -> Ed25519PrivateKey:
+def _key_from_seed(seed: bytes) -> Ed25519PrivateKey:
     try:
         return Ed25519PrivateKey.from_private_bytes(seed)
     except ValueError:
-        raise Corrupt(f"What the store keeps as {NAME} is no Ed25519 seed.") from None
+        raise Corrupt(f"The stored value {SEED_STORE_KEY} is not an Ed25519 seed.") from None
 
 
 def verify(key: bytes, signature: bytes, data: bytes) -> bool:
-    """Return whether the owner of a raw public key signed ``data``. False if it is no key."""
+    """Return whether ``signature`` is valid for ``data`` under a raw public key. False for a malformed
+    key.
+    """
     try:
         Ed25519PublicKey.from_public_bytes(key).verify(signature, data)
     except (InvalidSignature, ValueError):

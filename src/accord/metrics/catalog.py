@@ -1,4 +1,4 @@
-"""Every metric that Accord offers to Prometheus, described once; the reference is made from these texts."""
+"""Definitions of all Prometheus metrics. The metrics reference is generated from their help texts."""
 
 from __future__ import annotations
 
@@ -11,24 +11,24 @@ import msgspec
 from accord.core.model.limits import MIB
 from accord.core.scheduling.matching import RequirementClass
 
-CLASSES = 50
-"""The highest number of different needs. Tasks with other needs count as ``OTHER``."""
-OTHER = "other"
+MAX_REQUIREMENT_LABELS = 50
+"""Limits the cardinality of the ``needs`` label. Further requirement classes are counted together."""
+OVERFLOW_LABEL = "other"
 
 
 class MetricKind(enum.StrEnum):
-    """Prometheus' name of the type."""
+    """A Prometheus metric type."""
 
     GAUGE = "gauge"
     """Goes up and down."""
     COUNTER = "counter"
-    """Only rises, and begins at 0 with its process."""
+    """Only increases, and resets to 0 when the process restarts."""
     HISTOGRAM = "histogram"
-    """Counts of values below each bound, with their sum and number."""
+    """Observations counted in buckets, with their sum and count."""
 
 
 class MetricSource(enum.StrEnum):
-    """The services that offer a metric."""
+    """The service that exports a metric."""
 
     GATEWAY = "gateway"
     JUDICATOR = "judicator"
@@ -36,7 +36,7 @@ class MetricSource(enum.StrEnum):
 
 
 class Metric(msgspec.Struct, frozen=True, kw_only=True):
-    """One metric."""
+    """The definition of a metric."""
 
     name: str
     kind: MetricKind = MetricKind.GAUGE
@@ -45,21 +45,23 @@ class Metric(msgspec.Struct, frozen=True, kw_only=True):
     """The meaning of a value, in a sentence, with its unit if the name has none."""
     labels: tuple[str, ...] = ()
     bounds: tuple[float, ...] = ()
-    """The upper bounds of a histogram in rising order. There is one more bucket above the last one."""
+    """A histogram's upper bucket bounds, ascending. The +Inf bucket is implicit."""
 
 
-def _of(source: MetricSource) -> Callable[..., Metric]:
-    """Return what describes a metric of that service. Names follow Prometheus, so they tell the kind."""
+def _metric_factory(source: MetricSource) -> Callable[..., Metric]:
+    """Return a function that defines a service's metrics, inferring the type from the name and bounds."""
 
-    def describe(name: str, text: str, *labels: str, bounds: tuple[float, ...] = ()) -> Metric:
-        counter = MetricKind.COUNTER if name.endswith("_total") else MetricKind.GAUGE
-        kind = MetricKind.HISTOGRAM if bounds else counter
-        return Metric(name=name, kind=kind, source=source, help=text, labels=labels, bounds=bounds)
+    def define(name: str, help_text: str, *labels: str, bounds: tuple[float, ...] = ()) -> Metric:
+        scalar_kind = MetricKind.COUNTER if name.endswith("_total") else MetricKind.GAUGE
+        kind = MetricKind.HISTOGRAM if bounds else scalar_kind
+        return Metric(
+            name=name, kind=kind, source=source, help=help_text, labels=labels, bounds=bounds
+        )
 
-    return describe
+    return define
 
 
-_gateway, _judicator, _executor = map(_of, MetricSource)
+_gateway_metric, _judicator_metric, _executor_metric = map(_metric_factory, MetricSource)
 
 
 class Sample(NamedTuple):
@@ -70,217 +72,239 @@ class Sample(NamedTuple):
     """The sum, if the metric is a histogram."""
     labels: tuple[str, ...] = ()
     buckets: tuple[int, ...] = ()
-    """The number of values in each bucket of a histogram, with the one above the last bound."""
+    """The number of observations in each histogram bucket, including the +Inf bucket."""
 
 
-_CALLS = (0.001, 0.005, 0.02, 0.1, 0.5, 2.0, 10.0)
-"""Seconds of a call: from a read in memory to a call during a fail-over."""
-_RUNS = (0.01, 0.1, 1.0, 10.0, 60.0, 600.0, 3600.0)
-"""Seconds of a program's run or of its wait."""
+_CALL_BUCKETS_SECONDS = (0.001, 0.005, 0.02, 0.1, 0.5, 2.0, 10.0)
+"""From an in-memory read to a call during failover."""
+_RUN_BUCKETS_SECONDS = (0.01, 0.1, 1.0, 10.0, 60.0, 600.0, 3600.0)
+"""For run times and queue waits."""
 
-# -- of the whole, by any gateway -----------------------------------------------------------------
+# -- cluster-wide, from any gateway----------------------------------------------------------------
 
-JUDICATOR_REACHABLE = _gateway(
+JUDICATOR_REACHABLE = _gateway_metric(
     "accord_judicator_reachable",
-    "1 if this gateway reaches a working judicator, else 0. If it is 0, the metrics of the "
-    "platform are missing.",
+    "1 if this gateway reaches a working judicator, else 0. While it is 0, the cluster-wide metrics "
+    "are missing.",
 )
-TASKS = _gateway(
+TASKS = _gateway_metric(
     "accord_tasks",
     "Stored tasks by status. Tasks that are being compiled count as `running`.",
     "status",
 )
-QUEUE = _gateway(
+QUEUE_TASKS = _gateway_metric(
     "accord_queue_tasks",
-    "Waiting tasks by what they need of an executor, such as `python 1GiB +gpu`. If there are "
-    "more than 50 different needs, the rarest are `other`. At most 500 queues are counted. Each"
-    " user has one queue for each need and priority. Only administrators see tags that no "
-    "executor has; for others they are `unknown`.",
+    "Pending tasks by their requirements, such as `python 1GiB +gpu`. Beyond 50 distinct "
+    "requirements, the rarest are counted as `other`. At most 500 queues are counted; each user has "
+    "one queue per requirement and priority. Tags that no executor has are shown only to "
+    "administrators, and as `unknown` to others.",
     "needs",
 )
-EXECUTORS = _gateway("accord_executors", "Known executors by state.", "state")
-STALLED = _gateway(
+EXECUTORS = _gateway_metric("accord_executors", "Known executors by state.", "state")
+STALLED_EXECUTORS = _gateway_metric(
     "accord_stalled_executors",
-    "Online executors that have been idle for at least a minute, although tasks wait that they "
-    "can run.",
+    "Online executors that have been idle for at least a minute despite pending tasks that they can "
+    "run.",
 )
-POOL_WANTED = _gateway(
+POOL_DESIRED_EXECUTORS = _gateway_metric(
     "accord_pool_wanted_executors",
-    "The number of executors that the pool should have for the waiting and running tasks.",
+    "The desired number of executors in the pool, given the pending and running tasks.",
     "pool",
 )
-POOL_FAILING = _gateway(
+POOL_FAILING = _gateway_metric(
     "accord_pool_failing",
     "1 if the scaler of the pool fails to start or stop executors, else 0.",
     "pool",
 )
-SLOTS = _gateway("accord_slots", "Slots of all online executors.")
-JUDICATORS = _gateway(
+SLOTS = _gateway_metric("accord_slots", "Slots of all online executors.")
+JUDICATORS = _gateway_metric(
     "accord_judicators",
-    "Judicators by state: `working`, or `silent` if they do not answer.",
+    "Judicators by state: `working`, or `silent` if they do not respond.",
     "state",
 )
-LEADERS = _gateway(
+LEADERS = _gateway_metric(
     "accord_leaders",
     "The number of leaders. It is always 1, except for some seconds when the leader changes.",
 )
-TERM = _gateway(
+LEADER_TERM = _gateway_metric(
     "accord_leader_term",
     "The number of the leader's term. It rises with each new leader. It is missing if there is "
     "no leader.",
 )
-DISK_FREE = _gateway(
+JUDICATOR_DISK_FREE = _gateway_metric(
     "accord_judicator_disk_free_bytes",
     "Free space on the disk with the judicator's data, which include those of MongoDB and etcd.",
     "judicator",
 )
-DISK_SIZE = _gateway("accord_judicator_disk_size_bytes", "The size of this disk.", "judicator")
-MEMBER_UP = _gateway(
+JUDICATOR_DISK_SIZE = _gateway_metric(
+    "accord_judicator_disk_size_bytes", "The size of the judicator's data disk.", "judicator"
+)
+MEMBER_UP = _gateway_metric(
     "accord_member_up", "1 if the member of etcd or MongoDB works, else 0.", "kind", "member"
 )
-MONGODB_LAG = _gateway(
+MONGODB_LAG = _gateway_metric(
     "accord_mongodb_lag_seconds", "How far the member of MongoDB is behind the primary.", "member"
 )
-ETCD_LAG = _gateway(
+ETCD_LAG = _gateway_metric(
     "accord_etcd_lag_entries",
     "How many log entries the member of etcd is behind the newest one.",
     "member",
 )
 
-# -- of a gateway itself --------------------------------------------------------------------------
+# -- per gateway ----------------------------------------------------------------------------------
 
-HTTP_REQUESTS = _gateway(
-    "accord_http_requests_total", "Answered requests by method and HTTP status.", "method", "status"
+HTTP_REQUESTS = _gateway_metric(
+    "accord_http_requests_total",
+    "Completed requests by method and HTTP status.",
+    "method",
+    "status",
 )
-HTTP_SECONDS = _gateway(
+HTTP_SECONDS = _gateway_metric(
     "accord_http_request_duration_seconds",
-    "Time from a request to the start of its answer, by route. Requests with `wait` are not "
+    "Time from a request to the start of its response, by route. Requests with `wait` are not "
     "counted. For `/execute`, this is mostly the time of the program.",
     "route",
-    bounds=_CALLS,
+    bounds=_CALL_BUCKETS_SECONDS,
 )
 
-# -- of a judicator -------------------------------------------------------------------------------
+# -- per judicator - -------------------------------------------------------------------------------
 
-LEADS = _judicator("accord_judicator_leads", "1 if this judicator is the leader, else 0.")
-CLOCK_OFFSET = _judicator(
+IS_LEADER = _judicator_metric(
+    "accord_judicator_leads", "1 if this judicator is the leader, else 0."
+)
+CLOCK_OFFSET = _judicator_metric(
     "accord_judicator_clock_offset_seconds",
     "How far the clock of this machine is ahead of the time in the store.",
 )
-CLAIMS = _judicator("accord_claims_total", "Replicas that were sent to executors.")
-WAIT = _judicator(
-    "accord_replica_wait_seconds", "How long replicas waited for an executor.", bounds=_RUNS
+CLAIMS = _judicator_metric("accord_claims_total", "Replicas that were sent to executors.")
+REPLICA_WAIT_SECONDS = _judicator_metric(
+    "accord_replica_wait_seconds",
+    "How long replicas waited for an executor.",
+    bounds=_RUN_BUCKETS_SECONDS,
 )
-RUN = _judicator(
+REPLICA_RUN_SECONDS = _judicator_metric(
     "accord_replica_run_seconds",
     "How long programs ran, with the compile step, as reported by executors.",
-    bounds=_RUNS,
+    bounds=_RUN_BUCKETS_SECONDS,
 )
-REPLICAS = _judicator("accord_replicas_total", "Replicas that ended, by outcome.", "outcome")
-FAILURES = _judicator(
+REPLICAS = _judicator_metric("accord_replicas_total", "Replicas that ended, by outcome.", "outcome")
+REPLICA_FAILURES = _judicator_metric(
     "accord_replica_failures_total",
-    "Replicas that failed because of the platform, by class of the error.",
+    "Replicas that failed because of an infrastructure error, by error class.",
     "error_class",
 )
-STORE_SECONDS = _judicator(
+STORE_SECONDS = _judicator_metric(
     "accord_store_duration_seconds",
-    "How long calls of the store took. `apply` and `add` end when the change is safe on disk.",
+    "Duration of store operations. `apply` and `add` include making the change durable.",
     "operation",
-    bounds=_CALLS,
+    bounds=_CALL_BUCKETS_SECONDS,
 )
-RPC_SECONDS = _judicator(
+RPC_SECONDS = _judicator_metric(
     "accord_rpc_duration_seconds",
-    "How long calls of executors and gateways took, without the time that they waited for new "
-    "tasks. Other calls that ask to wait are not counted.",
+    "Duration of RPCs from executors and gateways, excluding time spent waiting for new tasks. Other "
+    "long polls are not counted.",
     "method",
-    bounds=_CALLS,
+    bounds=_CALL_BUCKETS_SECONDS,
 )
-DUTY_FAILURES = _judicator(
+PERIODIC_JOB_FAILURES = _judicator_metric(
     "accord_duty_failures_total",
-    "Runs of background jobs that failed, by job. They are repeated.",
+    "Failed runs of periodic jobs, by job. Failed runs are retried.",
     "duty",
 )
 
-# -- of an executor -------------------------------------------------------------------------------
+# -- per executor - -------------------------------------------------------------------------------
 
-CONNECTED = _executor("accord_executor_connected", "1 if a judicator knows this executor, else 0.")
-EXECUTOR_SLOTS = _executor(
-    "accord_executor_slots",
-    "Usable slots. If a box cannot be emptied, its slot is not used until the executor restarts.",
+EXECUTOR_CONNECTED = _executor_metric(
+    "accord_executor_connected", "1 if a judicator knows this executor, else 0."
 )
-HELD = _executor(
+EXECUTOR_SLOTS = _executor_metric(
+    "accord_executor_slots",
+    "Usable slots. If a sandbox cannot be cleaned, its slot is unused until the executor restarts.",
+)
+EXECUTOR_REPLICAS = _executor_metric(
     "accord_executor_replicas",
     "Replicas on this executor: `waiting` for a slot, `running`, or `undelivered` if no "
     "judicator has stored the result yet.",
     "state",
 )
-BUSY = _executor(
+EXECUTOR_RUN_SECONDS = _executor_metric(
     "accord_executor_run_seconds",
-    "How long replicas used their slots: inputs, box, compile step, run and checks.",
-    bounds=_RUNS,
+    "How long replicas used their slots: inputs, sandbox, compile step, run and checks.",
+    bounds=_RUN_BUCKETS_SECONDS,
 )
-VERDICTS = _executor(
+EXECUTOR_VERDICTS = _executor_metric(
     "accord_executor_verdicts_total", "Replicas that ran here, by verdict.", "verdict"
 )
-BOX_FAILURES = _executor(
+EXECUTOR_FAILURES = _executor_metric(
     "accord_executor_failures_total",
-    "Replicas that could not run here, by class of the error.",
+    "Replicas that could not run here, by error class.",
     "error_class",
 )
 
-EXECUTOR_DISK_FREE = _executor(
+EXECUTOR_DISK_FREE = _executor_metric(
     "accord_executor_disk_free_bytes",
     "Free space on the disk with this executor's inputs and results that are not stored yet.",
 )
-EXECUTOR_DISK_SIZE = _executor("accord_executor_disk_size_bytes", "The size of this disk.")
+EXECUTOR_DISK_SIZE = _executor_metric(
+    "accord_executor_disk_size_bytes", "The size of the executor's data disk."
+)
 
 METRICS: tuple[Metric, ...] = tuple(v for v in list(globals().values()) if isinstance(v, Metric))
-"""All of them, by source."""
+"""All metrics, grouped by source."""
 
 
-LOW = 0.1
-"""The part of a disk that should stay free. Databases need this space to clean up."""
+MIN_FREE_DISK_FRACTION = 0.1
+"""Databases need this much free space to clean up."""
 
 
-def is_low(free: int | None, size: int | None) -> bool:
+def is_disk_low(free: int | None, size: int | None) -> bool:
     """Return whether a disk is nearly full; False if that is unknown.
 
-    >>> is_low(5, 100), is_low(10, 100), is_low(None, None)
+    >>> is_disk_low(5, 100), is_disk_low(10, 100), is_disk_low(None, None)
     (True, False, False)
     """
-    return free is not None and size is not None and free < LOW * size
+    return free is not None and size is not None and free < MIN_FREE_DISK_FRACTION * size
 
 
-def told(needs: RequirementClass) -> str:
-    """Return what a class of tasks needs, for a person, without the executors that it must not go to.
+def format_requirements(requirements: RequirementClass) -> str:
+    """Format a requirement class for display, omitting its excluded executors.
 
-    >>> told(RequirementClass(language="python", version="3.12", memory=512 * MIB, tags=("gpu",)))
+    >>> format_requirements(
+    ...     RequirementClass(language="python", version="3.12", memory=512 * MIB, tags=("gpu",))
+    ... )
     'python@3.12 +gpu'
-    >>> told(RequirementClass(memory=2048 * MIB, cpus=4, network=True))
+    >>> format_requirements(RequirementClass(memory=2048 * MIB, cpus=4, network=True))
     'any 4cpu 2GiB +network'
     """
-    words = [needs.language or "any"]
-    if needs.version:
-        words[0] += f"@{needs.version}"
-    if needs.cpus > 1:
-        words.append(f"{needs.cpus}cpu")
-    if needs.memory > 512 * MIB:
-        words.append(f"{needs.memory // (1024 * MIB)}GiB")
-    extra = [*needs.tags, *(["network"] if needs.network else []), needs.isolation, needs.platform]
+    words = [requirements.language or "any"]
+    if requirements.version:
+        words[0] += f"@{requirements.version}"
+    if requirements.cpus > 1:
+        words.append(f"{requirements.cpus}cpu")
+    if requirements.memory > 512 * MIB:
+        words.append(f"{requirements.memory // (1024 * MIB)}GiB")
+    extra = [
+        *requirements.tags,
+        *(["network"] if requirements.network else []),
+        requirements.isolation,
+        requirements.platform,
+    ]
     return " ".join([*words, *(f"+{word}" for word in extra if word)])
 
 
-def gathered(queues: Iterable[tuple[RequirementClass, int]], most: int = CLASSES) -> dict[str, int]:
-    """Return the number of waiting tasks by what they need: the longest queues, and the others together.
+def count_by_requirements(
+    queues: Iterable[tuple[RequirementClass, int]], max_labels: int = MAX_REQUIREMENT_LABELS
+) -> dict[str, int]:
+    """Sum pending tasks by formatted requirements, merging all but the ``max_labels`` largest sums.
 
     >>> queues = [(RequirementClass(language=name), n) for name, n in (("c", 1), ("d", 3), ("e", 2))]
-    >>> gathered(queues), gathered(queues, most=1)
+    >>> count_by_requirements(queues), count_by_requirements(queues, max_labels=1)
     ({'d': 3, 'e': 2, 'c': 1}, {'d': 3, 'other': 3})
     """
-    sums: dict[str, int] = {}
-    for needs, number in queues:
-        name = told(needs)
-        sums[name] = sums.get(name, 0) + number
-    ranked = sorted(sums.items(), key=lambda item: -item[1])
-    found, rest = dict(ranked[:most]), sum(number for _, number in ranked[most:])
-    return found | {OTHER: rest} if rest else found
+    totals: dict[str, int] = {}
+    for requirements, count in queues:
+        name = format_requirements(requirements)
+        totals[name] = totals.get(name, 0) + count
+    ranked = sorted(totals.items(), key=lambda item: -item[1])
+    largest, overflow = dict(ranked[:max_labels]), sum(count for _, count in ranked[max_labels:])
+    return largest | {OVERFLOW_LABEL: overflow} if overflow else largest

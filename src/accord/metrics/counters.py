@@ -18,7 +18,7 @@ from accord.metrics.catalog import Metric, Sample
 from accord.ports import method_names
 from accord.ports.calls import Channel, RemoteCall
 from accord.ports.clock import Clock
-from accord.ports.reports import Orders, ServedPoll
+from accord.ports.reports import ParkablePoll, ReportResponse
 from accord.ports.store import Store
 
 T = TypeVar("T")
@@ -162,12 +162,12 @@ class ReplicaMetrics:
 
     def __init__(self, then: Callable[[Task, Task, float], None]) -> None:
         self._then = then
-        self._waits = Times(catalog.WAIT)
-        self._runs = Times(catalog.RUN)
+        self._waits = Times(catalog.REPLICA_WAIT_SECONDS)
+        self._runs = Times(catalog.REPLICA_RUN_SECONDS)
         self._waited = self._waits.of().add
         self._ran = self._runs.of().add
         self._outcomes = Counts(catalog.REPLICAS, Outcome)
-        self._failures = Counts(catalog.FAILURES, ErrorClass)
+        self._failures = Counts(catalog.REPLICA_FAILURES, ErrorClass)
 
     def learn(self, before: Task, after: Task, now: float) -> None:
         if after.replicas is not before.replicas:
@@ -211,10 +211,10 @@ class SlotMetrics:
     """Counts how runs end on the slots of an executor."""
 
     def __init__(self) -> None:
-        self._times = Times(catalog.BUSY)
+        self._times = Times(catalog.EXECUTOR_RUN_SECONDS)
         self._busy = self._times.of()
-        self._verdicts = Counts(catalog.VERDICTS, Verdict)
-        self._failures = Counts(catalog.BOX_FAILURES, ErrorClass)
+        self._verdicts = Counts(catalog.EXECUTOR_VERDICTS, Verdict)
+        self._failures = Counts(catalog.EXECUTOR_FAILURES, ErrorClass)
 
     def add(self, end: Result | Failure | None, seconds: float) -> None:
         self._busy.add(seconds)
@@ -272,8 +272,8 @@ def _work_seconds(
     call: RemoteCall, arguments: tuple[Any, ...], result: Any, seconds: float
 ) -> float | None:
     """Return the seconds of work in a call; None for a call that may have waited on purpose."""
-    if isinstance(result, Orders):
+    if isinstance(result, ReportResponse):
         return seconds - result.held if result.held <= seconds else seconds  # else it was parked
-    if arguments and isinstance(arguments[0], ServedPoll) and arguments[0].parking.rest:
+    if arguments and isinstance(arguments[0], ParkablePoll) and arguments[0].parking.continuation:
         return None  # it counts when it is answered
     return None if call.waits and arguments[-1] else seconds

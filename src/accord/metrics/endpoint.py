@@ -29,7 +29,7 @@ from prometheus_client.utils import floatToGoString
 from accord import logs
 from accord.config import is_loopback
 from accord.core.model.errors import AccordError
-from accord.core.model.user import Token, hash_of
+from accord.core.model.user import Token, hash_token
 from accord.metrics.catalog import Metric as Described
 from accord.metrics.catalog import MetricKind, Sample
 from accord.ports.clock import Clock
@@ -89,7 +89,7 @@ AGAIN = 10.0
 BELIEVED = 30.0
 """Seconds for which a token that was found good is not asked about again."""
 
-_log = logs.get("metrics")
+_log = logs.get_logger("metrics")
 
 
 class Guard:
@@ -102,7 +102,7 @@ class Guard:
 
     def admits(self, secret: str) -> bool:
         """Return whether whoever knows the secret may read."""
-        hash_, now = hash_of(secret), self._clock.monotonic()
+        hash_, now = hash_token(secret), self._clock.monotonic()
         if now - self._good.get(hash_, -BELIEVED) < BELIEVED:
             return True
         try:

@@ -1,5 +1,6 @@
-"""Protocols: what the core's world must offer, and what judicator, executor and gateway ask of each other.
-Each docstring is a contract, and has its tests in ``tests/support/suites``.
+"""Protocols for the infrastructure, and for the calls between judicator, executor and gateway.
+
+Each docstring is a contract, tested by the conformance suites in ``tests/support/suites``.
 """
 
 import inspect
@@ -7,5 +8,5 @@ import inspect
 
 def method_names(port: type) -> frozenset[str]:
     """Return the names of the methods of a port."""
-    found = inspect.getmembers(port, inspect.isfunction)
-    return frozenset(name for name, _ in found if not name.startswith("_"))
+    functions = inspect.getmembers(port, inspect.isfunction)
+    return frozenset(name for name, _ in functions if not name.startswith("_"))

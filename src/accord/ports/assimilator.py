@@ -1,7 +1,8 @@
-"""Assimilators: what is told of the end of each task that asks for it (rule A1).
+"""Assimilators: handlers that are notified when a task is done (rule A1).
 
-A package registers one under the entry point group ``accord.assimilators``: the name is what a
-task says in ``assimilate``, the object a class without arguments that keeps this contract.
+A package registers one under the entry point group ``accord.assimilators``. The entry point's name is what
+a task gives in ``assimilate``; its object is a class that takes no arguments and implements
+``Assimilator``.
 """
 
 from __future__ import annotations
@@ -14,37 +15,36 @@ import msgspec
 from accord.core.model.result import Content
 from accord.core.model.task import Task
 
-KEEP = "keep"
-"""The handler of tasks that name none: the result stays where it is, and nobody is called."""
+DEFAULT_ASSIMILATOR = "keep"
+"""Used if a task names no handler. The result stays in the store, and nothing is called."""
 
-AUDIT = "audit"
-"""The handler of audits, which is Accord's own: no other task may name it."""
+AUDIT_ASSIMILATOR = "audit"
+"""Reserved for Accord's own audit tasks."""
 
 
-class Ending(msgspec.Struct, frozen=True, kw_only=True):
-    """The end of a task, as its handler is told."""
+class TaskCompletion(msgspec.Struct, frozen=True, kw_only=True):
+    """A done task, as passed to its assimilator."""
 
     token: str
-    """Names this end: a call that is repeated after a crash carries the same one."""
+    """Idempotency token: a call that is repeated after a crash carries the same one."""
     task: Task
     options: Mapping[str, str]
-    """The task's message to its handler."""
+    """The options that the task gave for its handler."""
     result: Mapping[str, Any]
-    """The fields of a line of results, see docs/reference/batches.md."""
+    """The fields of one line of batch results; see docs/reference/batches.md."""
     read: Callable[[Content], Iterator[bytes]]
-    """The bytes of any content of the task, in chunks."""
+    """Yields the bytes of any of the task's contents, in chunks."""
 
 
 class Assimilator(Protocol):
-    """A handler. It runs in the leading judicator, on one thread, so it must be quick."""
+    """A handler for done tasks. All handlers share one thread of the leader, so they must be fast."""
 
     def check(self, options: Mapping[str, str]) -> None:
-        """Raise ``core.model.errors.Invalid`` where it cannot do with these options; called when a task
-        is added.
-        """
+        """Validate the options when a task is added. Raises ``core.model.errors.Invalid``."""
 
-    def assimilate(self, ending: Ending) -> None:
-        """Do what is to be done once with the task's end. Called at least once: the call is
-        repeated where a crash came before its return was noted, and with growing pauses for as
-        long as it raises, whatever it raises.
+    def assimilate(self, completion: TaskCompletion) -> None:
+        """Process a done task.
+
+        Delivery is at least once: the call is repeated if the judicator crashed before recording its
+        return, and with backoff for as long as it raises any exception.
         """

@@ -1,7 +1,7 @@
-"""Blobs: immutable bytes, addressed by their SHA-256, and the users who may name each.
+"""Blobs: immutable bytes addressed by their SHA-256, with per-user access.
 
-To know a digest gives no right to the bytes: only a user who uploaded them, or was given them in a
-result, may name them in a task.
+Knowing a digest grants no access. A user may reference a blob in a task only after uploading it or
+receiving it in a result.
 """
 
 from __future__ import annotations
@@ -11,63 +11,61 @@ from typing import Protocol
 
 from accord.core.model.ids import Digest, UserName
 
-RENEWED = 60.0
-"""Seconds for which a blob counts as just put."""
+RENEW_INTERVAL_SECONDS = 60.0
+"""A lookup does not renew the grace period of a blob that was written more recently than this."""
 
 
-class Blobs(Protocol):
-    """A store of bytes by digest. Every method may be called from any thread."""
+class BlobStore(Protocol):
+    """A content-addressed store. All methods are thread-safe."""
 
     def put(
         self, chunks: Iterable[bytes], user: UserName | None = None, expected: Digest | None = None
     ) -> tuple[Digest, int]:
-        """Store the bytes; returns their digest and size. Never holds them all in memory.
+        """Stream bytes into the store durably, and return their digest and size.
 
-        Durable on return. ``user`` may name them from then on. Storing what is there already renews
-        its grace. Where the iterator raises, nothing is left behind; neither where the digest is not
-        the ``expected`` one, which raises Invalid.
+        Grants ``user`` access. Storing an existing blob renews its grace period. Raises Invalid if the
+        digest is not the ``expected`` one. Nothing is left behind in that case, or if the iterator raises.
         """
 
     def allow(self, digest: Digest, user: UserName) -> int | None:
-        """Let a user name the blob from now on, and renew its grace. Returns its size in bytes, None
-        where there is no such blob.
-        """
+        """Grant a user access and renew the grace period. Return the size in bytes, or None if not found."""
 
     def size_for(self, digest: Digest, user: UserName) -> int | None:
-        """Return the size in bytes of a blob that this user may name, and renew its grace where it was
-        put more than ``RENEWED`` seconds ago. None where there is none, or the user may not name it.
+        """Return the blob's size in bytes, or None if it does not exist or the user has no access.
+
+        Renews its grace period if it was last written more than ``RENEWED`` seconds ago.
         """
 
     def users(self, digest: Digest) -> list[UserName]:
-        """Return who may name the blob, ascending."""
+        """Return the users with access to the blob, sorted."""
 
-    def stored(self) -> dict[UserName, int]:
-        """Return the bytes of the blobs that each user may name, at least ``core.model.user.LEAST_FILE`` for
-        each. Looks at all blobs.
+    def usage_by_user(self) -> dict[UserName, int]:
+        """Return the total bytes of the blobs that each user has access to. Scans all blobs.
+
+        Each blob counts as at least ``core.model.user.MIN_CHARGED_FILE_BYTES``.
         """
 
-    def release(self, digests: Mapping[Digest, float], user: UserName, put: float) -> None:
-        """Let these blobs count as last put at the time ``put``: those that no other user may name, and that
-        nobody put after the time that stands by each.
+    def release(self, digests: Mapping[Digest, float], user: UserName, written_at: float) -> None:
+        """Backdate the last write of these blobs to ``written_at``, so that they are swept sooner.
+
+        Skips a blob that another user has access to, or that was written after its time in ``digests``.
         """
 
     def read(self, digest: Digest, start: int = 0, size: int | None = None) -> Iterator[bytes]:
-        """The bytes from ``start``, at most ``size`` of them, in chunks of at most 1 MiB.
+        """Yield at most ``size`` bytes from offset ``start``, in chunks of at most 1 MiB.
 
-        Raises NotFound at the call (not at the first chunk) where there is no such blob.
+        Raises NotFound when called, not at the first chunk.
         """
 
     def size(self, digest: Digest) -> int | None:
-        """Return its size in bytes, None where there is no such blob."""
+        """Return the blob's size in bytes, or None if it does not exist."""
 
     def digests(self) -> Iterator[Digest]:
-        """Every blob that is there, once, ascending. One that is put or removed meanwhile may be among
-        them or not.
-        """
+        """Yield the digest of every blob once, sorted. Concurrent writes and removals may or may not show."""
 
     def sweep(self, marked: Iterable[Digest], now: float, grace: float) -> int:
-        """Remove blobs that are not marked and were last put more than ``grace`` seconds ago.
+        """Remove unmarked blobs last written more than ``grace`` seconds ago, and return their number.
 
-        Returns how many went. ``marked`` is read wholly before anything is removed. A put that
-        is under way, or that ends during the sweep, is never removed.
+        ``marked`` is consumed completely before anything is removed. A blob whose ``put`` is in progress,
+        or finishes during the sweep, is never removed.
         """

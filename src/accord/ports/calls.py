@@ -83,13 +83,17 @@ class ThriftService(msgspec.Struct, frozen=True, kw_only=True, eq=False):
     path: Path
     name: str
     request_documents: Mapping[type, int] = {}
-    """Argument types that travel as msgpack, each with the values it may hold beyond ``rpc.codec.FREE``."""
+    """Argument types that travel as msgpack, each with the values it may hold beyond
+    ``rpc.codec.BASE_VALUE_ALLOWANCE``.
+    """
     response_documents: Sequence[type] = ()
     """Result types that travel as msgpack."""
 
 
-KERNEL = ThriftService(path=Path(__file__).parents[1] / "rpc" / "accord.thrift", name="Judicator")
-"""The service of the calls in ``ports``. ``rpc.codec`` lists its documents."""
+KERNEL_SERVICE = ThriftService(
+    path=Path(__file__).parents[1] / "rpc" / "accord.thrift", name="Judicator"
+)
+"""The service of the calls declared in ``ports``. ``rpc.codec`` lists its msgpack documents."""
 
 
 class RemoteCall(msgspec.Struct, frozen=True, kw_only=True, eq=False):
@@ -150,16 +154,16 @@ def remote(service: ThriftService) -> Callable[[C], C]:
     return declare
 
 
-def call_of(method: Callable[..., Any]) -> RemoteCall:
+def remote_call_of(method: Callable[..., Any]) -> RemoteCall:
     """Return the declaration of a Protocol's method. Raises AttributeError if it has none."""
     call: RemoteCall = cast(Any, method).remote_call
     return call
 
 
-def calls_of(class_: type) -> list[RemoteCall]:
+def remote_calls_of(class_: type) -> list[RemoteCall]:
     """Return the remote calls that a Protocol, a handler or a stub declares or inherits."""
     members = (member for base in class_.__mro__ for member in vars(base).values())
-    return [call_of(member) for member in members if hasattr(member, "remote_call")]
+    return [remote_call_of(member) for member in members if hasattr(member, "remote_call")]
 
 
 def bind_handlers(handlers: Iterable[object]) -> dict[RemoteCall, Callable[..., Any]]:
@@ -170,7 +174,7 @@ def bind_handlers(handlers: Iterable[object]) -> dict[RemoteCall, Callable[..., 
     methods: dict[RemoteCall, Callable[..., Any]] = {}
     names: set[str] = set()
     for handler in handlers:
-        calls = calls_of(type(handler))
+        calls = remote_calls_of(type(handler))
         if not calls:
             raise TypeError(f"{type(handler).__name__} inherits no @remote Protocol.")
         for call in calls:
@@ -190,7 +194,7 @@ class Channel(abc.ABC):
 
     def call(self, method: Callable[[Any, *Args], R], *arguments: *Args) -> R:
         """Like ``send``, but takes the Protocol's method, so that mypy checks arguments and result."""
-        result: R = self.send(call_of(method), arguments)
+        result: R = self.send(remote_call_of(method), arguments)
         return result
 
 
@@ -204,5 +208,7 @@ class HandlerChannel(Channel):
     def send(self, call: RemoteCall, arguments: tuple[Any, ...]) -> Any:
         method = self._methods.get(call)
         if method is None:
-            raise NotYet(f"The judicator is of a version without {call.name}.", field=call.name)
+            raise NotYet(
+                f"This version of the judicator does not support {call.name}.", field=call.name
+            )
         return method(*arguments)

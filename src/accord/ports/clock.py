@@ -1,4 +1,4 @@
-"""Time, waiting and fresh names: the only places where services meet the clock and chance."""
+"""The clock and the id generator: the only sources of time and randomness for services."""
 
 from __future__ import annotations
 
@@ -9,37 +9,37 @@ from accord.core.model.ids import BatchId, TaskId, TokenId
 
 
 class Clock(Protocol):
-    """Reads time and waits. A fake one moves by hand in tests."""
+    """Reads the time and waits. Tests use a fake that they advance manually."""
 
     def now(self) -> float:
         """Return seconds since the epoch by this machine's clock; may jump."""
 
     def monotonic(self) -> float:
-        """Return seconds since an unknown moment; never runs backwards."""
+        """Return seconds since an arbitrary point; never decreases."""
 
     def wait(self, condition: threading.Condition, timeout: float | None) -> bool:
-        """Wait on a held condition, at most ``timeout`` seconds. False where time ran out."""
+        """Wait on an acquired condition for at most ``timeout`` seconds. Return False on timeout."""
 
     def wait_event(self, event: threading.Event, timeout: float | None) -> bool:
-        """Wait for an event, at most ``timeout`` seconds. Whether it is set."""
+        """Wait for an event for at most ``timeout`` seconds. Return whether it is set."""
 
 
-class Ids(Protocol):
-    """Makes names that nobody has."""
+class IdGenerator(Protocol):
+    """Generates unique ids and random values."""
 
-    def task(self, now: float) -> TaskId:
-        """Return a new ULID; those of one process rise strictly, also within a millisecond."""
+    def new_task_id(self, now: float) -> TaskId:
+        """Return a new ULID. Within a process they strictly increase, even in the same millisecond."""
 
-    def batch(self, now: float) -> BatchId:
-        """Return a new ULID; no two batches share what the ids of their tasks begin with
-        (``core.model.ids.member``).
+    def new_batch_id(self, now: float) -> BatchId:
+        """Return a new ULID. The prefix that its tasks share (``core.model.ids.batch_task_id``) is unique
+        too.
         """
 
-    def random(self) -> str:
-        """Return a text that nobody else has."""
+    def random_string(self) -> str:
+        """Return a unique random string."""
 
-    def token(self) -> tuple[TokenId, str]:
-        """Return a token's id and its secret, of at least 160 random bits."""
+    def new_token(self) -> tuple[TokenId, str]:
+        """Return a new token id and a secret of at least 160 random bits."""
 
     def jitter(self) -> float:
-        """Return a random number from 0 up to 1."""
+        """Return a random number in [0, 1)."""

@@ -12,7 +12,7 @@ from typing import NamedTuple, Protocol
 import msgspec
 
 from accord.core.lifecycle.batch import Batch, BatchPage, BatchQuery, BatchView, NewBatch
-from accord.core.lifecycle.status import Groups, Page, Query, Status
+from accord.core.lifecycle.status import DeadLetterGroups, Status, TaskPage, TaskQuery
 from accord.core.model.ids import BatchId, Digest, ExecutorName, TaskId, TokenId, UserName
 from accord.core.model.replica import Phase
 from accord.core.model.spec import Environment, Environments
@@ -25,7 +25,7 @@ from accord.ports.calls import (
     GATEWAYS,
     HIDDEN,
     JUDICATORS,
-    KERNEL,
+    KERNEL_SERVICE,
     REDACTED,
     TRUSTED_NODES,
     VISIBLE,
@@ -36,162 +36,162 @@ from accord.ports.calls import (
     remote,
     rpc,
 )
-from accord.ports.nodes import Nodes
-from accord.ports.registry import Member
-from accord.ports.reports import Connections, ExecutorCalls
+from accord.ports.nodes import NodeCalls
+from accord.ports.registry import RegisteredJudicator
+from accord.ports.reports import ConnectionListener, ExecutorCalls
 from accord.ports.store import Chunk
 
 
-class Pong(msgspec.Struct, frozen=True, kw_only=True):
-    """A sign of life."""
+class JudicatorStatus(msgspec.Struct, frozen=True, kw_only=True):
+    """The status of one judicator."""
 
     name: str
     version: str
     now: float
-    """The store's time."""
+    """The store's time, in seconds since the epoch."""
     leader: bool
     address: str = ""
-    """``host:port`` by which others reach it; empty where it does not say."""
+    """Its advertised ``host:port``; empty if it has none."""
     term: int | None = None
-    """The number of the term that it leads, where it does."""
+    """The leadership term, if it is the leader."""
     offset: float = 0.0
     """Seconds by which its machine's clock is ahead of the store's time."""
     trouble: str = ""
-    """The reason why it could not be asked, in words; the rest is then what others know of it."""
+    """Why it could not be queried. The other fields then hold what other judicators know about it."""
     stalled: tuple[ExecutorName, ...] = ()
-    """Executors that are idle while work that they could do waits; at most 20 are named."""
+    """Up to 20 executors that are idle although tasks they could run are pending."""
     disk_free: int | None = None
-    """Bytes that are free on the disk that holds its data, and in a cluster those of MongoDB and etcd; None:
-    unknown."""
+    """Free bytes on its data disk, which in a cluster also holds MongoDB and etcd. None if unknown."""
     disk_size: int | None = None
-    """Bytes of that disk."""
+    """The size of that disk in bytes."""
 
 
-class Server(msgspec.Struct, frozen=True, kw_only=True):
-    """A server below the judicators: a member of etcd, or of MongoDB's replica set."""
+class ServerStatus(msgspec.Struct, frozen=True, kw_only=True):
+    """The status of a member of etcd or of MongoDB's replica set."""
 
     kind: str
     """``etcd`` or ``mongodb``."""
     name: str
-    """Its node's; empty where that is not known."""
+    """The name of its node; empty if unknown."""
     address: str
     state: str
-    """As its makers call it: ``leader``, ``primary``, ``secondary``, ``unreachable`` and so on."""
+    """In etcd's or MongoDB's own terms: ``leader``, ``primary``, ``secondary``, ``unreachable`` and so on."""
     works: bool
-    """True if it answers and takes part."""
+    """True if it responds and participates in the cluster."""
     votes: bool
-    """True if it counts for the majority."""
+    """True if it counts toward the majority."""
     leads: bool
     version: str = ""
     lag: float | None = None
-    """Its distance behind the one that leads: of MongoDB in seconds, of etcd in entries of its log; None:
-    unknown.
-    """
+    """How far it is behind the leader: seconds for MongoDB, log entries for etcd. None if unknown."""
 
 
-class Figures(msgspec.Struct, frozen=True, kw_only=True):
-    """The whole in numbers, for whoever watches it."""
+class ClusterStats(msgspec.Struct, frozen=True, kw_only=True):
+    """Cluster-wide counts for monitoring."""
 
     tasks: Mapping[str, int] = {}
-    """By status."""
+    """The number of tasks by status."""
     waiting: Mapping[str, int] = {}
-    """Tasks that can be sent, by what they need (``metrics.catalog.gathered``)."""
+    """The number of tasks ready to be sent, by their requirements."""
     executors: Mapping[str, int] = {}
-    """By state."""
+    """The number of executors by state."""
     slots: int = 0
-    """Of the executors that are online."""
+    """The total slots of online executors."""
     stalled: int = 0
-    """Executors that are idle while work that they could do waits."""
+    """The number of executors that are idle although tasks they could run are pending."""
 
 
 class TaskView(msgspec.Struct, frozen=True, kw_only=True):
-    """A task as it is read: the document, and what its replicas in progress are at."""
+    """A task with its status and, by replica number, the phase of each replica in progress."""
 
     task: Task
     status: Status
     phases: dict[int, Phase] = {}
 
 
-class News(msgspec.Struct, frozen=True, kw_only=True):
-    """The news of a task since a cursor."""
+class TaskUpdates(msgspec.Struct, frozen=True, kw_only=True):
+    """The changes to a task since a cursor."""
 
     view: TaskView | None = None
-    """The task, where it or its progress changed."""
+    """Set if the task or its progress changed."""
     chunks: tuple[Chunk, ...] = ()
     """Output of the latest replica since the cursor, in order within each stream."""
     cursor: str = ""
     done: bool = False
-    """Nothing more will come after this."""
+    """True if no further updates will follow."""
 
 
-class Results(msgspec.Struct, frozen=True, kw_only=True):
-    """A piece of a batch's results."""
+class ResultsPage(msgspec.Struct, frozen=True, kw_only=True):
+    """One page of a batch's results."""
 
     lines: tuple[bytes, ...] = ()
-    """One JSON object for each task, by its place; docs/reference/batches.md has its fields."""
+    """One JSON object per task, ordered by index. docs/reference/batches.md lists the fields."""
     next: str | None = None
-    """The cursor of the next piece, None on the last."""
+    """The cursor of the next page; None on the last page."""
 
 
-# Retry policies. A key or a position lets the judicator recognize what it already has.
+# Retry policies. An idempotency key or an explicit position lets the judicator detect a duplicate.
 
 
-def _all_have_keys(new: Sequence[NewTask]) -> bool:
-    return all(task.key for task in new)
+def _all_have_keys(tasks: Sequence[NewTask]) -> bool:
+    return all(task.key for task in tasks)
 
 
-def _has_key(new: NewBatch) -> bool:
-    return new.key is not None
+def _has_key(batch: NewBatch) -> bool:
+    return batch.key is not None
 
 
-def _names_position(_id: BatchId, at: int, tasks: Sequence[NewTask], _close: object) -> bool:
-    return at >= 0 or not tasks
+def _has_start_index(
+    _id: BatchId, start_index: int, tasks: Sequence[NewTask], _close: object
+) -> bool:
+    return start_index >= 0 or not tasks
 
 
-def _names_offset(_id: TaskId, offset: int, _data: bytes, _close: object) -> bool:
+def _has_offset(_id: TaskId, offset: int, _data: bytes, _close: object) -> bool:
     return offset >= 0
 
 
-@remote(KERNEL)
+@remote(KERNEL_SERVICE)
 class TaskCalls(Protocol):
     """Calls that add, change, list and explain tasks."""
 
     @rpc(callers=GATEWAYS, retry=_all_have_keys, visibility=VISIBLE)
-    def add(self, new: Sequence[NewTask]) -> list[Task]:
-        """Add at most 100 tasks, all or none; durable on return.
+    def add(self, new_tasks: Sequence[NewTask]) -> list[Task]:
+        """Add at most 100 tasks atomically and durably.
 
-        The same key of the same user with the same content answers with the task that is there;
-        with other content KeyReused. Invalid with the field for what is not right; NotFound for a
-        blob that was never put.
+        If the user already has a task with the same idempotency key and content, that task is returned.
+        Raises KeyReused if the content differs, Invalid for a bad field, NotFound for an unknown blob.
         """
 
     @rpc(callers=GATEWAYS, retry=always, visibility=REDACTED)
-    def cancel(self, id_: TaskId) -> TaskView:
-        """Ask for its end; returns what it is now: cancelling, or cancelled where no box runs.
+    def cancel(self, task_id: TaskId) -> TaskView:
+        """Request cancellation. The returned task is cancelling, or cancelled if no sandbox runs it.
 
-        A repeat is answered alike. NotFound; AlreadyDone where it ended otherwise.
+        Idempotent. Raises NotFound, or AlreadyDone if the task ended in another way.
         """
 
     @rpc(callers=GATEWAYS, retry=never, visibility=VISIBLE)
-    def retry_task(self, id_: TaskId) -> Task:
-        """Return a new task of the same content, with retry_of set. NotFound; NotDone."""
+    def retry_task(self, task_id: TaskId) -> Task:
+        """Add and return a copy of a done task, with ``retry_of`` set. Raises NotFound or NotDone."""
 
     @rpc(callers=GATEWAYS, retry=never, visibility=VISIBLE)
-    def purge(self, id_: TaskId) -> None:
-        """Remove a done task for good. NotFound; NotDone."""
+    def purge(self, task_id: TaskId) -> None:
+        """Permanently delete a done task. Raises NotFound or NotDone."""
 
     @rpc(callers=GATEWAYS, retry=always, visibility=REDACTED)
-    def explain(self, id_: TaskId) -> str:
-        """In a sentence or two: why it is in its state, and what happens next. NotFound."""
+    def explain(self, task_id: TaskId) -> str:
+        """Explain briefly why the task is in its state and what happens next. Raises NotFound."""
 
     @rpc(callers=GATEWAYS, retry=always, visibility=REDACTED)
-    def search(self, query: Query) -> Page:
-        """Return a page of tasks. Invalid for a bad cursor or limit (1 to 1000)."""
+    def search(self, query: TaskQuery) -> TaskPage:
+        """Return a page of tasks. Raises Invalid for a bad cursor, or a limit outside 1 to 1000."""
 
     @rpc(callers=GATEWAYS, retry=always, visibility=REDACTED)
-    def dead(self, user: str) -> Groups:
-        """At most 200 groups of dead letters, the largest first: of a user, or of all
-        where that is empty. A task leaves them when one with its id as ``retry_of`` is added.
+    def dead_letters(self, user: str) -> DeadLetterGroups:
+        """Return a user's dead letters, or all users' if ``user`` is empty, in at most 200 groups.
+
+        The largest group is first. A task stops being a dead letter once a new task names it in
+        ``retry_of``.
         """
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
@@ -200,129 +200,138 @@ class TaskCalls(Protocol):
 
     @rpc(callers=GATEWAYS, retry=always, visibility=HIDDEN)
     def backlog(self) -> Backlog:
-        """Return the tasks that wait for an executor, by user and reason; of at most 200 queues, first those
-        that are stuck.
+        """Return the tasks pending for an executor, by user and reason: at most 200 queues, stuck ones
+        first.
         """
 
 
-@remote(KERNEL)
+@remote(KERNEL_SERVICE)
 class TaskReadCalls(Protocol):
     """Calls that read one task, or wait for it."""
 
     @rpc(callers=GATEWAYS, retry=always, visibility=REDACTED)
-    def get(self, id_: TaskId, wait: float = 0.0) -> TaskView:
-        """Return the task; with ``wait``, as soon as it is done or after that many seconds (at most 60).
-
+    def get(self, task_id: TaskId, wait: float = 0.0) -> TaskView:
+        """Return the task, after waiting up to ``wait`` seconds (at most 60) until it is done. Raises
         NotFound.
         """
 
     @rpc(callers=GATEWAYS, retry=always, visibility=REDACTED)
-    def follow(self, id_: TaskId, cursor: str, wait: float) -> News:
-        """Return what happened since the cursor ("" for all), at once if there is anything, else as soon as
-        there is, or an empty News after ``wait`` seconds (at most 60). NotFound.
+    def follow(self, task_id: TaskId, cursor: str, wait: float) -> TaskUpdates:
+        """Long-poll for updates after ``cursor`` ("" for the beginning).
+
+        The result is empty if there are none within ``wait`` seconds (at most 60). Raises NotFound.
         """
 
     @rpc(callers=GATEWAYS, retry=always, visibility=HIDDEN)
-    def certificate(self, id_: TaskId) -> bytes:
-        """Return a certificate of the task's result as a file, freshly issued; ``core.certificate`` has its
-        form. NotFound; NotDone; NoResult where it ended without one that was agreed on; TooLarge beyond 1
-        MiB.
+    def certificate(self, task_id: TaskId) -> bytes:
+        """Issue an attestation of the task's result, and return it as a file.
+
+        Raises NotFound, NotDone, NoResult if the task has no canonical result, or TooLarge above 1 MiB.
         """
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def public_key(self) -> bytes:
-        """The raw Ed25519 public key, 32 bytes."""
+        """Return the raw Ed25519 public key (32 bytes) that verifies attestations."""
 
 
-@remote(KERNEL)
+@remote(KERNEL_SERVICE)
 class InputWriteCalls(Protocol):
     """The call by which a user sends live input to a program."""
 
-    @rpc(callers=GATEWAYS, retry=_names_offset, visibility=VISIBLE)
-    def write_input(self, id_: TaskId, offset: int, data: bytes, close: bool) -> int:  # noqa: FBT001  # a fact on the wire
-        """Send input to a program that was submitted with ``live_input``, then end it if asked to. Returns
-        how many bytes were sent to it in all. An attempt after a failure gets them from the beginning.
+    @rpc(callers=GATEWAYS, retry=_has_offset, visibility=VISIBLE)
+    def write_input(self, task_id: TaskId, offset: int, data: bytes, close: bool) -> int:  # noqa: FBT001  # RPC arguments are positional
+        """Send input to a task submitted with ``live_input``, and return the total bytes sent so far.
 
-        ``offset`` is the place of the first byte: what is there already is not added again, so a repeat
-        adds nothing twice. -1 stands for the end. NotFound; Invalid for another task, or a gap; AlreadyDone
-        where the task or its input has ended; TooLarge beyond 1 MiB in all; StorageFull.
+        ``offset`` is the position of the first byte, or -1 to append. Bytes that are already stored are
+        skipped, so a call with an offset is idempotent. ``close`` ends the input. A retried run reads the
+        input from the beginning.
+
+        Raises NotFound; Invalid for a task without live input, or for a gap; AlreadyDone if the task or
+        its input has ended; TooLarge above 1 MiB in total; or StorageFull.
         """
 
 
-@remote(KERNEL)
+@remote(KERNEL_SERVICE)
 class BatchCalls(Protocol):
-    """Calls by which users work with batches."""
+    """Calls that create, change and read batches."""
 
     @rpc(callers=GATEWAYS, retry=_has_key, visibility=VISIBLE)
-    def create_batch(self, new: NewBatch) -> Batch:
-        """Create a batch; durable on return. One of a template is complete with this: its tasks
-        are made from now on. To any other, tasks are added by ``extend_batch``, which closes it.
+    def create_batch(self, new_batch: NewBatch) -> Batch:
+        """Create a batch durably.
 
-        The same key of the same user with the same fingerprint answers with the batch that is
-        there, with another KeyReused. Invalid with the field.
+        A batch with a template generates its own tasks. Any other batch is filled and closed with
+        ``extend_batch``. If the user already has a batch with the same idempotency key and fingerprint,
+        that batch is returned. Raises KeyReused if the fingerprint differs, or Invalid for a bad field.
         """
 
-    @rpc(callers=GATEWAYS, retry=_names_position, visibility=VISIBLE)
-    def extend_batch(self, id_: BatchId, at: int, tasks: Sequence[NewTask], close: bool) -> Batch:  # noqa: FBT001  # a fact on the wire
-        """Add at most 100 tasks to a batch, all or none, then close it if asked to; durable.
+    @rpc(callers=GATEWAYS, retry=_has_start_index, visibility=VISIBLE)
+    def extend_batch(
+        self,
+        batch_id: BatchId,
+        start_index: int,
+        tasks: Sequence[NewTask],
+        close: bool,  # noqa: FBT001  # RPC arguments are positional
+    ) -> Batch:
+        """Add at most 100 tasks to a batch atomically and durably, then close it if ``close`` is set.
 
-        ``at`` is the place of the first: what is there already is not added again, so a repeat
-        adds nothing twice; KeyReused where it differs from what is there, Invalid where it would
-        leave a gap. -1 stands for the end, whatever it is. Closing twice is no error.
-        NotFound; AlreadyDone where tasks are given and it is closed or cancelled.
+        ``start_index`` is the index of the first task, or -1 to append. Tasks that are already stored are
+        skipped, so a call with an index is idempotent, as is closing.
+
+        Raises NotFound; KeyReused if a task differs from the stored one; Invalid for a gap; or AlreadyDone
+        if tasks are added to a closed or cancelled batch.
         """
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
-    def batch(self, id_: BatchId, wait: float = 0.0) -> BatchView:
-        """Return the batch; with ``wait``, as soon as it is done or after that many seconds (at most 60).
-
+    def batch(self, batch_id: BatchId, wait: float = 0.0) -> BatchView:
+        """Return the batch, after waiting up to ``wait`` seconds (at most 60) until it is done. Raises
         NotFound.
         """
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def batches(self, query: BatchQuery) -> BatchPage:
-        """Return a page of batches, newest first. Invalid for a bad cursor or limit (1 to 1000)."""
+        """Return a page of batches, newest first. Raises Invalid for a bad cursor or limit (1 to 1000)."""
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
-    def cancel_batch(self, id_: BatchId) -> BatchView:
-        """Ask for the end of a batch and of all of its tasks; no more are made or added.
+    def cancel_batch(self, batch_id: BatchId) -> BatchView:
+        """Request cancellation of a batch and all its tasks. No more tasks are generated or added.
 
-        A repeat is answered alike. NotFound; AlreadyDone where it ended otherwise.
+        Idempotent. Raises NotFound, or AlreadyDone if the batch ended in another way.
         """
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
-    def retry_batch(self, id_: BatchId) -> BatchView:
-        """Submit again what ended otherwise than with success, each in its place in the batch; of
-        a cancelled batch, go on with it. A done batch is running again, and its finishing task
-        runs anew at its end. NotFound.
+    def retry_batch(self, batch_id: BatchId) -> BatchView:
+        """Resubmit each task that did not succeed at its index, and resume the batch if it was cancelled.
+
+        A done batch is running again, and its reduce task runs again at the end. Raises NotFound.
         """
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
-    def replace_tasks(self, id_: BatchId, tasks: Sequence[NewTask]) -> BatchView:
-        """Add at most 100 tasks in the places of done ones, which they name in ``retry_of``; durable.
+    def replace_tasks(self, batch_id: BatchId, tasks: Sequence[NewTask]) -> BatchView:
+        """Durably add at most 100 tasks, each replacing the done task that it names in ``retry_of``.
 
-        The batch is running again, as with ``retry_batch``. What was replaced already stays as it is, so a
-        repeat replaces nothing twice. NotFound; NotDone; Invalid.
+        The batch is running again, as after ``retry_batch``. Idempotent: tasks that were already replaced
+        are skipped. Raises NotFound, NotDone or Invalid.
         """
 
     @rpc(callers=GATEWAYS, retry=never, visibility=VISIBLE)
-    def purge_batch(self, id_: BatchId) -> None:
-        """Remove a done batch with all of its tasks for good. NotFound; NotDone."""
+    def purge_batch(self, batch_id: BatchId) -> None:
+        """Permanently delete a done batch and all its tasks. Raises NotFound or NotDone."""
 
     @rpc(callers=GATEWAYS, retry=always, visibility=REDACTED)
-    def results(self, id_: BatchId, cursor: str, limit: int) -> Results:
-        """Return a piece of the results of a batch: at most ``limit`` (and 100) tasks in whatever state they
-        are, from the cursor on ("" for the first). NotFound; Invalid.
+    def results(self, batch_id: BatchId, cursor: str, limit: int) -> ResultsPage:
+        """Return a page of a batch's results, starting at ``cursor`` ("" for the first page).
+
+        It has at most ``limit`` tasks (capped at 100), in any state. Raises NotFound or Invalid.
         """
 
 
-@remote(KERNEL)
+@remote(KERNEL_SERVICE)
 class EnvironmentCalls(Protocol):
-    """Calls by which users keep environments. Each user has own ones."""
+    """Calls that manage environments. Each user has a separate namespace."""
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
-    def put_environment(self, user: UserName, new: Environment) -> None:
-        """Keep an environment, in place of the one that has its name. Invalid; NotFound without its blob."""
+    def put_environment(self, user: UserName, environment: Environment) -> None:
+        """Create or replace an environment. Raises Invalid, or NotFound if its blob does not exist."""
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def environments(self, user: UserName) -> Environments:
@@ -330,70 +339,72 @@ class EnvironmentCalls(Protocol):
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def delete_environment(self, user: UserName, name: str) -> None:
-        """Delete an environment. Tasks that have it keep its archive. NotFound."""
+        """Delete an environment. Existing tasks keep its archive. Raises NotFound."""
 
 
-@remote(KERNEL)
+@remote(KERNEL_SERVICE)
 class UploadCalls(Protocol):
     """Calls that a gateway needs for its users' uploads, in addition to ``BlobCalls``."""
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def upload_size(self, upload: str) -> int:
-        """Return how many bytes of an unfinished upload are there; 0 where there is none."""
+        """Return the bytes received so far for an unfinished upload; 0 if it is unknown."""
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def allow_blob(self, digest: Digest, user: str) -> int | None:
-        """Let a user name a blob in tasks. Returns its size in bytes, None where there is none."""
+        """Grant a user access to a blob. Return its size in bytes, or None if it does not exist."""
 
 
-@remote(KERNEL)
+@remote(KERNEL_SERVICE)
 class StorageCalls(Protocol):
     """The call that reports storage use."""
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def storage(self, user: str) -> Storage:
-        """Return what a user has stored, as of a few seconds ago; where that is empty, what the 1,000 users
-        have who store most.
+        """Return a user's storage use, or that of the top 1,000 users if ``user`` is empty.
+
+        The numbers may be a few seconds old.
         """
 
 
-@remote(KERNEL)
+@remote(KERNEL_SERVICE)
 class AccountCalls(Protocol):
     """Calls about users and their tokens."""
 
     @rpc(callers=TRUSTED_NODES, retry=always, visibility=VISIBLE)
-    def authenticate(self, hash_: str) -> Token | None:
-        """Return the live token with that SHA-256 (hexadecimal), or None."""
+    def authenticate(self, token_hash: str) -> Token | None:
+        """Return the valid token with this SHA-256 (hexadecimal), or None."""
 
     @rpc(callers=JUDICATORS, retry=always, visibility=HIDDEN)
     def put_token(self, token: Token) -> None:
-        """Store a token, new or changed."""
+        """Create or update a token."""
 
     @rpc(callers=JUDICATORS, retry=always, visibility=HIDDEN)
     def tokens(self) -> list[Token]:
         """Return all tokens."""
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
-    def accounts(self, text: str, limit: int) -> Accounts:
-        """Return the first users whose names have this text, in any case."""
+    def accounts(self, substring: str, limit: int) -> Accounts:
+        """Return the first ``limit`` users whose names contain ``substring``, ignoring case."""
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def set_quotas(self, user: User) -> None:
-        """Set the weight and the storage of a user, who may be new. Invalid."""
+        """Set a user's weight and storage quota, creating the user if necessary. Raises Invalid."""
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
-    def revoke_token(self, id_: TokenId) -> None:
-        """End a token. A repeat changes nothing. NotFound."""
+    def revoke_token(self, token_id: TokenId) -> None:
+        """Revoke a token. Idempotent. Raises NotFound."""
 
 
-@remote(KERNEL)
+@remote(KERNEL_SERVICE)
 class ExecutorAdminCalls(Protocol):
     """Calls by which administrators inspect and control executors."""
 
     @rpc(callers=GATEWAYS, retry=always, visibility=REDACTED)
     def executors(self) -> list[Executor]:
-        """Return all executors that are known, with how they stand with each class of tasks. Who was drained
-        and then stopped is left out until it comes back.
+        """Return all known executors, with their reputation for each task class.
+
+        An executor that was drained and then stopped is omitted until it returns.
         """
 
     @rpc(callers=GATEWAYS, retry=always, visibility=HIDDEN)
@@ -402,47 +413,48 @@ class ExecutorAdminCalls(Protocol):
 
     @rpc(callers=GATEWAYS, retry=always, visibility=HIDDEN)
     def steer(self, name: ExecutorName, verb: str) -> Executor:
-        """``drain``, ``quarantine`` or ``release`` an executor, or ``forget`` a lost one. What is
-        released may have work of every class again, whatever it failed at.
+        """``drain``, ``quarantine`` or ``release`` an executor, or ``forget`` a lost one.
 
-        NotFound; Invalid for another verb, or where it cannot be done in its state.
+        A released executor gets tasks of every class again, regardless of past failures. Raises NotFound,
+        or Invalid for another verb or one that the executor's state does not allow.
         """
 
 
-@remote(KERNEL)
+@remote(KERNEL_SERVICE)
 class StatisticsCalls(Protocol):
     """The call that counts tasks and executors."""
 
     @rpc(callers=GATEWAYS, retry=always, visibility=HIDDEN)
-    def figures(self) -> Figures:
-        """Return the whole in numbers, as of a few seconds ago."""
+    def cluster_stats(self) -> ClusterStats:
+        """Return cluster-wide counts, which may be a few seconds old."""
 
 
-@remote(KERNEL)
+@remote(KERNEL_SERVICE)
 class ClusterCalls(Protocol):
-    """Calls that report the status of the judicators and the servers below them."""
+    """Calls that report the status of the judicators, etcd and MongoDB."""
 
     @rpc(callers=TRUSTED_NODES, retry=always, visibility=VISIBLE)
-    def ping(self) -> Pong:
-        """Return whether it works, store included."""
+    def ping(self) -> JudicatorStatus:
+        """Check that this judicator and its store work, and return its status."""
 
     @rpc(callers=ALL_NODES, retry=always, visibility=HIDDEN)
-    def registered(self) -> list[Member]:
-        """Return the judicators that are registered, as of a second or two ago. Cheap: every node that has
-        no etcd asks it again and again.
+    def registered_judicators(self) -> list[RegisteredJudicator]:
+        """Return the registered judicators, as of a second or two ago.
+
+        Must be cheap: every node without access to etcd polls it.
         """
 
     @rpc(callers=GATEWAYS, retry=always, visibility=HIDDEN)
-    def judicators(self) -> list[Pong]:
-        """Return all judicators that are registered, with what each says of itself."""
+    def judicators(self) -> list[JudicatorStatus]:
+        """Query every registered judicator for its status."""
 
     @rpc(callers=GATEWAYS, retry=always, visibility=HIDDEN)
-    def servers(self) -> list[Server]:
-        """Return the members of etcd and MongoDB, those that are down too; none where there is no cluster."""
+    def servers(self) -> list[ServerStatus]:
+        """Return the members of etcd and MongoDB, including those that are down. Empty without a cluster."""
 
     @rpc(callers=GATEWAYS, retry=always, visibility=HIDDEN)
-    def activity(self, everywhere: bool) -> Activity:  # noqa: FBT001  # a fact on the wire
-        """Return what ran in the last minute: as this judicator saw it, or as all that answer did."""
+    def activity(self, cluster_wide: bool) -> Activity:  # noqa: FBT001  # RPC arguments are positional
+        """Return the last minute's activity on this judicator, or on all that respond if ``cluster_wide``."""
 
 
 class Judicator(
@@ -457,7 +469,7 @@ class Judicator(
     ExecutorAdminCalls,
     StatisticsCalls,
     ClusterCalls,
-    Nodes,
+    NodeCalls,
     ExecutorCalls,
     Protocol,
 ):
@@ -468,10 +480,10 @@ class Judicator(
         """The channel that carries the calls. An app passes it to its own stub."""
 
 
-class Served(NamedTuple):
-    """What a server needs of a judicator."""
+class JudicatorEndpoint(NamedTuple):
+    """What an RPC server needs in order to serve a judicator."""
 
     channel: Channel
     calls: Sequence[RemoteCall]
     """The calls that have a handler: those of the kernel and of the apps."""
-    connections: Connections
+    connections: ConnectionListener

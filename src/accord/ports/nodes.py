@@ -1,4 +1,4 @@
-"""Let nodes join a cluster, and be trusted by the others."""
+"""The calls by which a node joins a cluster and gets its TLS certificate, and the attestation signer."""
 
 from __future__ import annotations
 
@@ -9,69 +9,71 @@ import msgspec
 from accord.ports.calls import (
     ANYONE,
     HIDDEN,
-    KERNEL,
+    KERNEL_SERVICE,
     always,
     remote,
     rpc,
 )
 
 
-class Application(msgspec.Struct, frozen=True, kw_only=True):
-    """A node asks for a certificate, its first or the next."""
+class CertificateRequest(msgspec.Struct, frozen=True, kw_only=True):
+    """A node's request for its first TLS certificate, or for a renewal."""
 
     role: str
     """``judicator``, ``executor`` or ``gateway``."""
     name: str
     request: bytes
-    """A signing request (PKCS #10, as PEM) for the key that the node has made. It stays with the node."""
+    """A certificate signing request (PKCS #10, PEM). The private key never leaves the node."""
     hosts: tuple[str, ...] = ()
-    """Of a judicator: the names and addresses by which others reach it."""
+    """For a judicator: the host names and addresses at which others reach it."""
     token: str = ""
-    """A join token. Empty: the certificate by which it calls is to be renewed."""
+    """A join token. Empty to renew the certificate that the caller connected with."""
 
 
-class Renewal(Application, frozen=True, kw_only=True):
-    """The application of a node for its next certificate. The judicator makes it of what was sent."""
+class RenewalRequest(CertificateRequest, frozen=True, kw_only=True):
+    """A renewal. The judicator builds it from the request and the caller's current certificate."""
 
     serial: str
-    """The number of the certificate by which the node calls."""
+    """The serial number of the current certificate."""
     owner: str = ""
-    """As that certificate has it."""
+    """The owner named in the current certificate."""
 
 
-class Admission(msgspec.Struct, frozen=True, kw_only=True):
-    """The files that a node is given."""
+class NodeCredentials(msgspec.Struct, frozen=True, kw_only=True):
+    """What a node receives when it joins or renews. Certificates and keys are PEM-encoded."""
 
     certificate: bytes
-    """As PEM, as all of these."""
     authority: bytes
-    """The certificates of the cluster's authority."""
+    """The certificates of the cluster's certificate authority (CA)."""
     keys: bytes = b""
-    """The authority's keys, for a judicator: it can let others in from now on."""
+    """The CA's private keys. Only a judicator gets them, so that it can admit other nodes."""
     etcd: tuple[str, ...] = ()
-    """``host:port`` of etcd's members, for those who speak to it."""
+    """``host:port`` of etcd's members, for nodes that use etcd."""
 
 
-@remote(KERNEL)
-class Nodes(Protocol):
-    """The nodes that belong to the cluster."""
+@remote(KERNEL_SERVICE)
+class NodeCalls(Protocol):
+    """Calls that admit nodes to the cluster."""
 
     @rpc(callers=ANYONE, retry=always, visibility=HIDDEN)
     def authority(self) -> bytes:
-        """Return the certificates of the cluster's authority, as PEM."""
+        """Return the cluster's CA certificates, PEM-encoded."""
 
     @rpc(callers=ANYONE, retry=always, visibility=HIDDEN)
-    def certify(self, application: Application) -> Admission:
-        """Give a certificate. The same token and key are answered alike, so a lost answer can be asked for
-        again. Forbidden for a token that is not this cluster's, has expired, was revoked, is for another role
-        or was used by another, and for the renewal of a certificate that was revoked; NameTaken where
-        another node of that role and name has a certificate that holds; Invalid.
+    def issue_certificate(self, request: CertificateRequest) -> NodeCredentials:
+        """Issue a TLS certificate. Idempotent for the same token and key, so a lost response can be
+        retried.
+
+        Raises Forbidden if the token is from another cluster, expired, revoked, for another role or
+        already used by another node, or if the certificate to renew was revoked. Raises NameTaken if
+        another node with this role and name has a valid certificate, and Invalid for a malformed request.
         """
 
 
 class Signer(Protocol):
-    """Holds the cluster's key. Any judicator over the same store signs with the same one; methods
-    raise what the store raises. Any thread may call.
+    """Signs with the cluster's key, which all judicators on one store share.
+
+    Thread-safe. Store errors propagate.
     """
 
     @property
@@ -79,4 +81,4 @@ class Signer(Protocol):
         """The raw Ed25519 public key, 32 bytes."""
 
     def sign(self, data: bytes) -> bytes:
-        """Return the signature of some bytes, 64 bytes."""
+        """Return the 64-byte signature of ``data``."""

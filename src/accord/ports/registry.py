@@ -1,4 +1,4 @@
-"""The judicators that are there, and the one that leads."""
+"""Judicator discovery and leader election."""
 
 from __future__ import annotations
 
@@ -8,38 +8,38 @@ from typing import Protocol
 import msgspec
 
 
-class Member(msgspec.Struct, frozen=True, kw_only=True):
-    """A judicator's announcement."""
+class RegisteredJudicator(msgspec.Struct, frozen=True, kw_only=True):
+    """A judicator's entry in the registry."""
 
     name: str
     address: str
-    """``host:port`` of its Thrift service. Empty: where it was asked."""
+    """``host:port`` of its Thrift service. Empty means the address at which it was queried."""
 
 
 class JudicatorAddresses(Protocol):
-    """The addresses of the judicators, for whoever wants to speak to one."""
+    """Discovery of judicators, for their clients."""
 
-    def judicators(self) -> Sequence[Member]:
-        """Return those announced and not expired, by name. Raises Unavailable where that cannot be told."""
+    def judicators(self) -> Sequence[RegisteredJudicator]:
+        """Return the unexpired entries, sorted by name. Raises Unavailable."""
 
 
 class Registry(JudicatorAddresses, Protocol):
-    """Announcements and leadership by term. Every call returns within a few seconds."""
+    """Registration and leader election by term. Every call returns within a few seconds."""
 
-    def announce(self, member: Member, ttl: float) -> None:
-        """Make or renew an announcement. Raises Unavailable where the registry is."""
+    def announce(self, member: RegisteredJudicator, ttl: float) -> None:
+        """Register a judicator, or renew its entry, for ``ttl`` seconds. Raises Unavailable."""
 
     def withdraw(self, name: str) -> None:
-        """Take an announcement back; may be called twice."""
+        """Remove a judicator's entry. Idempotent."""
 
     def campaign(self, name: str, ttl: float) -> int | None:
-        """Try to become the leader; the term's number if so, else None. Terms rise strictly."""
+        """Try to become the leader. Return the new term, or None on failure. Terms strictly increase."""
 
     def renew(self, name: str, term: int, ttl: float) -> bool:
-        """Return whether the term still holds; it is then renewed for ``ttl`` from now."""
+        """Extend the term to ``ttl`` seconds from now. Return False if it has already ended."""
 
     def resign(self, name: str, term: int) -> None:
-        """Give the term back; may be called twice, and does nothing to a later term."""
+        """End the term. Idempotent, and has no effect on a later term."""
 
     def leader(self) -> str | None:
         """Return the name of the leader, if there is one."""

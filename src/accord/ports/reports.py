@@ -1,4 +1,4 @@
-"""The reports of executors and their answers: all that an executor needs of a judicator."""
+"""The calls that an executor makes to a judicator, and the messages of the report loop."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from accord.ports.calls import (
     ALL_NODES,
     EXECUTORS,
     HIDDEN,
-    KERNEL,
+    KERNEL_SERVICE,
     VISIBLE,
     always,
     never,
@@ -25,30 +25,29 @@ from accord.ports.calls import (
 )
 from accord.ports.store import Chunk
 
-STREAMS = ("compile_stdout", "compile_stderr", "stdout", "stderr")
-"""The streams of live output."""
+LIVE_OUTPUT_STREAMS = ("compile_stdout", "compile_stderr", "stdout", "stderr")
 LIVE_INPUT_REPLICA = -1
 """The replica number under which the store keeps a task's live input. Only comparison runs have negative
 numbers, and a task with live input has no such run."""
 
 
-class Finished(msgspec.Struct, frozen=True, kw_only=True):
-    """The end of a replica, as its executor reports it. Repeated until acknowledged."""
+class FinishedReplica(msgspec.Struct, frozen=True, kw_only=True):
+    """A finished replica, as its executor reports it. Resent until acknowledged."""
 
     task: TaskId
     number: int
     registration: RegistrationId
-    """The registration of its assignment."""
+    """The registration under which it was assigned."""
     end: Result | Failure | None = None
-    """None: it was killed, on request or since the executor stops, and its box is empty; or (not
-    started) handed back.
+    """None if it was handed back unstarted, or killed (on request or at shutdown) and its sandbox is
+    empty.
     """
     killed: bool = False
     started: bool = True
 
 
-class Held(msgspec.Struct, frozen=True, kw_only=True):
-    """A replica that an executor knows of: waiting, running or spooled."""
+class HeldReplica(msgspec.Struct, frozen=True, kw_only=True):
+    """A replica that an executor holds: queued, running or spooled."""
 
     task: TaskId
     number: int
@@ -57,25 +56,25 @@ class Held(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Report(msgspec.Struct, frozen=True, kw_only=True):
-    """One call of an executor. A push has wait 0 and no vacancy; a poll names all it holds."""
+    """An executor's push or poll. A push neither waits nor asks for work; a poll lists all held replicas."""
 
     executor: ExecutorName
     registration: RegistrationId
     sequence: int
-    """Rises with every call on the same connection kind of a registration."""
+    """Increases with every call. Pushes and polls of a registration are counted separately."""
     poll: bool
     hello: ExecutorInfo | None = None
-    """Sent first in a registration, and again where NotRegistered was answered."""
-    complete: tuple[Finished, ...] = ()
-    progress: tuple[Held, ...] = ()
+    """Sent with the first report of a registration, and again after NotRegistered."""
+    complete: tuple[FinishedReplica, ...] = ()
+    progress: tuple[HeldReplica, ...] = ()
     """On a push: phases that changed."""
     output: tuple[Chunk, ...] = ()
-    holds: tuple[Held, ...] = ()
-    """On a poll: everything that the executor knows of, whole each time."""
+    holds: tuple[HeldReplica, ...] = ()
+    """On a poll: the complete list of replicas that the executor holds."""
     vacant: int = 0
-    """The number of replicas that there is room for: free slots, and what may wait for one."""
+    """How many more replicas it accepts: free slots plus prefetch."""
     memory: int | None = None
-    """Bytes that new replicas may take together; None: their slots' share."""
+    """Total bytes available to new replicas. None means the share of their slots."""
     wait: float = 0.0
     draining: bool = False
 
@@ -88,138 +87,140 @@ class Assignment(msgspec.Struct, frozen=True, kw_only=True):
     registration: RegistrationId
 
 
-class Orders(msgspec.Struct, frozen=True, kw_only=True):
-    """The answer to a report."""
+class ReportResponse(msgspec.Struct, frozen=True, kw_only=True):
+    """The judicator's response to a report."""
 
     sequence: int
-    """Echo of the report's."""
+    """Echoes the report's sequence number."""
     stored: tuple[tuple[TaskId, int], ...] = ()
-    """The replicas of ``complete`` that need not be repeated: stored, or never wanted again."""
+    """Acknowledges replicas in ``complete``: they are stored or no longer needed, so do not resend them."""
     output_stored: bool = True
     assign: tuple[Assignment, ...] = ()
     cancel: tuple[tuple[TaskId, int], ...] = ()
     """Replicas to kill (or forget) and to report as killed."""
     held: float = 0.0
-    """Seconds for which the poll was held because there was nothing to tell."""
+    """Seconds for which the judicator held the poll because it had nothing to send."""
 
 
-class Parking(msgspec.Struct, eq=False):
-    """The place of a connection at which its poll can wait without a thread."""
+class PollParking(msgspec.Struct, eq=False):
+    """Per-connection state that lets a poll wait without occupying a thread."""
 
     wake: Callable[[], None] | None
-    """The judicator calls it to be asked again. It does not block. None: nobody would ask."""
-    rest: Generator[float, None, Orders] | None = None
-    """What the judicator has still to do for the poll that waits here."""
-    unread: float = 0.0
-    """Seconds for which the server left the poll unread. They count as held."""
+    """The judicator calls this to have the poll resumed. Must not block. None if nothing would resume it."""
+    continuation: Generator[float, None, ReportResponse] | None = None
+    """The suspended handler of the parked poll."""
+    unread_seconds: float = 0.0
+    """How long the poll sat unread in the server. This counts as time held."""
 
     def clear(self) -> None:
-        """Give up the poll that waits here, if one does."""
-        if self.rest is not None:
-            self.rest.close()
-            self.rest = None
+        """Abandon the parked poll, if any."""
+        if self.continuation is not None:
+            self.continuation.close()
+            self.continuation = None
 
 
-class ServedPoll(Report, frozen=True, kw_only=True):
-    """A poll as a server hands it on. ``report`` may raise Parked instead of waiting."""
+class ParkablePoll(Report, frozen=True, kw_only=True):
+    """A poll received by an RPC server. ``report`` may raise ``PollParked`` instead of blocking."""
 
-    parking: Parking
+    parking: PollParking
 
 
-class Parked(Exception):
-    """The poll has no answer yet. The server repeats the call after ``Parking.wake``, or so many seconds."""
+class PollParked(Exception):
+    """The poll has no response yet. The server repeats the call after ``PollParking.wake`` or ``seconds``."""
 
     def __init__(self, seconds: float) -> None:
         self.seconds = seconds
 
 
-class Connections(Protocol):
-    """Calls by which a judicator's server tells it of executors' connections.
+class ConnectionListener(Protocol):
+    """Receives events about executors' connections from the RPC server, in the judicator's process.
 
-    An executor whose every connection broke is lost sooner than by its lease. These
-    calls stay within the judicator's process. A connection is known
-    by its first report (``kind`` is ``poll`` or ``push``, as ``Report.poll`` says); one that
-    turns to another registration is closed and opened again. Neither method raises or blocks.
+    An executor whose connections have all closed is declared lost before its lease expires. A connection
+    is identified by its first report; ``kind`` is ``poll`` or ``push``. If it switches to another
+    registration, it counts as closed and reopened. Neither method raises or blocks.
     """
 
     def connection_opened(
         self, executor: ExecutorName, registration: RegistrationId, kind: str
     ) -> None:
-        """A connection brought its first report of that registration."""
+        """Record that a connection carried its first report for this registration."""
 
     def connection_closed(
         self, executor: ExecutorName, registration: RegistrationId, kind: str
     ) -> None:
-        """A connection that was opened has ended, for whatever reason."""
+        """Record that an opened connection has closed, for any reason."""
 
 
-@remote(KERNEL)
+@remote(KERNEL_SERVICE)
 class BlobCalls(Protocol):
-    """Calls that send contents to the judicators' blobs and read them."""
+    """Calls that upload and download blobs."""
 
     @rpc(callers=ALL_NODES, retry=always, visibility=VISIBLE)
     def write_blob(self, upload: str, offset: int, data: bytes) -> None:
-        """Append at most 1 MiB to an upload that the caller named (a random string).
+        """Write at most 1 MiB at ``offset`` of an upload, which the caller names with a random string.
 
-        What is there already from ``offset`` on may be sent again; where it differs, it is replaced.
-        Invalid where there would be a gap. An upload that nothing was added to for an hour is
-        forgotten. What is before the last slash of its name is its owner, who has a share of the space:
-        TooLarge, or Unavailable where others must end first.
+        Bytes may be resent, and replace what is stored if they differ. An upload expires after an hour
+        without writes. The part of its name before the last slash is its owner, whose share of the space
+        is limited.
+
+        Raises Invalid for a gap, TooLarge above that share, or Unavailable if other uploads must finish
+        first.
         """
 
     @rpc(callers=ALL_NODES, retry=never, visibility=VISIBLE)
     def commit_blob(self, upload: str, user: str = "", expected: str = "") -> tuple[Digest, int]:
-        """Make the upload a blob that this user (if any) may name; durable on return. Repeats are
-        answered alike.
+        """Durably turn an upload into a blob, and return its digest and size. Idempotent.
 
-        NotFound where there is no such upload. Invalid where its bytes have another digest than the
-        ``expected`` one, if that is given: nothing of them is kept.
+        Grants ``user`` access, if given. Raises NotFound for an unknown upload. If ``expected`` is given
+        and is not the digest, discards the bytes and raises Invalid.
         """
 
     @rpc(callers=ALL_NODES, retry=always, visibility=VISIBLE)
     def read_blob(self, digest: Digest, offset: int, size: int) -> bytes:
-        """At most ``size`` (and 1 MiB) bytes of a blob; empty at its end. NotFound."""
+        """Return at most ``size`` bytes (capped at 1 MiB) of a blob; empty at its end. Raises NotFound."""
 
     @rpc(callers=ALL_NODES, retry=always, visibility=VISIBLE)
     def blob_size(self, digest: Digest, user: str = "") -> int | None:
-        """Return its size in bytes; None where there is none, or where a user is given who may not name
-        it. It is kept for ``blob_grace`` from now on where the user may.
+        """Return the size in bytes, or None if the blob does not exist or the given user has no access.
+
+        If the user has access, the blob is retained for ``blob_grace`` from now.
         """
 
 
 class LiveInput(msgspec.Struct, frozen=True, kw_only=True):
-    """A piece of what a user sends to a running program."""
+    """A chunk of the input that a user sends to a running program."""
 
     data: bytes = b""
-    """Empty: there is nothing new."""
+    """Empty if there is no new input."""
     ended: bool = False
-    """Nothing more will come."""
+    """True at the end of the input."""
 
 
-@remote(KERNEL)
+@remote(KERNEL_SERVICE)
 class InputReadCalls(Protocol):
     """The call by which an executor reads a program's live input."""
 
     @rpc(callers=EXECUTORS, retry=always, visibility=HIDDEN)
-    def read_input(self, id_: TaskId, offset: int, wait: float) -> LiveInput:
-        """Return a piece of the live input of a task, from ``offset`` on: at once if there is any, else as
-        soon as there is, or an empty one after ``wait`` seconds (at most 60). It ends with the task at the
-        latest. NotFound.
+    def read_input(self, task_id: TaskId, offset: int, wait: float) -> LiveInput:
+        """Long-poll for a task's live input from ``offset``.
+
+        The chunk is empty if there is none within ``wait`` seconds (at most 60). The input ends when the
+        task does, if not earlier. Raises NotFound.
         """
 
 
-@remote(KERNEL)
+@remote(KERNEL_SERVICE)
 class ReportCalls(Protocol):
     """The call by which an executor delivers results and takes work."""
 
     @rpc(callers=EXECUTORS, retry=always, visibility=HIDDEN)
-    def report(self, report: Report) -> Orders:
-        """Return an executor's push or poll; see docs/explanation/report-loop.md.
+    def report(self, report: Report) -> ReportResponse:
+        """Handle an executor's push or poll; see "The report loop" in docs/architecture.md.
 
-        NotRegistered: say hello. NameTaken: another instance is alive. Superseded: a later
-        call came (the connection that gets this is stale).
+        Raises NotRegistered if ``hello`` must be sent, NameTaken if another instance with this name is
+        alive, or Superseded if a later call has arrived, which means that this connection is stale.
         """
 
 
 class ExecutorCalls(BlobCalls, InputReadCalls, ReportCalls, Protocol):
-    """All that an executor's work needs."""
+    """All calls that an executor needs to run tasks."""

@@ -1,8 +1,8 @@
-"""The box in which strangers' programs run.
+"""The sandbox in which untrusted code runs.
 
-A sandbox makes boxes; a box serves one task (its compile step, then its execute step) and is then
-closed. Nothing outside ever opens a path inside a box: files go in and come out as bytes, by way
-of the box's own init. How boxes are kept warm or reused is the implementation's affair.
+A provider opens sandboxes. Each serves one task (compile step, then execute step) and is then closed.
+Nothing outside ever opens a path inside a sandbox: files go in and out as bytes, through the sandbox's
+init process. Keeping sandboxes warm and reusing them is up to the implementation.
 """
 
 from __future__ import annotations
@@ -16,44 +16,50 @@ import msgspec
 from accord.core.model.limits import Limits
 from accord.core.scheduling.executor import Isolation
 
-Sink = Callable[[bytes], None]
-"""Takes output as it comes. Called from one thread at a time; must not block for long."""
+OutputSink = Callable[[bytes], None]
+"""Receives output as it is produced. Called from one thread at a time; must not block for long."""
 
 
 class Mount(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """A path of the host that is seen inside, read-only unless said otherwise."""
+    """A host path that is visible in the sandbox, read-only by default."""
 
     source: str
     target: str = ""
-    """Empty: the same path."""
+    """The path in the sandbox. Empty means the same as ``source``."""
     writable: bool = False
 
 
 class Command(msgspec.Struct, frozen=True, kw_only=True):
-    """A command to run in a box."""
+    """A command to run in a sandbox."""
 
     argv: tuple[str, ...]
     env: Mapping[str, str]
     limits: Limits
     stdin: int | None = None
-    """A descriptor open for reading, which the caller closes; None: empty. The program gets a sealed file of
-    memory as it is, and can seek in it; it reads anything else from a pipe."""
+    """A readable file descriptor, which the caller closes; None for empty input.
+
+    A sealed memfd is passed to the program directly and is seekable. Anything else goes through a pipe.
+    """
     pipes: tuple[int, int] | None = None
-    """Two pipes in the place of stdin and stdout: the program itself reads the first and writes to the
-    second. The caller closes them."""
+    """Pipe descriptors that the program gets directly as stdin and stdout. The caller closes them."""
     processors: int = 0
-    """The number of processors that it may use; 0: all of the machine."""
-    recorded: bool = False
-    """True if it gets a pipe as descriptor 3, by which it may tell of its end; see ``Ran.record``. At
-    a time limit, it also gets a signal before it is killed, to write what it holds back."""
-    own_interpreter: bool = False
-    """True if a Python program must not be a fork of a Python that others were forks of: strings have the
-    same hashes there, so sets have the same order."""
-    last: bool = False
-    """True if the box is closed after it, whatever it leaves: so it may be wiped at once."""
+    """The number of CPUs that it may use; 0 for all."""
+    record_crash: bool = False
+    """If True, the program gets a pipe as descriptor 3 to report how it ended; see
+    ``CommandResult.crash_record``.
+
+    At a time limit it also gets a signal before it is killed, so that it can flush its output.
+    """
+    fresh_interpreter: bool = False
+    """If True, a Python program is not forked from a shared interpreter.
+
+    Forks of one interpreter have the same string hashes, and so the same set order.
+    """
+    is_last: bool = False
+    """True if the sandbox is closed after this command, so that its files may be wiped at once."""
 
 
-class Ran(msgspec.Struct, frozen=True, kw_only=True):
+class CommandResult(msgspec.Struct, frozen=True, kw_only=True):
     """The result of a command. Exactly one of exit_code and signal is set."""
 
     exit_code: int | None = None
@@ -63,19 +69,19 @@ class Ran(msgspec.Struct, frozen=True, kw_only=True):
     peak_memory: int
     processes: int = 0
     written: int = 0
-    """Bytes that its processes handed to ``write`` and its like; 0 where nothing counts them."""
+    """Bytes that its processes passed to ``write`` and similar system calls; 0 if not measured."""
     limit: str | None = None
-    """The field of Limits that was hit: the first by the order of docs/reference/limits.md."""
+    """The field of Limits that was hit. If several were, the first in docs/reference/limits.md."""
     killed: bool = False
-    """Ended because ``stop`` was set."""
+    """True if it ended because ``stop`` was set."""
     stdout_truncated: bool = False
     stderr_truncated: bool = False
-    record: bytes = b""
-    """The bytes that it wrote to descriptor 3, of which at most 64 KiB are read; they may be anything."""
+    crash_record: bytes = b""
+    """Up to 64 KiB of what it wrote to descriptor 3. Untrusted."""
 
 
-class Kept(msgspec.Struct, frozen=True, kw_only=True):
-    """A file that came out of a box. The chunks must be read before the next file is asked for."""
+class OutputFile(msgspec.Struct, frozen=True, kw_only=True):
+    """A file collected from a sandbox. Consume its chunks before requesting the next file."""
 
     path: str
     size: int
@@ -83,87 +89,95 @@ class Kept(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ProgramFiles(msgspec.Struct, frozen=True, kw_only=True):
-    """The files that are expected in the zip of a program. The defaults expect nothing."""
+    """The files that a program's zip archive must contain. The defaults require nothing."""
 
     file: str = ""
-    """The file that must be there; empty: any with one of the suffixes."""
+    """The required file. If empty, any file with one of the suffixes will do."""
     suffixes: tuple[str, ...] = ()
     """Suffixes of source files."""
 
 
-class Box(Protocol):
-    """One box. Not thread-safe, save ``kill``."""
+class Sandbox(Protocol):
+    """One sandbox. Only ``kill`` is thread-safe."""
 
     def write(self, path: str, chunks: Iterable[bytes], mode: int = 0o644) -> None:
-        """Write a file below the work directory, making its folders.
+        """Write a file under the working directory, creating its parent directories.
 
-        ``path`` is relative and checked again inside. Raises Invalid for a bad path, and where
-        the disk limit does not hold it.
+        ``path`` is relative, and is validated again inside the sandbox. Raises Invalid for a bad path, or
+        if the file exceeds the disk limit.
         """
 
     def unpack(
         self, archive: Iterable[bytes], into: str = "", program: ProgramFiles | None = None
     ) -> None:
-        """Unpack a zip inside the box, below the work directory.
+        """Extract a zip archive under the working directory, inside the sandbox.
 
-        Of a ``program``, the one folder at the top that has all files is left out, and its sources are
-        written as every compiler can read them: without byte order mark, with the line ends of Unix.
+        If ``program`` is given, a single top-level directory is stripped, and source files are normalized
+        for every compiler: no byte order mark, Unix line endings.
 
-        Raises Invalid, with what is wrong, for a malformed archive, an entry that is absolute,
-        leaves the directory, is a link or device, for more bytes, entries or depth than the
-        caps allow, or for a program without its file.
+        Raises Invalid if the archive is malformed; if an entry is absolute, escapes the directory, or is a
+        link or device; if size, entries or depth exceed the caps; or if the program's file is missing.
         """
 
-    def run(self, command: Command, stdout: Sink, stderr: Sink, stop: threading.Event) -> Ran:
-        """Run a command in the work directory until it ends, hits a limit, or ``stop`` is set.
+    def run(
+        self, command: Command, stdout: OutputSink, stderr: OutputSink, stop: threading.Event
+    ) -> CommandResult:
+        """Run a command in the working directory until it exits, hits a limit, or ``stop`` is set.
 
-        When it returns, every process that it started is gone. Output beyond the limit is not
-        passed on. Raises SandboxError where the box itself failed (never for what the program
-        did); the box is then only fit to be closed.
+        On return, all its processes are gone. Output beyond the limit is dropped. Raises SandboxError if
+        the sandbox itself failed, never for what the program did; the sandbox can then only be closed.
         """
 
-    def collect(self, globs: Sequence[str], max_files: int, max_bytes: int) -> Iterator[Kept | str]:
-        """Regular files that match, by path; a str is the path of one that was passed over
-        (not a regular file, or over the caps).
+    def collect(
+        self, globs: Sequence[str], max_files: int, max_bytes: int
+    ) -> Iterator[OutputFile | str]:
+        """Yield the regular files that match, sorted by path.
+
+        A string is the path of a match that was skipped: not a regular file, or over the caps.
         """
 
     def save(self, max_files: int, max_bytes: int) -> Iterator[bytes]:
-        """Yield the whole work directory as bytes for ``restore``: files, folders, links and pipes, with
-        permissions and times. Read or close it before the box is used again. Raises Invalid where there
-        are more files or bytes.
+        """Yield a snapshot of the working directory for ``restore``.
+
+        It has files, directories, links and pipes, with permissions and times. Exhaust or close the
+        iterator before using the sandbox again. Raises Invalid above ``max_files`` or ``max_bytes``.
         """
 
-    def restore(self, saved: int) -> None:
-        """Fill the work directory of a box that is as new with what ``save`` gave. It is read from the
-        descriptor ``saved``, from where that is. Raises Invalid where the disk limit does not hold it.
+    def restore(self, snapshot_fd: int) -> None:
+        """Fill a fresh sandbox's working directory with a snapshot from ``save``.
+
+        Reads ``snapshot_fd`` from its current position. Raises Invalid if the snapshot exceeds the disk
+        limit.
         """
 
     def kill(self) -> None:
-        """Kill everything in the box; from any thread, at any time, as often as liked."""
+        """Kill all processes in the sandbox. Thread-safe and idempotent."""
 
     def close(self) -> None:
-        """Kill everything, and return once the box is seen to be empty and its remains are gone
-        (save its own init, where the box is kept). May be called twice. Raises SandboxError where
-        it could not be emptied.
+        """Kill all processes, and return once the sandbox is verified empty and cleaned up. Idempotent.
+
+        The init process survives if the sandbox is kept for reuse. Raises SandboxError if it cannot be
+        emptied.
         """
 
 
-class Sandbox(Protocol):
-    """Makes boxes."""
+class SandboxProvider(Protocol):
+    """Opens sandboxes."""
 
     @property
     def python(self) -> str:
-        """The path of a Python, of 3.8 or later, that every box has."""
+        """The path of a Python 3.8 or later that is available in every sandbox."""
 
     @property
-    def recorder(self) -> str:
-        """The folder in every box that is first on PYTHONPATH where a Python program is ``recorded``:
-        by what is there it tells of an exception that it does not catch. The files ``output.*`` are for
-        Node.js and Ruby. Empty where boxes have none.
+    def recorder_dir(self) -> str:
+        """The directory in every sandbox with the hooks that record uncaught exceptions; empty if none.
+
+        It is first on PYTHONPATH for a Python program with ``Command.record_crash``. Its ``output.*`` files
+        are for Node.js and Ruby.
         """
 
     def isolation(self) -> Isolation:
-        """Return the level reached on this machine, with the self-test's findings; cached."""
+        """Return this machine's isolation level and self-test results. Cached."""
 
     def open(
         self,
@@ -173,19 +187,23 @@ class Sandbox(Protocol):
         user: str = "",
         *,
         network: bool = False,
-        saved: int | None = None,
-        preloads: str = "",
-    ) -> Box:
-        """Return a box as new for a task on a slot (from 0; one box of a slot at a time), with ``disk``
-        bytes of work directory, and with the machine's ``network`` or none. A box that was wiped may come
-        back for the same user, never for another; ``user`` empty: never at all. Raises SandboxError.
+        snapshot_fd: int | None = None,
+        preload_module: str = "",
+    ) -> Sandbox:
+        """Return a clean sandbox for one task.
 
-        With ``saved``, the work directory has what ``save`` gave and this file holds. It is not copied again
-        if the slot's last box had it, and no program touched it there. Raises what ``Box.restore`` raises.
+        ``slot`` counts from 0, and has one sandbox at a time. ``disk`` is the size of the working
+        directory in bytes. ``network`` shares the host's network. A wiped sandbox may be reused for the
+        same ``user`` only, and never if ``user`` is empty.
 
-        ``preloads`` is a module of the machine's Python that ``python3 main.py`` will import. It may be there
-        already when the program begins.
+        ``snapshot_fd`` fills the working directory with a snapshot from ``Sandbox.save``. The copy is skipped
+        if the slot's previous sandbox had that snapshot and no program modified it.
+
+        ``preload_module`` is a module of the host's Python that ``python3 main.py`` will import. It may be
+        imported before the program starts.
+
+        Raises SandboxError, and whatever ``Sandbox.restore`` raises.
         """
 
     def close(self) -> None:
-        """Close what is kept warm, and release everything; may be called twice."""
+        """Close warm sandboxes and release all resources. Idempotent."""

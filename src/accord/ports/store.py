@@ -12,8 +12,8 @@ from typing import NamedTuple, Protocol
 
 import msgspec
 
-from accord.core.lifecycle.batch import Batch, BatchQuery, Counters
-from accord.core.lifecycle.status import Group, Page, Query, Status
+from accord.core.lifecycle.batch import Batch, BatchCounters, BatchQuery
+from accord.core.lifecycle.status import DeadLetterGroup, Status, TaskPage, TaskQuery
 from accord.core.model.ids import (
     BatchId,
     Digest,
@@ -26,12 +26,12 @@ from accord.core.model.ids import (
 )
 from accord.core.model.replica import Phase
 from accord.core.model.task import Task
-from accord.core.model.user import Space, Token, User
+from accord.core.model.user import DiskSpace, Token, User
 from accord.core.scheduling.executor import Credit, Executor
 from accord.core.scheduling.reputation import Reliability
 
 
-class Running(msgspec.Struct, frozen=True, kw_only=True):
+class ReplicaProgress(msgspec.Struct, frozen=True, kw_only=True):
     """The last known progress of a running replica."""
 
     task: TaskId
@@ -42,7 +42,7 @@ class Running(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Chunk(msgspec.Struct, frozen=True, kw_only=True):
-    """A piece of live output. ``stream`` is stdout, stderr, compile_stdout or compile_stderr."""
+    """A chunk of live output. ``stream`` is stdout, stderr, compile_stdout or compile_stderr."""
 
     task: TaskId
     number: int
@@ -51,22 +51,22 @@ class Chunk(msgspec.Struct, frozen=True, kw_only=True):
     data: bytes
 
 
-class Notice(msgspec.Struct, frozen=True, kw_only=True):
-    """A task or a batch was written. With neither, some notices were dropped: look at everything
-    again.
+class ChangeNotice(msgspec.Struct, frozen=True, kw_only=True):
+    """Reports that a task or batch was written. If neither is set, notices were dropped: rescan
+    everything.
     """
 
     task: TaskId | None = None
     batch: BatchId | None = None
-    """A batch that was written, became due, or whose finishing task was written."""
+    """A batch that was written or became due, or whose reduce task was written."""
     ready: str | None = None
-    """The queue in which it waits, if a replica can be sent."""
+    """The task's queue, if it has a replica ready to be sent."""
     held_by: tuple[ExecutorName, ...] = ()
-    """Who holds it: executors with a replica of it which they should perhaps stop, and others."""
+    """The task's holders, including executors with a replica that they may have to stop."""
 
 
 class RecordKind(StrEnum):
-    """The kind of a record; its document is the struct of that name, as ``serialization`` spells it."""
+    """The kind of a backup record. Its document is the serialized struct of that name."""
 
     TASK = "task"
     BATCH = "batch"
@@ -74,145 +74,150 @@ class RecordKind(StrEnum):
     RELIABILITY = "reliability"
     CREDIT = "credit"
     USER = "user"
-    TOKEN = "token"  # noqa: S105  # a kind, no secret
+    TOKEN = "token"  # a record kind, not a secret
     KEPT = "kept"
 
 
-class KeptValue(msgspec.Struct, frozen=True, kw_only=True):
-    """A value that is kept for good (``KeyValueStore``)."""
+class KeyValue(msgspec.Struct, frozen=True, kw_only=True):
+    """An entry of the ``KeyValueStore``."""
 
     name: str
     value: bytes
 
 
 class Record(NamedTuple):
-    """One thing that a store keeps."""
+    """One stored document in a backup."""
 
     kind: RecordKind
     document: bytes
 
 
-class Attempt(NamedTuple):
-    """A task that was submitted to a problem, as scores need it."""
+class ProblemAttempt(NamedTuple):
+    """A submission to a problem, with the fields that scoring needs."""
 
     task: TaskId
     problem: ProblemName
     user: UserName
     version: int
-    """The version of the problem that judges it."""
+    """The version of the problem that it is graded against."""
     status: str
     points: float | None
-    """None where there is no verdict."""
+    """None if there is no verdict."""
     retry_of: TaskId | None
 
 
 class ScoresQuery(msgspec.Struct, frozen=True, kw_only=True):
-    """Whose scores, and in what."""
+    """Selects scores by problem and user."""
 
     problems: tuple[ProblemName, ...]
     user: UserName | None = None
-    """None: everybody's."""
+    """None for all users."""
     versions: bool = False
-    """Add the scores by each version alone."""
+    """If True, also return the scores for each problem version."""
 
 
-class Feed(Protocol):
+class ChangeFeed(Protocol):
     """A subscription to the writes of all judicators."""
 
-    def next(self, timeout: float) -> Sequence[Notice]:
+    def next(self, timeout: float) -> Sequence[ChangeNotice]:
         """Return the notices since the last call, in order; empty after ``timeout`` seconds."""
 
     def close(self) -> None:
-        """End the subscription; may be called twice. A waiting ``next`` returns at once."""
+        """End the subscription. Idempotent. A blocked ``next`` returns at once."""
 
 
 class TaskStore(Protocol):
     """Tasks by id. Every change is a compare-and-swap on the task's version.
 
-    Beside each task a store keeps the result of ``core.lifecycle.status.index_of`` and derives nothing
-    itself, so that policy lives in the core alone. What a submitter decided (user, key, name, labels,
-    add_time) never changes, so it may be indexed once, when the task is added.
+    With each task a store saves the result of ``core.lifecycle.status.index_of``. It derives nothing
+    itself, so that all policy stays in the core. The submitter's fields (user, key, name, labels,
+    add_time) are immutable, and may be indexed once, when the task is added.
     """
 
     def add(self, tasks: Sequence[Task]) -> list[Task]:
-        """Store new tasks, all or none; returns them in order.
+        """Store new tasks atomically, and return them in order.
 
-        Where a task's (user, key) is taken, also by an earlier one of the same call, the one
-        that holds it is returned in its place and nothing is stored for it. Likewise where the
-        id itself is stored already (a repeated call).
+        If a task's id or (user, key) already exists, even earlier in the same call, the existing task is
+        returned in its place and nothing is stored for it.
         """
 
     def get(self, ids: Sequence[TaskId]) -> dict[TaskId, Task]:
-        """Return the tasks of those ids that exist."""
+        """Return the tasks with these ids, omitting those that do not exist."""
 
     def apply(self, changed: Sequence[Task]) -> list[bool]:
-        """Replace each task whose stored version equals its ``version``; the stored version
-        becomes one more. Each stands for itself; False where it lost. Group-committed across
-        callers: what arrives while one commit is under way goes into the next.
+        """Compare-and-swap each task on its ``version``, and increment the stored version.
+
+        Tasks succeed independently; False marks a conflict. Writes are group-committed across callers:
+        those that arrive during one commit go into the next.
         """
 
     def purge(self, ids: Sequence[TaskId]) -> int:
-        """Remove tasks with their progress and output; returns how many there were."""
+        """Delete tasks with their progress and output, and return how many existed."""
 
 
 class SearchStore(Protocol):
     """Lists and totals of tasks, read from indexes and counters rather than from whole documents."""
 
-    def search(self, query: Query) -> Page:
-        """Return a page of summaries, newest first unless asked otherwise; keyset by id."""
+    def search(self, query: TaskQuery) -> TaskPage:
+        """Return a page of summaries, newest first by default. Uses keyset pagination by id."""
 
-    def attempts(self, query: ScoresQuery) -> list[Attempt]:
-        """Return the tasks that were submitted to problems, in any order. Reads nothing else of them."""
+    def attempts(self, query: ScoresQuery) -> list[ProblemAttempt]:
+        """Return the submissions to these problems, in any order, without reading whole tasks."""
 
-    def attempt_marks(self, problems: Sequence[ProblemName]) -> dict[ProblemName, object]:
-        """Return for each problem that has attempts a value that is another one when they are others. Costs
-        a small part of reading them.
+    def attempt_fingerprints(self, problems: Sequence[ProblemName]) -> dict[ProblemName, object]:
+        """Return, for each problem with attempts, a value that changes whenever its attempts do.
+
+        This is much cheaper than reading them.
         """
 
-    def dead(self, user: UserName | None, limit: int) -> list[Group]:
-        """Return the groups of dead letters (``Summary.dead``), of one user or of all, the largest first."""
+    def dead_letters(self, user: UserName | None, limit: int) -> list[DeadLetterGroup]:
+        """Return the dead-letter groups of one user or of all users, largest first."""
 
     def counts(self, user: UserName | None = None) -> dict[Status, int]:
-        """Return the number of tasks by status (compiling counts as running). Statuses without any are left
-        out.
-        """
+        """Return the number of tasks by status, omitting zeros. Compiling counts as running."""
 
 
 class QueueStore(Protocol):
     """Tasks that need work from the scheduler, the transitioner or the assimilator. Read-only."""
 
     def queues(self) -> dict[str, TaskId]:
-        """Return the queues (``Index.ready``) in which a task has a replica ready to be sent,
-        each with its first: of the highest priority, then the oldest. The cost grows with their number
-        alone.
+        """Return each queue (``Index.ready``) that has a replica ready to be sent, with its first task.
+
+        The first has the highest priority, then is the oldest. The cost depends only on the number of
+        queues.
         """
 
-    def claimable(
-        self, keys: Collection[str], limit: int, skip: Sequence[TaskId] = ()
+    def claimable_tasks(
+        self, queues: Collection[str], limit: int, skip: Sequence[TaskId] = ()
     ) -> list[Task]:
-        """Tasks of these queues with a replica ready to be sent: highest priority first, then
-        oldest. A claim is an ``apply`` of what the core decided on one of these. The cost does
-        not grow with the number of waiting tasks.
+        """Return the ready tasks of these queues: highest priority first, then oldest.
+
+        To claim one, ``apply`` the core's decision on it. The cost does not depend on the number of
+        pending tasks.
         """
 
-    def queued(self, queue: str, before: TaskId | None = None, most: int | None = None) -> int:
-        """Return the number of ready tasks in a queue, or of those older than ``before``. They are counted
-        one by one, up to ``most``.
+    def count_queued(
+        self, queue: str, before: TaskId | None = None, limit: int | None = None
+    ) -> int:
+        """Count the ready tasks in a queue, or only those older than ``before``.
+
+        The cost is linear, so counting stops at ``limit``.
         """
 
-    def due(self, now: float, limit: int) -> list[Task]:
-        """Tasks whose transition_time is at or before ``now``, earliest first."""
+    def due_tasks(self, now: float, limit: int) -> list[Task]:
+        """Return tasks whose transition_time is at or before ``now``, earliest first."""
 
-    def next_due(self) -> float | None:
-        """Return the earliest transition_time of all, None where no task waits for a time."""
+    def next_due_time(self) -> float | None:
+        """Return the earliest transition_time, or None if no task has one."""
 
-    def to_assimilate(self, limit: int, after: TaskId | None = None) -> list[Task]:
-        """Tasks whose assimilate_state is READY, by id, those after ``after``."""
+    def tasks_to_assimilate(self, limit: int, after: TaskId | None = None) -> list[Task]:
+        """Return tasks whose assimilate_state is READY, sorted by id, starting after ``after``."""
 
-    def held_by(self, holder: ExecutorName, limit: int = 0) -> list[Task]:
-        """Tasks that are held so (``Index.held_by``): those of which a replica is in progress on
-        an executor of that name, or which wait for what ``core.model.dependencies.holder`` names. At most
-        ``limit`` of them; 0: all.
+    def tasks_held_by(self, holder: ExecutorName, limit: int = 0) -> list[Task]:
+        """Return at most ``limit`` tasks (0 for all) that list ``holder`` in ``Index.held_by``.
+
+        The holder is an executor with a replica in progress, or a dependency as named by
+        ``core.model.dependencies.dependency_holder``.
         """
 
 
@@ -224,34 +229,38 @@ class BatchStore(Protocol):
     """
 
     def put_batch(self, batch: Batch) -> Batch:
-        """Store a new batch; where its (user, key) or its id is taken, the one that holds it is
-        returned instead and nothing is stored.
+        """Store and return a new batch. If its id or (user, key) exists, return the existing batch
+        instead.
         """
 
     def add_to_batch(self, batch: Batch, tasks: Sequence[Task]) -> bool:
-        """In one commit: replace the batch as ``apply_batches`` does, and store these new tasks.
-        False, and nothing is stored, where the batch's version lost. A task whose id is stored
-        already is left as it is.
+        """Update the batch as ``apply_batches`` does and store new tasks, in one commit.
+
+        On a version conflict, store nothing and return False. A task whose id exists is left unchanged.
         """
 
     def apply_batches(self, changed: Sequence[Batch]) -> list[bool]:
-        """Replace each batch whose stored version equals its ``version``; the stored version
-        becomes one more. Each stands for itself; False where it lost.
+        """Compare-and-swap each batch on its ``version``, and increment the stored version.
+
+        Batches succeed independently; False marks a conflict.
         """
 
-    def batches(self, ids: Sequence[BatchId]) -> dict[BatchId, tuple[Batch, Counters]]:
-        """Return the batches of those ids that exist, with their counters as of one moment."""
+    def batches(self, ids: Sequence[BatchId]) -> dict[BatchId, tuple[Batch, BatchCounters]]:
+        """Return the existing batches with these ids, with a consistent snapshot of their counters."""
 
-    def search_batches(self, query: BatchQuery) -> list[tuple[Batch, Counters]]:
-        """At most ``query.limit`` batches, newest first; keyset by id."""
+    def search_batches(self, query: BatchQuery) -> list[tuple[Batch, BatchCounters]]:
+        """Return at most ``query.limit`` batches, newest first. Uses keyset pagination by id."""
 
-    def due_batches(self, limit: int, after: BatchId | None = None) -> list[tuple[Batch, Counters]]:
-        """Batches that are due by ``core.lifecycle.batch.marks_of``, be they done or not, by id, those after
-        ``after``.
+    def due_batches(
+        self, limit: int, after: BatchId | None = None
+    ) -> list[tuple[Batch, BatchCounters]]:
+        """Return batches that ``core.lifecycle.batch.due_thresholds`` marks as due, including done ones.
+
+        They are sorted by id, starting after ``after``.
         """
 
     def stale_batches(self, before: float, limit: int) -> list[Batch]:
-        """Batches that are neither closed nor meant to stay open, unchanged since ``before``."""
+        """Return batches that are neither closed nor meant to stay open, and unchanged since ``before``."""
 
     def batch_tasks(
         self,
@@ -260,77 +269,72 @@ class BatchStore(Protocol):
         after: TaskId | None = None,
         limit: int = 100,
     ) -> list[Task]:
-        """Tasks that count in the batch, in these statuses (none: in any), by id, those after
-        ``after``.
-        """
+        """Return the batch's current tasks in these statuses (empty for all), by id, after ``after``."""
 
     def recount(self, batch: BatchId) -> bool:
-        """Count the batch's tasks anew, as of one moment, and correct its counters; whether they
-        were wrong.
-        """
+        """Recount the batch's tasks in one snapshot and fix its counters. Return whether they were wrong."""
 
-    def purge_batch(self, id_: BatchId) -> bool:
-        """Remove a batch that no task counts in; whether it was there. Where tasks count in it,
-        nothing happens.
-        """
+    def purge_batch(self, batch_id: BatchId) -> bool:
+        """Delete a batch, unless it still has tasks. Return whether it was deleted."""
 
 
 class OutputStore(Protocol):
     """Progress and live output of replicas. Writing them never changes a task's version."""
 
-    def put_running(self, running: Sequence[Running]) -> None:
-        """Note what replicas are at. Best effort: may be lost in a crash."""
+    def put_progress(self, progress: Sequence[ReplicaProgress]) -> None:
+        """Record the phases of replicas. Best effort: may be lost in a crash."""
 
-    def running(self, task: TaskId) -> dict[int, Running]:
+    def get_progress(self, task: TaskId) -> dict[int, ReplicaProgress]:
         """Return the last known progress of a task's replicas, by number."""
 
     def append_output(self, chunks: Sequence[Chunk]) -> None:
-        """Keep live output. A chunk at or below what is kept of its stream adds only what is
-        new; one that would leave a gap is refused silently (the sender repeats from its
-        acknowledged offset).
+        """Append live output, skipping bytes that are already stored.
+
+        A chunk that would leave a gap is silently ignored; the sender resends from its acknowledged
+        offset.
         """
 
     def output(self, task: TaskId, number: int, stream: str, offset: int, size: int) -> bytes:
-        """At most ``size`` bytes of live output from ``offset``; empty where there is none yet."""
+        """Return at most ``size`` bytes of live output from ``offset``; empty if there is none yet."""
 
     def output_sizes(self, task: TaskId, number: int) -> dict[str, int]:
-        """Return the kept bytes of each stream."""
+        """Return the stored size of each stream, in bytes."""
 
     def drop_output(self, task: TaskId, number: int | None = None) -> None:
-        """Forget progress and live output of a task, or of one replica. Best effort: a crash may
-        bring it back.
-        """
+        """Delete the progress and live output of a task or one replica. Best effort: a crash may undo it."""
 
 
 class ExecutorStore(Protocol):
     """Executors, their reliability, and the credit granted for their work."""
 
     def executors(self) -> list[Executor]:
-        """Return all that are known, by name."""
+        """Return all known executors, sorted by name."""
 
     def put_executor(self, executor: Executor, expected: Executor | None) -> bool:
-        """Store it if what is stored equals ``expected`` but for ``last_report`` (None: if there
-        is none of the name).
+        """Store the executor if the stored one equals ``expected``, ignoring ``last_report``.
+
+        None expects that there is none. Return whether it was stored.
         """
 
     def forget_executor(self, name: ExecutorName) -> bool:
-        """Remove it, and what is known of its reliability; whether it was there."""
+        """Delete an executor and its reliability records. Return whether it existed."""
 
-    def touch(self, seen: Mapping[ExecutorName, float]) -> None:
-        """Raise ``last_report`` of these; never lowers it. Unknown names are passed over."""
+    def touch(self, last_reports: Mapping[ExecutorName, float]) -> None:
+        """Advance ``last_report`` of these executors; it never decreases. Unknown names are ignored."""
 
     def reliability(self) -> list[Reliability]:
-        """Return what is known of executors, by name and class of tasks."""
+        """Return all reliability records, sorted by executor and task class."""
 
     def put_reliability(
         self, records: Sequence[tuple[Reliability, Reliability | None]]
     ) -> list[bool]:
-        """Store each record if what is stored of its executor and class equals the second of the
-        pair (None: if there is nothing). Each stands for itself; False where it lost. One commit.
+        """Compare-and-swap (new, expected) pairs in one commit; None expects that there is no record.
+
+        Records are keyed by executor and task class, and succeed independently. False marks a conflict.
         """
 
     def add_credit(self, earned: Credit) -> None:
-        """Add to what users and owners were granted. One commit."""
+        """Add to the credit of users and owners, in one commit."""
 
     def credit(self) -> Credit:
         """Return the total credit of users and owners."""
@@ -340,44 +344,45 @@ class AccountStore(Protocol):
     """Users and their tokens. A token's secret is stored only as a hash."""
 
     def put_token(self, token: Token, user: User) -> None:
-        """Store a token, new or changed, and its user where new."""
+        """Create or update a token, and create its user if necessary."""
 
     def put_user(self, user: User) -> None:
-        """Store a user, new or changed."""
+        """Create or update a user."""
 
     def users(self) -> list[User]:
-        """Return all users that are stored, by name: whoever has or had a token, or was put."""
+        """Return, sorted by name, all users that ever had a token or were stored with ``put_user``."""
 
     def tokens(self) -> list[Token]:
         """Return all tokens, oldest first."""
 
-    def token_by_hash(self, hash_: str) -> Token | None:
+    def token_by_hash(self, token_hash: str) -> Token | None:
         """Return the token with that hash."""
 
-    def token_by_id(self, id_: TokenId) -> Token | None:
+    def token_by_id(self, token_id: TokenId) -> Token | None:
         """Return the token of that id."""
 
 
 class KeyValueStore(Protocol):
     """Opaque values by name, for state that has no table of its own. Each call is atomic."""
 
-    def keep(self, name: str, value: bytes) -> bytes:
-        """Keep a value for good, unless there is one of that name; returns what is kept, which is
-        the same for all who ask. Values are secret: no log or error tells them.
+    def put_if_absent(self, name: str, value: bytes) -> bytes:
+        """Store a value unless the name exists. Return the stored value, which is the same for all
+        callers.
+
+        Values are secret: they never appear in logs or errors.
         """
 
-    def kept(self, name: str) -> bytes | None:
-        """Return the value of that name, None where there is none."""
+    def get_value(self, name: str) -> bytes | None:
+        """Return the value with this name, or None."""
 
-    def exchange(self, name: str, value: bytes | None, expected: bytes | None) -> bool:
-        """Keep a value in place of the one that is ``expected`` (None: of none); False where
-        it is another by now. None as the value removes it. For those that change, which ``keep`` is not for.
+    def compare_and_swap(self, name: str, value: bytes | None, expected: bytes | None) -> bool:
+        """Replace the value if it equals ``expected``, and return whether it did.
+
+        None stands for no value: as ``expected`` it creates the entry, as ``value`` it deletes it.
         """
 
-    def kept_below(self, prefix: str, after: str = "", limit: int = 1000) -> list[KeptValue]:
-        """Return kept values whose names begin with ``prefix``, by name: at most ``limit`` of those whose
-        names come after ``after``.
-        """
+    def scan_prefix(self, prefix: str, after: str = "", limit: int = 1000) -> list[KeyValue]:
+        """Return at most ``limit`` entries whose names start with ``prefix``, sorted, after ``after``."""
 
 
 class Store(
@@ -396,28 +401,30 @@ class Store(
     def now(self) -> float:
         """Return the store's time, in seconds since the epoch; never runs backwards."""
 
-    def stored(self) -> dict[UserName, int]:
-        """Return the bytes of the documents of tasks and batches, by user. The cost grows with the number
-        of users alone.
+    def usage_by_user(self) -> dict[UserName, int]:
+        """Return the bytes of task and batch documents by user. The cost depends only on the number of
+        users.
         """
 
-    def space(self) -> Space:
-        """Return the disk to which documents are written."""
+    def disk_space(self) -> DiskSpace:
+        """Return the size and free space of the disk that holds the documents."""
 
-    def feed(self) -> Feed:
-        """Return a new subscription; it tells of every write that is durable after this call."""
+    def feed(self) -> ChangeFeed:
+        """Subscribe to every write that becomes durable after this call."""
 
     def blob_digests(self) -> Iterator[Digest]:
-        """Every digest that some task or batch refers to as a blob (the mark of mark and sweep).
-        One that is added before the iteration ends is among them or younger than it.
+        """Yield the digest of every blob that a task or batch references: the mark phase of mark and
+        sweep.
+
+        A blob that is added during the iteration is either included or newer than the iteration's start.
         """
 
     def dump(self) -> Iterator[Record]:
-        """All that is kept, as of the moment of the first record, in the order of ``RecordKind``; what other
-        calls write meanwhile is not in it. Progress and live output are left out, and counters, which
-        follow from the tasks. Holds few records in memory, however many there are. Raises Unavailable
-        where that moment is forgotten before the end.
+        """Stream a snapshot of all records, in the order of ``RecordKind``, in bounded memory.
+
+        The snapshot is taken at the first record. It omits progress, live output, and counters, which can
+        be derived from the tasks. Raises Unavailable if the snapshot expires before the end.
         """
 
     def close(self) -> None:
-        """Finish what was accepted and release files; may be called twice."""
+        """Finish accepted writes and release files. Idempotent."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from accord.core.lifecycle.batch import Batch, BatchPage, BatchQuery, BatchView, NewBatch
-from accord.core.lifecycle.status import Groups, Page, Query, Status
+from accord.core.lifecycle.status import DeadLetterGroups, Status, TaskPage, TaskQuery
 from accord.core.model.ids import BatchId, Digest, ExecutorName, TaskId, TokenId, UserName
 from accord.core.model.spec import Environment, Environments
 from accord.core.model.task import NewTask, Task
@@ -17,25 +17,32 @@ from accord.ports.judicator import (
     AccountCalls,
     BatchCalls,
     ClusterCalls,
+    ClusterStats,
     EnvironmentCalls,
     ExecutorAdminCalls,
-    Figures,
     InputWriteCalls,
     Judicator,
-    News,
-    Pong,
-    Results,
-    Server,
+    JudicatorStatus,
+    ResultsPage,
+    ServerStatus,
     StatisticsCalls,
     StorageCalls,
     TaskCalls,
     TaskReadCalls,
+    TaskUpdates,
     TaskView,
     UploadCalls,
 )
-from accord.ports.nodes import Admission, Application, Nodes
-from accord.ports.registry import Member
-from accord.ports.reports import BlobCalls, InputReadCalls, LiveInput, Orders, Report, ReportCalls
+from accord.ports.nodes import CertificateRequest, NodeCalls, NodeCredentials
+from accord.ports.registry import RegisteredJudicator
+from accord.ports.reports import (
+    BlobCalls,
+    InputReadCalls,
+    LiveInput,
+    Report,
+    ReportCalls,
+    ReportResponse,
+)
 
 
 class JudicatorStub(Judicator):
@@ -48,26 +55,26 @@ class JudicatorStub(Judicator):
     def channel(self) -> Channel:
         return self._channel
 
-    def add(self, new: Sequence[NewTask]) -> list[Task]:
-        return self._channel.call(TaskCalls.add, new)
+    def add(self, new_tasks: Sequence[NewTask]) -> list[Task]:
+        return self._channel.call(TaskCalls.add, new_tasks)
 
-    def cancel(self, id_: TaskId) -> TaskView:
-        return self._channel.call(TaskCalls.cancel, id_)
+    def cancel(self, task_id: TaskId) -> TaskView:
+        return self._channel.call(TaskCalls.cancel, task_id)
 
-    def retry_task(self, id_: TaskId) -> Task:
-        return self._channel.call(TaskCalls.retry_task, id_)
+    def retry_task(self, task_id: TaskId) -> Task:
+        return self._channel.call(TaskCalls.retry_task, task_id)
 
-    def purge(self, id_: TaskId) -> None:
-        self._channel.call(TaskCalls.purge, id_)
+    def purge(self, task_id: TaskId) -> None:
+        self._channel.call(TaskCalls.purge, task_id)
 
-    def explain(self, id_: TaskId) -> str:
-        return self._channel.call(TaskCalls.explain, id_)
+    def explain(self, task_id: TaskId) -> str:
+        return self._channel.call(TaskCalls.explain, task_id)
 
-    def search(self, query: Query) -> Page:
+    def search(self, query: TaskQuery) -> TaskPage:
         return self._channel.call(TaskCalls.search, query)
 
-    def dead(self, user: str) -> Groups:
-        return self._channel.call(TaskCalls.dead, user)
+    def dead_letters(self, user: str) -> DeadLetterGroups:
+        return self._channel.call(TaskCalls.dead_letters, user)
 
     def counts(self) -> dict[Status, int]:
         return self._channel.call(TaskCalls.counts)
@@ -75,50 +82,56 @@ class JudicatorStub(Judicator):
     def backlog(self) -> Backlog:
         return self._channel.call(TaskCalls.backlog)
 
-    def get(self, id_: TaskId, wait: float = 0.0) -> TaskView:
-        return self._channel.call(TaskReadCalls.get, id_, wait)
+    def get(self, task_id: TaskId, wait: float = 0.0) -> TaskView:
+        return self._channel.call(TaskReadCalls.get, task_id, wait)
 
-    def follow(self, id_: TaskId, cursor: str, wait: float) -> News:
-        return self._channel.call(TaskReadCalls.follow, id_, cursor, wait)
+    def follow(self, task_id: TaskId, cursor: str, wait: float) -> TaskUpdates:
+        return self._channel.call(TaskReadCalls.follow, task_id, cursor, wait)
 
-    def certificate(self, id_: TaskId) -> bytes:
-        return self._channel.call(TaskReadCalls.certificate, id_)
+    def certificate(self, task_id: TaskId) -> bytes:
+        return self._channel.call(TaskReadCalls.certificate, task_id)
 
     def public_key(self) -> bytes:
         return self._channel.call(TaskReadCalls.public_key)
 
-    def write_input(self, id_: TaskId, offset: int, data: bytes, close: bool) -> int:  # noqa: FBT001  # a fact on the wire
-        return self._channel.call(InputWriteCalls.write_input, id_, offset, data, close)
+    def write_input(self, task_id: TaskId, offset: int, data: bytes, close: bool) -> int:  # noqa: FBT001  # RPC arguments are positional
+        return self._channel.call(InputWriteCalls.write_input, task_id, offset, data, close)
 
-    def create_batch(self, new: NewBatch) -> Batch:
-        return self._channel.call(BatchCalls.create_batch, new)
+    def create_batch(self, new_batch: NewBatch) -> Batch:
+        return self._channel.call(BatchCalls.create_batch, new_batch)
 
-    def extend_batch(self, id_: BatchId, at: int, tasks: Sequence[NewTask], close: bool) -> Batch:  # noqa: FBT001  # a fact on the wire
-        return self._channel.call(BatchCalls.extend_batch, id_, at, tasks, close)
+    def extend_batch(
+        self,
+        batch_id: BatchId,
+        start_index: int,
+        tasks: Sequence[NewTask],
+        close: bool,  # noqa: FBT001  # RPC arguments are positional
+    ) -> Batch:
+        return self._channel.call(BatchCalls.extend_batch, batch_id, start_index, tasks, close)
 
-    def batch(self, id_: BatchId, wait: float = 0.0) -> BatchView:
-        return self._channel.call(BatchCalls.batch, id_, wait)
+    def batch(self, batch_id: BatchId, wait: float = 0.0) -> BatchView:
+        return self._channel.call(BatchCalls.batch, batch_id, wait)
 
     def batches(self, query: BatchQuery) -> BatchPage:
         return self._channel.call(BatchCalls.batches, query)
 
-    def cancel_batch(self, id_: BatchId) -> BatchView:
-        return self._channel.call(BatchCalls.cancel_batch, id_)
+    def cancel_batch(self, batch_id: BatchId) -> BatchView:
+        return self._channel.call(BatchCalls.cancel_batch, batch_id)
 
-    def retry_batch(self, id_: BatchId) -> BatchView:
-        return self._channel.call(BatchCalls.retry_batch, id_)
+    def retry_batch(self, batch_id: BatchId) -> BatchView:
+        return self._channel.call(BatchCalls.retry_batch, batch_id)
 
-    def replace_tasks(self, id_: BatchId, tasks: Sequence[NewTask]) -> BatchView:
-        return self._channel.call(BatchCalls.replace_tasks, id_, tasks)
+    def replace_tasks(self, batch_id: BatchId, tasks: Sequence[NewTask]) -> BatchView:
+        return self._channel.call(BatchCalls.replace_tasks, batch_id, tasks)
 
-    def purge_batch(self, id_: BatchId) -> None:
-        self._channel.call(BatchCalls.purge_batch, id_)
+    def purge_batch(self, batch_id: BatchId) -> None:
+        self._channel.call(BatchCalls.purge_batch, batch_id)
 
-    def results(self, id_: BatchId, cursor: str, limit: int) -> Results:
-        return self._channel.call(BatchCalls.results, id_, cursor, limit)
+    def results(self, batch_id: BatchId, cursor: str, limit: int) -> ResultsPage:
+        return self._channel.call(BatchCalls.results, batch_id, cursor, limit)
 
-    def put_environment(self, user: UserName, new: Environment) -> None:
-        self._channel.call(EnvironmentCalls.put_environment, user, new)
+    def put_environment(self, user: UserName, environment: Environment) -> None:
+        self._channel.call(EnvironmentCalls.put_environment, user, environment)
 
     def environments(self, user: UserName) -> Environments:
         return self._channel.call(EnvironmentCalls.environments, user)
@@ -135,8 +148,8 @@ class JudicatorStub(Judicator):
     def storage(self, user: str) -> Storage:
         return self._channel.call(StorageCalls.storage, user)
 
-    def authenticate(self, hash_: str) -> Token | None:
-        return self._channel.call(AccountCalls.authenticate, hash_)
+    def authenticate(self, token_hash: str) -> Token | None:
+        return self._channel.call(AccountCalls.authenticate, token_hash)
 
     def put_token(self, token: Token) -> None:
         self._channel.call(AccountCalls.put_token, token)
@@ -144,14 +157,14 @@ class JudicatorStub(Judicator):
     def tokens(self) -> list[Token]:
         return self._channel.call(AccountCalls.tokens)
 
-    def accounts(self, text: str, limit: int) -> Accounts:
-        return self._channel.call(AccountCalls.accounts, text, limit)
+    def accounts(self, substring: str, limit: int) -> Accounts:
+        return self._channel.call(AccountCalls.accounts, substring, limit)
 
     def set_quotas(self, user: User) -> None:
         self._channel.call(AccountCalls.set_quotas, user)
 
-    def revoke_token(self, id_: TokenId) -> None:
-        self._channel.call(AccountCalls.revoke_token, id_)
+    def revoke_token(self, token_id: TokenId) -> None:
+        self._channel.call(AccountCalls.revoke_token, token_id)
 
     def executors(self) -> list[Executor]:
         return self._channel.call(ExecutorAdminCalls.executors)
@@ -162,29 +175,29 @@ class JudicatorStub(Judicator):
     def steer(self, name: ExecutorName, verb: str) -> Executor:
         return self._channel.call(ExecutorAdminCalls.steer, name, verb)
 
-    def figures(self) -> Figures:
-        return self._channel.call(StatisticsCalls.figures)
+    def cluster_stats(self) -> ClusterStats:
+        return self._channel.call(StatisticsCalls.cluster_stats)
 
-    def ping(self) -> Pong:
+    def ping(self) -> JudicatorStatus:
         return self._channel.call(ClusterCalls.ping)
 
-    def registered(self) -> list[Member]:
-        return self._channel.call(ClusterCalls.registered)
+    def registered_judicators(self) -> list[RegisteredJudicator]:
+        return self._channel.call(ClusterCalls.registered_judicators)
 
-    def judicators(self) -> list[Pong]:
+    def judicators(self) -> list[JudicatorStatus]:
         return self._channel.call(ClusterCalls.judicators)
 
-    def servers(self) -> list[Server]:
+    def servers(self) -> list[ServerStatus]:
         return self._channel.call(ClusterCalls.servers)
 
-    def activity(self, everywhere: bool) -> Activity:  # noqa: FBT001  # a fact on the wire
-        return self._channel.call(ClusterCalls.activity, everywhere)
+    def activity(self, cluster_wide: bool) -> Activity:  # noqa: FBT001  # RPC arguments are positional
+        return self._channel.call(ClusterCalls.activity, cluster_wide)
 
     def authority(self) -> bytes:
-        return self._channel.call(Nodes.authority)
+        return self._channel.call(NodeCalls.authority)
 
-    def certify(self, application: Application) -> Admission:
-        return self._channel.call(Nodes.certify, application)
+    def issue_certificate(self, request: CertificateRequest) -> NodeCredentials:
+        return self._channel.call(NodeCalls.issue_certificate, request)
 
     def write_blob(self, upload: str, offset: int, data: bytes) -> None:
         self._channel.call(BlobCalls.write_blob, upload, offset, data)
@@ -198,8 +211,8 @@ class JudicatorStub(Judicator):
     def blob_size(self, digest: Digest, user: str = "") -> int | None:
         return self._channel.call(BlobCalls.blob_size, digest, user)
 
-    def read_input(self, id_: TaskId, offset: int, wait: float) -> LiveInput:
-        return self._channel.call(InputReadCalls.read_input, id_, offset, wait)
+    def read_input(self, task_id: TaskId, offset: int, wait: float) -> LiveInput:
+        return self._channel.call(InputReadCalls.read_input, task_id, offset, wait)
 
-    def report(self, report: Report) -> Orders:
+    def report(self, report: Report) -> ReportResponse:
         return self._channel.call(ReportCalls.report, report)

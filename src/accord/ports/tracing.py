@@ -7,20 +7,20 @@ from typing import Any
 import msgspec
 
 
-class Call(msgspec.Struct, frozen=True, kw_only=True):
-    """A call as its caller saw it."""
+class TracedCall(msgspec.Struct, frozen=True, kw_only=True):
+    """A remote call, as its caller observed it."""
 
     name: str
     address: str
     """Address of the judicator."""
     seconds: float
-    """Until its answer was there."""
+    """The round-trip time."""
     inside: float | None = None
-    """Seconds that the judicator took for it; None where it did not say."""
+    """The time spent in the judicator; None if it was not reported."""
     store: float | None = None
-    """Seconds in the store; they are part of the seconds above."""
+    """The part of that time spent in the store."""
     result: Any = None
     error: str = ""
     """The error, if it failed."""
     traceback: str = ""
-    """The place in the judicator's code at which it failed."""
+    """Where in the judicator's code it failed."""

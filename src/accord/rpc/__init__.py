@@ -1,1 +1,1 @@
-"""Thrift between judicators, executors and gateways."""
+"""Thrift RPC between judicators, executors and gateways."""

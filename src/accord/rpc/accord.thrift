@@ -8,7 +8,7 @@
 // Whatever a foreign client needs for ping, cancel, report, executors, blobs and live output is
 // typed here. A `binary` field named `task`, `query` or `page`, and what the calls of batches take and
 // give as `binary`, holds a whole document, which is a msgpack map by field name: the structs NewTask,
-// Task, Query, Page, NewBatch, Batch, BatchQuery, BatchPage and BatchView of accord.core. Program
+// Task, TaskQuery, TaskPage, NewBatch, Batch, BatchQuery, BatchPage and BatchView of accord.core. Program
 // output is always `binary`.
 //
 // What is empty, zero, false or not set may be left out. What is required is marked so: a message
@@ -69,7 +69,7 @@ exception Fault {
 }
 
 /** A judicator's sign of life. */
-struct Pong {
+struct JudicatorStatus {
   1: required string name
   2: required string version
   3: required double now
@@ -90,7 +90,7 @@ struct Pong {
 }
 
 /** The whole in numbers. */
-struct Figures {
+struct ClusterStats {
   /** By status. */
   1: optional map<string, i64> tasks
   /** Tasks that can be sent, by what they need. */
@@ -104,7 +104,7 @@ struct Figures {
 }
 
 /** A server below the judicators. */
-struct Server {
+struct ServerStatus {
   /** etcd or mongodb. */
   1: required string kind
   /** Its node's name. */
@@ -121,14 +121,14 @@ struct Server {
 }
 
 /** A judicator that is registered. */
-struct Member {
+struct RegisteredJudicator {
   1: required string name
   /** host:port of its Thrift service. */
   2: required string address
 }
 
 /** A node asks for a certificate. */
-struct Application {
+struct CertificateRequest {
   /** judicator, executor or gateway. */
   1: required string role
   2: required string name
@@ -141,7 +141,7 @@ struct Application {
 }
 
 /** What it is given, each as PEM. */
-struct Admission {
+struct NodeCredentials {
   1: required binary certificate
   /** The certificates of the cluster's authority. */
   2: required binary authority
@@ -178,12 +178,12 @@ struct StepResult {
   12: optional bool cached
   /** Bytes that its processes wrote, wherever to. */
   13: optional i64 written
-  /** The exception that ended a Python program: a msgpack Raised of accord.core. */
+  /** The exception that ended a Python program: a msgpack ExceptionInfo of accord.core. */
   14: optional binary raised
 }
 
 /** What a check found amiss with an output. */
-struct Finding {
+struct Feedback {
   /** The type of the check. */
   1: required string check
   2: required string message
@@ -201,14 +201,14 @@ struct Result {
   4: optional map<string, Content> kept
   5: optional list<string> kept_dropped
   /** Why the verdict is WRONG_ANSWER or FORMAT_ERROR. */
-  6: optional Finding finding
+  6: optional Feedback finding
   /** What became of each case: a msgpack list of CaseResult of accord.core. */
   7: optional binary cases
   /** Seconds that went by on the executor before the first program: for the box and its files. */
   8: optional double fetch_time
   /** The points, where the tests lie apart from the task. */
   9: optional double points
-  /** A msgpack document of ManyCases of accord.core. */
+  /** A msgpack document of SpilledCases of accord.core. */
   10: optional binary many
 }
 
@@ -226,10 +226,10 @@ struct ReplicaRef {
 }
 
 /**
- * The end of a replica; repeated until Orders.stored names it. Neither result nor failure: it was
+ * The end of a replica; repeated until ReportResponse.stored names it. Neither result nor failure: it was
  * killed on request and its box is empty (killed), or is handed back before it began (not started).
  */
-struct Finished {
+struct FinishedReplica {
   1: required string task
   2: required i32 number
   /** The registration of its assignment. */
@@ -241,7 +241,7 @@ struct Finished {
 }
 
 /** A replica that an executor knows of: waiting, running, or not yet acknowledged. */
-struct Held {
+struct HeldReplica {
   1: required string task
   2: required i32 number
   3: required string registration
@@ -343,10 +343,10 @@ struct Report {
   4: required bool poll
   /** First in a registration, and after a Fault of code "not_registered". */
   5: optional ExecutorInfo hello
-  6: optional list<Finished> complete
-  7: optional list<Held> progress
+  6: optional list<FinishedReplica> complete
+  7: optional list<HeldReplica> progress
   8: optional list<Chunk> output
-  9: optional list<Held> holds
+  9: optional list<HeldReplica> holds
   10: optional i32 vacant
   11: optional double wait
   12: optional bool draining
@@ -362,7 +362,7 @@ struct Assignment {
 }
 
 /** The answer to a report. */
-struct Orders {
+struct ReportResponse {
   /** Echo of the report's. */
   1: required i64 sequence
   /** The replicas of `complete` that need not be repeated. */
@@ -392,7 +392,7 @@ struct TaskView {
 }
 
 /** What happened to a task since a cursor. */
-struct News {
+struct TaskUpdates {
   1: optional TaskView view
   2: optional list<Chunk> chunks
   3: optional string cursor
@@ -401,7 +401,7 @@ struct News {
 }
 
 /** A piece of a batch's results. */
-struct Results {
+struct ResultsPage {
   /** A JSON object for each task, in order of their places. */
   1: optional list<binary> lines
   /** The cursor of the next piece; not set on the last. */
@@ -439,7 +439,7 @@ struct MaybeSize {
 }
 
 service Judicator {
-  Pong ping() throws (1: Fault fault)
+  JudicatorStatus ping() throws (1: Fault fault)
 
   /** Add at most 100 tasks (each a NewTask document of at most 1 MiB), all or none. */
   list<binary> add(1: list<binary> tasks) throws (1: Fault fault)
@@ -451,11 +451,11 @@ service Judicator {
 
   void purge(1: string id) throws (1: Fault fault)
 
-  /** A Page document for a Query document. */
+  /** A TaskPage document for a TaskQuery document. */
   binary search(1: binary query) throws (1: Fault fault)
 
-  /** A Groups document: the dead letters of a user, or of all ("") by what they failed by. */
-  binary dead(1: string user) throws (1: Fault fault)
+  /** A DeadLetterGroups document: the dead letters of a user, or of all ("") by what they failed by. */
+  binary dead_letters(1: string user) throws (1: Fault fault)
 
   /** Keep an Environment document. */
   void put_environment(1: string user, 2: binary environment) throws (1: Fault fault)
@@ -492,7 +492,7 @@ service Judicator {
   void purge_batch(1: string id) throws (1: Fault fault)
 
   /** At most `limit` lines (and 100) from the cursor on ("": from the first). */
-  Results results(1: string id, 2: string cursor, 3: i64 limit) throws (1: Fault fault)
+  ResultsPage results(1: string id, 2: string cursor, 3: i64 limit) throws (1: Fault fault)
 
   map<Status, i64> counts() throws (1: Fault fault)
 
@@ -510,7 +510,7 @@ service Judicator {
 
   string explain(1: string id) throws (1: Fault fault)
 
-  News follow(1: string id, 2: string cursor, 3: double wait) throws (1: Fault fault)
+  TaskUpdates follow(1: string id, 2: string cursor, 3: double wait) throws (1: Fault fault)
 
   /** Send input to a running program, from `offset` on (-1: at the end). How many bytes it was sent in all. */
   i64 write_input(1: string id, 2: i64 offset, 3: binary data, 4: bool close) throws (1: Fault fault)
@@ -518,7 +518,7 @@ service Judicator {
   /** The live input of a task from `offset` on. With `wait`: when there is more, or after that many seconds. */
   LiveInput read_input(1: string id, 2: i64 offset, 3: double wait) throws (1: Fault fault)
 
-  Orders report(1: Report report) throws (1: Fault fault)
+  ReportResponse report(1: Report report) throws (1: Fault fault)
 
   list<Executor> executors() throws (1: Fault fault)
 
@@ -527,18 +527,18 @@ service Judicator {
   /** `verb`: drain, quarantine, release or forget. */
   Executor steer(1: string name, 2: string verb) throws (1: Fault fault)
 
-  list<Pong> judicators() throws (1: Fault fault)
+  list<JudicatorStatus> judicators() throws (1: Fault fault)
 
   /** The judicators that are registered; cheap to ask. */
-  list<Member> registered() throws (1: Fault fault)
+  list<RegisteredJudicator> registered_judicators() throws (1: Fault fault)
 
   /** The certificates of the cluster's authority, as PEM. May be asked without a certificate. */
   binary authority() throws (1: Fault fault)
 
   /** Gives a node its certificate. May be asked without one, by a token. */
-  Admission certify(1: Application application) throws (1: Fault fault)
+  NodeCredentials issue_certificate(1: CertificateRequest request) throws (1: Fault fault)
 
-  Figures figures() throws (1: Fault fault)
+  ClusterStats cluster_stats() throws (1: Fault fault)
 
   /** What ran in the last minute, as a document; `everywhere`: as all judicators saw it. */
   binary activity(1: bool everywhere) throws (1: Fault fault)
@@ -555,7 +555,7 @@ service Judicator {
   void revoke_token(1: string id) throws (1: Fault fault)
 
   /** The members of etcd and MongoDB; none on a platform of one machine. */
-  list<Server> servers() throws (1: Fault fault)
+  list<ServerStatus> servers() throws (1: Fault fault)
 
   /** The live token with that hash. */
   MaybeToken authenticate(1: string hash) throws (1: Fault fault)

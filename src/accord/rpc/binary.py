@@ -1,9 +1,10 @@
-"""Thrift's strict binary protocol: values become bytes in one pass, and bytes values, within bounds.
+"""A single-pass encoder and a size-limited decoder for Thrift's strict binary protocol.
 
-thriftpy2's reader trusts every length and count that it is sent: megabytes become hundreds of megabytes.
-This one checks and counts. A *shape* is the Python source that writes and reads one type; ``codec`` puts
-together those of ours. Each struct becomes two functions, as with ``dataclasses``, because a call for each
-field takes three times as long. The source comes from the definition alone, never from a message.
+thriftpy2's reader trusts every length and count it receives, so a few megabytes can expand to hundreds.
+This one enforces limits. A ``TypeCodec`` is the Python source that encodes and decodes one type; ``codec``
+builds those of Accord's types. Each struct is compiled into two functions, as ``dataclasses`` does,
+because a call per field is three times slower. The source derives only from the Thrift definition, never
+from a message.
 """
 
 from __future__ import annotations
@@ -20,24 +21,25 @@ from thriftpy2.thrift import TMessageType, TType
 
 from accord.core.model.errors import Invalid, TooLarge
 
-ELEMENTS = 65_536
-"""The most fields, list elements and map entries of one request. The largest report of an executor
-with hundreds of slots stays far below it; as the smallest objects they take some 10 MB."""
-TEXT = 64 << 10
-"""The longest text of a request, in bytes. Ours are names and messages; output is binary."""
-NAME = 64
-"""Bytes of a method's name that are looked at."""
-DEPTH = 32
-"""Levels to which structs and containers may nest in a field that is not known."""
+MAX_REQUEST_ELEMENTS = 65_536
+"""Counts fields, list elements and map entries. Far above the largest report of an executor with hundreds
+of slots. This many minimal objects take about 10 MB.
+"""
+MAX_STRING_BYTES = 64 << 10
+"""Strings in requests are only names and messages; output is sent as binary."""
+MAX_METHOD_NAME_BYTES = 64
+"""Longer names are truncated."""
+MAX_SKIP_DEPTH = 32
+"""The nesting limit for structs and containers in an unknown field."""
 
 CALL, REPLY, EXCEPTION = TMessageType.CALL, TMessageType.REPLY, TMessageType.EXCEPTION
 UNKNOWN_METHOD = 1
-"""The kind of a TApplicationException after which the connection is as good as before."""
+"""The TApplicationException type after which the connection remains usable."""
 
 Frame = bytes | mmap.mmap
 
-_VERSION = 0x80010000
-_FIXED: dict[int, struct.Struct] = {
+_PROTOCOL_VERSION = 0x80010000
+_FIXED_WIDTH_TYPES: dict[int, struct.Struct] = {
     TType.BOOL: struct.Struct("!?"),
     TType.BYTE: struct.Struct("!b"),
     TType.DOUBLE: struct.Struct("!d"),
@@ -45,331 +47,371 @@ _FIXED: dict[int, struct.Struct] = {
     TType.I32: struct.Struct("!i"),
     TType.I64: struct.Struct("!q"),
 }
-_I32 = _FIXED[TType.I32]
+_I32 = _FIXED_WIDTH_TYPES[TType.I32]
 _LENGTH = struct.Struct("!I")
-"""Without a sign, so that a negative length lies beyond the end."""
-_BEGIN = struct.Struct("!II")
-_FIELD = struct.Struct("!bh")
-_LIST = struct.Struct("!bi")
-_MAP = struct.Struct("!bbi")
-_BEYOND = "a length beyond the end of the message"
+"""Unsigned, so that a negative length points past the end of the message."""
+_MESSAGE_HEADER = struct.Struct("!II")
+_FIELD_HEADER = struct.Struct("!bh")
+_LIST_HEADER = struct.Struct("!bi")
+_MAP_HEADER = struct.Struct("!bbi")
+_TRUNCATED_MESSAGE = "a length beyond the end of the message"
 
 
-class Malformed(Exception):
-    """The bytes are not a message. What follows on that connection cannot be trusted either."""
+class MalformedMessage(Exception):
+    """The bytes are not a valid message. The connection cannot be used any further."""
 
 
 class BadValue(Exception):
-    """A value cannot be taken; ``bound`` is what it exceeds. It gathers the path on its way out."""
+    """A decoded value is invalid. ``limit`` is the limit it exceeds, if any. ``path`` grows as it
+    propagates.
+    """
 
-    def __init__(self, why: str, bound: int = 0) -> None:
-        super().__init__(why)
-        self.bound = bound
+    def __init__(self, reason: str, limit: int = 0) -> None:
+        super().__init__(reason)
+        self.limit = limit
         self.path = ""
 
-    def within(self, name: str) -> BadValue:
+    def prefix_path(self, name: str) -> BadValue:
         dot = "." if self.path and not self.path.startswith("[") else ""
         self.path = f"{name}{dot}{self.path}"
         return self
 
 
-class Header(msgspec.Struct, frozen=True):
-    """The beginning of every message."""
+class MessageHeader(msgspec.Struct, frozen=True):
+    """The method name, message type and sequence number that start every message."""
 
     name: str
     kind: int
     sequence: int
 
 
-class Shape(NamedTuple):
-    """Thrift's number of a type, and the statements that write and read it."""
+class TypeCodec(NamedTuple):
+    """A Thrift type ID, and the Python statements that encode and decode the type."""
 
-    kind: int
-    put: str
-    """Adds ``value`` to the bytearray ``out``."""
-    take: str
-    """Sets ``value`` from ``data``, and moves the position ``at`` past it."""
-    functions: tuple[str, str] = ("", "")
-    """Of a struct or container: the names of the two functions that these statements call."""
+    type_id: int
+    encode_source: str
+    """Appends ``value`` to the bytearray ``out``."""
+    decode_source: str
+    """Reads ``value`` from ``data``, and advances the offset ``at``."""
+    function_names: tuple[str, str] = ("", "")
+    """For a struct or container: the generated encoder and decoder that the statements call."""
 
 
 class ThriftReader:
-    """Reads one message, whole in memory, from its beginning to its end. Raises Malformed."""
+    """Decodes one message held in memory. Raises MalformedMessage."""
 
-    __slots__ = ("_at", "_data", "elements", "header", "text")
+    __slots__ = ("_at", "_data", "elements_left", "header", "max_string_bytes")
 
-    def __init__(self, data: Frame, elements: int = ELEMENTS, text: int = TEXT) -> None:
+    def __init__(
+        self,
+        data: Frame,
+        max_elements: int = MAX_REQUEST_ELEMENTS,
+        max_string_bytes: int = MAX_STRING_BYTES,
+    ) -> None:
         try:
-            version, size = _BEGIN.unpack_from(data)
-            if version & 0xFFFFFF00 != _VERSION:
-                raise Malformed("not Thrift's strict binary protocol")
+            version, size = _MESSAGE_HEADER.unpack_from(data)
+            if version & 0xFFFFFF00 != _PROTOCOL_VERSION:
+                raise MalformedMessage("not Thrift's strict binary protocol")
             (sequence,) = _I32.unpack_from(data, 8 + size)
         except struct.error:
-            raise Malformed(_BEYOND) from None
-        name = data[8 : 8 + min(size, NAME)].decode("utf-8", "replace")
-        self.header = Header(name, version & 0xFF, sequence)
+            raise MalformedMessage(_TRUNCATED_MESSAGE) from None
+        name = data[8 : 8 + min(size, MAX_METHOD_NAME_BYTES)].decode("utf-8", "replace")
+        self.header = MessageHeader(name, version & 0xFF, sequence)
         self._data = data
         self._at = 12 + size
-        self.elements = elements
-        """So many may still come."""
-        self.text = text
+        self.elements_left = max_elements
+        self.max_string_bytes = max_string_bytes
 
-    def last(self, shape: Shape) -> Any:
-        """Return the message's one struct. Raises TooLarge, and Invalid with the path of the field."""
+    def read_body(self, type_codec: TypeCodec) -> Any:
+        """Decode the message's struct. Raises TooLarge, or Invalid with the path of the field."""
         try:
-            value, at = _names[shape.functions[1]](self, self._data, self._at)
+            value, end = _generated_globals[type_codec.function_names[1]](
+                self, self._data, self._at
+            )
         except (IndexError, struct.error):
-            raise Malformed(_BEYOND) from None
-        except BadValue as bad:
-            if bad.bound:
-                raise TooLarge(f"{bad.path}: {bad}", bound=bad.bound) from bad
-            raise Invalid(f"{bad.path}: {bad}", field=bad.path) from bad
-        if at != len(self._data):
-            raise Malformed(f"{len(self._data) - at} bytes too many")
+            raise MalformedMessage(_TRUNCATED_MESSAGE) from None
+        except BadValue as error:
+            if error.limit:
+                raise TooLarge(f"{error.path}: {error}", bound=error.limit) from error
+            raise Invalid(f"{error.path}: {error}", field=error.path) from error
+        if end != len(self._data):
+            raise MalformedMessage(f"{len(self._data) - end} bytes too many")
         return value
 
-    def count(self, elements: int) -> None:
-        if elements < 0:
-            raise Malformed("a negative count")
-        self.elements -= elements
-        if self.elements < 0:
+    def consume_elements(self, count: int) -> None:
+        if count < 0:
+            raise MalformedMessage("a negative count")
+        self.elements_left -= count
+        if self.elements_left < 0:
             raise TooLarge(
-                f"A message may have {ELEMENTS} elements (fields, list elements, map entries) "
+                f"A message may have {MAX_REQUEST_ELEMENTS} elements (fields, list elements, map entries) "
                 "at most. Send it in parts.",
-                bound=ELEMENTS,
+                bound=MAX_REQUEST_ELEMENTS,
             )
 
-    def too_long(self, size: int, end: int, bound: int) -> Exception:
+    def length_error(self, size: int, end: int, limit: int) -> Exception:
         if end > len(self._data):
-            return Malformed(_BEYOND)
-        return BadValue(f"It has {size} bytes; at most {bound} are allowed.", bound)
+            return MalformedMessage(_TRUNCATED_MESSAGE)
+        return BadValue(f"It has {size} bytes; at most {limit} are allowed.", limit)
 
-    def pass_over(self, at: int, known: Mapping[int, WireField], depth: int = DEPTH) -> int:
-        """Return where the field ends that begins there. One that is known has a wrong type."""
-        kind, number_ = _FIELD.unpack_from(self._data, at)
-        self.count(1)
-        if field := known.get(number_):
-            raise _other(kind, field.shape.kind).within(field.wire)
-        return self._skip(at + 3, kind, depth)
+    def skip_field(
+        self, offset: int, known_fields: Mapping[int, WireField], depth: int = MAX_SKIP_DEPTH
+    ) -> int:
+        """Return the end of the field at ``offset``. A known field gets here only if its type is wrong:
+        BadValue.
+        """
+        type_id, field_id = _FIELD_HEADER.unpack_from(self._data, offset)
+        self.consume_elements(1)
+        if field := known_fields.get(field_id):
+            raise _type_mismatch_error(type_id, field.codec.type_id).prefix_path(field.wire_name)
+        return self._skip_value(offset + 3, type_id, depth)
 
-    def _skip(self, at: int, kind: int, depth: int) -> int:
+    def _skip_value(self, offset: int, type_id: int, depth: int) -> int:
         if depth <= 0:
-            raise Malformed(f"nested deeper than {DEPTH}")
-        if kind in _FIXED:
-            return at + _FIXED[kind].size
-        if kind == TType.STRING:
-            return at + 4 + int(_LENGTH.unpack_from(self._data, at)[0])
-        if kind == TType.STRUCT:
-            while self._data[at]:
-                at = self.pass_over(at, {}, depth - 1)
-            return at + 1
-        if kind not in (TType.LIST, TType.SET, TType.MAP):
-            raise Malformed(f"no type {kind}")
-        head = _MAP if kind == TType.MAP else _LIST
-        *kinds, count = head.unpack_from(self._data, at)
-        self.count(count)
-        at += head.size
-        for inner in kinds * count:
-            at = self._skip(at, inner, depth - 1)
-        return at
+            raise MalformedMessage(f"nested deeper than {MAX_SKIP_DEPTH}")
+        if type_id in _FIXED_WIDTH_TYPES:
+            return offset + _FIXED_WIDTH_TYPES[type_id].size
+        if type_id == TType.STRING:
+            return offset + 4 + int(_LENGTH.unpack_from(self._data, offset)[0])
+        if type_id == TType.STRUCT:
+            while self._data[offset]:
+                offset = self.skip_field(offset, {}, depth - 1)
+            return offset + 1
+        if type_id not in (TType.LIST, TType.SET, TType.MAP):
+            raise MalformedMessage(f"no type {type_id}")
+        header = _MAP_HEADER if type_id == TType.MAP else _LIST_HEADER
+        *element_types, count = header.unpack_from(self._data, offset)
+        self.consume_elements(count)
+        offset += header.size
+        for element_type in element_types * count:
+            offset = self._skip_value(offset, element_type, depth - 1)
+        return offset
 
 
-def write(name: str, kind: int, sequence: int, shape: Shape, value: Any) -> bytes:
-    """Return a message of that one struct. Raises Invalid where a value does not fit its field."""
-    raw = name.encode()
-    out = bytearray(_BEGIN.pack(_VERSION | kind, len(raw)) + raw + _I32.pack(sequence))
+def encode_message(name: str, kind: int, sequence: int, type_codec: TypeCodec, value: Any) -> bytes:
+    """Encode a message with one struct. Raises Invalid if a value does not fit its field."""
+    encoded_name = name.encode()
+    out = bytearray(
+        _MESSAGE_HEADER.pack(_PROTOCOL_VERSION | kind, len(encoded_name))
+        + encoded_name
+        + _I32.pack(sequence)
+    )
     try:
-        _names[shape.functions[0]](out, value)
+        _generated_globals[type_codec.function_names[0]](out, value)
     except (struct.error, ValueError, OverflowError, AttributeError, TypeError) as error:
         raise Invalid(f"A value of {name} cannot be sent: it does not fit its field.") from error
     return bytes(out)
 
 
-def _other(found: object, expected: object) -> BadValue:
-    return BadValue(f"It has Thrift's type {found}, not {expected}.")
+def _type_mismatch_error(actual: object, expected: object) -> BadValue:
+    return BadValue(f"It has Thrift's type {actual}, not {expected}.")
 
 
-def _too_many(count: int, most: int) -> Invalid:
-    return Invalid(f"{count} are too many at once; at most {most} are allowed.", most=most)
+def _too_many_error(count: int, max_count: int) -> Invalid:
+    return Invalid(
+        f"{count} are too many at once; at most {max_count} are allowed.", most=max_count
+    )
 
 
-# -- shapes --------------------------------------------------------------------------------
+# -- type codecs ---------------------------------------------------------------------------
 
-_names: dict[str, Any] = {"BadValue": BadValue, "other": _other, "too_many": _too_many}
-"""The globals of the source."""
-_numbers = itertools.count()
+_generated_globals: dict[str, Any] = {
+    "BadValue": BadValue,
+    "type_mismatch": _type_mismatch_error,
+    "too_many": _too_many_error,
+}
+_name_counter = itertools.count()
 
 
-def _name(thing: object) -> str:
-    """Return a name by which the source can use it."""
-    name = f"g{next(_numbers)}"
-    _names[name] = thing
+def _bind(value: object) -> str:
+    """Add a value to the generated code's globals, and return its name there."""
+    name = f"g{next(_name_counter)}"
+    _generated_globals[name] = value
     return name
 
 
-def _function(parameters: str, body: str) -> str:
-    """Return the name of a new function. It is compiled at its first call: a process needs few."""
+def _define_function(parameters: str, body: str) -> str:
+    """Define a generated function and return its name. It is compiled lazily, because a process needs few."""
 
-    def first(*arguments: Any) -> Any:
-        source = f"def {name}({parameters}):\n{_in(body)}"
-        exec(compile(source, "<thrift>", "exec"), _names)  # noqa: S102 - see the module's docstring
-        return _names[name](*arguments)
+    def compile_and_call(*arguments: Any) -> Any:
+        source = f"def {name}({parameters}):\n{_indent(body)}"
+        exec(compile(source, "<thrift>", "exec"), _generated_globals)  # noqa: S102 - no message data in source
+        return _generated_globals[name](*arguments)
 
-    name = _name(first)
+    name = _bind(compile_and_call)
     return name
 
 
-def _in(source: str, levels: int = 1) -> str:
+def _indent(source: str, levels: int = 1) -> str:
     return indent(source, "    " * levels)
 
 
-def _called(kind: int, put: str, take: str) -> Shape:
-    """Return a shape that has functions of its own, with these bodies."""
-    writer, reader = _function("out, value", put), _function("reader, data, at", take)
-    take = f"value, at = {reader}(reader, data, at)"
-    return Shape(kind, f"{writer}(out, value)", take, (writer, reader))
+def _function_codec(type_id: int, encode_source: str, decode_source: str) -> TypeCodec:
+    """Return a codec that calls two generated functions with the given bodies."""
+    writer, reader = (
+        _define_function("out, value", encode_source),
+        _define_function("reader, data, at", decode_source),
+    )
+    decode_source = f"value, at = {reader}(reader, data, at)"
+    return TypeCodec(type_id, f"{writer}(out, value)", decode_source, (writer, reader))
 
 
-def _through(function: Callable[[Any], Any] | None, value: str) -> str:
-    return f"{_name(function)}({value})" if function else value
+def _call_source(function: Callable[[Any], Any] | None, value: str) -> str:
+    return f"{_bind(function)}({value})" if function else value
 
 
-def number(
-    kind: int, made: Callable[[Any], Any] | None = None, raw: Callable[[Any], Any] | None = None
-) -> Shape:
-    """Return a number or a bool. ``raw`` turns a value into it, and ``made`` back."""
-    packed = _FIXED[kind]
-    read = _through(made, f"{_name(packed.unpack_from)}(data, at)[0]")
-    put = f"out += {_name(packed.pack)}({_through(raw, 'value')})"
-    return Shape(kind, put, f"value = {read}\nat += {packed.size}")
+def number_codec(
+    type_id: int,
+    from_wire: Callable[[Any], Any] | None = None,
+    to_wire: Callable[[Any], Any] | None = None,
+) -> TypeCodec:
+    """Return the codec of a number or bool, with optional conversions."""
+    packer = _FIXED_WIDTH_TYPES[type_id]
+    decode_expression = _call_source(from_wire, f"{_bind(packer.unpack_from)}(data, at)[0]")
+    encode_source = f"out += {_bind(packer.pack)}({_call_source(to_wire, 'value')})"
+    return TypeCodec(type_id, encode_source, f"value = {decode_expression}\nat += {packer.size}")
 
 
-def string(
-    made: Callable[[bytes], Any] | None, raw: Callable[[Any], bytes] | None, most: int = 0
-) -> Shape:
-    """Return ``most`` bytes, or those of a text. ``raw`` turns a value into them, and ``made`` back."""
-    bound = most or "reader.text"
-    put = f"""\
-value = {_through(raw, "value")}
-out += {_name(_LENGTH.pack)}(len(value))
+def string_codec(
+    from_wire: Callable[[bytes], Any] | None,
+    to_wire: Callable[[Any], bytes] | None,
+    max_bytes: int = 0,
+) -> TypeCodec:
+    """Return the codec of a string or binary field. A ``max_bytes`` of 0 applies the reader's string
+    limit.
+    """
+    limit = max_bytes or "reader.max_string_bytes"
+    encode_source = f"""\
+value = {_call_source(to_wire, "value")}
+out += {_bind(_LENGTH.pack)}(len(value))
 out += value"""
-    take = f"""\
-(size,) = {_name(_LENGTH.unpack_from)}(data, at)
+    decode_source = f"""\
+(size,) = {_bind(_LENGTH.unpack_from)}(data, at)
 at += 4 + size
-if at > len(data) or size > {bound}:
-    raise reader.too_long(size, at, {bound})
+if at > len(data) or size > {limit}:
+    raise reader.length_error(size, at, {limit})
 try:
-    value = {_through(made, "data[at - size : at]")}
+    value = {_call_source(from_wire, "data[at - size : at]")}
 except UnicodeDecodeError:
     raise BadValue("It is not UTF-8.") from None"""
-    return Shape(TType.STRING, put, take)
+    return TypeCodec(TType.STRING, encode_source, decode_source)
 
 
-def listed(inner: Shape, made: Callable[[list[Any]], Any] | None, most: int = 0) -> Shape:
-    """Return a list; of at most so many values, unless that is 0."""
-    few = f"if count > {most}: raise too_many(count, {most})" if most else ""
-    put = f"""\
+def list_codec(
+    element: TypeCodec, from_wire: Callable[[list[Any]], Any] | None, max_count: int = 0
+) -> TypeCodec:
+    """Return the codec of a list. A ``max_count`` of 0 means no limit of its own."""
+    count_check = f"if count > {max_count}: raise too_many(count, {max_count})" if max_count else ""
+    encode_source = f"""\
 count = len(value)
-{few}
-out += {_name(_LIST.pack)}({inner.kind}, count)
+{count_check}
+out += {_bind(_LIST_HEADER.pack)}({element.type_id}, count)
 for value in value:
-{_in(inner.put)}"""
-    take = f"""\
-kind, count = {_name(_LIST.unpack_from)}(data, at)
-reader.count(count)
-if count and kind != {inner.kind}:
-    raise other(kind, {inner.kind})
-{few}
-at, values = at + {_LIST.size}, []
+{_indent(element.encode_source)}"""
+    decode_source = f"""\
+kind, count = {_bind(_LIST_HEADER.unpack_from)}(data, at)
+reader.consume_elements(count)
+if count and kind != {element.type_id}:
+    raise type_mismatch(kind, {element.type_id})
+{count_check}
+at, values = at + {_LIST_HEADER.size}, []
 try:
     for _ in range(count):
-{_in(inner.take, 2)}
+{_indent(element.decode_source, 2)}
         values.append(value)
 except BadValue as bad:
-    raise bad.within(f"[{{len(values)}}]") from None
-return {_through(made, "values")}, at"""
-    return _called(TType.LIST, put, take)
+    raise bad.prefix_path(f"[{{len(values)}}]") from None
+return {_call_source(from_wire, "values")}, at"""
+    return _function_codec(TType.LIST, encode_source, decode_source)
 
 
-def mapped(key: Shape, inner: Shape) -> Shape:
-    put = f"""\
-out += {_name(_MAP.pack)}({key.kind}, {inner.kind}, len(value))
+def map_codec(key_codec: TypeCodec, value_codec: TypeCodec) -> TypeCodec:
+    encode_source = f"""\
+out += {_bind(_MAP_HEADER.pack)}({key_codec.type_id}, {value_codec.type_id}, len(value))
 for value, inner in value.items():
-{_in(key.put)}
+{_indent(key_codec.encode_source)}
     value = inner
-{_in(inner.put)}"""
-    take = f"""\
-*kinds, count = {_name(_MAP.unpack_from)}(data, at)
-reader.count(count)
-if count and kinds != {[key.kind, inner.kind]}:  # an empty map may leave its types out
-    raise other(kinds, {[key.kind, inner.kind]})
-at, values = at + {_MAP.size}, {{}}
+{_indent(value_codec.encode_source)}"""
+    decode_source = f"""\
+*kinds, count = {_bind(_MAP_HEADER.unpack_from)}(data, at)
+reader.consume_elements(count)
+if count and kinds != {[key_codec.type_id, value_codec.type_id]}:  # an empty map may leave its types out
+    raise type_mismatch(kinds, {[key_codec.type_id, value_codec.type_id]})
+at, values = at + {_MAP_HEADER.size}, {{}}
 for _ in range(count):
-{_in(key.take)}
+{_indent(key_codec.decode_source)}
     key = value
     try:
-{_in(inner.take, 2)}
+{_indent(value_codec.decode_source, 2)}
     except BadValue as bad:
-        raise bad.within(str(key)) from None
+        raise bad.prefix_path(str(key)) from None
     values[key] = value
 return values, at"""
-    return _called(TType.MAP, put, take)
+    return _function_codec(TType.MAP, encode_source, decode_source)
 
 
 class WireField(NamedTuple):
-    """A field of a struct, by its number and name in the definition."""
+    """A struct field, with its ID and name from the Thrift definition."""
 
-    number: int
-    wire: str
-    shape: Shape
+    field_id: int
+    wire_name: str
+    codec: TypeCodec
     required: bool
     name: str = ""
-    """The attribute that holds it, and the keyword that takes it; empty where its place tells."""
+    """The Python attribute and keyword argument; empty for a positional field."""
     default: Any = None
-    """What is not written, beside None, and what stands for a field that did not come."""
+    """The value of an absent field. Like None, it is not encoded."""
 
 
-def structured(
+def struct_codec(
     fields: Sequence[WireField],
-    made: Callable[..., Any] | None = None,
-    parts: Callable[[Any], Sequence[Any]] | None = None,
-) -> Shape:
-    """Return a struct. ``parts`` turns a value into its fields, and ``made`` back; else it is a list."""
-    put = [f"whole = {_through(parts, 'value')}"]
-    before, steps, after, given = [], [], [], []
-    for place, field in enumerate(fields):
-        head, default = _FIELD.pack(field.shape.kind, field.number), _name(field.default)
+    from_fields: Callable[..., Any] | None = None,
+    to_fields: Callable[[Any], Sequence[Any]] | None = None,
+) -> TypeCodec:
+    """Return the codec of a struct. Without ``from_fields`` and ``to_fields``, the value is a list of
+    fields.
+    """
+    encode_lines = [f"whole = {_call_source(to_fields, 'value')}"]
+    initializers, field_readers, required_checks, arguments = [], [], [], []
+    for index, field in enumerate(fields):
+        header, default = (
+            _FIELD_HEADER.pack(field.codec.type_id, field.field_id),
+            _bind(field.default),
+        )
         differs = "" if field.default is None else f" and value != {default}"
-        put.append(f"""\
-value = whole{f".{field.name}" if field.name else [place]}
+        encode_lines.append(f"""\
+value = whole{f".{field.name}" if field.name else [index]}
 if value is not None{differs}:
-    out += {head!r}
-{_in(field.shape.put)}""")
-        before.append(f"v{place} = {'{}' if field.default == {} else default}")
-        steps.append(f"""\
-if head == {head!r}:
-    field, at = {field.wire!r}, at + 3
-{_in(field.shape.take)}
-    v{place}, count, head = value, count + 1, data[at : at + 3]""")
+    out += {header!r}
+{_indent(field.codec.encode_source)}""")
+        initializers.append(f"v{index} = {'{}' if field.default == {} else default}")
+        field_readers.append(f"""\
+if head == {header!r}:
+    field, at = {field.wire_name!r}, at + 3
+{_indent(field.codec.decode_source)}
+    v{index}, count, head = value, count + 1, data[at : at + 3]""")
         if field.required:
-            lacks = f"BadValue('It is required.').within({field.wire!r})"
-            after.append(f"if v{place} is None: raise {lacks}")
-        given.append(f"{field.name}=v{place}" if field.name else f"v{place}")
-    whole = ", ".join(given)
-    # One round takes all fields that come in their order, as ours do.
+            missing_error = f"BadValue('It is required.').prefix_path({field.wire_name!r})"
+            required_checks.append(f"if v{index} is None: raise {missing_error}")
+        arguments.append(f"{field.name}=v{index}" if field.name else f"v{index}")
+    argument_list = ", ".join(arguments)
+    # One iteration reads all fields that arrive in order, as those from our encoder do.
     loop = f"""\
 while data[at]:
     count, head = 0, data[at : at + 3]
     try:
-{_in(chr(10).join(steps) or "pass", 2)}
+{_indent(chr(10).join(field_readers) or "pass", 2)}
     except BadValue as bad:
-        raise bad.within(field) from None
-    if 0 < count <= reader.elements:
-        reader.elements -= count
+        raise bad.prefix_path(field) from None
+    if 0 < count <= reader.elements_left:
+        reader.elements_left -= count
     elif count:
-        reader.count(count)
+        reader.consume_elements(count)
     else:
-        at = reader.pass_over(at, {_name({field.number: field for field in fields})})"""
-    end = f"return {f'{_name(made)}({whole})' if made else f'[{whole}]'}, at + 1"
-    take = "\n".join([*before, loop, *after, end])
-    return _called(TType.STRUCT, "\n".join([*put, "out.append(0)"]), take)
+        at = reader.skip_field(at, {_bind({field.field_id: field for field in fields})})"""
+    return_line = (
+        f"return {f'{_bind(from_fields)}({argument_list})' if from_fields else f'[{argument_list}]'}, "
+        "at + 1"
+    )
+    decode_source = "\n".join([*initializers, loop, *required_checks, return_line])
+    return _function_codec(TType.STRUCT, "\n".join([*encode_lines, "out.append(0)"]), decode_source)

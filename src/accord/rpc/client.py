@@ -1,8 +1,8 @@
-"""Call a judicator in another process, over Thrift.
+"""The Thrift client of a remote judicator.
 
-When a connection fails, the call goes to the next judicator if its retry policy allows that; otherwise it
-fails with Unavailable. A list beyond 8 MiB ends early, with its cursor there. TooLarge is raised beyond 100
-tasks, or 1 MiB for one.
+If a connection fails, the call fails over to the next judicator if its retry policy allows, and otherwise
+raises Unavailable. A listing over 8 MiB is cut short, with a cursor for the rest. More than 100 tasks in a
+call, or a task over 1 MiB, raise TooLarge.
 """
 
 from __future__ import annotations
@@ -15,62 +15,61 @@ import msgspec
 
 from accord.core.model.errors import TooLarge, Unavailable
 from accord.core.model.ids import Digest
-from accord.ports.calls import Channel, RemoteCall, call_of
+from accord.ports.calls import Channel, RemoteCall, remote_call_of
 from accord.ports.judicator import UploadCalls
-from accord.ports.reports import BlobCalls, Orders, Report, ReportCalls
+from accord.ports.reports import BlobCalls, Report, ReportCalls, ReportResponse
 from accord.ports.stub import JudicatorStub
-from accord.rpc.methods import method_of
-from accord.rpc.pool import PLAIN, ConnectionPool, Dial, Unanswered, Unreached
+from accord.rpc.methods import method_codec_for
+from accord.rpc.pool import PLAINTEXT_DIALER, ConnectFailed, ConnectionPool, Dialer, ResponseLost
 
-CONNECT = 2.0
-"""Seconds to open a connection."""
-PATIENCE = 10.0
-"""Seconds for an answer, beyond those for which the call asked to be held."""
-KEEP = 8
-"""Idle connections that are kept for each judicator."""
-_UPLOADS = 10_000
-"""Uploads that are remembered; of one that was given up nobody tells."""
-_LONGEST = 60.0
-"""Seconds for which a judicator holds any call at most."""
+CONNECT_TIMEOUT_SECONDS = 2.0
+RESPONSE_TIMEOUT_SECONDS = 10.0
+"""Added to the time for which a call asks to be held."""
+MAX_IDLE_CONNECTIONS = 8
+"""Per judicator."""
+_MAX_TRACKED_UPLOADS = 10_000
+"""A limit is needed because abandoned uploads are never reported."""
+_MAX_HOLD_SECONDS = 60.0
+"""No judicator holds a call longer than this."""
 _replace = msgspec.structs.replace
 
-_REPORT = call_of(ReportCalls.report)
-_WRITE_BLOB = call_of(BlobCalls.write_blob)
-_COMMIT_BLOB = call_of(BlobCalls.commit_blob)
-_UPLOAD_SIZE = call_of(UploadCalls.upload_size)
+_REPORT = remote_call_of(ReportCalls.report)
+_WRITE_BLOB = remote_call_of(BlobCalls.write_blob)
+_COMMIT_BLOB = remote_call_of(BlobCalls.commit_blob)
+_UPLOAD_SIZE = remote_call_of(UploadCalls.upload_size)
 
 
 class ThriftChannel(Channel):
-    """See the module's docstring. Any thread may call it; each call has a connection to itself.
+    """Sends calls to judicators, with failover. Thread-safe: each call has its own connection.
 
     Args:
-        addresses: the judicators' ``host:port`` as they are known now, asked at each call.
-        keep: idle connections that are kept for each of them.
-        connect: seconds to open one.
-        patience: seconds for an answer beyond those that the call is held.
-        dial: how connections are opened, by default in plain text.
-        failed: told of each address that did not answer. Whoever is told orders the addresses, and
-            they are asked in that order; else the one that answered last is asked first.
-        pool: makes what holds the connections.
+        addresses: returns the judicators' current ``host:port``; called for every RPC.
+        max_idle: idle connections to keep per judicator.
+        connect_timeout: seconds to open a connection.
+        response_timeout: seconds to wait for a response, beyond the call's hold time.
+        dial: opens connections; plain text by default.
+        on_failure: called with each address that fails. If given, ``addresses`` sets the order
+            of attempts; otherwise the judicator that responded last is tried first.
+        pool: creates the connection pool.
     """
 
     def __init__(
         self,
         addresses: Callable[[], Sequence[str]],
-        keep: int = KEEP,
-        connect: float = CONNECT,
-        patience: float = PATIENCE,
-        dial: Dial = PLAIN,
-        failed: Callable[[str], None] | None = None,
-        pool: Callable[[int, float, float, Dial], ConnectionPool] = ConnectionPool,
+        max_idle: int = MAX_IDLE_CONNECTIONS,
+        connect_timeout: float = CONNECT_TIMEOUT_SECONDS,
+        response_timeout: float = RESPONSE_TIMEOUT_SECONDS,
+        dial: Dialer = PLAINTEXT_DIALER,
+        on_failure: Callable[[str], None] | None = None,
+        pool: Callable[[int, float, float, Dialer], ConnectionPool] = ConnectionPool,
     ) -> None:
         self._addresses = addresses
-        self._failed = failed
-        self._pool = pool(keep, connect, patience, dial)
-        self._last = ""
-        """The one that answered last: it is asked first."""
-        self._uploads: OrderedDict[str, str] = OrderedDict()
-        """The judicator that has the beginning of each upload: the rest must go there too."""
+        self._on_failure = on_failure
+        self._pool = pool(max_idle, connect_timeout, response_timeout, dial)
+        self._last_address = ""
+        """The judicator that responded last."""
+        self._upload_addresses: OrderedDict[str, str] = OrderedDict()
+        """The judicator that received the first chunk of each upload, and so must receive the rest."""
         self._senders: dict[RemoteCall, Callable[..., Any]] = {
             _REPORT: self._report,
             _WRITE_BLOB: self._write_blob,
@@ -82,134 +81,141 @@ class ThriftChannel(Channel):
     def send(self, call: RemoteCall, arguments: tuple[Any, ...]) -> Any:
         if sender := self._senders.get(call):
             return sender(*arguments)
-        return self._reach(call, arguments, arguments[-1] if call.waits else 0.0)[1]
+        return self._call_with_failover(call, arguments, arguments[-1] if call.waits else 0.0)[1]
 
     def close(self) -> None:
-        """Close idle connections; may be called twice, and a later call opens anew."""
+        """Close idle connections. Idempotent; later calls reconnect."""
         self._pool.close()
 
     def reset(self, address: str | None = None) -> None:
-        """Close every connection, or each to that address, also under a call."""
+        """Close all connections, or those to ``address``, failing the calls in flight."""
         self._pool.reset(address)
 
-    def _report(self, report: Report) -> Orders:
-        """A push that is too large goes in parts; assignments beyond 8 MiB wait for the next poll."""
+    def _report(self, report: Report) -> ReportResponse:
+        """Send a report, splitting a push that is too large. Assignments beyond 8 MiB wait for the next
+        poll.
+        """
         try:
-            return cast(Orders, self._reach(_REPORT, (report,), report.wait)[1])
+            return cast(
+                ReportResponse, self._call_with_failover(_REPORT, (report,), report.wait)[1]
+            )
         except TooLarge:
             if report.poll or len(report.complete) <= 1:
                 raise
         half = len(report.complete) // 2
         first = _replace(report, complete=report.complete[:half], progress=(), output=())
-        return _joined(
+        return _merge_responses(
             self._report(first), self._report(_replace(report, complete=report.complete[half:]))
         )
 
     def _write_blob(self, upload: str, offset: int, data: bytes) -> None:
-        """See the port. Unavailable where the judicator that has the beginning is gone: begin anew."""
-        there = self._uploads.get(upload) if offset else None
-        there, _ = self._reach(_WRITE_BLOB, (upload, offset, data), only=there)
+        """Raises Unavailable if the judicator that has the first chunk is gone; restart the upload then."""
+        address = self._upload_addresses.get(upload) if offset else None
+        address, _ = self._call_with_failover(_WRITE_BLOB, (upload, offset, data), only=address)
         if not offset:
-            self._uploads[upload] = there
-            if len(self._uploads) > _UPLOADS:
-                self._uploads.popitem(last=False)
+            self._upload_addresses[upload] = address
+            if len(self._upload_addresses) > _MAX_TRACKED_UPLOADS:
+                self._upload_addresses.popitem(last=False)
 
     def _upload_size(self, upload: str) -> int:
-        """See the port. Every judicator is asked, since another gateway may have begun it."""
-        largest = 0
+        """Ask every judicator, because another gateway may have started the upload."""
+        max_size = 0
         for address in self._addresses():
             try:
-                there, size = self._reach(_UPLOAD_SIZE, (upload,), only=address)
+                responder, size = self._call_with_failover(_UPLOAD_SIZE, (upload,), only=address)
             except Unavailable:
-                continue  # what it has cannot be gone on with
-            if size > largest:
-                largest, self._uploads[upload] = size, there
-        return largest
+                continue  # its part of the upload cannot be resumed
+            if size > max_size:
+                max_size, self._upload_addresses[upload] = size, responder
+        return max_size
 
     def _commit_blob(self, upload: str, user: str, expected: str) -> tuple[Digest, int]:
-        """See the port. Storing a large one may take longer than this waits: ask again then."""
-        there = self._uploads.get(upload)
+        """Commit an upload. Storing a large blob may exceed the timeout; call again in that case."""
+        address = self._upload_addresses.get(upload)
         arguments = (upload, user, expected)
-        return cast(tuple[Digest, int], self._reach(_COMMIT_BLOB, arguments, _LONGEST, there)[1])
+        return cast(
+            tuple[Digest, int],
+            self._call_with_failover(_COMMIT_BLOB, arguments, _MAX_HOLD_SECONDS, address)[1],
+        )
 
-    def _reach(
+    def _call_with_failover(
         self,
         call: RemoteCall,
         arguments: tuple[Any, ...],
         wait: float = 0.0,
         only: str | None = None,
     ) -> tuple[str, Any]:
-        """Call the judicators in turn, or ``only`` that one. Return who answered, and what."""
-        method, failures = method_of(call), []
-        held = min(max(wait, 0.0), _LONGEST)
-        distrusted = ""
+        """Try the judicators in turn, or ``only`` that one. Return the responder's address and the result."""
+        method, failures = method_codec_for(call), []
+        hold_seconds = min(max(wait, 0.0), _MAX_HOLD_SECONDS)
+        trust_failure = ""
         addresses = [only] if only else self._candidates()
         for address in addresses:
             try:
-                result = self._pool.call(address, method, arguments, held)
-            except Unreached as error:
-                self._note_failed(address)
+                result = self._pool.call(address, method, arguments, hold_seconds)
+            except ConnectFailed as error:
+                self._record_failure(address)
                 failures.append(str(error))
-                distrusted = failures[-1] if error.distrust else distrusted
-            except Unanswered as error:
-                self._note_failed(address)
+                trust_failure = failures[-1] if error.certificate_rejected else trust_failure
+            except ResponseLost as error:
+                self._record_failure(address)
                 failures.append(f"{address}: {error}")
-                distrusted = failures[-1] if error.distrust else distrusted
-                if not error.distrust and not call.retry(*arguments):
-                    raise _unknown(call.name, failures) from error
-                if len(addresses) == 1 and not (error.late or error.distrust):
+                trust_failure = failures[-1] if error.certificate_rejected else trust_failure
+                if not error.certificate_rejected and not call.retry(*arguments):
+                    raise _outcome_unknown_error(call.name, failures) from error
+                if len(addresses) == 1 and not (error.timed_out or error.certificate_rejected):
                     addresses.append(address)  # it may just have been restarted
-            except Unavailable:  # it lives and cannot work; the next call had better go elsewhere
-                self._note_failed(address)
+            except Unavailable:  # reachable but unhealthy: prefer another judicator next time
+                self._record_failure(address)
                 raise
             else:
-                self._note_answered(address)
+                self._record_success(address)
                 return address, result
-        message = f"No judicator can be reached. {distrusted}." if distrusted else None
+        message = f"No judicator can be reached. {trust_failure}." if trust_failure else None
         raise Unavailable(message, tried="; ".join(failures) or "there is no address")
 
     def _candidates(self) -> list[str]:
         addresses = self._addresses()
-        if self._failed is not None:
+        if self._on_failure is not None:
             return list(addresses)
-        return sorted(addresses, key=lambda address: address != self._last)
+        return sorted(addresses, key=lambda address: address != self._last_address)
 
-    def _note_failed(self, address: str) -> None:
-        if self._failed is not None:
-            self._failed(address)
+    def _record_failure(self, address: str) -> None:
+        if self._on_failure is not None:
+            self._on_failure(address)
 
-    def _note_answered(self, address: str) -> None:
-        last, self._last = self._last, address
-        if last not in ("", address):
-            self._pool.close(last)  # so that the other sees that we have gone
+    def _record_success(self, address: str) -> None:
+        previous, self._last_address = self._last_address, address
+        if previous not in ("", address):
+            self._pool.close(previous)  # let the previous judicator see that we left
 
 
 class RemoteJudicator(JudicatorStub):
-    """The kernel's calls over a new ThriftChannel, which takes the same arguments."""
+    """A judicator client over its own ThriftChannel, which receives the arguments."""
 
     def __init__(self, addresses: Callable[[], Sequence[str]], **options: Any) -> None:
         self._thrift = ThriftChannel(addresses, **options)
         super().__init__(self._thrift)
 
     def close(self) -> None:
-        """See ``ThriftChannel.close``."""
+        """Close idle connections."""
         self._thrift.close()
 
     def reset(self, address: str | None = None) -> None:
-        """See ``ThriftChannel.reset``."""
+        """Close all connections, or those to ``address``, failing the calls in flight."""
         self._thrift.reset(address)
 
 
-def _joined(first: Orders, second: Orders) -> Orders:
+def _merge_responses(first: ReportResponse, second: ReportResponse) -> ReportResponse:
     return _replace(
         second, stored=first.stored + second.stored, cancel=first.cancel + second.cancel
     )
 
 
-def _unknown(name: str, failures: list[str]) -> Unavailable:
+def _outcome_unknown_error(name: str, failures: list[str]) -> Unavailable:
     return Unavailable(
-        f"The judicator was asked to {name}, and the connection broke before it answered: it may or "
-        "may not have been done. Look before you ask again.",
+        f"The connection to the judicator broke during {name}: it may or may not have been done. "
+        "Check before you retry.",
         tried="; ".join(failures),
         done="unknown",
     )

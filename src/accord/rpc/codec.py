@@ -1,7 +1,7 @@
-"""The shapes in which values of the core and ports travel.
+"""The wire codecs for the types of ``core`` and ``ports``.
 
-They follow from a type's annotations and from ``accord.thrift``, so a field that one of them lacks is an
-error when a server starts. Reading gives a valid value, or Invalid with the path of the field.
+They are derived from type annotations and ``accord.thrift``, so a field missing from either is an error at
+server startup. Decoding returns a valid value, or raises Invalid with the path of the field.
 """
 
 from __future__ import annotations
@@ -20,33 +20,34 @@ import thriftpy2
 from thriftpy2.thrift import TType
 
 from accord.core.lifecycle.batch import Batch, BatchPage, BatchQuery, BatchView, NewBatch
-from accord.core.lifecycle.status import Groups, Page, Query
+from accord.core.lifecycle.status import DeadLetterGroups, TaskPage, TaskQuery
 from accord.core.model import ids, serialization
-from accord.core.model.errors import AccordError, Corrupt, Invalid, TooLarge, all_errors
+from accord.core.model.errors import AccordError, Corrupt, Invalid, TooLarge, errors_by_code
 from accord.core.model.ids import BatchId, Digest, ExecutorName, TaskId, TokenId, UserName
-from accord.core.model.result import CaseResult, Failure, ManyCases, Raised, Result
+from accord.core.model.result import CaseResult, ExceptionInfo, Failure, Result, SpilledCases
 from accord.core.model.spec import Environment, Environments
 from accord.core.model.task import NewTask, Task
 from accord.core.model.user import Accounts, Storage, Token, User
 from accord.core.scheduling.activity import Activity, Backlog
-from accord.ports.calls import KERNEL, ThriftService
-from accord.ports.reports import Finished
+from accord.ports.calls import KERNEL_SERVICE, ThriftService
+from accord.ports.reports import FinishedReplica
 from accord.rpc import binary
-from accord.rpc.binary import BadValue, Shape, WireField
-from accord.rpc.frames import FRAME
+from accord.rpc.binary import BadValue, TypeCodec, WireField
+from accord.rpc.frames import MAX_FRAME_BYTES
 
-PATH = KERNEL.path
-WIRE: types.ModuleType = thriftpy2.load(str(PATH), module_name="accord_thrift")
-"""The interface definition, with a class for each struct."""
+THRIFT_PATH = KERNEL_SERVICE.path
+THRIFT_MODULE: types.ModuleType = thriftpy2.load(str(THRIFT_PATH), module_name="accord_thrift")
+"""The loaded Thrift definition, with a class for each struct."""
 
-FREE = 1024
-"""So many values any document may hold."""
-_EACH = 8
-"""And one more for so many of its bytes. Ours have 12 at least: a thousand empty files."""
+BASE_VALUE_ALLOWANCE = 1024
+"""The number of values that a document may hold regardless of its size."""
+_BYTES_PER_EXTRA_VALUE = 8
+"""A document may hold one more value per this many bytes. Our densest, a thousand empty files, has 12."""
 
-_LENGTHS = {1: struct.Struct(">B"), 2: struct.Struct(">H"), 4: struct.Struct(">I")}
-# First byte to (bytes of the length that follows, bytes added to it, values for each counted).
-_SIZED = {
+_LENGTH_FORMATS = {1: struct.Struct(">B"), 2: struct.Struct(">H"), 4: struct.Struct(">I")}
+# MessagePack marker byte -> (width of the length field, extra payload bytes, child values per unit of
+# length).
+_VARIABLE_SIZE_MARKERS = {
     **{0xC4 + i: (1 << i, 0, 0) for i in range(3)},  # bin
     **{0xC7 + i: (1 << i, 1, 0) for i in range(3)},  # ext
     **{0xD9 + i: (1 << i, 0, 0) for i in range(3)},  # str
@@ -55,106 +56,107 @@ _SIZED = {
     0xDE: (2, 0, 2),
     0xDF: (4, 0, 2),
 }
-# First byte to the bytes that follow: nil, booleans, floats, integers, short ext.
-_FIXED = {0xC0: 0, 0xC2: 0, 0xC3: 0, 0xCA: 4, 0xCB: 8}
-_FIXED.update({0xCC + i: 1 << i for i in range(4)})
-_FIXED.update({0xD0 + i: 1 << i for i in range(4)})
-_FIXED.update({0xD4 + i: 1 + (1 << i) for i in range(5)})
+# MessagePack marker byte -> payload size: nil, booleans, floats, integers, short ext.
+_FIXED_SIZE_MARKERS = {0xC0: 0, 0xC2: 0, 0xC3: 0, 0xCA: 4, 0xCB: 8}
+_FIXED_SIZE_MARKERS.update({0xCC + i: 1 << i for i in range(4)})
+_FIXED_SIZE_MARKERS.update({0xD0 + i: 1 << i for i in range(4)})
+_FIXED_SIZE_MARKERS.update({0xD4 + i: 1 + (1 << i) for i in range(5)})
 
 
-def _check_values(data: bytes, free: int = FREE) -> None:
-    """Raise TooLarge where ``data`` holds too many values, Corrupt where it is not whole."""
-    bound = free + len(data) // _EACH
-    at, wanted, seen = 0, 1, 0
-    while seen < wanted:
-        if wanted > bound:
-            raise TooLarge(f"A document of this size may hold {bound} values.", bound=bound)
+def _check_value_count(data: bytes, allowance: int = BASE_VALUE_ALLOWANCE) -> None:
+    """Raise TooLarge if a MessagePack document holds too many values, or Corrupt if it is truncated."""
+    max_values = allowance + len(data) // _BYTES_PER_EXTRA_VALUE
+    offset, declared, seen = 0, 1, 0
+    while seen < declared:
+        if declared > max_values:
+            raise TooLarge(
+                f"A document of this size may hold {max_values} values.", bound=max_values
+            )
         try:
-            at, more = _step(data, at)
+            offset, children = _scan_value(data, offset)
         except (IndexError, struct.error):
             raise Corrupt("A document ends too early.") from None
         seen += 1
-        wanted += more
+        declared += children
 
 
-def _step(data: bytes, at: int) -> tuple[int, int]:
-    """Return the position of the next value, and the number of values that this one holds."""
-    first = data[at]
-    if first < 0x80 or first >= 0xE0:
-        return at + 1, 0
-    if first >= 0xC0:
-        return _long(data, at, first)
-    if first >= 0xA0:
-        return at + 1 + (first & 0x1F), 0
-    return at + 1, (first & 0x0F) * (2 if first < 0x90 else 1)
+def _scan_value(data: bytes, offset: int) -> tuple[int, int]:
+    """Return the offset of the next value, and the number of children of this one."""
+    marker = data[offset]
+    if marker < 0x80 or marker >= 0xE0:
+        return offset + 1, 0
+    if marker >= 0xC0:
+        return _scan_extended_value(data, offset, marker)
+    if marker >= 0xA0:
+        return offset + 1 + (marker & 0x1F), 0
+    return offset + 1, (marker & 0x0F) * (2 if marker < 0x90 else 1)
 
 
-def _long(data: bytes, at: int, first: int) -> tuple[int, int]:
-    if first not in _SIZED:
-        return at + 1 + _FIXED.get(first, 0), 0
-    width, extra, each = _SIZED[first]
-    length = _LENGTHS[width].unpack_from(data, at + 1)[0]
-    begin = at + 1 + width
-    return (begin, length * each) if each else (begin + length + extra, 0)
+def _scan_extended_value(data: bytes, offset: int, marker: int) -> tuple[int, int]:
+    if marker not in _VARIABLE_SIZE_MARKERS:
+        return offset + 1 + _FIXED_SIZE_MARKERS.get(marker, 0), 0
+    width, extra, children_per_item = _VARIABLE_SIZE_MARKERS[marker]
+    length = _LENGTH_FORMATS[width].unpack_from(data, offset + 1)[0]
+    start = offset + 1 + width
+    return (start, length * children_per_item) if children_per_item else (start + length + extra, 0)
 
 
-DOCUMENT = 1 << 20
-"""The largest document that a caller may send, in bytes."""
-TASKS = 100
-"""The most tasks in one call."""
-BYTES = 1 << 20
-"""The most bytes in one binary field: a piece of a blob, or of output."""
-MESSAGE = 2_000
-"""A fault's message is cut to this many characters."""
+MAX_DOCUMENT_BYTES = 1 << 20
+"""Applies to documents that callers send."""
+MAX_TASKS_PER_CALL = 100
+MAX_BINARY_FIELD_BYTES = 1 << 20
+"""Limits a chunk of a blob or of output."""
+MAX_FAULT_MESSAGE_CHARS = 2_000
+"""Longer messages are truncated."""
 
-VALUES = 65_536
-"""The most values of a batch's parameters, beside what else is in its document."""
+MAX_PARAMETER_VALUES = 65_536
+"""The extra allowance for the parameters of a batch."""
 
-_SENT = {
-    NewTask: FREE,
-    Query: FREE,
-    BatchQuery: FREE,
-    NewBatch: FREE + VALUES,
-    Environment: FREE,
+_REQUEST_DOCUMENTS = {
+    NewTask: BASE_VALUE_ALLOWANCE,
+    TaskQuery: BASE_VALUE_ALLOWANCE,
+    BatchQuery: BASE_VALUE_ALLOWANCE,
+    NewBatch: BASE_VALUE_ALLOWANCE + MAX_PARAMETER_VALUES,
+    Environment: BASE_VALUE_ALLOWANCE,
 }
-"""Documents that callers send, and so many values each may hold of whatever size."""
-_GIVEN = (
+"""Document types that callers send, with the value allowance of each."""
+_RESPONSE_DOCUMENTS = (
     *(Accounts, Activity, Backlog, User, Batch, BatchPage, BatchView),
-    *(Environments, Groups, Page, Storage, Task),
+    *(Environments, DeadLetterGroups, TaskPage, Storage, Task),
 )
-"""Documents of answers: bounded by the frame."""
-_TABLES = (tuple[CaseResult, ...], ManyCases, Raised)
-"""Types that travel as one document, since a report holds many, and their fields are counted."""
-_RENAMED = {"inline": "data", "next": "cursor", "public": "strangers"}
-"""Fields whose names are reserved words of Thrift."""
-_WHOLE = range(-(1 << 63), 1 << 63)
+"""Limited only by the frame size."""
+_EMBEDDED_DOCUMENTS = (tuple[CaseResult, ...], SpilledCases, ExceptionInfo)
+"""Sent as one document each, because their many fields would count against a report's element limit."""
+_THRIFT_FIELD_NAMES = {"inline": "data", "next": "cursor", "public": "strangers"}
+"""Wire names of fields whose names are reserved words in Thrift."""
+_INT64_RANGE = range(-(1 << 63), 1 << 63)
 
 
-def _checked(check: Callable[[str], Any]) -> Shape:
-    @functools.lru_cache(4096)  # each poll names the same again; what passes is short
-    def made(raw: bytes) -> Any:
+def _validated_string_codec(validate: Callable[[str], Any]) -> TypeCodec:
+    @functools.lru_cache(4096)  # polls repeat the same IDs, and valid ones are short
+    def from_wire(raw: bytes) -> Any:
         try:
-            return check(raw.decode())
+            return validate(raw.decode())
         except Invalid as error:
             raise BadValue(error.message) from error
 
-    return binary.string(made, str.encode)
+    return binary.string_codec(from_wire, str.encode)
 
 
-def _task_id(text: str) -> TaskId:
-    found = ids.task_id(text)
-    if found is None:
+def _parse_task_id(text: str) -> TaskId:
+    task_id = ids.parse_task_id(text)
+    if task_id is None:
         raise Invalid("An id is a ULID of 26 letters and digits.")
-    return found
+    return task_id
 
 
-def _short(text: str) -> str:
+def _check_id_length(text: str) -> str:
     if not 0 < len(text) <= 128:
         raise Invalid("It must have 1 to 128 characters.")
     return text
 
 
-def _finite(value: float) -> float:
+def _check_finite(value: float) -> float:
     if not math.isfinite(value):
         raise BadValue("It must be a finite number.")
     return value
@@ -162,201 +164,243 @@ def _finite(value: float) -> float:
 
 @functools.cache
 def load_service(service: ThriftService) -> Any:
-    """Register a service's documents. Return its class, with ``NAME_args`` and ``NAME_result`` per call.
+    """Register a service's documents, and return its class, with ``NAME_args`` and ``NAME_result`` per
+    call.
 
-    Make the first call before other threads run: see ``serialization.Reader``.
+    Call it first before other threads start: see ``serialization.Decoder``.
     """
     for type_, extra_values in service.request_documents.items():
-        _shapes[type_] = _document(type_, FREE + extra_values)
+        _codecs[type_] = _document_codec(type_, BASE_VALUE_ALLOWANCE + extra_values)
     for type_ in service.response_documents:
-        _shapes[type_] = _document(type_)
-    definition = WIRE if service.path == PATH else thriftpy2.load(str(service.path))
+        _codecs[type_] = _document_codec(type_)
+    definition = THRIFT_MODULE if service.path == THRIFT_PATH else thriftpy2.load(str(service.path))
     return getattr(definition, service.name)
 
 
-def shape_of(hint: Any, kind: int, inner: Any = None) -> Shape:
-    """Return the shape of an annotation, which has that type in the definition."""
-    if isinstance(hint, Shape):
+def codec_for(hint: Any, type_id: int, element_spec: Any = None) -> TypeCodec:
+    """Return the codec for a type annotation whose Thrift type is ``type_id``."""
+    if isinstance(hint, TypeCodec):
         return hint
     if hint in (int, bool):
-        return binary.number(kind, None, int if hint is int else None)
-    if hint not in _shapes:
+        return binary.number_codec(type_id, None, int if hint is int else None)
+    if hint not in _codecs:
         origin, args = typing.get_origin(hint), typing.get_args(hint)
         if origin in (typing.Annotated, typing.Union, types.UnionType):
-            return shape_of(args[0], kind, inner)  # None is a field that is not set
+            return codec_for(args[0], type_id, element_spec)  # None is sent as an unset field
         if origin in (dict, Mapping):
-            return binary.mapped(_element(args[0], inner[0]), _element(args[1], inner[1]))
+            return binary.map_codec(
+                _element_codec(args[0], element_spec[0]), _element_codec(args[1], element_spec[1])
+            )
         if origin in (tuple, list, Sequence):
-            made = tuple if origin is tuple else None
-            return binary.listed(_element(args[0], inner), made, TASKS if args[0] is NewTask else 0)
-        _shapes[hint] = _enum(hint, kind) if issubclass(hint, enum.Enum) else _struct(hint)
-    return _shapes[hint]
+            from_wire = tuple if origin is tuple else None
+            return binary.list_codec(
+                _element_codec(args[0], element_spec),
+                from_wire,
+                MAX_TASKS_PER_CALL if args[0] is NewTask else 0,
+            )
+        _codecs[hint] = (
+            _enum_codec(hint, type_id) if issubclass(hint, enum.Enum) else _struct_codec(hint)
+        )
+    return _codecs[hint]
 
 
-def _element(hint: Any, spec: Any) -> Shape:
-    """Return the shape of a container's elements. thriftpy2 gives their type, or (type, inner)."""
-    return shape_of(hint, *spec) if isinstance(spec, tuple) else shape_of(hint, spec)
+def _element_codec(hint: Any, spec: Any) -> TypeCodec:
+    """Return the codec of a container's elements. thriftpy2's ``spec`` is a type ID or (type ID, element
+    spec).
+    """
+    return codec_for(hint, *spec) if isinstance(spec, tuple) else codec_for(hint, spec)
 
 
-def record(
-    wire: Any,
+def record_codec(
+    thrift_struct: Any,
     hints: Sequence[Any],
-    made: Callable[..., Any] | None = None,
-    parts: Callable[[Any], Any] | None = None,
+    from_fields: Callable[..., Any] | None = None,
+    to_fields: Callable[[Any], Any] | None = None,
     *,
-    whole: bool = False,
-) -> Shape:
-    """Return a struct of the definition, with an annotation for each field. All must come if ``whole``.
+    all_required: bool = False,
+) -> TypeCodec:
+    """Return the codec of a Thrift struct, given an annotation for each field. Unset fields decode as
+    None.
 
-    See ``binary.structured`` for ``made`` and ``parts``. A field that is not set is None.
+    See ``binary.struct_codec`` for ``from_fields`` and ``to_fields``.
     """
     fields = [
-        WireField(number, name, shape_of(hint, kind, *inner), required or whole)
-        for (number, (kind, name, *inner, required)), hint in zip(
-            sorted(wire.thrift_spec.items()), hints, strict=True
+        WireField(field_id, name, codec_for(hint, type_id, *element_spec), required or all_required)
+        for (field_id, (type_id, name, *element_spec, required)), hint in zip(
+            sorted(thrift_struct.thrift_spec.items()), hints, strict=True
         )
     ]
-    return binary.structured(fields, made, parts)
+    return binary.struct_codec(fields, from_fields, to_fields)
 
 
-def _struct(type_: type) -> Shape:
-    spec = getattr(WIRE, type_.__name__).thrift_spec
-    numbers = {field[1]: number for number, field in spec.items()}
+def _struct_codec(type_: type) -> TypeCodec:
+    spec = getattr(THRIFT_MODULE, type_.__name__).thrift_spec
+    field_ids = {field[1]: field_id for field_id, field in spec.items()}
     fields = []
     for field in msgspec.structs.fields(type_):
-        number = numbers[_RENAMED.get(field.name, field.name)]
-        kind, wire, *inner, required = spec[number]
+        field_id = field_ids[_THRIFT_FIELD_NAMES.get(field.name, field.name)]
+        type_id, wire_name, *element_spec, required = spec[field_id]
         factory: Any = field.default_factory
         default = field.default if factory is msgspec.NODEFAULT else factory()
         default = None if required or default is msgspec.NODEFAULT else default
-        shape = shape_of(field.type, kind, *inner)
-        fields.append(WireField(number, wire, shape, required, field.name, default))
-    return binary.structured(sorted(fields), type_)
+        field_codec = codec_for(field.type, type_id, *element_spec)
+        fields.append(WireField(field_id, wire_name, field_codec, required, field.name, default))
+    return binary.struct_codec(sorted(fields), type_)
 
 
-def _enum(type_: type[enum.Enum], kind: int) -> Shape:
-    numbers = {member: getattr(getattr(WIRE, type_.__name__), member.name) for member in type_}
+def _enum_codec(type_: type[enum.Enum], type_id: int) -> TypeCodec:
+    numbers = {
+        member: getattr(getattr(THRIFT_MODULE, type_.__name__), member.name) for member in type_
+    }
     members = {number: member for member, number in numbers.items()}
 
-    def made(number: int) -> enum.Enum:
+    def from_wire(number: int) -> enum.Enum:
         if number not in members:
             raise BadValue(f"{type_.__name__} has no value {number}.")
         return members[number]
 
-    return binary.number(kind, made, numbers.__getitem__)
+    return binary.number_codec(type_id, from_wire, numbers.__getitem__)
 
 
-def _document(type_: Any, free: int = 0) -> Shape:
-    """Return a document. It is bounded in bytes and values unless ``free`` is 0."""
-    read = serialization.Reader(type_)
+def _document_codec(type_: Any, allowance: int = 0) -> TypeCodec:
+    """Return the codec of a MessagePack document. Its size and value count are limited unless
+    ``allowance`` is 0.
+    """
+    read = serialization.Decoder(type_)
 
-    def raw(value: Any) -> bytes:
+    def to_wire(value: Any) -> bytes:
         try:
             data = serialization.encode(value)
         except UnicodeEncodeError as error:
-            raise Invalid(f"A text of the {type_.__name__} is not valid Unicode.") from error
+            raise Invalid(f"A string of the {type_.__name__} is not valid Unicode.") from error
         except OverflowError as error:
             raise Invalid(f"A number of the {type_.__name__} has over 64 bits.") from error
-        if free and len(data) > DOCUMENT:
+        if allowance and len(data) > MAX_DOCUMENT_BYTES:
             raise TooLarge(
-                f"This {type_.__name__} has {len(data)} bytes; at most {DOCUMENT} are allowed. "
+                f"This {type_.__name__} has {len(data)} bytes; at most {MAX_DOCUMENT_BYTES} are allowed. "
                 "Put large files into blobs.",
-                bound=DOCUMENT,
+                bound=MAX_DOCUMENT_BYTES,
             )
         return data
 
-    def made(data: bytes) -> Any:
+    def from_wire(data: bytes) -> Any:
         try:
-            if 0 < free < len(data):
-                _check_values(data, free)
+            if 0 < allowance < len(data):
+                _check_value_count(data, allowance)
             return read(data)
         except Corrupt as error:
             raise BadValue(error.message) from error
 
-    return binary.string(made, raw, DOCUMENT if free else FRAME)
+    return binary.string_codec(
+        from_wire, to_wire, MAX_DOCUMENT_BYTES if allowance else MAX_FRAME_BYTES
+    )
 
 
-def _finished(*fields: Any) -> Finished:
-    """``end`` is one of two fields on the wire, or neither."""
+def _finished_from_fields(*fields: Any) -> FinishedReplica:
+    """On the wire, ``end`` is one of two optional fields."""
     task, number, registration, result, failure, killed, started = fields
     if result and failure:
-        raise BadValue("It has a result or a failure, not both.").within("failure")
+        raise BadValue("It has a result or a failure, not both.").prefix_path("failure")
     end, killed = result or failure, bool(killed)
-    return Finished(
+    return FinishedReplica(
         task=task, number=number, registration=registration, end=end, killed=killed, started=started
     )
 
 
-def _finished_parts(one: Finished) -> tuple[Any, ...]:
-    ends = (one.end, None) if isinstance(one.end, Result) else (None, one.end)
-    return one.task, one.number, one.registration, *ends, one.killed, one.started
+def _finished_to_fields(finished: FinishedReplica) -> tuple[Any, ...]:
+    ends = (finished.end, None) if isinstance(finished.end, Result) else (None, finished.end)
+    return (
+        finished.task,
+        finished.number,
+        finished.registration,
+        *ends,
+        finished.killed,
+        finished.started,
+    )
 
 
-def _fact(text: str | None, whole: int | None, real: float | None) -> str | int | float | None:
-    return next((one for one in (text, whole, real) if one is not None), None)
+def _fact_from_fields(
+    text: str | None, integer: int | None, real: float | None
+) -> str | int | float | None:
+    return next((value for value in (text, integer, real) if value is not None), None)
 
 
 def _pair(first: Any, second: Any) -> tuple[Any, Any]:
     return first, second
 
 
-def _fact_parts(value: object) -> tuple[str | None, int | None, float | None]:
+def _fact_to_fields(value: object) -> tuple[str | None, int | None, float | None]:
     if value is None or isinstance(value, float):
         return None, None, value
-    if isinstance(value, int) and value in _WHOLE:
+    if isinstance(value, int) and value in _INT64_RANGE:
         return None, value, None
-    return _sound(str(value)), None, None
+    return _sanitize_text(str(value)), None, None
 
 
-def _fault_parts(error: AccordError) -> tuple[Any, ...]:
-    facts = {_sound(name): value for name, value in error.fields.items()}
-    return error.code, _sound(error.message), facts
+def _fault_to_fields(error: AccordError) -> tuple[Any, ...]:
+    fields = {_sanitize_text(name): value for name, value in error.fields.items()}
+    return error.code, _sanitize_text(error.message), fields
 
 
-def _error(code: str, message: str, fields: dict[str, Any] | None) -> AccordError:
-    """Return the error that a Fault stands for; AccordError where its code is new."""
-    made = all_errors().get(code, AccordError)(message)
-    made.fields = fields or {}
-    if made.code != code:
-        made.fields["code"] = code
-    return made
+def _fault_from_fields(code: str, message: str, fields: dict[str, Any] | None) -> AccordError:
+    """Return the error for a Fault; a plain AccordError if its code is unknown."""
+    error = errors_by_code().get(code, AccordError)(message)
+    error.fields = fields or {}
+    if error.code != code:
+        error.fields["code"] = code
+    return error
 
 
-def _sound(text: str) -> str:
-    """Return the text, short and without what UTF-8 cannot spell."""
-    return text[:MESSAGE].encode("utf-8", "replace").decode()
+def _sanitize_text(text: str) -> str:
+    """Truncate the text, and replace characters that UTF-8 cannot encode."""
+    return text[:MAX_FAULT_MESSAGE_CHARS].encode("utf-8", "replace").decode()
 
 
-LONG_BYTES = binary.string(None, None, FRAME)
-"""Bytes that only the frame bounds."""
-_shapes: dict[Any, Shape] = {
-    str: binary.string(bytes.decode, str.encode),
-    bytes: binary.string(None, None, BYTES),
-    float: binary.number(TType.DOUBLE, _finite),
-    TaskId: _checked(_task_id),
-    BatchId: _checked(_task_id),
-    Digest: _checked(ids.digest),
-    ExecutorName: _checked(ids.name),
-    UserName: _checked(ids.name),
-    ids.RegistrationId: _checked(_short),
-    TokenId: _checked(_short),
-    tuple[bytes, ...]: binary.listed(LONG_BYTES, tuple),  # a line holds much of a task's output
-    **{type_: _document(type_, free) for type_, free in _SENT.items()},
-    **{type_: _document(type_, FREE + VALUES) for type_ in _TABLES},
-    **{type_: _document(type_) for type_ in _GIVEN},
+FRAME_SIZED_BINARY_CODEC = binary.string_codec(None, None, MAX_FRAME_BYTES)
+"""Binary data limited only by the frame size."""
+_codecs: dict[Any, TypeCodec] = {
+    str: binary.string_codec(bytes.decode, str.encode),
+    bytes: binary.string_codec(None, None, MAX_BINARY_FIELD_BYTES),
+    float: binary.number_codec(TType.DOUBLE, _check_finite),
+    TaskId: _validated_string_codec(_parse_task_id),
+    BatchId: _validated_string_codec(_parse_task_id),
+    Digest: _validated_string_codec(ids.parse_digest),
+    ExecutorName: _validated_string_codec(ids.validate_name),
+    UserName: _validated_string_codec(ids.validate_name),
+    ids.RegistrationId: _validated_string_codec(_check_id_length),
+    TokenId: _validated_string_codec(_check_id_length),
+    tuple[bytes, ...]: binary.list_codec(
+        FRAME_SIZED_BINARY_CODEC, tuple
+    ),  # a line can hold a task's output
+    **{type_: _document_codec(type_, free) for type_, free in _REQUEST_DOCUMENTS.items()},
+    **{
+        type_: _document_codec(type_, BASE_VALUE_ALLOWANCE + MAX_PARAMETER_VALUES)
+        for type_ in _EMBEDDED_DOCUMENTS
+    },
+    **{type_: _document_codec(type_) for type_ in _RESPONSE_DOCUMENTS},
 }
-_shapes[Finished] = record(
-    WIRE.Finished,
+_codecs[FinishedReplica] = record_codec(
+    THRIFT_MODULE.FinishedReplica,
     (TaskId, int, ids.RegistrationId, Result, Failure, bool, bool),
-    _finished,
-    _finished_parts,
+    _finished_from_fields,
+    _finished_to_fields,
 )
-_shapes[tuple[TaskId, int]] = record(WIRE.ReplicaRef, (TaskId, int), _pair)
-_shapes[tuple[Digest, int]] = record(WIRE.Blob, (Digest, int), _pair)
-_FACT = record(WIRE.Fact, (str, int, binary.number(TType.DOUBLE)), _fact, _fact_parts)
-FAULT = record(WIRE.Fault, (str, str, binary.mapped(_shapes[str], _FACT)), _error, _fault_parts)
-MAYBE: dict[Any, Shape] = {
-    Token | None: record(WIRE.MaybeToken, (Token,)),
-    int | None: record(WIRE.MaybeSize, (int,)),
+_codecs[tuple[TaskId, int]] = record_codec(THRIFT_MODULE.ReplicaRef, (TaskId, int), _pair)
+_codecs[tuple[Digest, int]] = record_codec(THRIFT_MODULE.Blob, (Digest, int), _pair)
+_FACT_CODEC = record_codec(
+    THRIFT_MODULE.Fact,
+    (str, int, binary.number_codec(TType.DOUBLE)),
+    _fact_from_fields,
+    _fact_to_fields,
+)
+FAULT_CODEC = record_codec(
+    THRIFT_MODULE.Fault,
+    (str, str, binary.map_codec(_codecs[str], _FACT_CODEC)),
+    _fault_from_fields,
+    _fault_to_fields,
+)
+OPTIONAL_RESULT_CODECS: dict[Any, TypeCodec] = {
+    Token | None: record_codec(THRIFT_MODULE.MaybeToken, (Token,)),
+    int | None: record_codec(THRIFT_MODULE.MaybeSize, (int,)),
 }
-"""Answers that may be None, each a list of one; an *argument* or field is just left out."""
+"""A result that may be None is wrapped in a one-field struct. Arguments and fields are simply omitted."""

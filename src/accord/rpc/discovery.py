@@ -1,4 +1,4 @@
-"""Find the judicators from a node, by a path, etcd or ``directory``, and connect to them."""
+"""Finds the judicators, by socket path, through etcd or by asking one of them, and connects to them."""
 
 from __future__ import annotations
 
@@ -10,152 +10,162 @@ from typing import Any
 import msgspec
 
 from accord.clock import SystemClock, SystemIds
-from accord.config import Settings, own_judicator
+from accord.config import Settings, local_judicator_address
 from accord.core.cluster.node_identity import EXECUTOR
 from accord.core.model.errors import Unavailable
-from accord.ports.registry import JudicatorAddresses, Member
+from accord.ports.registry import JudicatorAddresses, RegisteredJudicator
 from accord.rpc.client import RemoteJudicator
-from accord.rpc.failover import REFRESH, Choice
-from accord.rpc.pool import PLAIN, Dial, secured
+from accord.rpc.failover import REFRESH_INTERVAL_SECONDS, JudicatorSelector
+from accord.rpc.pool import PLAINTEXT_DIALER, Dialer, tls_dialer
 from accord.stores.factory import open_registry
-from accord.tls.credentials import credentials_of, folder_of
+from accord.tls.credentials import credentials_of, node_directory
 
 
-class Directory:
-    """See the module's docstring.
+class JudicatorDirectory:
+    """Discovers judicators by asking a known one for the list.
 
     Args:
-        first: addresses that may be right, for the first question, and where none of those that were told
-            since answers: they may be a name, and all judicators may have moved.
-        ask: what the judicator at that address answers. Raises Unavailable, also where it has lost them.
-        keep: is handed the addresses whenever they are others.
+        seeds: addresses for the first query, and the fallback if no discovered address responds:
+            they may be DNS names, and all judicators may have moved.
+        query: returns the list from the judicator at an address. Raises Unavailable, also if
+            that judicator has lost the list.
+        on_change: called with the addresses whenever they change.
     """
 
     def __init__(
         self,
-        first: Sequence[str],
-        ask: Callable[[str], Sequence[Member]],
-        keep: Callable[[Sequence[str]], None],
+        seeds: Sequence[str],
+        query: Callable[[str], Sequence[RegisteredJudicator]],
+        on_change: Callable[[Sequence[str]], None],
     ) -> None:
-        self._first = tuple(first)
-        self._addresses = list(first)
-        self._ask = ask
-        self._keep = keep
+        self._seeds = tuple(seeds)
+        self._addresses = list(seeds)
+        self._query = query
+        self._on_change = on_change
         self._lock = threading.Lock()
 
-    def judicators(self) -> Sequence[Member]:
-        """Return those that are registered, by name. Raises Unavailable."""
+    def judicators(self) -> Sequence[RegisteredJudicator]:
+        """Return the registered judicators, ordered by name. Raises Unavailable if none responds."""
         failure = Unavailable(tried="there is no address")
         with self._lock:
-            for address in dict.fromkeys((*self._addresses, *self._first)):
+            for address in dict.fromkeys((*self._addresses, *self._seeds)):
                 try:
-                    found = self._ask(address)
+                    members = self._query(address)
                 except Unavailable as error:
                     failure = error
-                    if address in self._addresses:  # the next time others come first
+                    if address in self._addresses:  # try the others first next time
                         self._addresses.remove(address)
                         self._addresses.append(address)
                 else:
-                    if all(member.address for member in found):
-                        self._take([member.address for member in found])
-                        return found
-                    return [msgspec.structs.replace(one, address=address) for one in found]
+                    if all(member.address for member in members):
+                        self._update_addresses([member.address for member in members])
+                        return members
+                    return [msgspec.structs.replace(member, address=address) for member in members]
         raise failure
 
-    def _take(self, found: Sequence[str]) -> None:
-        if not found or set(found) == set(self._addresses):
+    def _update_addresses(self, current: Sequence[str]) -> None:
+        if not current or set(current) == set(self._addresses):
             return
-        self._keep(found)
-        there = [address for address in self._addresses if address in found]
-        self._addresses = there + [address for address in found if address not in there]
+        self._on_change(current)
+        retained = [address for address in self._addresses if address in current]
+        self._addresses = retained + [address for address in current if address not in retained]
 
 
 class KnownNodes(msgspec.Struct, frozen=True, kw_only=True):
-    """Addresses, as ``host:port``."""
+    """The ``host:port`` addresses that a node remembers across restarts."""
 
     judicators: tuple[str, ...] = ()
     etcd: tuple[str, ...] = ()
     """Addresses of etcd's members; none on executors."""
 
     @classmethod
-    def read(cls, folder: Path) -> KnownNodes:
-        """Return the addresses that were last kept in the folder; none where nothing can be read there."""
+    def read(cls, directory: Path) -> KnownNodes:
+        """Return the addresses last saved in the directory; none if the file is missing or unreadable."""
         try:
-            return _decoder.decode((folder / _NAME).read_bytes())
+            return _decoder.decode((directory / _KNOWN_NODES_FILE).read_bytes())
         except (OSError, msgspec.DecodeError, msgspec.ValidationError):
             return cls()
 
-    def keep(self, folder: Path) -> None:
-        folder.mkdir(parents=True, exist_ok=True, mode=0o700)
-        new = folder / f"{_NAME}.new"
-        new.write_bytes(msgspec.json.encode(self))
-        new.replace(folder / _NAME)
+    def save(self, directory: Path) -> None:
+        directory.mkdir(parents=True, exist_ok=True, mode=0o700)
+        temp_path = directory / f"{_KNOWN_NODES_FILE}.new"
+        temp_path.write_bytes(msgspec.json.encode(self))
+        temp_path.replace(directory / _KNOWN_NODES_FILE)
 
 
-_NAME = "known_nodes.json"
+_KNOWN_NODES_FILE = "known_nodes.json"
 _decoder = msgspec.json.Decoder(KnownNodes)
 
 
-_REFRESH = 3.0
-"""Seconds between two questions of an executor who the judicators are; there may be thousands of them."""
+_EXECUTOR_REFRESH_SECONDS = 3.0
+"""Longer than the default, because there may be thousands of executors."""
 
 
-def judicators(settings: Settings) -> JudicatorAddresses:
-    """Return where this node finds the judicators."""
-    return _directory(settings) if settings.node.role == EXECUTOR else open_registry(settings)
+def judicator_source(settings: Settings) -> JudicatorAddresses:
+    """Return this node's source of judicator addresses."""
+    return _open_directory(settings) if settings.node.role == EXECUTOR else open_registry(settings)
 
 
 def connect(settings: Settings, **options: Any) -> RemoteJudicator:
     """Return a client of the judicators. ``options`` are those of RemoteJudicator."""
-    return connections(settings, 1, **options)[0]
+    return connect_many(settings, 1, **options)[0]
 
 
-def connections(settings: Settings, number: int, **options: Any) -> list[RemoteJudicator]:
-    """Return so many clients that share no connection, and all speak to the same judicator."""
+def connect_many(settings: Settings, count: int, **options: Any) -> list[RemoteJudicator]:
+    """Return ``count`` clients that use the same judicator but share no connection."""
     if not settings.node.role:
-        (there,) = (member.address for member in open_registry(settings).judicators())
-        return [RemoteJudicator(lambda: [there], **options) for _ in range(number)]
-    refresh = _REFRESH if settings.node.role == EXECUTOR else REFRESH
-    known = judicators(settings)
-    choice = Choice(known, settings.node.name, SystemClock(), SystemIds(), refresh=refresh)
-    options = {"dial": _dial(settings), **options}
+        (socket_address,) = (member.address for member in open_registry(settings).judicators())
+        return [RemoteJudicator(lambda: [socket_address], **options) for _ in range(count)]
+    refresh = (
+        _EXECUTOR_REFRESH_SECONDS if settings.node.role == EXECUTOR else REFRESH_INTERVAL_SECONDS
+    )
+    source = judicator_source(settings)
+    choice = JudicatorSelector(
+        source, settings.node.name, SystemClock(), SystemIds(), refresh=refresh
+    )
+    options = {"dial": _dialer_for(settings), **options}
     clients = [
-        RemoteJudicator(choice.addresses, failed=choice.failed, **options) for _ in range(number)
+        RemoteJudicator(choice.addresses, on_failure=choice.record_failure, **options)
+        for _ in range(count)
     ]
 
-    def cut(address: str) -> None:
+    def reset_connections(address: str) -> None:
         for client in clients:
             client.reset(address)
 
-    choice.moved = cut
+    choice.on_departure = reset_connections
     return clients
 
 
-def connect_own(settings: Settings, **options: Any) -> RemoteJudicator:
-    return connect_to(settings, own_judicator(settings), **options)
+def connect_local(settings: Settings, **options: Any) -> RemoteJudicator:
+    return connect_to(settings, local_judicator_address(settings), **options)
 
 
-def connect_to(settings: Settings, there: str, **options: Any) -> RemoteJudicator:
-    return RemoteJudicator(lambda: [there], dial=_dial(settings), **options)
+def connect_to(settings: Settings, address: str, **options: Any) -> RemoteJudicator:
+    return RemoteJudicator(lambda: [address], dial=_dialer_for(settings), **options)
 
 
-def _dial(settings: Settings) -> Dial:
+def _dialer_for(settings: Settings) -> Dialer:
     credentials = credentials_of(settings)
     if credentials is None:
-        return PLAIN
-    return secured(credentials.client, lambda: credentials.version)
+        return PLAINTEXT_DIALER
+    return tls_dialer(credentials.client_context, lambda: credentials.version)
 
 
-def _directory(settings: Settings) -> Directory:
-    folder = folder_of(settings)
+def _open_directory(settings: Settings) -> JudicatorDirectory:
+    state_dir = node_directory(settings)
     clients: dict[str, RemoteJudicator] = {}
 
-    def ask(there: str) -> Sequence[Member]:
-        if there not in clients:
-            clients[there] = connect_to(settings, there, keep=1, connect=1.0, patience=1.5)
-        return clients[there].registered()
+    def query(address: str) -> Sequence[RegisteredJudicator]:
+        if address not in clients:
+            clients[address] = connect_to(
+                settings, address, max_idle=1, connect_timeout=1.0, response_timeout=1.5
+            )
+        return clients[address].registered_judicators()
 
-    first = settings.node.judicators + KnownNodes.read(folder).judicators
-    return Directory(
-        tuple(dict.fromkeys(first)), ask, lambda now: KnownNodes(judicators=tuple(now)).keep(folder)
+    seeds = settings.node.judicators + KnownNodes.read(state_dir).judicators
+    return JudicatorDirectory(
+        tuple(dict.fromkeys(seeds)),
+        query,
+        lambda addresses: KnownNodes(judicators=tuple(addresses)).save(state_dir),
     )

@@ -1,4 +1,4 @@
-"""Turns the bytes of a request into those of its answer. Every failure of a handler ends here."""
+"""Turns request bytes into response bytes. Every handler error is caught here."""
 
 from __future__ import annotations
 
@@ -11,92 +11,99 @@ import msgspec
 from accord import logs
 from accord.core.model.errors import AccordError, Invalid
 from accord.ports.calls import Channel
-from accord.ports.reports import Parked, Report
+from accord.ports.reports import PollParked, Report
 from accord.rpc import binary, methods, tracing
-from accord.rpc.binary import Frame, Header, Malformed, ThriftReader
-from accord.rpc.methods import Method
+from accord.rpc.binary import Frame, MalformedMessage, MessageHeader, ThriftReader
+from accord.rpc.methods import MethodCodec
 from accord.rpc.tracing import CallObserver
 
-_log = logs.get("rpc")
+_log = logs.get_logger("rpc")
 
 
 class RpcRequest(msgspec.Struct, frozen=True):
-    """A call as it was read. It keeps no exception: its traceback would keep the frame."""
+    """A parsed call. It holds no exception, because a traceback would keep the frame in memory."""
 
-    header: Header
-    method: Method | None
+    header: MessageHeader
+    method: MethodCodec | None
     arguments: list[Any]
-    refusal: bytes = b""
+    error_response: bytes = b""
+    """The encoded error, if the request was rejected while parsing."""
     observed: RpcRequest | None = None
-    """The call whose answer is to tell how it came about."""
+    """The wrapped call, if this is an ``observe`` request."""
 
     @property
     def report(self) -> Report | None:
-        """The report that it brought, if it is one."""
+        """The executor's report, if this is a report call."""
         first = self.arguments[0] if self.arguments else None
         return first if isinstance(first, Report) else None
 
 
-def parse(frame: Frame, served: Mapping[str, Method], *, observed: bool = False) -> RpcRequest:
-    """Return the call in a frame. Raises Malformed where its connection is of no more use."""
+def parse_request(
+    frame: Frame, served: Mapping[str, MethodCodec], *, observed: bool = False
+) -> RpcRequest:
+    """Parse the call in a frame. Raises MalformedMessage if the connection must be closed."""
     reader = ThriftReader(frame)
     header = reader.header
     if header.kind != binary.CALL:
-        raise Malformed(f"a message of kind {header.kind} instead of a call")
+        raise MalformedMessage(f"a message of kind {header.kind} instead of a call")
     method = served.get(header.name)
-    if method is None and header.name == tracing.NAME and not observed:
+    if method is None and header.name == tracing.OBSERVE_METHOD and not observed:
         return _parse_observed(header, reader, served)
     if method is None:
-        return RpcRequest(header, None, [], methods.unknown(header))
+        return RpcRequest(header, None, [], methods.encode_unknown_method(header))
     try:
-        return RpcRequest(header, method, method.arguments(reader))
+        return RpcRequest(header, method, method.decode_arguments(reader))
     except AccordError as error:
-        return RpcRequest(header, method, [], method.failure(header.sequence, error))
+        return RpcRequest(header, method, [], method.encode_error(header.sequence, error))
 
 
 def _parse_observed(
-    header: Header, reader: ThriftReader, served: Mapping[str, Method]
+    header: MessageHeader, reader: ThriftReader, served: Mapping[str, MethodCodec]
 ) -> RpcRequest:
     try:
-        call = tracing.call_within(reader)
+        call = tracing.unwrap_call(reader)
     except AccordError as error:
-        return RpcRequest(header, None, [], tracing.failure(header.sequence, error))
-    return RpcRequest(header, None, [], observed=parse(call, served, observed=True))
+        return RpcRequest(header, None, [], tracing.encode_observe_error(header.sequence, error))
+    return RpcRequest(header, None, [], observed=parse_request(call, served, observed=True))
 
 
-def answer(channel: Channel, request: RpcRequest, watch: CallObserver) -> bytes:
-    """Do it; whatever happens becomes an answer, but for Parked."""
+def handle_request(channel: Channel, request: RpcRequest, observer: CallObserver) -> bytes:
+    """Run the call and return the encoded response. Every exception except Parked becomes an error
+    response.
+    """
     if (observed := request.observed) is not None:
-        return watch.answer(request.header, partial(_answer, channel, observed))
-    return _answer(channel, request, _nobody)
+        return observer.observe(request.header, partial(_invoke, channel, observed))
+    return _invoke(channel, request, _ignore_error)
 
 
-def _nobody(error: BaseException) -> None:
-    """Is told of errors that are not asked for."""
+def _ignore_error(error: BaseException) -> None:
+    """The error callback for calls that are not observed."""
 
 
-def _answer(
-    channel: Channel, request: RpcRequest, failed: Callable[[BaseException], None]
+def _invoke(
+    channel: Channel, request: RpcRequest, on_error: Callable[[BaseException], None]
 ) -> bytes:
     header, method = request.header, request.method
-    if method is None or request.refusal:
-        return request.refusal
+    if method is None or request.error_response:
+        return request.error_response
     try:
-        return _reply(method, header.sequence, channel.send(method.call, tuple(request.arguments)))
-    except Parked:
+        return _encode_result(
+            method, header.sequence, channel.send(method.call, tuple(request.arguments))
+        )
+    except PollParked:
         raise
-    except AccordError as refused:
-        failed(refused)
-        return method.failure(header.sequence, refused)
-    except Exception as error:  # noqa: BLE001 - a fault of ours must not end the connections of others
-        failed(error)
+    except AccordError as expected_error:
+        on_error(expected_error)
+        return method.encode_error(header.sequence, expected_error)
+    except Exception as error:  # noqa: BLE001 - a bug must not break the connection
+        on_error(error)
         extra = {"action": "call_failed", "method": method.name}
-        _log.exception("A call failed in a way that it must not", extra=extra)
-        return method.failure(header.sequence, AccordError())
+        _log.exception("A call failed unexpectedly", extra=extra)
+        return method.encode_error(header.sequence, AccordError())
 
 
-def _reply(method: Method, sequence: int, result: Any) -> bytes:
+def _encode_result(method: MethodCodec, sequence: int, result: Any) -> bytes:
     try:
-        return method.reply(sequence, result)
-    except Invalid as error:  # it is the caller's no longer: we made that result
+        return method.encode_response(sequence, result)
+    except Invalid as error:  # an unencodable result is our bug, not the caller's
         raise TypeError(error.message) from error

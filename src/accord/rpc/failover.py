@@ -1,8 +1,8 @@
-"""Choose the judicator that an executor or a gateway speaks to.
+"""Chooses the judicator that an executor or gateway uses.
 
-Each ranks the judicators by a hash of both names, and speaks to the first that answers. One that failed, or
-is new, takes its place after a pause that differs from chooser to chooser. While the registry cannot be
-read, the last list stays.
+Each client ranks the judicators by a hash of both names (rendezvous hashing) and uses the first that
+responds. A new or failed judicator takes its rank after a random delay. While the registry is unreadable,
+the last list stays in use.
 """
 
 from __future__ import annotations
@@ -12,27 +12,28 @@ import threading
 from collections.abc import Callable, Sequence
 
 from accord import logs
-from accord.clock import Loop
-from accord.ports.clock import Clock, Ids
-from accord.ports.registry import JudicatorAddresses, Member
+from accord.clock import BackgroundLoop
+from accord.ports.clock import Clock, IdGenerator
+from accord.ports.registry import JudicatorAddresses, RegisteredJudicator
 
-REFRESH = 1.0
-"""Seconds between two looks at the registry."""
-REST = 1.0
-"""Seconds for which a judicator that failed is asked last, at least."""
-SPREAD = 10.0
-"""Seconds over which the choosers come back to one that failed, or turn to a new one. The delay keeps
-them from all connecting at once."""
+REFRESH_INTERVAL_SECONDS = 1.0
+MIN_PENALTY_SECONDS = 1.0
+"""A judicator that failed is tried last for at least this long."""
+REBALANCE_JITTER_SECONDS = 10.0
+"""Spreads the clients' move to a new or recovered judicator, so that they do not all connect at once."""
 
-_log = logs.get("choice")
+_log = logs.get_logger("choice")
 
 
-class Choice:
-    """See the module's docstring. ``name`` is the chooser's own.
+class JudicatorSelector:
+    """Orders the judicators for one client. A background refresh starts on first use; ``stop`` is
+    idempotent.
 
-    ``moved`` is told of the address of a judicator that was spoken to and is not in the registry any
-    more: it may hang, and calls to it would wait for their time-outs. The background thread begins with
-    the first question; ``stop`` may be called twice. ``refresh`` is how many seconds lie between two looks.
+    Args:
+        name: the client's own name.
+        on_departure: called with the address of the judicator in use when it leaves the registry.
+            It may be hung, and calls to it would otherwise wait for their timeouts.
+        refresh: seconds between reads of the registry.
     """
 
     def __init__(
@@ -40,70 +41,73 @@ class Choice:
         registry: JudicatorAddresses,
         name: str,
         clock: Clock,
-        ids: Ids,
-        moved: Callable[[str], None] = lambda _: None,
-        refresh: float = REFRESH,
+        ids: IdGenerator,
+        on_departure: Callable[[str], None] = lambda _: None,
+        refresh: float = REFRESH_INTERVAL_SECONDS,
     ) -> None:
         self._registry = registry
         self._name = name
         self._clock = clock
         self._ids = ids
-        self.moved = moved
+        self.on_departure = on_departure
         self._refresh = refresh
         self._lock = threading.Lock()
-        self._members: tuple[Member, ...] = ()
-        self._from: dict[str, float] = {}
-        """Since or from when an address has its place in the order."""
-        self._first = ""
-        self._loop = Loop("judicators", self._look, clock)
+        self._members: tuple[RegisteredJudicator, ...] = ()
+        self._eligible_at: dict[str, float] = {}
+        """When (monotonic) each address takes its rank. Until then it is tried last."""
+        self._preferred = ""
+        self._loop = BackgroundLoop("judicators", self._refresh_members, clock)
 
     def addresses(self) -> list[str]:
-        """Return the judicators' addresses, in the order in which to ask them. Raises Unavailable."""
+        """Return the addresses in the order to try them. Raises Unavailable if the first registry read
+        fails.
+        """
         if not self._members:
-            self._take(self._registry.judicators())
+            self._update_members(self._registry.judicators())
             self._loop.start()
         with self._lock:
             now = self._clock.monotonic()
             order = sorted(
-                self._members, key=lambda m: (self._from[m.address] > now, self._rank(m))
+                self._members, key=lambda m: (self._eligible_at[m.address] > now, self._rank(m))
             )
-            self._first = order[0].address if order else ""
+            self._preferred = order[0].address if order else ""
             return [member.address for member in order]
 
-    def failed(self, address: str) -> None:
-        """Note that this judicator did not answer: for a while the others come first."""
+    def record_failure(self, address: str) -> None:
+        """Try this judicator last for a while."""
         with self._lock:
-            if address in self._from:
-                self._from[address] = self._later(REST)
+            if address in self._eligible_at:
+                self._eligible_at[address] = self._jittered_time(MIN_PENALTY_SECONDS)
 
     def stop(self) -> None:
         self._loop.stop()
 
-    def _rank(self, member: Member) -> bytes:
-        both = f"{self._name}\n{member.name}".encode()
-        return hashlib.blake2b(both, digest_size=8).digest()
+    def _rank(self, member: RegisteredJudicator) -> bytes:
+        key = f"{self._name}\n{member.name}".encode()
+        return hashlib.blake2b(key, digest_size=8).digest()
 
-    def _later(self, least: float = 0.0) -> float:
-        return self._clock.monotonic() + least + SPREAD * self._ids.jitter()
+    def _jittered_time(self, min_delay: float = 0.0) -> float:
+        return self._clock.monotonic() + min_delay + REBALANCE_JITTER_SECONDS * self._ids.jitter()
 
-    def _look(self) -> float:
-        self._take(self._registry.judicators())
+    def _refresh_members(self) -> float:
+        """Read the registry, and return the seconds until the next refresh."""
+        self._update_members(self._registry.judicators())
         return self._refresh * (0.75 + 0.5 * self._ids.jitter())
 
-    def _take(self, found: Sequence[Member]) -> None:
-        if not found:
+    def _update_members(self, members: Sequence[RegisteredJudicator]) -> None:
+        if not members:
             return
         with self._lock:
-            here = {member.address for member in found}
-            begun = bool(self._members)
-            for address in here - self._from.keys():
-                self._from[address] = self._later() if begun else 0.0
-            for address in self._from.keys() - here:
-                del self._from[address]
-            left = self._first if self._first and self._first not in here else ""
-            if left:
-                self._first = ""
-            self._members = tuple(found)
-        if left:
-            _log.info("A judicator left", extra={"action": "judicator_left", "address": left})
-            self.moved(left)
+            current = {member.address for member in members}
+            initialized = bool(self._members)
+            for address in current - self._eligible_at.keys():
+                self._eligible_at[address] = self._jittered_time() if initialized else 0.0
+            for address in self._eligible_at.keys() - current:
+                del self._eligible_at[address]
+            departed = self._preferred if self._preferred and self._preferred not in current else ""
+            if departed:
+                self._preferred = ""
+            self._members = tuple(members)
+        if departed:
+            _log.info("A judicator left", extra={"action": "judicator_left", "address": departed})
+            self.on_departure(departed)

@@ -1,6 +1,6 @@
-"""A socket as a sequence of frames: a length of four bytes, then so many bytes.
+"""Framing on a socket: a four-byte length, followed by that many bytes.
 
-A connection may be idle for ever, but a frame that has begun may not stall.
+A connection may be idle indefinitely, but a frame that has started must not stall.
 """
 
 from __future__ import annotations
@@ -11,13 +11,10 @@ import ssl
 import struct
 from collections.abc import Callable
 
-FRAME = 8 << 20
-"""The most bytes of one frame."""
-PIECE = 64 << 10
-"""Bytes asked of the socket at once."""
+MAX_FRAME_BYTES = 8 << 20
+RECV_BYTES = 64 << 10
 
-NOT_NOW = (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError)
-"""What a socket raises that would have to wait, and may not."""
+WOULD_BLOCK_ERRORS = (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError)
 
 _LENGTH = struct.Struct("!i")
 
@@ -26,100 +23,103 @@ class BadFrameLength(Exception):
     """The peer sent a length that no frame of ours has."""
 
 
-class Cut(Exception):
+class ConnectionClosed(Exception):
     """The peer closed the connection."""
 
 
-class Frames:
-    """Reads and writes frames on a connected socket. For one thread at a time.
+class FramedSocket:
+    """Reads and writes frames on a connected socket. Not thread-safe.
 
-    ``stall`` is how many seconds a frame that has begun may take to come in whole, by ``now``;
-    without ``now`` it is the longest pause between two pieces. Sending may pause as long.
+    With a ``now`` clock, ``stall_timeout`` is the seconds allowed to receive a whole frame; without one,
+    the seconds allowed between two reads. It also limits sending.
     """
 
     def __init__(
-        self, sock: socket.socket, stall: float, now: Callable[[], float] | None = None
+        self, sock: socket.socket, stall_timeout: float, now: Callable[[], float] | None = None
     ) -> None:
         self._sock = sock
-        self._stall = stall
+        self._stall_timeout = stall_timeout
         self._now = now
-        self._rest = b""
-        self._full = False
-        self._until = 0.0
+        self._buffer = b""
+        self._may_have_more = False
+        self._deadline = 0.0
 
     @property
-    def drained(self) -> bool:
-        """True if all is read that had come at the last reading. TLS reads a record at a time."""
-        return not (self._rest or self._full or isinstance(self._sock, ssl.SSLSocket))
-
-    def begin(self, patience: float) -> int:
-        """Wait for a frame and return its length. Raises Cut, BadFrameLength, OSError.
-
-        With no patience it raises one of NOT_NOW unless a frame has begun.
+    def is_drained(self) -> bool:
+        """True if the last read consumed all available data. Never for TLS, which reads one record at a
+        time.
         """
-        if not self._rest:
-            self._allow(patience)
-            self._rest = self._piece()
+        return not (self._buffer or self._may_have_more or isinstance(self._sock, ssl.SSLSocket))
+
+    def read_length(self, timeout: float) -> int:
+        """Wait up to ``timeout`` seconds for a frame to start, and return its length.
+
+        Raises ConnectionClosed, BadFrameLength or OSError. With a timeout of 0, raises one of
+        WOULD_BLOCK_ERRORS if no frame has started.
+        """
+        if not self._buffer:
+            self._set_timeout(timeout)
+            self._buffer = self._recv()
         if self._now:
-            self._until = self._now() + self._stall
-        (size,) = _LENGTH.unpack(self._exactly(_LENGTH.size))
-        if not 0 < size <= FRAME:
-            raise BadFrameLength(f"a frame of {size} bytes; they have 1 to {FRAME}")
+            self._deadline = self._now() + self._stall_timeout
+        (size,) = _LENGTH.unpack(self._read_exactly(_LENGTH.size))
+        if not 0 < size <= MAX_FRAME_BYTES:
+            raise BadFrameLength(f"a frame of {size} bytes; they have 1 to {MAX_FRAME_BYTES}")
         return int(size)
 
-    def body(self, size: int) -> bytes | mmap.mmap:
-        """Return the frame that has begun. Raises Cut, TimeoutError, OSError."""
-        return self._exactly(size) if size <= PIECE else self._mapped(size)
+    def read_body(self, size: int) -> bytes | mmap.mmap:
+        """Read the body after ``read_length``. Raises ConnectionClosed, TimeoutError or OSError."""
+        return self._read_exactly(size) if size <= RECV_BYTES else self._read_into_mmap(size)
 
     def send(self, data: bytes) -> None:
-        """Write a frame. Raises TimeoutError, OSError; the connection is of no use then."""
-        whole = _LENGTH.pack(len(data)) + data
+        """Write a frame. Raises TimeoutError or OSError, after which the connection is unusable."""
+        frame = _LENGTH.pack(len(data)) + data
         try:
-            sent = self._sock.send(whole) if len(data) <= PIECE else 0  # nearly always at once
-        except NOT_NOW:
+            sent = self._sock.send(frame) if len(data) <= RECV_BYTES else 0  # the fast path
+        except WOULD_BLOCK_ERRORS:
             sent = 0
-        if sent < len(whole):
-            self._allow(self._stall)
-            self._sock.sendall(memoryview(whole)[sent:])
+        if sent < len(frame):
+            self._set_timeout(self._stall_timeout)
+            self._sock.sendall(memoryview(frame)[sent:])
 
-    def _allow(self, seconds: float) -> None:
+    def _set_timeout(self, seconds: float) -> None:
         if self._sock.gettimeout() != seconds:  # setting it is a system call
             self._sock.settimeout(seconds)
 
-    def _exactly(self, size: int) -> bytes:
-        data = self._rest
+    def _read_exactly(self, size: int) -> bytes:
+        data = self._buffer
         while len(data) < size:
-            self._allow(self._left())
-            data += self._piece()
-        self._rest = data[size:]
+            self._set_timeout(self._seconds_left())
+            data += self._recv()
+        self._buffer = data[size:]
         return data[:size]
 
-    def _mapped(self, size: int) -> mmap.mmap:
-        """Return a large frame, in memory that goes back to the system with its last reference."""
+    def _read_into_mmap(self, size: int) -> mmap.mmap:
+        """Read a large frame into an anonymous mapping, which returns to the OS when it is freed."""
         frame = mmap.mmap(-1, size, mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS)
         view = memoryview(frame)
-        have = min(len(self._rest), size)
-        view[:have] = self._rest[:have]
-        self._rest, self._full = self._rest[have:], True
-        while have < size:
-            self._allow(self._left())
-            count = self._sock.recv_into(view[have:])
+        received = min(len(self._buffer), size)
+        view[:received] = self._buffer[:received]
+        self._buffer, self._may_have_more = self._buffer[received:], True
+        while received < size:
+            self._set_timeout(self._seconds_left())
+            count = self._sock.recv_into(view[received:])
             if not count:
-                raise Cut
-            have += count
+                raise ConnectionClosed
+            received += count
         return frame
 
-    def _piece(self) -> bytes:
-        found = self._sock.recv(PIECE)
-        self._full = len(found) == PIECE
-        if not found:
-            raise Cut
-        return found
+    def _recv(self) -> bytes:
+        data = self._sock.recv(RECV_BYTES)
+        self._may_have_more = len(data) == RECV_BYTES
+        if not data:
+            raise ConnectionClosed
+        return data
 
-    def _left(self) -> float:
+    def _seconds_left(self) -> float:
         if not self._now:
-            return self._stall
-        left = self._until - self._now()
-        if left <= 0:
+            return self._stall_timeout
+        remaining = self._deadline - self._now()
+        if remaining <= 0:
             raise TimeoutError("a frame took too long to come in")
-        return left
+        return remaining

@@ -1,4 +1,4 @@
-"""Remote calls as Thrift messages, for server and client, built from their declarations."""
+"""Encodes and decodes the Thrift messages of remote calls, based on their declarations."""
 
 from __future__ import annotations
 
@@ -11,31 +11,31 @@ import msgspec
 from thriftpy2.thrift import TApplicationException
 
 from accord.core.lifecycle.batch import BatchPage
-from accord.core.lifecycle.status import Page
+from accord.core.lifecycle.status import TaskPage
 from accord.core.model import ids
 from accord.core.model.errors import AccordError, Invalid, NotFound, NotYet, TooLarge
 from accord.core.model.ids import BatchId, TaskId
 from accord.ports.calls import RemoteCall
-from accord.ports.judicator import Results
-from accord.ports.reports import Orders
+from accord.ports.judicator import ResultsPage
+from accord.ports.reports import ReportResponse
 from accord.rpc import binary, codec
-from accord.rpc.binary import Frame, Header, Malformed, ThriftReader
-from accord.rpc.frames import FRAME
+from accord.rpc.binary import Frame, MalformedMessage, MessageHeader, ThriftReader
+from accord.rpc.frames import MAX_FRAME_BYTES
 
-_ANSWER_ELEMENTS = 16 * binary.ELEMENTS
-"""A list of thousands of executors has many; the answer of a judicator is not a stranger's."""
-_APPLICATION_ERROR = codec.record(TApplicationException, (str, int))
+_MAX_RESPONSE_ELEMENTS = 16 * binary.MAX_REQUEST_ELEMENTS
+"""Higher than for requests: judicators are trusted, and may list thousands of executors."""
+_APPLICATION_ERROR_CODEC = codec.record_codec(TApplicationException, (str, int))
 
 
-class Declared(Exception):
-    """The judicator answered with an error of its own: the connection is as good as before."""
+class RemoteError(Exception):
+    """The judicator responded with an application error. The connection remains usable."""
 
     def __init__(self, error: AccordError) -> None:
         super().__init__(error)
         self.error = error
 
 
-class Method:
+class MethodCodec:
     """Encodes and decodes the messages of one call."""
 
     def __init__(self, call: RemoteCall) -> None:
@@ -43,146 +43,164 @@ class Method:
         self.name = call.name
         service = codec.load_service(call.service)
         hints = typing.get_type_hints(call.method)
-        given = hints.pop("return")
+        return_type = hints.pop("return")
         args = getattr(service, f"{self.name}_args")
-        takes = [_EXISTING if hint in (TaskId, BatchId) else hint for hint in hints.values()]
-        self._args = codec.record(args, takes, whole=True)
-        self._gives = given is not type(None)
-        self._maybe = given in codec.MAYBE
-        gives = (codec.MAYBE.get(given, given), codec.FAULT) if self._gives else (codec.FAULT,)
-        self._result = codec.record(getattr(service, f"{self.name}_result"), gives)
-        self._smaller = _SMALLER.get(given)
+        parameter_types = [
+            _LOOKUP_ID_CODEC if hint in (TaskId, BatchId) else hint for hint in hints.values()
+        ]
+        self._args_codec = codec.record_codec(args, parameter_types, all_required=True)
+        self._returns_value = return_type is not type(None)
+        self._returns_optional = return_type in codec.OPTIONAL_RESULT_CODECS
+        result_fields = (
+            (codec.OPTIONAL_RESULT_CODECS.get(return_type, return_type), codec.FAULT_CODEC)
+            if self._returns_value
+            else (codec.FAULT_CODEC,)
+        )
+        self._result_codec = codec.record_codec(
+            getattr(service, f"{self.name}_result"), result_fields
+        )
+        self._shrink = _SHRINKERS.get(return_type)
 
-    def request(self, sequence: int, arguments: Sequence[Any]) -> bytes:
-        """Return the call as a message. Raises Invalid, TooLarge."""
-        return bounded(binary.write(self.name, binary.CALL, sequence, self._args, arguments))
+    def encode_request(self, sequence: int, arguments: Sequence[Any]) -> bytes:
+        """Raises Invalid if an argument does not fit its field, or TooLarge."""
+        return check_frame_size(
+            binary.encode_message(self.name, binary.CALL, sequence, self._args_codec, arguments)
+        )
 
-    def arguments(self, reader: ThriftReader) -> list[Any]:
-        """Return the caller's arguments. Raises Malformed, Invalid, TooLarge, NotFound."""
-        arguments: list[Any] = reader.last(self._args)
+    def decode_arguments(self, reader: ThriftReader) -> list[Any]:
+        """Raises MalformedMessage, Invalid, TooLarge, or NotFound for a malformed task or batch ID."""
+        arguments: list[Any] = reader.read_body(self._args_codec)
         return arguments
 
-    def reply(self, sequence: int, value: Any) -> bytes:
-        """Return the result as a message, in part if it is too large. Raises TooLarge, Invalid."""
-        success = (value,) if self._maybe else value
-        if self._gives and success is None:
-            raise Invalid(f"{self.name} gave nothing.")
-        parts = (success, None) if self._gives else (None,)
-        data = binary.write(self.name, binary.REPLY, sequence, self._result, parts)
-        smaller = self._smaller(value) if self._smaller and len(data) > FRAME else None
-        return bounded(data) if smaller is None else self.reply(sequence, smaller)
+    def encode_response(self, sequence: int, value: Any) -> bytes:
+        """Encode a result, shortening a list that exceeds the frame size. Raises TooLarge or Invalid."""
+        success = (value,) if self._returns_optional else value
+        if self._returns_value and success is None:
+            raise Invalid(f"{self.name} returned no value.")
+        fields = (success, None) if self._returns_value else (None,)
+        data = binary.encode_message(self.name, binary.REPLY, sequence, self._result_codec, fields)
+        smaller = self._shrink(value) if self._shrink and len(data) > MAX_FRAME_BYTES else None
+        return (
+            check_frame_size(data) if smaller is None else self.encode_response(sequence, smaller)
+        )
 
-    def failure(self, sequence: int, error: AccordError) -> bytes:
-        parts = (None, error) if self._gives else (error,)
-        return binary.write(self.name, binary.REPLY, sequence, self._result, parts)
+    def encode_error(self, sequence: int, error: AccordError) -> bytes:
+        fields = (None, error) if self._returns_value else (error,)
+        return binary.encode_message(self.name, binary.REPLY, sequence, self._result_codec, fields)
 
-    def response(self, data: Frame, sequence: int) -> Any:
-        """Return the result in an answer. Raises Declared, or Malformed: the connection is then useless."""
-        values = answered(self.name, sequence, self._result, data)
-        if self._gives and values[0] is None:
-            raise Malformed("an answer without a result")
-        return values[0][0] if self._maybe else values[0]
+    def decode_response(self, data: Frame, sequence: int) -> Any:
+        """Return the call's result. Raises RemoteError, or MalformedMessage if the connection is unusable."""
+        values = decode_response_fields(self.name, sequence, self._result_codec, data)
+        if self._returns_value and values[0] is None:
+            raise MalformedMessage("a response without a result")
+        return values[0][0] if self._returns_optional else values[0]
 
 
-def answered(name: str, sequence: int, result: binary.Shape, data: Frame) -> list[Any]:
-    """Return the fields of the answer to that call; the last is None. Raises Declared, Malformed."""
-    reader = ThriftReader(data, _ANSWER_ELEMENTS, FRAME)
+def decode_response_fields(
+    name: str, sequence: int, result_codec: binary.TypeCodec, data: Frame
+) -> list[Any]:
+    """Return the fields of a response; the last, the fault, is None. Raises RemoteError or
+    MalformedMessage.
+    """
+    reader = ThriftReader(data, _MAX_RESPONSE_ELEMENTS, MAX_FRAME_BYTES)
     header = reader.header
     if header.sequence != sequence:
-        raise Malformed(f"an answer to call {header.sequence}, not to {sequence}")
+        raise MalformedMessage(f"a response to call {header.sequence}, not to {sequence}")
     try:
         if header.kind == binary.EXCEPTION:
-            raise _refusal(name, reader.last(_APPLICATION_ERROR)[1])
+            raise _application_error(name, reader.read_body(_APPLICATION_ERROR_CODEC)[1])
         if header.kind != binary.REPLY or header.name != name:
-            raise Malformed(f"an answer to {header.name}, not to {name}")
-        values: list[Any] = reader.last(result)
+            raise MalformedMessage(f"a response to {header.name}, not to {name}")
+        values: list[Any] = reader.read_body(result_codec)
     except (Invalid, TooLarge) as error:
-        raise Malformed(error.message) from error
+        raise MalformedMessage(error.message) from error
     if values[-1] is not None:
-        raise Declared(values[-1])
+        raise RemoteError(values[-1])
     return values
 
 
-def unknown(header: Header) -> bytes:
-    """Return the answer to a call that the definition does not have."""
+def encode_unknown_method(header: MessageHeader) -> bytes:
     error = (f"There is no {header.name!r}.", binary.UNKNOWN_METHOD)
-    return binary.write(header.name, binary.EXCEPTION, header.sequence, _APPLICATION_ERROR, error)
+    return binary.encode_message(
+        header.name, binary.EXCEPTION, header.sequence, _APPLICATION_ERROR_CODEC, error
+    )
 
 
-def bounded(data: bytes) -> bytes:
-    """``data``, where it may travel in one frame. Raises TooLarge."""
-    if len(data) > FRAME:
+def check_frame_size(data: bytes) -> bytes:
+    """Return ``data`` unchanged. Raises TooLarge if it does not fit in one frame."""
+    if len(data) > MAX_FRAME_BYTES:
         raise TooLarge(
-            f"This makes a message of {len(data)} bytes; at most {FRAME} are sent at once. "
+            f"This makes a message of {len(data)} bytes; at most {MAX_FRAME_BYTES} are sent at once. "
             "Ask for less, or send it in parts.",
-            bound=FRAME,
+            bound=MAX_FRAME_BYTES,
         )
     return data
 
 
-def _refusal(name: str, kind: int | None) -> Exception:
+def _application_error(name: str, kind: int | None) -> Exception:
     """Return the error to raise if the other side did not understand the call."""
     if kind == binary.UNKNOWN_METHOD:
-        return Declared(NotYet(f"The judicator is of a version without {name}.", field=name))
-    return Malformed(f"a TApplicationException of type {kind}")
+        return RemoteError(NotYet(f"The judicator is of a version without {name}.", field=name))
+    return MalformedMessage(f"a TApplicationException of type {kind}")
 
 
-def _existing(raw: bytes) -> TaskId:
-    found = ids.task_id(raw.decode())
-    if found is None:
+def _parse_lookup_id(raw: bytes) -> TaskId:
+    """Parse an ID to look up. A malformed one cannot exist, so it raises NotFound."""
+    task_id = ids.parse_task_id(raw.decode())
+    if task_id is None:
         raise NotFound
-    return found
+    return task_id
 
 
-_EXISTING = binary.string(_existing, str.encode)
+_LOOKUP_ID_CODEC = binary.string_codec(_parse_lookup_id, str.encode)
 
 
-def _fewer_assignments(orders: Orders) -> Orders | None:
-    half = orders.assign[: len(orders.assign) // 2]
-    return msgspec.structs.replace(orders, assign=half) if half else None
+def _halve_assignments(response: ReportResponse) -> ReportResponse | None:
+    half = response.assign[: len(response.assign) // 2]
+    return msgspec.structs.replace(response, assign=half) if half else None
 
 
-def _shorter_page(page: Page) -> Page | None:
+def _halve_task_page(page: TaskPage) -> TaskPage | None:
     half = page.items[: len(page.items) // 2]
     return msgspec.structs.replace(page, items=half, next=half[-1].id) if half else None
 
 
-def _shorter_list(page: BatchPage) -> BatchPage | None:
+def _halve_batch_page(page: BatchPage) -> BatchPage | None:
     half = page.items[: len(page.items) // 2]
     return BatchPage(items=half, next=half[-1].batch.id) if half else None
 
 
-class _Line(msgspec.Struct):
-    """The fields of a line of results that tell of its task."""
+class _ResultLine(msgspec.Struct):
+    """The task ID in a line of results."""
 
     id: TaskId
 
 
-_lines = msgspec.json.Decoder(_Line)
+_result_line_decoder = msgspec.json.Decoder(_ResultLine)
 
 
-def _fewer_lines(results: Results) -> Results | None:
-    """Return the first half; the cursor of the next piece is the last task of this one."""
+def _halve_results(results: ResultsPage) -> ResultsPage | None:
+    """Return the first half, with its last task as the cursor."""
     half = results.lines[: len(results.lines) // 2]
     if not half:
         return None
-    return Results(lines=half, next=_lines.decode(half[-1]).id)
+    return ResultsPage(lines=half, next=_result_line_decoder.decode(half[-1]).id)
 
 
-_SMALLER: dict[Any, Callable[[Any], Any]] = {
-    Orders: _fewer_assignments,
-    Page: _shorter_page,
-    BatchPage: _shorter_list,
-    Results: _fewer_lines,
+_SHRINKERS: dict[Any, Callable[[Any], Any]] = {
+    ReportResponse: _halve_assignments,
+    TaskPage: _halve_task_page,
+    BatchPage: _halve_batch_page,
+    ResultsPage: _halve_results,
 }
 
 
 @functools.cache
-def method_of(call: RemoteCall) -> Method:
-    """Return the Method of a call. Raises AttributeError if its Thrift service lacks it."""
-    return Method(call)
+def method_codec_for(call: RemoteCall) -> MethodCodec:
+    """Raises AttributeError if the call is missing from its Thrift service."""
+    return MethodCodec(call)
 
 
-def methods_by_name(calls: Iterable[RemoteCall]) -> dict[str, Method]:
-    """Return the table in which a server looks up the name in a request."""
-    return {call.name: method_of(call) for call in calls}
+def methods_by_name(calls: Iterable[RemoteCall]) -> dict[str, MethodCodec]:
+    """Return the server's dispatch table."""
+    return {call.name: method_codec_for(call) for call in calls}

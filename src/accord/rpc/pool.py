@@ -1,7 +1,7 @@
-"""Connections to judicators: one caller at a time on each, kept while they are sound.
+"""A pool of connections to judicators, each used by one caller at a time.
 
-After anything but an answer to its own question a connection is closed. None outlives a fork. Nothing here
-waits other than in ``socket`` and ``threading``, which gevent makes its own.
+A connection is closed after anything but a response to its own request, and is never reused after a fork.
+All blocking happens in ``socket`` and ``threading``, which gevent patches.
 """
 
 from __future__ import annotations
@@ -14,79 +14,80 @@ import threading
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple, Protocol
 
-from accord.rpc.binary import Frame, Malformed
-from accord.rpc.frames import BadFrameLength, Cut, Frames
-from accord.rpc.methods import Declared
-from accord.rpc.sockets import dial, shut_down, tune
+from accord.rpc.binary import Frame, MalformedMessage
+from accord.rpc.frames import BadFrameLength, ConnectionClosed, FramedSocket
+from accord.rpc.methods import RemoteError
+from accord.rpc.sockets import dial, set_tcp_options, shut_down
 
 
-class Question(Protocol):
-    """A call as a message, and what an answer to it holds: see Method."""
+class CallCodec(Protocol):
+    """The client side of a MethodCodec."""
 
     name: str
 
-    def request(self, sequence: int, arguments: Sequence[Any]) -> bytes:
-        """Return the message. Raises Invalid, TooLarge."""
+    def encode_request(self, sequence: int, arguments: Sequence[Any]) -> bytes:
+        """Return the request message. Raises Invalid or TooLarge."""
 
-    def response(self, data: Frame, sequence: int) -> Any:
-        """Return the result. Raises Declared, Malformed."""
-
-
-class Unreached(Exception):
-    """No connection could be made: nothing was sent."""
-
-    distrust = False
-    """True if that is because one of the two does not trust the other."""
+    def decode_response(self, data: Frame, sequence: int) -> Any:
+        """Return the result. Raises RemoteError or MalformedMessage."""
 
 
-class Unanswered(Exception):
-    """The connection failed under way: the judicator may or may not have done what was asked."""
+class ConnectFailed(Exception):
+    """No connection could be opened, so nothing was sent."""
 
-    def __init__(self, why: str, *, late: bool = False) -> None:
-        super().__init__(why)
-        self.late = late
-        """No answer came in time, so that asking the same judicator again would take as long."""
-        self.distrust = False
-        """True if the judicator does not take this node's certificate; nothing was done then."""
+    certificate_rejected = False
+    """True if either side rejected the other's certificate."""
 
 
-class Dial(NamedTuple):
-    """Makes connections."""
+class ResponseLost(Exception):
+    """The connection failed during a call. The judicator may or may not have executed it."""
+
+    def __init__(self, reason: str, *, timed_out: bool = False) -> None:
+        super().__init__(reason)
+        self.timed_out = timed_out
+        """If True, retrying the same judicator would probably time out again."""
+        self.certificate_rejected = False
+        """True if the judicator rejected this node's certificate, and so executed nothing."""
+
+
+class Dialer(NamedTuple):
+    """Opens connections."""
 
     open: Callable[[str, float], socket.socket] = dial
-    """Opens one to an address within so many seconds. Raises OSError."""
+    """Connects to an address within a timeout in seconds. Raises OSError."""
     version: Callable[[], object] = lambda: None
-    """Another one whenever those that were opened before are to be used no longer."""
+    """Returns a different value whenever existing connections must be discarded."""
 
 
-def secured(
+def tls_dialer(
     context: Callable[[], ssl.SSLContext], version: Callable[[], object] = lambda: None
-) -> Dial:
-    """By TLS; ``context`` is asked for each, ``version`` is that of the certificate which it shows."""
+) -> Dialer:
+    """Return a TLS dialer. ``context`` is called per connection; ``version`` identifies the client
+    certificate.
+    """
 
-    def dial_securely(address: str, timeout: float) -> socket.socket:
+    def dial_tls(address: str, timeout: float) -> socket.socket:
         return context().wrap_socket(dial(address, timeout))
 
-    return Dial(dial_securely, version)
+    return Dialer(dial_tls, version)
 
 
-PLAIN = Dial()
-"""In plain text."""
-_CLOCKS = {9: "is not valid yet", 10: "has expired"}
-"""OpenSSL's numbers."""
+PLAINTEXT_DIALER = Dialer()
+_CERTIFICATE_TIME_ERRORS = {9: "is not valid yet", 10: "has expired"}
+"""By OpenSSL verification code."""
 
 
-def distrusted(error: BaseException) -> str:
-    """Return what to do if one side does not trust the other; else an empty text."""
+def describe_certificate_error(error: BaseException) -> str:
+    """Return an explanation and remedy for a rejected certificate, or an empty string for other errors."""
     if isinstance(error, ssl.SSLCertVerificationError):
-        when = _CLOCKS.get(error.verify_code)
-        if when:
-            return f"its certificate {when}. Check the clocks of both machines"
+        time_error = _CERTIFICATE_TIME_ERRORS.get(error.verify_code)
+        if time_error:
+            return f"its certificate {time_error}. Check the clocks of both machines"
         return f"it is not a judicator of this node's cluster ({error.verify_message})"
     if isinstance(error, ssl.SSLError) and "ALERT" in (error.reason or ""):
-        told = str(error.reason).lower().replace("_", " ")
+        alert = str(error.reason).lower().replace("_", " ")
         return (
-            f"it refuses this node's certificate ({told}). It may have expired, or be "
+            f"it refuses this node's certificate ({alert}). It may have expired, or be "
             "for another cluster. Join again with a new token: --node-join"
         )
     return ""
@@ -95,52 +96,56 @@ def distrusted(error: BaseException) -> str:
 class Connection:
     """One connection, for one caller at a time."""
 
-    def __init__(self, sock: socket.socket, patience: float, version: object) -> None:
+    def __init__(self, sock: socket.socket, response_timeout: float, version: object) -> None:
         self.version = version
-        """The version of the Dial when it was opened."""
+        """The dialer's version when the connection was opened."""
         self._sock = sock
-        self._patience = patience
-        self._frames = Frames(sock, patience)
-        sock.settimeout(patience)
+        self._response_timeout = response_timeout
+        self._frames = FramedSocket(sock, response_timeout)
+        sock.settimeout(response_timeout)
 
-    def call(self, method: Question, message: bytes, sequence: int, wait: float) -> Any:
-        """Return the result of a call. Raises Unanswered, or Declared: then the connection is sound."""
+    def call(self, method: CallCodec, message: bytes, sequence: int, wait: float) -> Any:
+        """Return the call's result. Raises ResponseLost, or RemoteError, after which the connection is
+        reusable.
+        """
         try:
             self._frames.send(message)
-            size = self._frames.begin(wait + self._patience)
-            return method.response(self._frames.body(size), sequence)
-        except Cut as error:
-            raise Unanswered("the judicator closed the connection") from error
-        except (OSError, BadFrameLength, Malformed) as error:
-            why = distrusted(error)
-            broken = Unanswered(why or str(error), late=isinstance(error, TimeoutError))
-            broken.distrust = bool(why)
-            raise broken from error
+            size = self._frames.read_length(wait + self._response_timeout)
+            return method.decode_response(self._frames.read_body(size), sequence)
+        except ConnectionClosed as error:
+            raise ResponseLost("the judicator closed the connection") from error
+        except (OSError, BadFrameLength, MalformedMessage) as error:
+            certificate_error = describe_certificate_error(error)
+            lost = ResponseLost(
+                certificate_error or str(error), timed_out=isinstance(error, TimeoutError)
+            )
+            lost.certificate_rejected = bool(certificate_error)
+            raise lost from error
 
-    def idle(self) -> bool:
-        """Return whether it is open and silent, as one that waits for its next call must be."""
+    def is_reusable(self) -> bool:
+        """Return whether the connection is open and has no unread data."""
         try:
-            os.read(self._sock.fileno(), 1)  # a byte that nobody asked for makes it useless anyway
-        except BlockingIOError:  # a socket with a time-out does not block
+            os.read(self._sock.fileno(), 1)  # an unsolicited byte makes it unusable anyway
+        except BlockingIOError:  # a socket with a timeout is non-blocking at the OS level
             return True
         except OSError:
             return False
         return False
 
     def close(self) -> None:
-        """Close it; may be called twice."""
+        """Close the connection. Idempotent."""
         self._sock.close()
 
-    def cut(self) -> None:
-        """Let the call that is under way in another thread fail."""
+    def abort(self) -> None:
+        """Fail the call that another thread has in flight."""
         shut_down(self._sock, socket.SHUT_RDWR)
 
 
-class _Shelf:
-    """The idle connections of one process."""
+class _PoolState:
+    """The connections of one process."""
 
     def __init__(self) -> None:
-        self.process = os.getpid()
+        self.pid = os.getpid()
         self.lock = threading.Lock()
         self.idle: dict[str, list[Connection]] = {}
         self.busy: dict[Connection, str] = {}
@@ -148,87 +153,101 @@ class _Shelf:
 
 
 class ConnectionPool:
-    """Connections by address. Any number may be in use; ``keep`` idle ones stay for each."""
+    """Connections by address. Any number may be in use; up to ``max_idle`` idle ones are kept per address."""
 
-    def __init__(self, keep: int, connect: float, patience: float, dial: Dial = PLAIN) -> None:
-        self._keep = keep
-        self._connect = connect
-        self._patience = patience
-        self._dial = dial
-        self._shelf = _Shelf()
+    def __init__(
+        self,
+        max_idle: int,
+        connect_timeout: float,
+        response_timeout: float,
+        dial: Dialer = PLAINTEXT_DIALER,
+    ) -> None:
+        self._max_idle = max_idle
+        self._connect_timeout = connect_timeout
+        self._response_timeout = response_timeout
+        self._dialer = dial
+        self._state = _PoolState()
 
-    def call(self, address: str, method: Question, arguments: tuple[Any, ...], wait: float) -> Any:
-        """Call that judicator. Raises what it declared, Unreached, Unanswered, Invalid, TooLarge."""
-        shelf = self._own()
-        sequence = next(shelf.sequences) & 0x7FFFFFFF
-        message = method.request(sequence, arguments)
-        connection = self._take(shelf, address)
-        with shelf.lock:
-            shelf.busy[connection] = address
-        sound = False
+    def call(self, address: str, method: CallCodec, arguments: tuple[Any, ...], wait: float) -> Any:
+        """Call a judicator, which may hold the call for ``wait`` seconds.
+
+        Raises the judicator's error, ConnectFailed, ResponseLost, or Invalid or TooLarge for bad
+        arguments.
+        """
+        state = self._current_state()
+        sequence = next(state.sequences) & 0x7FFFFFFF
+        message = method.encode_request(sequence, arguments)
+        connection = self._acquire(state, address)
+        with state.lock:
+            state.busy[connection] = address
+        reusable = False
         try:
             result = connection.call(method, message, sequence, wait)
-            sound = True
-        except Declared as declared:
-            sound = True
-            raise declared.error from None
-        finally:  # also where a greenlet is killed or a signal's exception passes through
-            self._give(shelf, address, connection, sound=sound)
+            reusable = True
+        except RemoteError as remote:
+            reusable = True
+            raise remote.error from None
+        finally:  # also if a greenlet is killed or a signal handler raises
+            self._release(state, address, connection, reusable=reusable)
         return result
 
     def close(self, address: str | None = None) -> None:
-        """Close what is idle, to that address or to all. Calls under way go on."""
-        shelf = self._own()
-        with shelf.lock:
-            chosen = list(shelf.idle) if address is None else [address]
-            idle = [c for one in chosen for c in shelf.idle.pop(one, ())]
+        """Close all idle connections, or those to ``address``. Calls in flight continue."""
+        state = self._current_state()
+        with state.lock:
+            addresses = list(state.idle) if address is None else [address]
+            idle = [c for target in addresses for c in state.idle.pop(target, ())]
         for connection in idle:
             connection.close()
 
     def reset(self, address: str | None = None) -> None:
-        """Close all connections, or those to that address; calls under way fail."""
+        """Close all connections, or those to ``address``. Calls in flight fail."""
         self.close(address)
-        shelf = self._own()
-        with shelf.lock:
-            busy = [c for c, where in shelf.busy.items() if address in (None, where)]
+        state = self._current_state()
+        with state.lock:
+            busy = [c for c, target in state.busy.items() if address in (None, target)]
         for connection in busy:
-            connection.cut()
+            connection.abort()
 
-    def _own(self) -> _Shelf:
-        """This process's shelf. After a fork the parent's is let be, its lock may be held."""
-        if self._shelf.process != os.getpid():
-            self._shelf = _Shelf()
-        return self._shelf
+    def _current_state(self) -> _PoolState:
+        """Return this process's state. After a fork, the parent's is abandoned, because its lock may be
+        held.
+        """
+        if self._state.pid != os.getpid():
+            self._state = _PoolState()
+        return self._state
 
-    def _take(self, shelf: _Shelf, address: str) -> Connection:
-        version = self._dial.version()
+    def _acquire(self, state: _PoolState, address: str) -> Connection:
+        version = self._dialer.version()
         while True:
-            with shelf.lock:
-                idle = shelf.idle.get(address)
+            with state.lock:
+                idle = state.idle.get(address)
                 connection = idle.pop() if idle else None
             if connection is None:
                 return self._open(address, version)
-            if connection.version == version and connection.idle():
+            if connection.version == version and connection.is_reusable():
                 return connection
             connection.close()
 
     def _open(self, address: str, version: object) -> Connection:
         try:
-            sock = self._dial.open(address, self._connect)
-        except (OSError, ValueError) as error:  # ValueError: a port that is no number
-            why = distrusted(error)
-            unreached = Unreached(f"{address}: {why or error}")
-            unreached.distrust = bool(why)
-            raise unreached from error
-        tune(sock)
-        return Connection(sock, self._patience, version)
+            sock = self._dialer.open(address, self._connect_timeout)
+        except (OSError, ValueError) as error:  # ValueError: a non-numeric port
+            certificate_error = describe_certificate_error(error)
+            failure = ConnectFailed(f"{address}: {certificate_error or error}")
+            failure.certificate_rejected = bool(certificate_error)
+            raise failure from error
+        set_tcp_options(sock)
+        return Connection(sock, self._response_timeout, version)
 
-    def _give(self, shelf: _Shelf, address: str, connection: Connection, *, sound: bool) -> None:
-        with shelf.lock:
-            shelf.busy.pop(connection, None)
-            if sound:
-                idle = shelf.idle.setdefault(address, [])
-                if len(idle) < self._keep:
+    def _release(
+        self, state: _PoolState, address: str, connection: Connection, *, reusable: bool
+    ) -> None:
+        with state.lock:
+            state.busy.pop(connection, None)
+            if reusable:
+                idle = state.idle.setdefault(address, [])
+                if len(idle) < self._max_idle:
                     idle.append(connection)
                     return
         connection.close()

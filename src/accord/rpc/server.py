@@ -1,8 +1,8 @@
-"""The judicator's Thrift service: a thread for each call that is at work, and nobody can hold up another.
+"""The judicator's Thrift server. Each active call has a thread, so no client can block another.
 
-Who says nothing after connecting, or stalls within a frame, is dropped; frames, their elements, their
-memory and the number of connections are bounded. A node that has spoken once may be silent for ever.
-A silent connection and a parked poll cost a socket, and no thread.
+A client that stays silent after connecting, or stalls within a frame, is dropped. Frame size, element
+count, frame memory and the number of connections are limited. A node that has made one call may stay idle
+indefinitely. Idle connections and parked polls cost a socket but no thread.
 """
 
 from __future__ import annotations
@@ -21,238 +21,245 @@ from typing import NamedTuple
 import msgspec
 
 from accord import logs
-from accord.core.cluster.node_identity import Peer, peer_of
+from accord.core.cluster.node_identity import Peer, peer_from_certificate
 from accord.core.model.errors import Unavailable
 from accord.core.model.ids import ExecutorName, RegistrationId
 from accord.ports.calls import Channel
 from accord.ports.clock import Clock
-from accord.ports.judicator import Served
-from accord.ports.reports import Connections, Parked, Parking, Report, ServedPoll
+from accord.ports.judicator import JudicatorEndpoint
+from accord.ports.reports import ConnectionListener, ParkablePoll, PollParked, PollParking, Report
 from accord.rpc import dispatch
-from accord.rpc.binary import Malformed
+from accord.rpc.binary import MalformedMessage
 from accord.rpc.dispatch import RpcRequest
-from accord.rpc.frames import FRAME, NOT_NOW, BadFrameLength, Cut, Frames
+from accord.rpc.frames import (
+    MAX_FRAME_BYTES,
+    WOULD_BLOCK_ERRORS,
+    BadFrameLength,
+    ConnectionClosed,
+    FramedSocket,
+)
 from accord.rpc.methods import methods_by_name
-from accord.rpc.sockets import address_of, gone, listen, shut_down, tune
+from accord.rpc.sockets import bound_address, has_hung_up, listen, set_tcp_options, shut_down
 from accord.rpc.tracing import CallObserver
-from accord.rpc.workers import DUE, HANG_UP, WOKEN, Workers
+from accord.rpc.workers import HANG_UP, TIMER_FIRED, WOKEN, WorkerPool
 
-BACKLOG = 1024
-"""Connections that the kernel keeps until they are accepted."""
-CONNECTIONS = 8192
-"""The most at once: 2,000 executors have four each. Fewer where open files are fewer."""
-FIRST = 10.0
-"""Seconds within which a new connection must begin its first frame, and one without a certificate each."""
-STALL = 10.0
-"""Seconds that a frame may take to come in whole, or to be taken by the client."""
-STRANGERS = 4
-"""Calls that a connection without a certificate may make. To join a node makes two, each on its own."""
-GRACE = 5.0
-"""Seconds that calls under way get when the server stops."""
-SMALL = 64 << 10
-"""Bytes up to which a frame asks for no part of the allowance."""
-LARGE = FRAME + FRAME // 2
-"""Bytes that larger frames may have together. What they unfold to is some five times as large."""
-_SPARE = 256
-"""Open files that are left to the rest of the process."""
+LISTEN_BACKLOG = 1024
+MAX_CONNECTIONS = 8192
+"""Enough for 2,000 executors with four each. Reduced if the open file limit is lower."""
+FIRST_FRAME_TIMEOUT_SECONDS = 10.0
+"""A client without a certificate must start every frame within this time, not only the first."""
+FRAME_TIMEOUT_SECONDS = 10.0
+"""For receiving or sending one frame."""
+MAX_ANONYMOUS_CALLS = 4
+"""Per connection without a certificate. A joining node makes two calls, on separate connections."""
+SHUTDOWN_GRACE_SECONDS = 5.0
+SMALL_FRAME_BYTES = 64 << 10
+"""Frames up to this size do not count against the budget for large frames."""
+LARGE_FRAME_BUDGET_BYTES = MAX_FRAME_BYTES + MAX_FRAME_BYTES // 2
+"""The total for all large frames in flight. Decoded, they take about five times as much."""
+_RESERVED_FDS = 256
+"""Left for the rest of the process."""
 
-_log = logs.get("rpc")
+_log = logs.get_logger("rpc")
 
 
-class Security(NamedTuple):
+class ServerTls(NamedTuple):
     """The server's side of TLS: its certificate, and the channel that each caller may use."""
 
     context: Callable[[], ssl.SSLContext]
-    """For a new connection. It may ask for a certificate without insisting on one."""
+    """Returns the context for a new connection. It may request a client certificate without requiring one."""
     channel_for: Callable[[Peer | None], Channel]
-    """Returns the channel that authorizes that node's calls; None is one without a certificate."""
+    """Returns the channel that authorizes a node's calls. None stands for a client without a certificate."""
 
 
-class _Allowance:
-    """Bytes that large frames share, first come, first served."""
+class _ByteBudget:
+    """A FIFO semaphore over the bytes of large frames."""
 
-    def __init__(self, total: int, patience: float, clock: Clock) -> None:
-        self._left = total
-        self._patience = patience
+    def __init__(self, total: int, timeout: float, clock: Clock) -> None:
+        self._available = total
+        self._timeout = timeout
         self._clock = clock
         self._changed = threading.Condition()
         self._queue: deque[object] = deque()
 
     @contextlib.contextmanager
-    def share(self, size: int) -> Iterator[None]:
-        """Have ``size`` bytes. Raises TimeoutError where others hold on to theirs."""
-        self._have(size)
+    def reserve(self, size: int) -> Iterator[None]:
+        """Hold ``size`` bytes. Raises TimeoutError if other holders do not release theirs."""
+        self._acquire(size)
         try:
             yield
         finally:
             with self._changed:
-                self._left += size
+                self._available += size
                 self._changed.notify_all()
 
-    def _have(self, size: int) -> None:
-        place = object()
+    def _acquire(self, size: int) -> None:
+        ticket = object()
         with self._changed:
-            self._queue.append(place)
+            self._queue.append(ticket)
             try:
-                while self._queue[0] is not place or self._left < size:
-                    if not self._clock.wait(self._changed, self._patience):
+                while self._queue[0] is not ticket or self._available < size:
+                    if not self._clock.wait(self._changed, self._timeout):
                         raise TimeoutError("too many large frames at once")
-                self._left -= size
+                self._available -= size
             finally:
-                self._queue.remove(place)
+                self._queue.remove(ticket)
                 self._changed.notify_all()
 
 
 class _Connection:
-    """One client. What it said of itself in reports is told to the service, and taken back."""
+    """One client connection. Tells the service which executor uses it, and when it closes."""
 
     def __init__(
-        self, sock: socket.socket, peer: str, frames: Frames, service: Connections, parking: Parking
+        self,
+        sock: socket.socket,
+        peer: str,
+        frames: FramedSocket,
+        service: ConnectionListener,
+        parking: PollParking,
     ) -> None:
         self.sock = sock
         self.peer = peer
         self.frames = frames
         self.parking = parking
-        self.parked: RpcRequest | None = None
-        self.permitted: Channel | None = None
-        """The channel of its calls; None until it is known who it is."""
-        self.calls = math.inf
-        """So many it may still make."""
+        self.parked_request: RpcRequest | None = None
+        self.channel: Channel | None = None
+        """Authorizes and runs its calls; None until the client is identified."""
+        self.calls_left = math.inf
         self.busy = False
-        """True while a thread attends to it."""
-        self.news = False
-        """True if that thread is to look again."""
-        self.due = False
-        """True if a tick is among the news."""
+        """True while a thread is serving the connection."""
+        self.has_new_events = False
+        """True if the serving thread must check the connection again."""
+        self.timer_fired = False
         self.readable = False
-        self.muted: float | None = None
-        """The monotonic time since which it is not read, until the next tick."""
-        self.expected = math.inf
-        """The monotonic time by which it must begin a frame."""
-        self.ended = False
+        self.muted_since: float | None = None
+        """When (monotonic) reading was paused until the next tick."""
+        self.frame_deadline = math.inf
+        """When (monotonic) the next frame must have started."""
+        self.closed = False
         self.node: Peer | None = None
         """The caller, if it has a certificate."""
-        self.until = math.inf
-        """The time at which that certificate expires, in seconds since the epoch."""
+        self.certificate_expires_at = math.inf
+        """In seconds since the epoch."""
         self._service = service
         self._lock = threading.Lock()
-        self._kinds: dict[str, tuple[ExecutorName, RegistrationId]] = {}
+        self._executor_by_kind: dict[str, tuple[ExecutorName, RegistrationId]] = {}
 
-    def brought(self, report: Report) -> None:
+    def record_report(self, report: Report) -> None:
         secure = isinstance(self.sock, ssl.SSLSocket)
         if secure and (self.node is None or self.node.name != report.executor):
-            return  # it speaks for another, and will be refused
+            return  # it claims to be another executor, and will be rejected
         kind = "poll" if report.poll else "push"
-        whose = (report.executor, report.registration)
+        executor = (report.executor, report.registration)
         with self._lock:
-            before = self._kinds.get(kind)
-            if self.ended or before == whose:
+            previous = self._executor_by_kind.get(kind)
+            if self.closed or previous == executor:
                 return
-            if before is not None:
-                self._service.connection_closed(*before, kind)
-            self._kinds[kind] = whose
-            self._service.connection_opened(*whose, kind)
+            if previous is not None:
+                self._service.connection_closed(*previous, kind)
+            self._executor_by_kind[kind] = executor
+            self._service.connection_opened(*executor, kind)
 
-    def left(self) -> None:
-        """It is gone; may be said twice."""
+    def mark_closed(self) -> None:
+        """Tell the service that the connection is closed. Idempotent."""
         with self._lock:
-            self.ended = True
-            kinds, self._kinds = self._kinds, {}
-            for kind, whose in kinds.items():
-                self._service.connection_closed(*whose, kind)
+            self.closed = True
+            executors, self._executor_by_kind = self._executor_by_kind, {}
+            for kind, executor in executors.items():
+                self._service.connection_closed(*executor, kind)
 
 
 class RpcServer:
-    """Serves a judicator.
+    """Serves a judicator over Thrift.
 
     Args:
         service: called from many threads at once.
-        address: ``host:port``, where port 0 takes a free one, or the path of a Unix socket.
-        clock: for time-outs.
-        connections: the most at once; further ones are closed at once, and the log says so.
-        first: seconds within which a new connection must begin its first frame.
-        stall: seconds that a frame may take to come in whole.
-        store: the package of the service's store, whose time observed calls tell apart.
-        security: makes it speak TLS, and each node do what it may; without it everybody who reaches the
-            address may do everything, in plain text.
+        address: ``host:port``, where port 0 picks a free port, or the path of a Unix socket.
+        clock: for timeouts.
+        max_connections: further connections are closed at once, with a warning in the log.
+        first_frame_timeout: seconds in which a new connection must start its first frame.
+        frame_timeout: seconds allowed to receive a whole frame.
+        store: the store's package name, so that observed calls can report the time spent in it.
+        security: enables TLS and per-node authorization. Without it, anyone who can reach the
+            address may make any call, in plain text.
     """
 
     def __init__(
         self,
-        service: Served,
+        service: JudicatorEndpoint,
         address: str,
         clock: Clock,
-        connections: int = CONNECTIONS,
-        first: float = FIRST,
-        stall: float = STALL,
+        max_connections: int = MAX_CONNECTIONS,
+        first_frame_timeout: float = FIRST_FRAME_TIMEOUT_SECONDS,
+        frame_timeout: float = FRAME_TIMEOUT_SECONDS,
         store: str = "",
-        security: Security | None = None,
+        security: ServerTls | None = None,
     ) -> None:
         self._service = service
         self._methods = methods_by_name(service.calls)
         self._security = security
-        self._watch = CallObserver(clock, store)
+        self._observer = CallObserver(clock, store)
         self.address = address
-        """Where it listens; once it has started, with the port that it took."""
+        """The listening address. After ``start`` it has the actual port."""
         self._clock = clock
-        self._most = connections
-        self._first = first
-        self._stall = stall
-        self._large = _Allowance(LARGE, stall, clock)
-        self._parsing = threading.Lock()
+        self._max_connections = max_connections
+        self._first_frame_timeout = first_frame_timeout
+        self._frame_timeout = frame_timeout
+        self._large_frame_budget = _ByteBudget(LARGE_FRAME_BUDGET_BYTES, frame_timeout, clock)
+        self._parse_lock = threading.Lock()
         self._listener: socket.socket | None = None
-        self._accepting: threading.Thread | None = None
+        self._accept_thread: threading.Thread | None = None
         self._lock = threading.Lock()
         self._changed = threading.Condition(self._lock)
         self._connections: dict[int, _Connection] = {}
-        """By the numbers of their sockets."""
-        self._full = False
+        """By file descriptor."""
+        self._was_full = False
         self._closing = False
 
     def start(self) -> None:
-        """Listen and serve. Raises Unavailable where the address cannot be had."""
-        self._most = min(self._most, _open_files() - _SPARE)
+        """Start listening and serving. Raises Unavailable if the address cannot be bound."""
+        self._max_connections = min(self._max_connections, _raise_open_file_limit() - _RESERVED_FDS)
         listener = self._listen()
-        self.address = address_of(listener, self.address)
-        self._workers = Workers(self._attend, self._clock)
-        self._accepting = threading.Thread(
-            target=self._accept, args=(listener,), name="rpc-accept", daemon=True
+        self.address = bound_address(listener, self.address)
+        self._workers = WorkerPool(self._handle_events, self._clock)
+        self._accept_thread = threading.Thread(
+            target=self._accept_loop, args=(listener,), name="rpc-accept", daemon=True
         )
-        self._accepting.start()
+        self._accept_thread.start()
         self._listener = listener
 
-    def stop(self, grace: float = GRACE) -> None:
-        """Stop listening, and close connections when their calls are answered, or after ``grace`` seconds."""
+    def stop(self, grace: float = SHUTDOWN_GRACE_SECONDS) -> None:
+        """Stop listening, and close connections once their calls finish or after ``grace`` seconds."""
         with self._changed:
             listener, self._listener, self._closing = self._listener, None, True
-        if listener is None or self._accepting is None:
+        if listener is None or self._accept_thread is None:
             return
         with contextlib.suppress(OSError):
             listener.shutdown(socket.SHUT_RDWR)
-        self._accepting.join()
+        self._accept_thread.join()
         listener.close()
         self._drain(grace)
         self._workers.stop()
 
     def _drain(self, grace: float) -> None:
-        until = self._clock.monotonic() + grace
+        deadline = self._clock.monotonic() + grace
         with self._changed:
             for connection in self._connections.values():
                 shut_down(connection.sock, socket.SHUT_RD)
-            while self._connections and (left := until - self._clock.monotonic()) > 0:
-                self._clock.wait(self._changed, left)
-            rest = list(self._connections)
+            while self._connections and (remaining := deadline - self._clock.monotonic()) > 0:
+                self._clock.wait(self._changed, remaining)
+            open_fds = list(self._connections)
             for connection in self._connections.values():
                 shut_down(connection.sock, socket.SHUT_RDWR)
-                connection.left()
-        for number in rest:
-            self._attend(number, WOKEN)
+                connection.mark_closed()
+        for fd in open_fds:
+            self._handle_events(fd, WOKEN)
 
     # -- accepting -----------------------------------------------------------------------
 
     def _listen(self) -> socket.socket:
         try:
-            return listen(self.address, BACKLOG)
+            return listen(self.address, LISTEN_BACKLOG)
         except OSError as error:
             remedy = (
                 "Choose another path with judicator.socket"
@@ -264,17 +271,17 @@ class RpcServer:
                 address=self.address,
             ) from error
 
-    def _accept(self, listener: socket.socket) -> None:
+    def _accept_loop(self, listener: socket.socket) -> None:
         while not self._closing:
             try:
                 sock, peer = listener.accept()
             except OSError as error:
-                self._not_accepted(error)
+                self._handle_accept_error(error)
             else:
-                self._begin(sock, f"{peer[0]}:{peer[1]}" if peer else "this machine")
+                self._add_connection(sock, f"{peer[0]}:{peer[1]}" if peer else "this machine")
 
-    def _not_accepted(self, error: OSError) -> None:
-        """Wait until a connection ends, at most a second: open files or memory ran out."""
+    def _handle_accept_error(self, error: OSError) -> None:
+        """Descriptors or memory ran out: wait up to a second for a connection to close."""
         with self._changed:
             if self._closing or isinstance(error, ConnectionAbortedError):
                 return
@@ -282,186 +289,207 @@ class RpcServer:
             _log.error("A connection could not be accepted", extra=extra)
             self._clock.wait(self._changed, 1.0)
 
-    def _begin(self, sock: socket.socket, peer: str) -> None:
-        full = len(self._connections) >= self._most
-        if full and not self._full:
-            extra = {"action": "full", "connections": self._most, "peer": peer}
+    def _add_connection(self, sock: socket.socket, peer: str) -> None:
+        full = len(self._connections) >= self._max_connections
+        if full and not self._was_full:
+            extra = {"action": "full", "connections": self._max_connections, "peer": peer}
             _log.warning("There are too many connections; new ones are closed", extra=extra)
-        self._full = full
+        self._was_full = full
         if full:
             sock.close()
             return
         try:
-            tune(sock)
-            if self._security is not None:  # the handshake is the business of the workers
+            set_tcp_options(sock)
+            if self._security is not None:  # a worker does the handshake
                 context = self._security.context()
                 sock = context.wrap_socket(sock, True, do_handshake_on_connect=False)
             sock.setblocking(False)
-            frames, number = Frames(sock, self._stall, self._clock.monotonic), sock.fileno()
-            parking = Parking(partial(self._workers.wake, number))
+            frames, fd = (
+                FramedSocket(sock, self._frame_timeout, self._clock.monotonic),
+                sock.fileno(),
+            )
+            parking = PollParking(partial(self._workers.wake, fd))
             connection = _Connection(sock, peer, frames, self._service.connections, parking)
-            with self._lock:  # so that its first news finds it
+            with self._lock:  # so that its first event finds it registered
                 self._workers.watch(sock)
-                self._connections[number] = connection
-                self._expect(connection)
+                self._connections[fd] = connection
+                self._set_frame_deadline(connection)
         except OSError as error:
             sock.close()
-            _dropped(peer, error)
+            _log_dropped(peer, error)
 
     # -- the workers ---------------------------------------------------------------------
 
-    def _attend(self, number: int, events: int) -> None:
-        """Do what there is to do on a connection, or leave word for the thread that is at it."""
+    def _handle_events(self, fd: int, events: int) -> None:
+        """Serve a connection, or flag the events for the thread that is already serving it."""
         with self._lock:
-            connection = self._connections.get(number)
+            connection = self._connections.get(fd)
             if connection is None:
                 return
-            # The number may be another connection's by now: only what is gone is told of.
-            hung_up = events & HANG_UP and not self._closing and gone(connection.sock)
-            if events == DUE:
-                connection.due = True
+            # The descriptor may have been reused by another connection, so verify the hang-up.
+            hung_up = events & HANG_UP and not self._closing and has_hung_up(connection.sock)
+            if events == TIMER_FIRED:
+                connection.timer_fired = True
             elif events != WOKEN:
                 connection.readable = True
-            taken, connection.busy = connection.busy, True
-            connection.news = taken
+            was_busy, connection.busy = connection.busy, True
+            connection.has_new_events = was_busy
         if hung_up:
-            connection.left()
-            if taken:  # that thread may have gone since
-                self._attend(number, WOKEN)
-        if not taken:
+            connection.mark_closed()
+            if was_busy:  # the serving thread may have finished meanwhile
+                self._handle_events(fd, WOKEN)
+        if not was_busy:
             self._serve(connection)
 
     def _serve(self, connection: _Connection) -> None:
-        goes_on = False
+        keep_open = False
         try:
-            while self._converse(connection):
+            while self._process_pending(connection):
                 with self._lock:
-                    connection.busy, connection.news = connection.news, False
+                    connection.busy, connection.has_new_events = connection.has_new_events, False
                     if not connection.busy:
-                        goes_on = True
+                        keep_open = True
                         return
-        except (Malformed, BadFrameLength, TimeoutError) as error:
-            _dropped(connection.peer, error)
-        except (Cut, OSError) as error:  # the client is gone, which is its right
+        except (MalformedMessage, BadFrameLength, TimeoutError) as error:
+            _log_dropped(connection.peer, error)
+        except (ConnectionClosed, OSError) as error:  # an ordinary disconnect
             extra = {"action": "ended", "peer": connection.peer, "why": str(error)}
             _log.debug("A connection ended", extra=extra)
         finally:
-            if not goes_on:
-                self._end(connection)
+            if not keep_open:
+                self._close_connection(connection)
 
-    def _converse(self, connection: _Connection) -> bool:
-        """Answer until there is nothing to do for now. Return False if the connection is to end."""
-        due, muted, connection.due = connection.due, connection.muted, False
-        if connection.parked and not connection.ended:
-            answer = self._answer(connection, connection.parked)
-            if answer and due:  # its executor is idle, and the next poll can wait for the next tick
-                connection.muted = self._clock.monotonic()
-                self._workers.mute(connection.sock, muted=True)
-                self._workers.later(connection.sock.fileno(), 0.0)
-            self._send(connection, answer)
-        if muted is not None:
-            connection.readable, connection.muted = True, None
-            connection.parking.unread = self._clock.monotonic() - muted
-        self._read_all(connection)
-        if muted is not None:
-            connection.parking.unread = 0.0
-            self._workers.mute(connection.sock, muted=False)
-        if connection.expected <= self._clock.monotonic():
-            raise TimeoutError("it has said nothing")
-        wanted = connection.parked is not None or (connection.calls > 0 and not self._closing)
-        return wanted and not connection.ended
+    def _process_pending(self, connection: _Connection) -> bool:
+        """Handle requests until none is ready. Return False if the connection must be closed."""
+        timer_fired, muted_since, connection.timer_fired = (
+            connection.timer_fired,
+            connection.muted_since,
+            False,
+        )
+        if connection.parked_request and not connection.closed:
+            response = self._dispatch(connection, connection.parked_request)
+            if (
+                response and timer_fired
+            ):  # the executor is idle, so its next poll can wait for a tick
+                connection.muted_since = self._clock.monotonic()
+                self._workers.set_muted(connection.sock, muted=True)
+                self._workers.schedule(connection.sock.fileno(), 0.0)
+            self._send(connection, response)
+        if muted_since is not None:
+            connection.readable, connection.muted_since = True, None
+            connection.parking.unread_seconds = self._clock.monotonic() - muted_since
+        self._read_requests(connection)
+        if muted_since is not None:
+            connection.parking.unread_seconds = 0.0
+            self._workers.set_muted(connection.sock, muted=False)
+        if connection.frame_deadline <= self._clock.monotonic():
+            raise TimeoutError("the client sent no request in time")
+        keep_open = connection.parked_request is not None or (
+            connection.calls_left > 0 and not self._closing
+        )
+        return keep_open and not connection.closed
 
-    def _read_all(self, connection: _Connection) -> None:
-        while connection.readable and connection.calls and not (connection.parked or self._closing):
+    def _read_requests(self, connection: _Connection) -> None:
+        while (
+            connection.readable
+            and connection.calls_left
+            and not (connection.parked_request or self._closing)
+        ):
             connection.readable = False
             try:
-                connection.permitted = connection.permitted or self._introduced(connection)
-                size = connection.frames.begin(0.0)
-            except NOT_NOW:
+                connection.channel = connection.channel or self._authenticate(connection)
+                size = connection.frames.read_length(0.0)
+            except WOULD_BLOCK_ERRORS:
                 break
-            self._call(connection, size)
-            if not connection.frames.drained:
+            self._handle_frame(connection, size)
+            if not connection.frames.is_drained:
                 connection.readable = True
 
-    def _introduced(self, connection: _Connection) -> Channel:
-        """Return the channel for the caller on this connection. Raises NOT_NOW during the handshake."""
+    def _authenticate(self, connection: _Connection) -> Channel:
+        """Return the channel for the connection's client. Raises one of WOULD_BLOCK_ERRORS during the
+        handshake.
+        """
         if self._security is None:
             return self._service.channel
         sock = connection.sock
-        assert isinstance(sock, ssl.SSLSocket)  # noqa: S101  # see _begin
+        assert isinstance(sock, ssl.SSLSocket)  # noqa: S101  # see _add_connection
         try:
             sock.do_handshake()
         except ssl.SSLWantReadError:
             raise
         except ssl.SSLError as error:
-            _let_read(sock)
+            _linger(sock)
             raise BadFrameLength(f"no TLS of this cluster: {error.reason or error}") from error
         certificate = sock.getpeercert()
-        connection.node = peer_of(certificate)
+        connection.node = peer_from_certificate(certificate)
         if certificate:
-            connection.until = ssl.cert_time_to_seconds(str(certificate["notAfter"]))
+            connection.certificate_expires_at = ssl.cert_time_to_seconds(
+                str(certificate["notAfter"])
+            )
         if connection.node is None:
-            connection.calls = STRANGERS
+            connection.calls_left = MAX_ANONYMOUS_CALLS
         return self._security.channel_for(connection.node)
 
-    def _call(self, connection: _Connection, size: int) -> None:
-        """Read the frame that has begun, and answer or park it."""
-        stranger = connection.calls < math.inf
-        connection.calls -= 1
-        connection.expected = math.inf
-        if connection.until <= self._clock.now():
+    def _handle_frame(self, connection: _Connection, size: int) -> None:
+        """Read the frame's body, then respond to the call or park it."""
+        anonymous = connection.calls_left < math.inf
+        connection.calls_left -= 1
+        connection.frame_deadline = math.inf
+        if connection.certificate_expires_at <= self._clock.now():
             raise BadFrameLength("its certificate has expired")
-        if stranger and size > SMALL:
+        if anonymous and size > SMALL_FRAME_BYTES:
             raise BadFrameLength(f"a frame of {size} bytes from a node without a certificate")
-        if size <= SMALL:
-            answer = self._answer(connection, self._read(connection, size))
+        if size <= SMALL_FRAME_BYTES:
+            response = self._dispatch(connection, self._read_request(connection, size))
         else:
-            with self._large.share(size):
-                answer = self._answer(connection, self._read(connection, size))
-        self._send(connection, answer)
-        if stranger:
-            self._expect(connection)
+            with self._large_frame_budget.reserve(size):
+                response = self._dispatch(connection, self._read_request(connection, size))
+        self._send(connection, response)
+        if anonymous:
+            self._set_frame_deadline(connection)
 
-    def _expect(self, connection: _Connection) -> None:
-        connection.expected = self._clock.monotonic() + self._first
-        self._workers.later(connection.sock.fileno(), self._first)
+    def _set_frame_deadline(self, connection: _Connection) -> None:
+        connection.frame_deadline = self._clock.monotonic() + self._first_frame_timeout
+        self._workers.schedule(connection.sock.fileno(), self._first_frame_timeout)
 
-    def _read(self, connection: _Connection, size: int) -> RpcRequest:
-        frame = connection.frames.body(size)
-        if size <= SMALL // 16:
-            request = dispatch.parse(frame, self._methods)
+    def _read_request(self, connection: _Connection, size: int) -> RpcRequest:
+        frame = connection.frames.read_body(size)
+        if size <= SMALL_FRAME_BYTES // 16:
+            request = dispatch.parse_request(frame, self._methods)
         else:
-            with self._parsing:  # one at a time, so that what frames unfold to does not add up
-                request = dispatch.parse(frame, self._methods)
+            with self._parse_lock:  # one at a time, to limit peak memory while decoding
+                request = dispatch.parse_request(frame, self._methods)
         if report := request.report:
-            connection.brought(report)
-            if report.wait and size <= SMALL:  # a large one keeps its share while it waits
+            connection.record_report(report)
+            if (
+                report.wait and size <= SMALL_FRAME_BYTES
+            ):  # never park a large one: it must keep its budget
                 fields = msgspec.structs.asdict(report)
-                request.arguments[0] = ServedPoll(**fields, parking=connection.parking)
+                request.arguments[0] = ParkablePoll(**fields, parking=connection.parking)
         return request
 
-    def _answer(self, connection: _Connection, request: RpcRequest) -> bytes:
-        """Return the answer; nothing if the call is parked."""
-        assert connection.permitted is not None  # noqa: S101  # see _read_all
+    def _dispatch(self, connection: _Connection, request: RpcRequest) -> bytes:
+        """Return the encoded response, or empty bytes if the call is parked."""
+        assert connection.channel is not None  # noqa: S101  # see _read_requests
         try:
-            answer = dispatch.answer(connection.permitted, request, self._watch)
-        except Parked as parked:
-            self._workers.later(connection.sock.fileno(), parked.seconds)
-            connection.parked = request
+            response = dispatch.handle_request(connection.channel, request, self._observer)
+        except PollParked as parked:
+            self._workers.schedule(connection.sock.fileno(), parked.seconds)
+            connection.parked_request = request
             return b""
-        connection.parked = None
-        connection.parking.clear()  # it may have been refused on its way to the judicator
-        return answer
+        connection.parked_request = None
+        connection.parking.clear()  # it may have been rejected before it reached the handler
+        return response
 
-    def _send(self, connection: _Connection, answer: bytes) -> None:
-        if len(answer) > SMALL:
-            with self._large.share(len(answer)):
-                connection.frames.send(answer)
-        elif answer:
-            connection.frames.send(answer)
+    def _send(self, connection: _Connection, response: bytes) -> None:
+        if len(response) > SMALL_FRAME_BYTES:
+            with self._large_frame_budget.reserve(len(response)):
+                connection.frames.send(response)
+        elif response:
+            connection.frames.send(response)
 
-    def _end(self, connection: _Connection) -> None:
-        connection.left()
+    def _close_connection(self, connection: _Connection) -> None:
+        connection.mark_closed()
         connection.parking.clear()
         with self._changed:
             del self._connections[connection.sock.fileno()]
@@ -469,13 +497,13 @@ class RpcServer:
             self._changed.notify_all()
 
 
-def _dropped(peer: str, why: Exception) -> None:
-    extra = {"action": "dropped", "peer": peer, "why": str(why)}
+def _log_dropped(peer: str, error: Exception) -> None:
+    extra = {"action": "dropped", "peer": peer, "why": str(error)}
     _log.warning("A connection was dropped", extra=extra)
 
 
-def _let_read(sock: socket.socket) -> None:
-    """Give the other side time to read why its certificate was refused, before the close."""
+def _linger(sock: socket.socket) -> None:
+    """Give the peer time to read the TLS alert about its certificate before the socket closes."""
     with contextlib.suppress(OSError):
         sock.shutdown(socket.SHUT_WR)
         sock.settimeout(1.0)
@@ -484,11 +512,11 @@ def _let_read(sock: socket.socket) -> None:
                 return
 
 
-def _open_files() -> int:
-    """Raise the soft limit of open files to the hard one; how many that is."""
+def _raise_open_file_limit() -> int:
+    """Raise the soft limit on open files to the hard limit, and return the resulting limit."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if soft != hard:
-        with contextlib.suppress(ValueError, OSError):  # where the hard one is beyond the kernel's
+        with contextlib.suppress(ValueError, OSError):  # the hard limit may exceed the kernel's
             resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
             soft = hard
     return soft

@@ -1,6 +1,7 @@
-"""Sockets by address: ``host:port``, or the path of a Unix socket, which begins with ``/``.
+"""Socket helpers. An address is ``host:port``, or the path of a Unix socket, which starts with ``/``.
 
-On one machine the judicator listens at a path, which only its user and root can open, and no box.
+On a single host, the judicator listens on a Unix socket that only its user and root can open, and no
+sandbox.
 """
 
 from __future__ import annotations
@@ -12,83 +13,88 @@ import socket
 from collections.abc import Iterator
 from pathlib import Path
 
-from accord.config import address as joined
+from accord.config import format_address as join_address
 
-_KEEPALIVE = ((socket.TCP_KEEPIDLE, 30), (socket.TCP_KEEPINTVL, 10), (socket.TCP_KEEPCNT, 3))
+_KEEPALIVE_OPTIONS = (
+    (socket.TCP_KEEPIDLE, 30),
+    (socket.TCP_KEEPINTVL, 10),
+    (socket.TCP_KEEPCNT, 3),
+)
 
 
 def dial(address: str, timeout: float) -> socket.socket:
-    """Return a plain connection to an address. Raises OSError, ValueError for a port that is no number."""
+    """Open a plain connection. Raises OSError, or ValueError if the port is not a number."""
     if not address.startswith("/"):
-        return socket.create_connection(_host_and_port(address), timeout)
-    with contextlib.ExitStack() as unless_connected:
-        sock = unless_connected.enter_context(socket.socket(socket.AF_UNIX))
+        return socket.create_connection(_split_address(address), timeout)
+    with contextlib.ExitStack() as close_on_error:
+        sock = close_on_error.enter_context(socket.socket(socket.AF_UNIX))
         sock.settimeout(timeout)
-        with _short(address) as path:
+        with _short_socket_path(address) as path:
             sock.connect(path)
-        unless_connected.pop_all()
+        close_on_error.pop_all()
         return sock
 
 
 def listen(address: str, backlog: int) -> socket.socket:
-    """Return a socket that listens at an address; port 0 takes a free one. Raises OSError."""
+    """Return a listening socket. Port 0 picks a free port. Raises OSError."""
     if not address.startswith("/"):
-        host, port = _host_and_port(address)
+        host, port = _split_address(address)
         family = socket.AF_INET6 if ":" in host else socket.AF_INET
         return socket.create_server((host, port), family=family, backlog=backlog)
-    with contextlib.ExitStack() as unless_bound:
-        sock = unless_bound.enter_context(socket.socket(socket.AF_UNIX))
+    with contextlib.ExitStack() as close_on_error:
+        sock = close_on_error.enter_context(socket.socket(socket.AF_UNIX))
         os.fchmod(
             sock.fileno(), 0o600
         )  # the file gets this mode, so that it is never open to others
-        with _short(address) as path:
-            Path(path).unlink(missing_ok=True)  # one that was killed leaves its file
+        with _short_socket_path(address) as path:
+            Path(path).unlink(missing_ok=True)  # a killed process leaves its socket file behind
             sock.bind(path)
         sock.listen(backlog)
-        unless_bound.pop_all()
+        close_on_error.pop_all()
         return sock
 
 
-def address_of(listener: socket.socket, address: str) -> str:
-    """Return the address at which it listens, with the port that it took."""
+def bound_address(listener: socket.socket, address: str) -> str:
+    """Return the listener's address, with the actual port."""
     if address.startswith("/"):
         return address
-    return joined(_host_and_port(address)[0], listener.getsockname()[1])
+    return join_address(_split_address(address)[0], listener.getsockname()[1])
 
 
-def _host_and_port(address: str) -> tuple[str, int]:
+def _split_address(address: str) -> tuple[str, int]:
     host, _, port = address.rpartition(":")
     return host.strip("[]"), int(port)
 
 
 @contextlib.contextmanager
-def _short(path: str) -> Iterator[str]:
-    """Yield a short path of the same file: the kernel takes at most 107 bytes, and folders may be deep."""
-    folder = os.open(Path(path).parent, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
+def _short_socket_path(path: str) -> Iterator[str]:
+    """Yield a short path to the same file, because the kernel limits socket paths to 107 bytes."""
+    directory_fd = os.open(Path(path).parent, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
-        yield f"/proc/self/fd/{folder}/{Path(path).name}"
+        yield f"/proc/self/fd/{directory_fd}/{Path(path).name}"
     finally:
-        os.close(folder)
+        os.close(directory_fd)
 
 
-def tune(sock: socket.socket) -> None:
-    """Answers leave at once, and a peer whose machine died is noticed within a minute."""
+def set_tcp_options(sock: socket.socket) -> None:
+    """Disable Nagle's algorithm, and enable keepalives that detect a dead peer within a minute."""
     if sock.family == socket.AF_UNIX:
-        return  # both are so by themselves
+        return  # neither option applies
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-    for option, value in _KEEPALIVE:
+    for option, value in _KEEPALIVE_OPTIONS:
         sock.setsockopt(socket.IPPROTO_TCP, option, value)
 
 
 def shut_down(sock: socket.socket, how: int) -> None:
-    """Let other threads find the connection closed. A TLS socket's own method would not."""
-    with contextlib.suppress(OSError):  # the peer was quicker
+    """Shut the socket down so that other threads see it closed, which a TLS socket's own method does not
+    ensure.
+    """
+    with contextlib.suppress(OSError):  # the peer closed it first
         socket.socket.shutdown(sock, how)
 
 
-def gone(sock: socket.socket) -> bool:
-    """Return whether the peer has hung up."""
-    state = select.poll()
-    state.register(sock, select.POLLRDHUP)
-    return bool(state.poll(0))
+def has_hung_up(sock: socket.socket) -> bool:
+    poller = select.poll()
+    poller.register(sock, select.POLLRDHUP)
+    return bool(poller.poll(0))

@@ -1,7 +1,7 @@
-"""Calls whose answers tell how they came about, for the debug service of a gateway.
+"""Observed calls: responses that include timings and a traceback, for the gateway's debug service.
 
-Such a call is an ordinary one within the message ``observe``. A profile function finds the time in the
-store.
+An observed call is an ordinary call wrapped in an ``observe`` message. A profile function measures the
+time spent in the store.
 """
 
 from __future__ import annotations
@@ -14,55 +14,66 @@ from typing import Any
 
 from accord.core.model.errors import AccordError, NotYet, TooLarge
 from accord.ports.clock import Clock
-from accord.ports.tracing import Call
+from accord.ports.tracing import TracedCall
 from accord.rpc import binary, codec
-from accord.rpc.binary import Frame, Header, ThriftReader
-from accord.rpc.codec import LONG_BYTES, WIRE
-from accord.rpc.methods import answered, bounded
-from accord.rpc.pool import ConnectionPool, Question, Unanswered, Unreached
+from accord.rpc.binary import Frame, MessageHeader, ThriftReader
+from accord.rpc.codec import FRAME_SIZED_BINARY_CODEC, THRIFT_MODULE
+from accord.rpc.methods import check_frame_size, decode_response_fields
+from accord.rpc.pool import CallCodec, ConnectFailed, ConnectionPool, ResponseLost
 
-NAME = "observe"
-_ARGS = codec.record(WIRE.Observer.observe_args, (LONG_BYTES,), whole=True)
-_OBSERVED = codec.record(WIRE.Observed, (LONG_BYTES, float, float, LONG_BYTES))
-_RESULT = codec.record(WIRE.Observer.observe_result, (_OBSERVED, codec.FAULT))
+OBSERVE_METHOD = "observe"
+_ARGS_CODEC = codec.record_codec(
+    THRIFT_MODULE.Observer.observe_args, (FRAME_SIZED_BINARY_CODEC,), all_required=True
+)
+_OBSERVED_CODEC = codec.record_codec(
+    THRIFT_MODULE.Observed, (FRAME_SIZED_BINARY_CODEC, float, float, FRAME_SIZED_BINARY_CODEC)
+)
+_RESULT_CODEC = codec.record_codec(
+    THRIFT_MODULE.Observer.observe_result, (_OBSERVED_CODEC, codec.FAULT_CODEC)
+)
 
 
 class CallObserver:
-    """Looks on while a call is answered.
-
-    Args:
-        clock: tells the time.
-        store: the package of the store; time in it is told apart.
-    """
+    """Measures calls on the server. ``store`` is the package whose time is reported separately."""
 
     def __init__(self, clock: Clock, store: str = "") -> None:
         self._clock = clock
-        self._store = store + "."
+        self._store_prefix = store + "."
 
-    def answer(
-        self, header: Header, do: Callable[[Callable[[BaseException], None]], bytes]
+    def observe(
+        self, header: MessageHeader, handle: Callable[[Callable[[BaseException], None]], bytes]
     ) -> bytes:
-        """Return the answer to an observed call. ``do`` answers the call itself, and tells of an error."""
+        """Return the response to an observed call. ``handle`` runs the inner call, and takes an error
+        callback.
+        """
         errors: list[BaseException] = []
-        below = _Below(self._clock, self._store)
-        before = sys.getprofile()
-        began = self._clock.monotonic()
-        sys.setprofile(below)
+        timer = _PackageTimer(self._clock, self._store_prefix)
+        previous_profiler = sys.getprofile()
+        start = self._clock.monotonic()
+        sys.setprofile(timer)
         try:
-            answer = do(errors.append)
+            response = handle(errors.append)
         finally:
-            sys.setprofile(before)
-        seconds = self._clock.monotonic() - began
+            sys.setprofile(previous_profiler)
+        seconds = self._clock.monotonic() - start
         trace = "".join(traceback.format_exception(errors[0])) if errors else ""
-        told = (answer, seconds, below.seconds, trace.encode(errors="replace") or None)
+        observation = (response, seconds, timer.seconds, trace.encode(errors="replace") or None)
         try:
-            return bounded(binary.write(NAME, binary.REPLY, header.sequence, _RESULT, (told, None)))
-        except TooLarge as error:  # the answer alone just fits into a frame
-            return failure(header.sequence, error)
+            return check_frame_size(
+                binary.encode_message(
+                    OBSERVE_METHOD,
+                    binary.REPLY,
+                    header.sequence,
+                    _RESULT_CODEC,
+                    (observation, None),
+                )
+            )
+        except TooLarge as error:  # the inner response fits in a frame, but not with the wrapper
+            return encode_observe_error(header.sequence, error)
 
 
-class _Below:
-    """A profile function: how long a thread is in the functions of a package, and all that they call."""
+class _PackageTimer:
+    """A profile function that measures a thread's time in a package, including its callees."""
 
     def __init__(self, clock: Clock, package: str) -> None:
         self.seconds = 0.0
@@ -83,66 +94,77 @@ class _Below:
                 self.seconds += self._clock.monotonic() - self._since
 
 
-def call_within(reader: ThriftReader) -> bytes:
-    """Return the message that an observed call holds. Raises Invalid."""
-    found: bytes = reader.last(_ARGS)[0]
-    return found
+def unwrap_call(reader: ThriftReader) -> bytes:
+    """Return the message inside an ``observe`` request. Raises Invalid."""
+    message: bytes = reader.read_body(_ARGS_CODEC)[0]
+    return message
 
 
-def failure(sequence: int, error: AccordError) -> bytes:
-    """Return the answer to what holds no call."""
-    return binary.write(NAME, binary.REPLY, sequence, _RESULT, (None, error))
+def encode_observe_error(sequence: int, error: AccordError) -> bytes:
+    """Return the response to an invalid ``observe`` request."""
+    return binary.encode_message(
+        OBSERVE_METHOD, binary.REPLY, sequence, _RESULT_CODEC, (None, error)
+    )
 
 
 class ObservedPool(ConnectionPool):
-    """Connections by which every call is observed, as far as the judicator knows how.
+    """A connection pool that observes every call, if the judicator supports it.
 
     Args:
-        clock: tells the time.
-        note: told of each call when it is over, whatever its end.
-        options: those of Pool.
+        clock: times the calls.
+        on_call: receives the record of each call, whether it succeeded or failed.
+        options: passed to ConnectionPool.
     """
 
-    def __init__(self, clock: Clock, note: Callable[[Call], None], *options: Any) -> None:
+    def __init__(self, clock: Clock, on_call: Callable[[TracedCall], None], *options: Any) -> None:
         super().__init__(*options)
         self._clock = clock
-        self._note = note
+        self._on_call = on_call
 
-    def call(self, address: str, method: Question, arguments: tuple[Any, ...], wait: float) -> Any:
-        observed = _Observed(method)
-        began, result, failure = self._clock.monotonic(), None, ""
+    def call(self, address: str, method: CallCodec, arguments: tuple[Any, ...], wait: float) -> Any:
+        observed = _ObservedCall(method)
+        start, result, failure = self._clock.monotonic(), None, ""
         try:
             try:
                 result = super().call(address, observed, arguments, wait)
             except NotYet as error:
-                if error.fields.get("field") != NAME:
+                if error.fields.get("field") != OBSERVE_METHOD:
                     raise
                 result = super().call(address, method, arguments, wait)
-        except (AccordError, Unanswered, Unreached) as error:
+        except (AccordError, ResponseLost, ConnectFailed) as error:
             failure = str(error)
             raise
         finally:
-            seconds = self._clock.monotonic() - began
-            facts = {"name": method.name, "address": address, "error": failure, **observed.told}
-            self._note(Call(seconds=seconds, result=result, **facts))
+            seconds = self._clock.monotonic() - start
+            fields = {
+                "name": method.name,
+                "address": address,
+                "error": failure,
+                **observed.server_stats,
+            }
+            self._on_call(TracedCall(seconds=seconds, result=result, **fields))
         return result
 
 
-class _Observed:
-    """A call within the message ``observe``."""
+class _ObservedCall:
+    """Wraps a call in an ``observe`` message."""
 
-    def __init__(self, method: Question) -> None:
+    def __init__(self, method: CallCodec) -> None:
         self.name = method.name
         self._method = method
-        self.told: dict[str, Any] = {}
-        """The judicator's own account of the call."""
+        self.server_stats: dict[str, Any] = {}
+        """The timings and traceback that the judicator reported."""
 
-    def request(self, sequence: int, arguments: Sequence[Any]) -> bytes:
-        call = self._method.request(sequence, arguments)
-        return bounded(binary.write(NAME, binary.CALL, sequence, _ARGS, (call,)))
+    def encode_request(self, sequence: int, arguments: Sequence[Any]) -> bytes:
+        call = self._method.encode_request(sequence, arguments)
+        return check_frame_size(
+            binary.encode_message(OBSERVE_METHOD, binary.CALL, sequence, _ARGS_CODEC, (call,))
+        )
 
-    def response(self, data: Frame, sequence: int) -> Any:
-        answer, inside, store, trace = answered(NAME, sequence, _RESULT, data)[0]
+    def decode_response(self, data: Frame, sequence: int) -> Any:
+        inner_response, inside, store, trace = decode_response_fields(
+            OBSERVE_METHOD, sequence, _RESULT_CODEC, data
+        )[0]
         trace = (trace or b"").decode(errors="replace")
-        self.told = {"inside": inside, "store": store, "traceback": trace}
-        return self._method.response(answer, sequence)
+        self.server_stats = {"inside": inside, "store": store, "traceback": trace}
+        return self._method.decode_response(inner_response, sequence)

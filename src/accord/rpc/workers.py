@@ -1,8 +1,8 @@
-"""The threads of a server: as many as there are sockets with work, and a few that wait.
+"""The server's thread pool: one thread per active socket, plus a few idle ones.
 
-All idle threads wait in one epoll, so the one that the kernel wakes does the work itself. What is not urgent
-is gathered for a tick, and one thread does it in a row: that costs a third, because threads that work at
-once take the interpreter from each other at each system call.
+All idle threads wait on one epoll, so the thread that the kernel wakes does the work itself. Work that is
+not urgent is batched per tick and done by one thread. That costs a third as much, because concurrent
+threads contend for the GIL at every system call.
 """
 
 from __future__ import annotations
@@ -15,136 +15,141 @@ from collections import defaultdict, deque
 from collections.abc import Callable
 
 from accord import logs
-from accord.clock import Loop
+from accord.clock import BackgroundLoop
 from accord.ports.clock import Clock
 
 READABLE = select.EPOLLIN
 HANG_UP = select.EPOLLRDHUP | select.EPOLLHUP | select.EPOLLERR
-WOKEN, DUE = 0, 1 << 20
-"""Events beside those of epoll: see ``wake`` and ``later``."""
-TICK = 0.2
-"""Seconds by which ``later`` may be late. Parked polls that got no work time out together once per tick, so
-idle executors cost few wake-ups."""
-SPARE, KEPT = 5.0, 4
-"""Seconds after which a thread without work ends, unless fewer than so many others wait."""
-_HELPERS = 8
-"""Threads that are added in each tick while the work of an earlier one is left."""
-_BACKLOG = -1
-"""Stands for all sockets that are due."""
-_LONG = 3600.0
+WOKEN, TIMER_FIRED = 0, 1 << 20
+"""Pseudo-events in addition to epoll's: see ``wake`` and ``schedule``."""
+TICK_SECONDS = 0.2
+"""The resolution of ``schedule``. Parked polls without work time out together once per tick, so idle
+executors cost few wake-ups.
+"""
+IDLE_TIMEOUT_SECONDS, MIN_IDLE_THREADS = 5.0, 4
+"""An idle thread exits after the timeout, unless fewer than this many others are idle."""
+_BACKLOG_THREADS_PER_TICK = 8
+"""Threads woken per tick while work from an earlier tick remains."""
+_ALL_DUE_SOCKETS = -1
+"""A pseudo file descriptor."""
+_IDLE_TICK_SECONDS = 3600.0
 
-_log = logs.get("rpc")
+_log = logs.get_logger("rpc")
 
 
-class Workers:
-    """Calls ``attend`` with the number and the events of a socket, once for each news.
+class WorkerPool:
+    """Calls ``handler`` with a socket's file descriptor and events, once per notification.
 
-    It does so also while another thread attends to that socket, and maybe after the socket was closed.
+    It may do so while another thread is handling the same socket, or after the socket was closed.
     """
 
-    def __init__(self, attend: Callable[[int, int], None], clock: Clock) -> None:
-        self._attend = attend
+    def __init__(self, handler: Callable[[int, int], None], clock: Clock) -> None:
+        self._handler = handler
         self._clock = clock
         self._lock = threading.Lock()
-        self._threads = self._idle = 0
+        self._thread_count = self._idle_count = 0
         self._stopped = False
         self._woken: deque[int] = deque()
-        self._later: defaultdict[int, dict[int, None]] = defaultdict(dict)
-        """By the number of the tick."""
+        self._scheduled: defaultdict[int, dict[int, None]] = defaultdict(dict)
+        """File descriptors by tick number."""
         self._due: deque[int] = deque()
         self._epoll = select.epoll()
-        self._bell = os.eventfd(0)
-        self._epoll.register(self._bell, select.EPOLLIN | select.EPOLLET)
-        self._ticks = Loop("rpc-ticks", self._tick, clock)
+        self._wakeup_fd = os.eventfd(0)
+        self._epoll.register(self._wakeup_fd, select.EPOLLIN | select.EPOLLET)
+        self._ticks = BackgroundLoop("rpc-ticks", self._tick, clock)
         self._ticks.start()
-        self._add()
+        self._add_thread()
 
     def watch(self, sock: socket.socket) -> None:
-        """Watch it until it is closed."""
+        """Watch a socket until it is closed."""
         self._epoll.register(sock, READABLE | HANG_UP | select.EPOLLET)
 
-    def mute(self, sock: socket.socket, *, muted: bool) -> None:
-        """Tell only of its hang-up, or of all again."""
+    def set_muted(self, sock: socket.socket, *, muted: bool) -> None:
+        """While a socket is muted, only its hang-up is reported."""
         self._epoll.modify(sock, (0 if muted else READABLE) | HANG_UP | select.EPOLLET)
 
-    def wake(self, number: int) -> None:
-        """Have a socket attended to at once."""
+    def wake(self, fd: int) -> None:
+        """Handle a socket immediately."""
         with self._lock:
-            self._woken.append(number)
-            first = len(self._woken) == 1
-        if first:  # else the thread that takes the one before rings
-            os.eventfd_write(self._bell, 1)
+            self._woken.append(fd)
+            was_empty = len(self._woken) == 1
+        if was_empty:  # otherwise the thread that takes the previous entry signals again
+            os.eventfd_write(self._wakeup_fd, 1)
 
-    def later(self, number: int, seconds: float) -> None:
-        """Have a socket attended to in the first tick after so many seconds."""
+    def schedule(self, fd: int, seconds: float) -> None:
+        """Handle a socket on the first tick after ``seconds``."""
         with self._lock:
-            first = not self._later
-            self._later[int((self._clock.monotonic() + seconds) / TICK) + 1][number] = None
-        if first:
-            self._ticks.kick()
+            was_empty = not self._scheduled
+            self._scheduled[int((self._clock.monotonic() + seconds) / TICK_SECONDS) + 1][fd] = None
+        if was_empty:
+            self._ticks.wake()
 
     def stop(self) -> None:
-        """Let each thread end when it has no work. To be called once."""
+        """Let each thread exit once it is idle. Call once."""
         self._ticks.stop()
         with self._lock:
             self._stopped = True
-            self._epoll.modify(self._bell, select.EPOLLOUT)  # that is always so, and wakes all
+            self._epoll.modify(self._wakeup_fd, select.EPOLLOUT)  # always ready: wakes all threads
 
     def _tick(self) -> float:
-        tick, since = divmod(self._clock.monotonic(), TICK)
+        tick, elapsed = divmod(self._clock.monotonic(), TICK_SECONDS)
         with self._lock:
-            helpers = _HELPERS if self._due else 1  # a peer or the store may hold up a thread
-            for over in [one for one in self._later if one <= tick]:
-                self._due += reversed(self._later.pop(over))
-            pause = TICK - since if self._later or self._due else _LONG
+            helpers = (
+                _BACKLOG_THREADS_PER_TICK if self._due else 1
+            )  # a peer or the store may block one
+            for expired_tick in [
+                scheduled_tick for scheduled_tick in self._scheduled if scheduled_tick <= tick
+            ]:
+                self._due += reversed(self._scheduled.pop(expired_tick))
+            delay = TICK_SECONDS - elapsed if self._scheduled or self._due else _IDLE_TICK_SECONDS
         for _ in range(min(helpers, len(self._due))):
-            self.wake(_BACKLOG)
-        return pause
+            self.wake(_ALL_DUE_SOCKETS)
+        return delay
 
-    def _add(self) -> None:
+    def _add_thread(self) -> None:
         with self._lock:
-            self._threads += 1
-            self._idle += 1
+            self._thread_count += 1
+            self._idle_count += 1
         try:
             threading.Thread(target=self._run, name="rpc", daemon=True).start()
-        except RuntimeError as error:  # the others will get to it
+        except RuntimeError as error:  # the existing threads will handle the work
             with self._lock:
-                self._threads -= 1
-                self._idle -= 1
+                self._thread_count -= 1
+                self._idle_count -= 1
             extra = {"action": "no_thread", "why": str(error)}
             _log.error("Calls must wait for a thread", extra=extra)
 
     def _run(self) -> None:
         try:
-            while self._step():
+            while self._handle_next_event():
                 with self._lock:
-                    self._idle += 1
+                    self._idle_count += 1
         finally:
             with self._lock:
-                self._threads -= 1
-                if self._stopped and not self._threads:
+                self._thread_count -= 1
+                if self._stopped and not self._thread_count:
                     self._epoll.close()
-                    os.close(self._bell)
+                    os.close(self._wakeup_fd)
 
-    def _step(self) -> bool:
-        """Wait for news and attend to it. Return False if the thread is to end."""
-        found = self._epoll.poll(SPARE, 1)
+    def _handle_next_event(self) -> bool:
+        """Wait for an event and handle it. Return False if the thread should exit."""
+        ready = self._epoll.poll(IDLE_TIMEOUT_SECONDS, 1)
         with self._lock:
-            self._idle -= 1
-            last, more = not self._idle, False
-            if self._stopped or not found:
-                return self._idle < KEPT and not self._stopped
-            ((number, events),) = found
-            if number == self._bell:
-                number, events, more = self._woken.popleft(), WOKEN, bool(self._woken)
-        if more:
-            os.eventfd_write(self._bell, 1)
-        if last:
-            self._add()
-        if number != _BACKLOG:
-            self._attend(number, events)
-        while number == _BACKLOG and (due := self._next_due()) is not None:
-            self._attend(due, DUE)
+            self._idle_count -= 1
+            was_last_idle, more_woken = not self._idle_count, False
+            if self._stopped or not ready:
+                return self._idle_count < MIN_IDLE_THREADS and not self._stopped
+            ((fd, events),) = ready
+            if fd == self._wakeup_fd:
+                fd, events, more_woken = self._woken.popleft(), WOKEN, bool(self._woken)
+        if more_woken:
+            os.eventfd_write(self._wakeup_fd, 1)
+        if was_last_idle:
+            self._add_thread()
+        if fd != _ALL_DUE_SOCKETS:
+            self._handler(fd, events)
+        while fd == _ALL_DUE_SOCKETS and (due_fd := self._next_due()) is not None:
+            self._handler(due_fd, TIMER_FIRED)
         return True
 
     def _next_due(self) -> int | None:

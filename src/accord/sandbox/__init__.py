@@ -1,1 +1,1 @@
-"""Boxes for strangers' programs."""
+"""Sandboxes for untrusted code."""

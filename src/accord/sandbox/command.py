@@ -1,7 +1,7 @@
-"""One command in a box, from its first instruction to the death of its last process.
+"""Runs one command in a sandbox and enforces its limits until its last process has exited.
 
-The loop kills what is over a limit. What the init answers after a program has run is believed only within
-bounds.
+The init shares the sandbox with untrusted code, so its replies are validated and its measurements are
+capped.
 """
 
 from __future__ import annotations
@@ -22,118 +22,125 @@ from pathlib import Path
 from accord.core.model.errors import SandboxError
 from accord.core.model.limits import Limits
 from accord.ports.clock import Clock
-from accord.ports.sandbox import Command, Ran, Sink
+from accord.ports.sandbox import Command, CommandResult, OutputSink
 from accord.sandbox.accounting.base import Meter, UsageTotal
-from accord.sandbox.accounting.disk import INODE, DiskUsage
-from accord.sandbox.guest.frames import BoxFrame, ConnectionBroken
-from accord.sandbox.launch.bwrap import StartedBox
-from accord.sandbox.launch.mounts import PYTHON_ENV, RECORDER
-from accord.sandbox.launch.spawner import LARGEST_STACK
+from accord.sandbox.accounting.disk import INODE_OVERHEAD_BYTES, DiskUsage
+from accord.sandbox.guest.frames import ConnectionBroken, SandboxFrame
+from accord.sandbox.launch.bwrap import StartedSandbox
+from accord.sandbox.launch.mounts import FORK_SERVER_ENV, RUNTIME_DIR
+from accord.sandbox.launch.spawner import MAX_STACK_BYTES
 
-_TICK = 0.02
-"""Seconds between two looks at ``stop`` and the clock."""
-_QUICK = (5, 25)
-"""Milliseconds for which only the end of a command is waited for, without control groups and with them: most
-are over by then."""
-_SAMPLES = (0.005, 0.02)
-"""Seconds between two samples: at the beginning where no control group holds the limits, and otherwise."""
-_START_TIMEOUT = 30.0
-_GRACE = 1.0
-"""Seconds after which we end a program ourselves that its init has not ended in time."""
-_DEATH_TIMEOUT = 10.0
-"""Seconds for a killed program to be gone; the box is then given up."""
-_CHUNK = 64 << 10
-_ROOM = 256 << 10
-"""Bytes that a pipe holds of a program that lasts. An ordinary user has 64 MiB for the pipes of all slots."""
-_NONSENSE = "The init of the box gave numbers that make no sense."
-_DIGITS = 15
-"""Of a number that the init may give: microseconds, KiB or bytes."""
-SEALS = fcntl.F_SEAL_SEAL | fcntl.F_SEAL_SHRINK | fcntl.F_SEAL_GROW | fcntl.F_SEAL_WRITE
+_POLL_INTERVAL_SECONDS = 0.02
+"""The maximum delay before ``stop`` or a timeout is noticed."""
+_FAST_PATH_WAIT_MS = (5, 25)
+"""How long to wait for the exit before monitoring starts: (without cgroups, with cgroups). Most commands
+finish within this time.
+"""
+_SAMPLE_INTERVALS_SECONDS = (0.005, 0.02)
+"""(At the start of a command that no cgroup limits, otherwise.)"""
+_START_TIMEOUT_SECONDS = 30.0
+_WALL_GRACE_SECONDS = 1.0
+"""The init enforces the wall time limit. If it has not done so after this long, the host kills the
+program.
+"""
+_KILL_TIMEOUT_SECONDS = 10.0
+"""The sandbox is abandoned if a killed program has not exited after this long."""
+_CHUNK_BYTES = 64 << 10
+_PIPE_CAPACITY_BYTES = 256 << 10
+"""Used for long-running programs only: an unprivileged user has 64 MiB for the pipes of all slots."""
+_INVALID_NUMBERS_MESSAGE = "The sandbox init reported invalid measurements."
+_MAX_NUMBER_DIGITS = 15
+"""Limits the numbers that the init reports (microseconds, KiB or bytes)."""
+IMMUTABLE_SEALS = fcntl.F_SEAL_SEAL | fcntl.F_SEAL_SHRINK | fcntl.F_SEAL_GROW | fcntl.F_SEAL_WRITE
 FLUSH_SIGNAL = 63
-"""Tells an interpreter to write what it has printed, and to end (see python/usercustomize.py)."""
-_FLUSH_TIME = 0.2
-"""Seconds that it has for this."""
+"""Asks an interpreter to flush its buffered output and exit (see guest/runtime/usercustomize.py)."""
+_FLUSH_TIMEOUT_SECONDS = 0.2
 _INIT_PROCESSES = 1
-_CORES = os.cpu_count() or 1
-_OF_ALL = {resource.RLIMIT_SIGPENDING: 1024, resource.RLIMIT_MSGQUEUE: 200_000}
-"""Limits of what all boxes of an ordinary user share: queued signals and POSIX messages."""
+_CPU_COUNT = os.cpu_count() or 1
+_PER_USER_RLIMITS = {resource.RLIMIT_SIGPENDING: 1024, resource.RLIMIT_MSGQUEUE: 200_000}
+"""Queued signals and POSIX message queues are counted per uid, so all sandboxes of an unprivileged
+executor share them.
+"""
 
 
-_READ = (
+_STARTUP_ENV_PREFIXES = (
     *("PATH", "HOME", "PYTHON", "LANG", "LC_", "LD_", "MALLOC_", "GLIBC_"),
     *("OMP_", "OPENBLAS_", "MKL_", "NPY_"),
 )
-"""How the variables begin that are read when Python starts, or numpy, which it may have already."""
+"""Environment variables that are read at startup by Python, or by numpy, which may be preloaded."""
 
 
-class Gone(Exception):
-    """The init has ended: the box was killed, or has failed."""
+class InitExited(Exception):
+    """The init has exited because the sandbox was killed or has failed."""
 
 
 class CommandRun:
-    """Runs one command in a box. Used once."""
+    """Runs one command in a sandbox. Single use."""
 
     def __init__(
         self,
-        box: StartedBox,
+        sandbox: StartedSandbox,
         meter: Meter,
         clock: Clock,
         command: Command,
-        words: Sequence[bytes],
+        argv_and_env: Sequence[bytes],
         *,
-        counted: bool,
-        attaches: bool,
-        stays: bool = False,
+        has_cgroup: bool,
+        needs_attach: bool,
+        reuses_files: bool = False,
     ) -> None:
-        self._box = box
+        self._sandbox = sandbox
         self._meter = meter
         self._clock = clock
         self._command = command
-        self._words = words
-        """Its arguments, then its variables."""
-        self.left: Sequence[DiskUsage] = ()
-        """The use of the places of the box, as it was seen last."""
+        self._argv_and_env = argv_and_env
+        self.disk_usage: Sequence[DiskUsage] = ()
+        """The most recent usage of the sandbox's writable directories."""
         self._limits = command.limits
-        self._most = math.ceil(command.limits.wall * 1e6)
-        """Microseconds that it may last. The init measures them, since this process may be busy."""
-        self._counted = counted
-        self._attaches = attaches
-        self._wipes = command.last + (command.last and stays)
-        """1: the box may be wiped after it; 2: all but the work directory."""
-        self._preloaded = 0
-        """Bytes of memory that it shares with the init, and uses like its own."""
+        self._wall_limit_micros = math.ceil(command.limits.wall * 1e6)
+        """The init measures wall time, because this process may be too busy to do it accurately."""
+        self._has_cgroup = has_cgroup
+        self._needs_attach = needs_attach
+        self._wipe_mode = command.is_last + (command.is_last and reuses_files)
+        """What the init may wipe after the command. 0: nothing; 1: everything; 2: all but the work
+        directory.
+        """
+        self._preloaded_bytes = 0
+        """Memory that the program inherits from the fork server. It counts as the program's own."""
         self._pidfd = -1
-        self._began = 0.0
-        self._next_sample = 0.0
+        self._started_at = 0.0
+        self._next_sample_at = 0.0
         self._killed_at: float | None = None
-        self._flushes_until: float | None = None
+        self._flush_deadline: float | None = None
         self._stopped = False
-        self._hit: set[str] = set()
-        self._done: BoxFrame | None = None
+        self._exceeded_limits: set[str] = set()
+        self._done_frame: SandboxFrame | None = None
         self._poll = select.poll()
         self._handlers: dict[int, Callable[[int], None]] = {}
 
-    def __call__(self, stdout: Sink, stderr: Sink, stop: threading.Event) -> Ran:
-        """Run it. Raises Gone, SandboxError."""
+    def __call__(
+        self, stdout: OutputSink, stderr: OutputSink, stop: threading.Event
+    ) -> CommandResult:
+        """Run the command. Raises InitExited if the connection to the init breaks, or SandboxError."""
         pipes = _Pipes(self._command)
         try:
-            feed = _Feed(pipes, self._poll, self._handlers) if pipes.stdin >= 0 else None
+            feeder = _StdinFeeder(pipes, self._poll, self._handlers) if pipes.stdin >= 0 else None
             self._start(pipes)
-            self._began = self._clock.monotonic()
-            self._next_sample = self._began + _SAMPLES[self._counted]
-            output = _Output(self._limits.output, self._over_output)
-            sinks = output.stream(stdout), output.stream(stderr)
-            if pipes.stdin >= 0 or not self._over_at_once():
-                self._watch(pipes, sinks)
-                if feed:
-                    feed.begin()
-                while self._done is None:
-                    self._turn(stop)
-            ended = self._clock.monotonic()
-            self._drain(pipes, sinks)
-            return self._ran(ended - self._began, output, pipes.told())
+            self._started_at = self._clock.monotonic()
+            self._next_sample_at = self._started_at + _SAMPLE_INTERVALS_SECONDS[self._has_cgroup]
+            output = _OutputLimiter(self._limits.output, self._on_output_exceeded)
+            sinks = output.wrap(stdout), output.wrap(stderr)
+            if pipes.stdin >= 0 or not self._wait_for_quick_exit():
+                self._watch_output(pipes, sinks)
+                if feeder:
+                    feeder.start()
+                while self._done_frame is None:
+                    self._poll_once(stop)
+            ended_at = self._clock.monotonic()
+            self._drain_output(pipes, sinks)
+            return self._build_result(ended_at - self._started_at, output, pipes.read_record())
         except ConnectionBroken as error:
-            raise Gone(str(error)) from error
+            raise InitExited(str(error)) from error
         finally:
             if self._pidfd >= 0:
                 os.close(self._pidfd)
@@ -141,434 +148,479 @@ class CommandRun:
 
     @property
     def wiped(self) -> bool:
-        """True if the init says that the box is as new again, but for what stays in the work directory."""
-        return self._done is not None and self._done.fields[3] == b"1"
+        """True if the init reports that it has wiped the sandbox, except for reused files in the work
+        directory.
+        """
+        return self._done_frame is not None and self._done_frame.fields[3] == b"1"
 
     def _start(self, pipes: _Pipes) -> None:
-        """Have the first process made; where it must be attached, not yet running the program."""
+        """Ask the init to start the process. If it must join a cgroup, it waits for ``go`` before it runs
+        the program.
+        """
         command = self._command
-        counts = b"%d %d %d %d %d %d %d" % (
-            *(len(command.argv), len(command.env), self._attaches, self._wipes),
-            *(command.recorded, self._most, _QUICK[self._counted] - 1),
+        # Parsed by guest/init.py and guest/native_init.c; keep the three in sync.
+        header = b"%d %d %d %d %d %d %d" % (
+            *(len(command.argv), len(command.env), self._needs_attach, self._wipe_mode),
+            *(
+                command.record_crash,
+                self._wall_limit_micros,
+                _FAST_PATH_WAIT_MS[self._has_cgroup] - 1,
+            ),
         )
-        connection = self._box.connection
-        connection.set_timeout(_START_TIMEOUT)
+        connection = self._sandbox.connection
+        connection.set_timeout(_START_TIMEOUT_SECONDS)
         verb = b"run"
-        if self._box.warm and _can_be_fork(command):
+        if self._sandbox.has_fork_server and _can_use_fork_server(command):
             verb = b"fork"
-            self._preloaded = self._box.preloaded if self._counted else 0
-        limits = _rlimits(self._limits, self._counted)
-        connection.send(verb, counts, *self._words, *limits, fds=pipes.theirs)
-        pipes.passed()
-        self._handle(connection.socket.fileno(), self._answered)
-        if self._attaches:
-            self._answered(-1)
+            self._preloaded_bytes = self._sandbox.preloaded_bytes if self._has_cgroup else 0
+        rlimits = _encode_rlimits(self._limits, self._has_cgroup)
+        connection.send(verb, header, *self._argv_and_env, *rlimits, fds=pipes.child_fds)
+        pipes.close_child_fds()
+        self._register_handler(connection.socket.fileno(), self._receive_frame)
+        if self._needs_attach:
+            self._receive_frame(-1)
             if self._pidfd >= 0:
-                self._meter.attach(_pid_behind(self._pidfd))
+                self._meter.attach(_pid_from_pidfd(self._pidfd))
                 connection.send(b"go")
 
-    def _over_at_once(self) -> bool:
-        """Return whether the command ends before anybody need look at it."""
-        if self._done is None and self._poll.poll(_QUICK[self._counted]):
-            self._answered(-1)
-        return self._done is not None
+    def _wait_for_quick_exit(self) -> bool:
+        """Wait briefly, and return whether the command has finished before it needed monitoring."""
+        if self._done_frame is None and self._poll.poll(_FAST_PATH_WAIT_MS[self._has_cgroup]):
+            self._receive_frame(-1)
+        return self._done_frame is not None
 
-    def _watch(self, pipes: _Pipes, sinks: Sequence[Sink]) -> None:
-        for stream, sink in zip(pipes.streams, sinks, strict=True):
-            _enlarge(stream)
-            self._handle(stream, partial(self._read, sink))
+    def _watch_output(self, pipes: _Pipes, sinks: Sequence[OutputSink]) -> None:
+        for stream, sink in zip(pipes.output_fds, sinks, strict=True):
+            _enlarge_pipe(stream)
+            self._register_handler(stream, partial(self._read_output, sink))
 
-    def _handle(self, fd: int, handler: Callable[[int], None]) -> None:
+    def _register_handler(self, fd: int, handler: Callable[[int], None]) -> None:
         self._handlers[fd] = handler
         self._poll.register(fd, select.POLLIN)
 
-    def _turn(self, stop: threading.Event) -> None:
+    def _poll_once(self, stop: threading.Event) -> None:
         now = self._clock.monotonic()
-        for fd, _ in self._poll.poll(max(1, math.ceil(self._pause(now) * 1000))):
+        for fd, _ in self._poll.poll(max(1, math.ceil(self._poll_timeout(now) * 1000))):
             handler = self._handlers.get(fd)
             if handler is not None:
                 handler(fd)
-        if self._done is None:
-            self._look(self._clock.monotonic(), stop)
+        if self._done_frame is None:
+            self._enforce_limits(self._clock.monotonic(), stop)
 
-    def _pause(self, now: float) -> float:
-        return max(0.0, min(_TICK, self._next_sample - now))
+    def _poll_timeout(self, now: float) -> float:
+        return max(0.0, min(_POLL_INTERVAL_SECONDS, self._next_sample_at - now))
 
-    def _look(self, now: float, stop: threading.Event) -> None:
+    def _enforce_limits(self, now: float, stop: threading.Event) -> None:
         if self._killed_at is not None:
-            if now - self._killed_at > _DEATH_TIMEOUT:
-                raise SandboxError("A killed program did not end.")
+            if now - self._killed_at > _KILL_TIMEOUT_SECONDS:
+                raise SandboxError("A killed program did not exit.")
             return
         if stop.is_set():
             self._stopped = True
             self._kill()
-        elif self._flushes_until is not None:
-            if now >= self._flushes_until:
+        elif self._flush_deadline is not None:
+            if now >= self._flush_deadline:
                 self._kill()
-        elif now - self._began >= self._limits.wall + _GRACE:
+        elif now - self._started_at >= self._limits.wall + _WALL_GRACE_SECONDS:
             self._kill()
-        elif now >= self._next_sample:
-            self._sample(now)
+        elif now >= self._next_sample_at:
+            self._sample_usage(now)
 
-    def _sample(self, now: float) -> None:
-        lasts = self._counted or now - self._began >= _SAMPLES[1] * 10
-        pause = _SAMPLES[lasts]
-        self._next_sample = now + pause
-        files, shared, too_many = self._files(fresh=False)
-        sample = self._meter.sample(files if self._box.disk.in_memory else 0, shared)
-        if too_many:
-            self._over("disk")
-        elif sample.out_of_memory or sample.memory + self._preloaded > self._limits.memory:
-            self._over("memory")
+    def _sample_usage(self, now: float) -> None:
+        samples_slowly = (
+            self._has_cgroup or now - self._started_at >= _SAMPLE_INTERVALS_SECONDS[1] * 10
+        )
+        interval = _SAMPLE_INTERVALS_SECONDS[samples_slowly]
+        self._next_sample_at = now + interval
+        file_bytes, shm_bytes, over_disk_limit = self._measure_disk(fresh=False)
+        sample = self._meter.sample(
+            file_bytes if self._sandbox.disk_meter.in_memory else 0, shm_bytes
+        )
+        if over_disk_limit:
+            self._on_limit_exceeded("disk")
+        elif sample.out_of_memory or sample.memory + self._preloaded_bytes > self._limits.memory:
+            self._on_limit_exceeded("memory")
         elif sample.cpu >= self._limits.cpu:
-            self._over("cpu")
-        elif sample.processes > self._limits.processes:  # where nothing refuses them
-            self._over("processes")
+            self._on_limit_exceeded("cpu")
+        elif sample.processes > self._limits.processes:  # if the kernel does not limit them
+            self._on_limit_exceeded("processes")
 
-    def _files(self, *, fresh: bool) -> tuple[int, int, bool]:
-        """Return the bytes of the box's files in the work directory and /tmp, those in /dev/shm, and
-        whether the first, or all files by their number, are more than the limit. A program that fills the
-        work directory or /tmp gets ENOSPC, and may go on.
+    def _measure_disk(self, *, fresh: bool) -> tuple[int, int, bool]:
+        """Return (bytes in the work directory and /tmp, bytes in /dev/shm, whether the disk limit is
+        exceeded).
+
+        The number of files also counts against the limit. A program that fills the work directory or /tmp
+        gets ENOSPC and may continue.
         """
-        work, tmp, shared = self.left = self._box.disk.look(self._box.roots, fresh=fresh)
+        work, tmp, shm = self.disk_usage = self._sandbox.disk_meter.measure(
+            self._sandbox.root_fds, fresh=fresh
+        )
         if work.full or tmp.full:
-            self._hit.add("disk")
-        used = work.used + tmp.used
-        files = work.files + tmp.files + shared.files
-        return used, shared.used, max(used, files * INODE) > self._limits.disk
+            self._exceeded_limits.add("disk")
+        used_bytes = work.used_bytes + tmp.used_bytes
+        file_count = work.file_count + tmp.file_count + shm.file_count
+        return (
+            used_bytes,
+            shm.used_bytes,
+            max(used_bytes, file_count * INODE_OVERHEAD_BYTES) > self._limits.disk,
+        )
 
-    def _over(self, limit: str) -> None:
-        self._hit.add(limit)
-        if limit == "cpu" and self._command.recorded and self._pidfd >= 0:
-            self._flushes_until = self._clock.monotonic() + _FLUSH_TIME
-            self._signal(FLUSH_SIGNAL)
+    def _on_limit_exceeded(self, limit: str) -> None:
+        self._exceeded_limits.add(limit)
+        if limit == "cpu" and self._command.record_crash and self._pidfd >= 0:
+            self._flush_deadline = self._clock.monotonic() + _FLUSH_TIMEOUT_SECONDS
+            self._send_signal(FLUSH_SIGNAL)
         else:
             self._kill()
 
-    def _over_output(self) -> None:
-        self._over("output")
+    def _on_output_exceeded(self) -> None:
+        self._on_limit_exceeded("output")
 
     def _kill(self) -> None:
-        """Kill the program; the init then kills what it left, and answers."""
+        """Kill the program. The init then kills the remaining processes and sends ``done``."""
         if self._killed_at is None:
             self._killed_at = self._clock.monotonic()
-            if self._pidfd >= 0:  # else as soon as we have it, unless it is over before
-                self._signal()
+            if self._pidfd >= 0:  # otherwise it is killed when the pidfd arrives
+                self._send_signal()
 
-    def _signal(self, number: int = signal.SIGKILL) -> None:
+    def _send_signal(self, signum: int = signal.SIGKILL) -> None:
         try:
-            signal.pidfd_send_signal(self._pidfd, number)
+            signal.pidfd_send_signal(self._pidfd, signum)
         except ProcessLookupError:
             return
         except OSError as error:
-            raise SandboxError("The box did not say what it started.") from error
+            raise SandboxError("The sandbox init sent an invalid pidfd for the program.") from error
 
-    def _read(self, sink: Sink, fd: int) -> None:
-        data = _available(fd)
+    def _read_output(self, sink: OutputSink, fd: int) -> None:
+        data = _read_nonblocking(fd)
         if data:
             sink(data)
         elif data is not None:
-            self._forget(fd)
+            self._unregister_handler(fd)
 
-    def _forget(self, fd: int) -> None:
+    def _unregister_handler(self, fd: int) -> None:
         self._poll.unregister(fd)
         del self._handlers[fd]
 
-    def _answered(self, _: int) -> None:
-        """Take what the init says: the program, where it lasts, and its end."""
-        frame = self._box.connection.recv()
+    def _receive_frame(self, _: int) -> None:
+        """Handle the init's next frame: ``ready`` with the program's pidfd (skipped after a quick exit),
+        or ``done``.
+        """
+        frame = self._sandbox.connection.recv()
         if frame.verb == b"ready" and len(frame.fds) == 1 and self._pidfd < 0:
             self._pidfd = frame.fds.pop()
             if self._killed_at is not None:
-                self._signal()
+                self._send_signal()
             return
         frame.close()
         if frame.verb != b"done" or len(frame.fields) != 5:
-            raise SandboxError("The init of the box gave an answer that makes no sense.")
-        self._done = frame
+            raise SandboxError("The sandbox init sent an invalid response.")
+        self._done_frame = frame
 
-    def _drain(self, pipes: _Pipes, sinks: Sequence[Sink]) -> None:
-        """Read what is still in the pipes, whose writers are dead. Never waits."""
-        for stream, sink in zip(pipes.streams, sinks, strict=True):
-            while data := _available(stream):
+    def _drain_output(self, pipes: _Pipes, sinks: Sequence[OutputSink]) -> None:
+        """Read what remains in the pipes after their writers have exited. Never blocks."""
+        for stream, sink in zip(pipes.output_fds, sinks, strict=True):
+            while data := _read_nonblocking(stream):
                 sink(data)
-                # A program with network may have given the pipe to another, which goes on.
-                if len(data) < _CHUNK or "output" in self._hit:
+                # A program with network access may have passed the pipe to a process that still writes.
+                if len(data) < _CHUNK_BYTES or "output" in self._exceeded_limits:
                     break
 
-    def _ran(self, wall: float, output: _Output, record: bytes) -> Ran:
-        """Return what the program did. ``wall`` is how long it took at most, in seconds."""
-        _, _, too_many = self._files(fresh=True)
+    def _build_result(self, wall: float, output: _OutputLimiter, record: bytes) -> CommandResult:
+        """Build the command's result. ``wall`` is the host's upper bound on the wall time, in seconds."""
+        _, _, over_disk_limit = self._measure_disk(fresh=True)
         total = self._meter.finish()
-        if self._done is None:
-            raise SandboxError("The init of the box did not answer.")
-        told = _number(self._done.fields[4])
-        if told >= self._most:
-            self._hit.add("wall")
-        wall = min(wall, told / 1e6)
-        status, cpu, peak = self._numbers(self._done, total, wall)
+        if self._done_frame is None:
+            raise SandboxError("The sandbox init did not respond.")
+        reported_micros = _parse_number(self._done_frame.fields[4])
+        if reported_micros >= self._wall_limit_micros:
+            self._exceeded_limits.add("wall")
+        wall = min(wall, reported_micros / 1e6)
+        status, cpu, peak_memory = self._resolve_usage(self._done_frame, total, wall)
         code = _exit_code(status)
-        if code == -FLUSH_SIGNAL and self._hit:
-            code = -signal.SIGKILL  # it had no handler, and ended as if it had been killed
-        if too_many:
-            self._hit.add("disk")
+        if code == -FLUSH_SIGNAL and self._exceeded_limits:
+            code = -signal.SIGKILL  # it had no handler, so report an ordinary kill
+        if over_disk_limit:
+            self._exceeded_limits.add("disk")
         elif total.out_of_memory:
-            self._hit.add("memory")
+            self._exceeded_limits.add("memory")
         if cpu >= self._limits.cpu or code == -signal.SIGXCPU:
-            self._hit.add("cpu")
-        if code == -signal.SIGXFSZ or (code != 0 and self._largest() >= self._limits.file):
-            self._hit.add("file")
-        if code != 0 and not self._stopped and total.refused_forks:
-            self._hit.add("processes")
-        return Ran(
+            self._exceeded_limits.add("cpu")
+        if code == -signal.SIGXFSZ or (
+            code != 0 and self._largest_file_size() >= self._limits.file
+        ):
+            self._exceeded_limits.add("file")
+        if code != 0 and not self._stopped and total.hit_process_limit:
+            self._exceeded_limits.add("processes")
+        return CommandResult(
             exit_code=code if code >= 0 else None,
             signal=-code if code < 0 else None,
             wall_time=wall,
             cpu_time=cpu,
-            peak_memory=peak,
+            peak_memory=peak_memory,
             processes=total.processes,
-            written=total.written,
-            limit=_first(self._hit),
+            written=total.written_bytes,
+            limit=_limit_to_report(self._exceeded_limits),
             killed=self._stopped,
-            stdout_truncated=output.cut[0],
-            stderr_truncated=output.cut[1],
-            record=record,
+            stdout_truncated=output.truncated[0],
+            stderr_truncated=output.truncated[1],
+            crash_record=record,
         )
 
-    def _largest(self) -> int:
-        self._box.connection.send(b"largest")
-        answer = self._box.connection.recv()
-        answer.close()
-        return _number(answer.fields[0]) if answer.fields else 0
+    def _largest_file_size(self) -> int:
+        self._sandbox.connection.send(b"largest")
+        response = self._sandbox.connection.recv()
+        response.close()
+        return _parse_number(response.fields[0]) if response.fields else 0
 
-    def _numbers(self, done: BoxFrame, total: UsageTotal, wall: float) -> tuple[int, float, int]:
-        """Return status, CPU time and peak memory, as far as the init's words can be true."""
-        status, cpu_micros, largest_rss = map(_number, done.fields[:3])
-        most = (wall + 1.0) * _CORES
-        cpu = total.cpu if total.cpu is not None else min(cpu_micros / 1e6, most)
-        cpu = max(cpu, total.seen_cpu)
-        peak = total.peak_memory + self._preloaded
-        if not self._counted or not peak:  # a group may see nothing of a very short program
-            peak = max(peak, largest_rss * 1024)
-        return status, cpu, max(0, peak)
-
-
-_ORDER = ("memory", "output", "file", "disk", "processes", "cpu", "wall")
-"""The first of these that was hit is the reason that is told."""
-
-
-def _first(hit: set[str]) -> str | None:
-    return min(hit, key=_ORDER.index, default=None)
+    def _resolve_usage(
+        self, done: SandboxFrame, total: UsageTotal, wall: float
+    ) -> tuple[int, float, int]:
+        """Return (wait status, CPU seconds, peak bytes). The init's CPU time is capped at what is
+        physically possible.
+        """
+        status, cpu_micros, max_rss_kib = map(_parse_number, done.fields[:3])
+        max_cpu = (wall + 1.0) * _CPU_COUNT
+        cpu = total.cpu if total.cpu is not None else min(cpu_micros / 1e6, max_cpu)
+        cpu = max(cpu, total.sampled_cpu)
+        peak_memory = total.peak_memory + self._preloaded_bytes
+        if not self._has_cgroup or not peak_memory:  # a cgroup may miss a very short program
+            peak_memory = max(peak_memory, max_rss_kib * 1024)
+        return status, cpu, max(0, peak_memory)
 
 
-def _number(field: bytes) -> int:
-    """Return a number that the init gave. Raises SandboxError where it is none."""
-    if not field.isdigit() or len(field) > _DIGITS:
-        raise SandboxError(_NONSENSE)
+_LIMIT_PRIORITY = ("memory", "output", "file", "disk", "processes", "cpu", "wall")
+"""If several limits were exceeded, the first of these is reported."""
+
+
+def _limit_to_report(exceeded: set[str]) -> str | None:
+    return min(exceeded, key=_LIMIT_PRIORITY.index, default=None)
+
+
+def _parse_number(field: bytes) -> int:
+    """Parse a number from the init. Raises SandboxError unless it is a decimal integer of plausible
+    length.
+    """
+    if not field.isdigit() or len(field) > _MAX_NUMBER_DIGITS:
+        raise SandboxError(_INVALID_NUMBERS_MESSAGE)
     return int(field)
 
 
 def _exit_code(status: int) -> int:
-    """Return the exit code, or the signal below zero. Raises SandboxError where the status is neither."""
+    """Return the exit code, or the negated signal number. Raises SandboxError if the wait status is
+    neither.
+    """
     try:
         return os.waitstatus_to_exitcode(status)
     except (ValueError, OverflowError) as error:
-        raise SandboxError(_NONSENSE) from error
+        raise SandboxError(_INVALID_NUMBERS_MESSAGE) from error
 
 
-def _can_be_fork(command: Command) -> bool:
-    """Return whether a Python that has started can go on as this command: it would have read the same."""
-    if command.argv[:2] != ("python3", "main.py") or command.own_interpreter:
+def _can_use_fork_server(command: Command) -> bool:
+    """Return whether a fork of the running Python would behave like a new interpreter started for this
+    command.
+    """
+    if command.argv[:2] != ("python3", "main.py") or command.fresh_interpreter:
         return False
-    read = {name: value for name, value in command.env.items() if name.startswith(_READ)}
-    return read.pop("PYTHONPATH", RECORDER) == RECORDER and read == PYTHON_ENV
+    startup_env = {
+        name: value for name, value in command.env.items() if name.startswith(_STARTUP_ENV_PREFIXES)
+    }
+    return (
+        startup_env.pop("PYTHONPATH", RUNTIME_DIR) == RUNTIME_DIR and startup_env == FORK_SERVER_ENV
+    )
 
 
 @functools.lru_cache
-def _rlimits(limits: Limits, counted: bool) -> tuple[bytes, ...]:  # noqa: FBT001 - for the cache
-    """Return ``number soft hard`` of each limit. They hold for each process alone."""
-    seconds = math.ceil(limits.cpu)
-    stack = min(limits.memory, LARGEST_STACK)
-    # A uid may have as many descriptors on their way in sockets as the sender may open: ours must be
-    # more, or a program can keep us from sending any.
-    files = min(limits.open_files, resource.getrlimit(resource.RLIMIT_NOFILE)[0] // 2)
-    values = {
-        **{number: (most, most) for number, most in _OF_ALL.items()},
-        resource.RLIMIT_CPU: (seconds, seconds + 1),
+def _encode_rlimits(limits: Limits, has_cgroup: bool) -> tuple[bytes, ...]:  # noqa: FBT001 - cache key
+    """Return ``number soft hard`` for each rlimit. They apply to each process separately."""
+    cpu_seconds = math.ceil(limits.cpu)
+    stack_bytes = min(limits.memory, MAX_STACK_BYTES)
+    # The kernel caps a uid's in-flight descriptors (SCM_RIGHTS) at the sender's RLIMIT_NOFILE. Ours
+    # must be higher than the program's, or the program could stop us from sending any.
+    open_files = min(limits.open_files, resource.getrlimit(resource.RLIMIT_NOFILE)[0] // 2)
+    rlimits = {
+        **{number: (limit, limit) for number, limit in _PER_USER_RLIMITS.items()},
+        resource.RLIMIT_CPU: (cpu_seconds, cpu_seconds + 1),
         resource.RLIMIT_FSIZE: (limits.file, limits.file),
-        resource.RLIMIT_NOFILE: (files, files),
-        # Programs for contests raise it. The stack counts as memory.
-        resource.RLIMIT_STACK: (stack, resource.getrlimit(resource.RLIMIT_STACK)[1]),
+        resource.RLIMIT_NOFILE: (open_files, open_files),
+        # Contest programs raise the soft limit. That is safe: the stack counts as memory.
+        resource.RLIMIT_STACK: (stack_bytes, resource.getrlimit(resource.RLIMIT_STACK)[1]),
         resource.RLIMIT_CORE: (0, 0),
     }
-    if not counted:  # else the control group does it, whatever the uid has in other containers
+    if not has_cgroup:  # a cgroup does this better: RLIMIT_NPROC also counts other containers
         processes = limits.processes + _INIT_PROCESSES
-        values[resource.RLIMIT_NPROC] = (processes, processes)
-    return tuple(b"%d %d %d" % (number, soft, hard) for number, (soft, hard) in values.items())
+        rlimits[resource.RLIMIT_NPROC] = (processes, processes)
+    return tuple(b"%d %d %d" % (number, soft, hard) for number, (soft, hard) in rlimits.items())
 
 
-def _pid_behind(pidfd: int) -> int:
-    """Return the pid behind a pidfd, as this process sees it. Raises SandboxError where there is none."""
+def _pid_from_pidfd(pidfd: int) -> int:
+    """Return the pid of a pidfd in this process's pid namespace. Raises SandboxError if there is none."""
     for line in Path(f"/proc/self/fdinfo/{pidfd}").read_text().splitlines():
         if line.startswith("Pid:") and int(line[4:]) > 0:
             return int(line[4:])
-    raise SandboxError("The box did not start the program.")
+    raise SandboxError("The sandbox did not start the program.")
 
 
-def _available(fd: int) -> bytes | None:
-    """Return what can be read at once; nothing at the end, None where nothing has come yet."""
+def _read_nonblocking(fd: int) -> bytes | None:
+    """Return the available bytes: empty at EOF, None if the read would block."""
     try:
-        return os.read(fd, _CHUNK)
+        return os.read(fd, _CHUNK_BYTES)
     except BlockingIOError:
         return None
 
 
-class _Output:
-    """stdout and stderr together have one cap; what is beyond it is not passed on."""
+class _OutputLimiter:
+    """Applies one byte limit to stdout and stderr combined, and drops the excess."""
 
-    def __init__(self, most: int, over: Callable[[], None]) -> None:
-        self._left = most
-        self._over = over
-        self.cut: list[bool] = []
+    def __init__(self, max_bytes: int, on_exceeded: Callable[[], None]) -> None:
+        self._remaining_bytes = max_bytes
+        self._on_exceeded = on_exceeded
+        self.truncated: list[bool] = []
 
-    def stream(self, sink: Sink) -> Sink:
-        index = len(self.cut)
-        self.cut.append(False)
+    def wrap(self, sink: OutputSink) -> OutputSink:
+        index = len(self.truncated)
+        self.truncated.append(False)
 
-        def take(data: bytes) -> None:
-            kept = data[: self._left]
-            self._left -= len(kept)
-            if kept:
-                sink(kept)
-            if len(kept) < len(data):
-                self.cut[index] = True
-                self._over()
+        def write(data: bytes) -> None:
+            allowed = data[: self._remaining_bytes]
+            self._remaining_bytes -= len(allowed)
+            if allowed:
+                sink(allowed)
+            if len(allowed) < len(data):
+                self.truncated[index] = True
+                self._on_exceeded()
 
-        return take
+        return write
 
 
 class _Pipes:
-    """The pipes of one command. stdin is one of ours too: a file could be opened again for writing."""
+    """The pipes of one command.
+
+    Unless stdin is a sealed memfd, it is copied through a pipe: the program could reopen a file for
+    writing.
+    """
 
     def __init__(self, command: Command) -> None:
         source = command.stdin
-        stdout, out = os.pipe()
-        stderr, err = os.pipe()
-        self.streams = (stdout, stderr)
-        self.theirs = [out, err]
-        self.source = -1 if source is None else source
+        stdout, stdout_write = os.pipe()
+        stderr, stderr_write = os.pipe()
+        self.output_fds = (stdout, stderr)
+        self.child_fds = [stdout_write, stderr_write]
+        self.stdin_source = -1 if source is None else source
         self.stdin = -1
-        opened = self.theirs[:]
+        child_pipes = self.child_fds[:]
         if command.pipes:
-            os.close(out)  # nothing comes to us
-            opened = self.theirs = [*map(os.dup, command.pipes), err]
+            os.close(stdout_write)  # stdout goes to the caller's pipe instead
+            child_pipes = self.child_fds = [*map(os.dup, command.pipes), stderr_write]
         elif source is not None and _is_sealed(source):
-            self.theirs.insert(0, os.dup(source))
+            self.child_fds.insert(0, os.dup(source))
         elif source is not None:
-            theirs, self.stdin = os.pipe()
-            opened = self.theirs = [theirs, out, err]
+            stdin_read, self.stdin = os.pipe()
+            child_pipes = self.child_fds = [stdin_read, stdout_write, stderr_write]
             os.set_blocking(self.stdin, False)
-        for pipe in opened:
-            os.fchmod(pipe, 0o666)  # /dev/stdin and the like open it anew, as another user
-        self._record = -1
-        if command.recorded:
-            # Nobody reads it before the end, so the program must not wait for that.
-            self._record, told = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
-            self.theirs.append(told)
-        for stream in self.streams:
+        for pipe in child_pipes:
+            os.fchmod(pipe, 0o666)  # opening /dev/stdin etc. reopens the pipe as another user
+        self._record_fd = -1
+        if command.record_crash:
+            # Non-blocking, because the pipe is read only after the program has exited.
+            self._record_fd, record_write = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
+            self.child_fds.append(record_write)
+        for stream in self.output_fds:
             os.set_blocking(stream, False)
 
-    def told(self) -> bytes:
-        """Return what the program wrote to descriptor 3; to be called when it is over."""
-        return (_available(self._record) or b"") if self._record >= 0 else b""
+    def read_record(self) -> bytes:
+        """Return what the program wrote to descriptor 3. Call it after the program has exited."""
+        return (_read_nonblocking(self._record_fd) or b"") if self._record_fd >= 0 else b""
 
-    def passed(self) -> None:
-        """Our copies of the command's ends are no longer needed."""
-        while self.theirs:
-            os.close(self.theirs.pop())
+    def close_child_fds(self) -> None:
+        """Close this process's copies of the child's ends."""
+        while self.child_fds:
+            os.close(self.child_fds.pop())
 
-    def end_stdin(self) -> None:
-        """End the command's input; may be called twice, since another thread may reuse the descriptor."""
+    def close_stdin(self) -> None:
+        """Send EOF to the command. Never closes twice, because another thread may have reused the
+        descriptor number.
+        """
         if self.stdin >= 0:
             os.close(self.stdin)
             self.stdin = -1
 
     def close(self) -> None:
-        self.passed()
-        self.end_stdin()
-        for stream in (*self.streams, self._record):
+        self.close_child_fds()
+        self.close_stdin()
+        for stream in (*self.output_fds, self._record_fd):
             if stream >= 0:
                 os.close(stream)
 
 
 def _is_sealed(fd: int) -> bool:
-    """Return whether nobody can ever change the file behind a descriptor."""
+    """Return whether the descriptor refers to a memfd that can never be modified."""
     try:
-        return fcntl.fcntl(fd, fcntl.F_GET_SEALS) & SEALS == SEALS
-    except OSError:  # it is no file of memory
+        return fcntl.fcntl(fd, fcntl.F_GET_SEALS) & IMMUTABLE_SEALS == IMMUTABLE_SEALS
+    except OSError:  # not a memfd
         return False
 
 
-class _Feed:
-    """Copies the given stdin into the command's, as fast as it is read."""
+class _StdinFeeder:
+    """Copies the input into the command's stdin pipe as fast as the command reads it."""
 
     def __init__(
         self, pipes: _Pipes, poll: select.poll, handlers: dict[int, Callable[[int], None]]
     ) -> None:
         self._pipes = pipes
-        self._source = pipes.source
+        self._source = pipes.stdin_source
         self._target = pipes.stdin
         self._poll = poll
         self._handlers = handlers
-        self._held = b""
-        self._fill()
-        if self._held:
-            _enlarge(self._target)
-            self._copy()
-            self._fill()
+        self._pending = b""
+        self._fill_pipe()
+        if self._pending:
+            _enlarge_pipe(self._target)
+            self._copy_chunk()
+            self._fill_pipe()
 
-    def _fill(self) -> None:
-        """Copy what is there already, as long as it fits."""
+    def _fill_pipe(self) -> None:
+        """Copy the available input until the pipe is full."""
         source = select.poll()
         source.register(self._source, select.POLLIN)
-        while self._pipes.stdin >= 0 and not self._held and source.poll(0):
-            self._copy()
+        while self._pipes.stdin >= 0 and not self._pending and source.poll(0):
+            self._copy_chunk()
 
-    def _copy(self) -> None:
-        """Copy the next part. What does not fit into the pipe is held."""
-        if not self._held:
-            self._held = os.read(self._source, _CHUNK)
-            if not self._held:
-                self._pipes.end_stdin()
+    def _copy_chunk(self) -> None:
+        """Copy the next chunk, and buffer whatever does not fit into the pipe."""
+        if not self._pending:
+            self._pending = os.read(self._source, _CHUNK_BYTES)
+            if not self._pending:
+                self._pipes.close_stdin()
                 return
         try:
-            self._held = self._held[os.write(self._target, self._held) :]
+            self._pending = self._pending[os.write(self._target, self._pending) :]
         except BlockingIOError:
             return
-        except BrokenPipeError:  # nobody reads it any more
-            self._pipes.end_stdin()
+        except BrokenPipeError:  # the program has closed its stdin
+            self._pipes.close_stdin()
 
-    def begin(self) -> None:
+    def start(self) -> None:
         if self._pipes.stdin >= 0:
-            self._handlers[self._source] = self._handlers[self._target] = self._go_on
-            self._wait()
+            self._handlers[self._source] = self._handlers[self._target] = self._on_ready
+            self._register_next()
 
-    def _go_on(self, fd: int) -> None:
+    def _on_ready(self, fd: int) -> None:
         self._poll.unregister(fd)
-        self._copy()
+        self._copy_chunk()
         if self._pipes.stdin >= 0:
-            self._wait()
+            self._register_next()
         else:
             del self._handlers[self._source], self._handlers[self._target]
 
-    def _wait(self) -> None:
-        if self._held:
+    def _register_next(self) -> None:
+        if self._pending:
             self._poll.register(self._target, select.POLLOUT)
         else:
             self._poll.register(self._source, select.POLLIN)
 
 
-def _enlarge(pipe: int) -> None:
-    """Give a pipe more room, so that the program goes on while we are busy."""
-    with contextlib.suppress(PermissionError):  # the user has no more
-        fcntl.fcntl(pipe, fcntl.F_SETPIPE_SZ, _ROOM)
+def _enlarge_pipe(pipe: int) -> None:
+    """Raise a pipe's capacity, so that the program does not block while the executor is busy."""
+    with contextlib.suppress(PermissionError):  # the user's pipe quota is used up
+        fcntl.fcntl(pipe, fcntl.F_SETPIPE_SZ, _PIPE_CAPACITY_BYTES)

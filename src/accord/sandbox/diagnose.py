@@ -1,4 +1,4 @@
-"""Check step by step whether this machine can create boxes, and say what to do (``accord doctor``)."""
+"""Checks whether this machine can create sandboxes, and suggests fixes (``accord doctor``)."""
 
 from __future__ import annotations
 
@@ -14,187 +14,206 @@ from accord.core.model.errors import SandboxError
 from accord.core.scheduling.executor import Isolation
 from accord.ports.clock import Clock
 from accord.sandbox.accounting.base import Accounting
-from accord.sandbox.launch.backends import LANDLOCK, ROOT, UNSAFE, USER_NAMESPACE, NoBox, may_mount
+from accord.sandbox.launch.backends import (
+    BWRAP_ROOT,
+    BWRAP_USERNS,
+    LANDLOCK,
+    UNSAFE,
+    NoBox,
+    can_mount,
+)
 from accord.sandbox.launch.bwrap import find_bwrap, find_interpreter
-from accord.sandbox.launch.landlock import OLDEST_LANDLOCK, landlock_version
-from accord.sandbox.linux import LinuxSandbox, choose_accounting
+from accord.sandbox.launch.landlock import MIN_LANDLOCK_VERSION, landlock_version
+from accord.sandbox.linux import LinuxSandboxProvider, choose_accounting
 
 
 class Diagnosis(msgspec.Struct, frozen=True, kw_only=True):
     """The result of one check."""
 
-    what: str
+    topic: str
     ok: bool
-    open: bool = False
-    """True if this machine does not allow the check."""
+    inconclusive: bool = False
+    """True if the check cannot be run on this machine."""
     detail: str
     remedy: str = ""
 
 
 def diagnose(settings: SandboxSettings, clock: Clock, first_uid: int = 200_000) -> list[Diagnosis]:
-    """Check everything that a box needs. Errors are part of the answer, and are not raised."""
-    found: list[Diagnosis] = []
-    machine = look()
+    """Check everything that a sandbox needs. Errors are returned as failed checks, not raised."""
+    results: list[Diagnosis] = []
+    machine = inspect_host()
     try:
-        found.extend(_steps(settings, clock, first_uid, machine))
+        results.extend(_run_checks(settings, clock, first_uid, machine))
     except SandboxError as error:
-        what = ("init", "accounting", "box")[min(len(found), 2)]
-        found.append(Diagnosis(what=what, ok=False, detail="does not work", remedy=error.message))
+        topic = ("init", "accounting", "box")[min(len(results), 2)]
+        results.append(
+            Diagnosis(topic=topic, ok=False, detail="does not work", remedy=error.message)
+        )
         if isinstance(error, NoBox):
-            found.extend(_better(machine, ""))
-    return found
+            results.extend(_suggest_stronger_backends(machine, ""))
+    return results
 
 
-def _steps(
+def _run_checks(
     settings: SandboxSettings, clock: Clock, first_uid: int, machine: HostFacts
 ) -> Iterator[Diagnosis]:
-    yield Diagnosis(what="init", ok=True, detail=f"runs with {find_interpreter()[0]}")
+    yield Diagnosis(topic="init", ok=True, detail=f"runs with {find_interpreter()[0]}")
     accounting = choose_accounting(settings.cgroup, clock)
     accounting.close()
-    yield _counted(accounting, machine)
-    sandbox = LinuxSandbox(settings, clock, first_uid)
+    yield _describe_accounting(accounting, machine)
+    provider = LinuxSandboxProvider(settings, clock, first_uid)
     try:
-        isolation = sandbox.isolation()
-        yield _made(settings, sandbox, isolation)
-        yield from _held(isolation)
-        yield from _better(machine, sandbox.kind) if settings.kind == "auto" else _chosen(settings)
+        isolation = provider.isolation()
+        yield _describe_backend(settings, provider, isolation)
+        yield from _describe_self_test(isolation)
+        yield from (
+            _suggest_stronger_backends(machine, provider.kind)
+            if settings.kind == "auto"
+            else _suggest_auto_backend(settings)
+        )
     finally:
-        sandbox.close()
-    yield _uids(first_uid)
+        provider.close()
+    yield _describe_uids(first_uid)
 
 
-def _made(settings: SandboxSettings, sandbox: LinuxSandbox, isolation: Isolation) -> Diagnosis:
-    """Return how boxes are made here, and why no better kind can be had."""
-    means = sandbox.kind
-    if means in (USER_NAMESPACE, ROOT):
+def _describe_backend(
+    settings: SandboxSettings, provider: LinuxSandboxProvider, isolation: Isolation
+) -> Diagnosis:
+    """Report which backend is in use, and why the stronger ones are unavailable."""
+    backend = provider.kind
+    if backend in (BWRAP_USERNS, BWRAP_ROOT):
         bwrap = find_bwrap(settings.bwrap)
-        means += f", {_version(bwrap)} at {bwrap}"
-    missed = "  ".join(f"[{kind}] {why}" for kind, why in sandbox.missed.items())
+        backend += f", {_bwrap_version(bwrap)} at {bwrap}"
+    rejected = "  ".join(
+        f"[{kind}] {reason}" for kind, reason in provider.rejected_backends.items()
+    )
     return Diagnosis(
-        what="boxes",
+        topic="boxes",
         ok=True,
-        detail=f"{isolation.level} by {means}",
-        remedy=f"Better kinds do not work here: {missed}" if missed else "",
+        detail=f"{isolation.level} by {backend}",
+        remedy=f"Stronger backends are unavailable: {rejected}" if rejected else "",
     )
 
 
-def _better(machine: HostFacts, kind: str) -> Iterator[Diagnosis]:
-    for detail, remedy in better_boxes(machine, kind):
-        yield Diagnosis(what="better boxes", ok=True, detail=detail, remedy=remedy)
+def _suggest_stronger_backends(machine: HostFacts, kind: str) -> Iterator[Diagnosis]:
+    for detail, remedy in backend_advice(machine, kind):
+        yield Diagnosis(topic="better boxes", ok=True, detail=detail, remedy=remedy)
 
 
-def _chosen(settings: SandboxSettings) -> Iterator[Diagnosis]:
-    if settings.kind != USER_NAMESPACE:
+def _suggest_auto_backend(settings: SandboxSettings) -> Iterator[Diagnosis]:
+    if settings.kind != BWRAP_USERNS:
         detail = f"sandbox.kind is {settings.kind}"
-        remedy = 'To use the best kind that works here, set sandbox.kind = "auto".'
-        yield Diagnosis(what="better boxes", ok=True, detail=detail, remedy=remedy)
+        remedy = 'To use the strongest available backend, set sandbox.kind = "auto".'
+        yield Diagnosis(topic="better boxes", ok=True, detail=detail, remedy=remedy)
 
 
-def _version(bwrap: str) -> str:
+def _bwrap_version(bwrap: str) -> str:
     try:
-        done = subprocess.run(
+        process = subprocess.run(
             [bwrap, "--version"], capture_output=True, check=True, timeout=30, env={}
         )
     except (OSError, subprocess.SubprocessError) as error:
         raise SandboxError(f"{bwrap} does not run: {error}. Set sandbox.bwrap.") from error
-    return done.stdout.decode("utf-8", "replace").strip()
+    return process.stdout.decode("utf-8", "replace").strip()
 
 
-def _counted(accounting: Accounting, machine: HostFacts) -> Diagnosis:
+def _describe_accounting(accounting: Accounting, machine: HostFacts) -> Diagnosis:
     sampled = not accounting.counts_all_memory
-    how = "measured regularly, not exactly" if sampled else "measured exactly by the kernel"
+    how = "sampled, not measured exactly" if sampled else "measured exactly by the kernel"
     return Diagnosis(
-        what="accounting",
+        topic="accounting",
         ok=True,
-        detail=f"memory and CPU time are {how}{f' ({accounting.why})' if accounting.why else ''}",
-        remedy=better_accounting(machine) if sampled else "",
+        detail=f"memory and CPU time are {how}"
+        + (f" ({accounting.fallback_reason})" if accounting.fallback_reason else ""),
+        remedy=accounting_advice(machine) if sampled else "",
     )
 
 
-def _held(isolation: Isolation) -> Iterator[Diagnosis]:
+def _describe_self_test(isolation: Isolation) -> Iterator[Diagnosis]:
     if not isolation.checks:
         yield Diagnosis(
-            what="box", ok=True, detail=isolation.why, remedy='Set sandbox.kind = "auto".'
+            topic="box", ok=True, detail=isolation.why, remedy='Set sandbox.kind = "auto".'
         )
         return
-    held = [name for name, result in isolation.checks.items() if result == "held"]
-    yield Diagnosis(what="box", ok=True, detail=f"safe: these {len(held)} attacks failed in it")
+    blocked = [name for name, result in isolation.checks.items() if result == "held"]
+    yield Diagnosis(topic="box", ok=True, detail=f"safe: these {len(blocked)} attacks were blocked")
     for name, result in isolation.checks.items():
-        tried = result == "held"
-        yield Diagnosis(what="attack", ok=True, open=not tried, detail=f"{name}: {result}")
+        was_blocked = result == "held"
+        yield Diagnosis(
+            topic="attack", ok=True, inconclusive=not was_blocked, detail=f"{name}: {result}"
+        )
 
 
-def _uids(first_uid: int) -> Diagnosis:
+def _describe_uids(first_uid: int) -> Diagnosis:
     if os.geteuid() == 0:
         return Diagnosis(
-            what="users", ok=True, detail=f"each slot has its own uid, from {first_uid}"
+            topic="users", ok=True, detail=f"each slot has its own uid, from {first_uid}"
         )
-    return Diagnosis(what="users", ok=True, detail=f"all slots use your uid {os.geteuid()}")
+    return Diagnosis(topic="users", ok=True, detail=f"all slots use your uid {os.geteuid()}")
 
 
-_APPARMOR = "kernel.apparmor_restrict_unprivileged_userns"
-_CLONE = "kernel.unprivileged_userns_clone"
-_MOST = "user.max_user_namespaces"
-_SETTINGS = {
-    _APPARMOR: (
+_APPARMOR_SYSCTL = "kernel.apparmor_restrict_unprivileged_userns"
+_USERNS_CLONE_SYSCTL = "kernel.unprivileged_userns_clone"
+_MAX_USERNS_SYSCTL = "user.max_user_namespaces"
+_USERNS_SYSCTLS = {
+    _APPARMOR_SYSCTL: (
         "1",
         "0",
-        "AppArmor forbids user namespaces, which is the default of Ubuntu",
+        "AppArmor forbids user namespaces (the default on Ubuntu)",
     ),
-    _CLONE: ("0", "1", "the kernel forbids user namespaces for ordinary users"),
-    _MOST: ("0", "15000", "the kernel forbids all user namespaces"),
+    _USERNS_CLONE_SYSCTL: ("0", "1", "the kernel forbids user namespaces for ordinary users"),
+    _MAX_USERNS_SYSCTL: ("0", "15000", "the kernel forbids all user namespaces"),
 }
-"""Settings of the kernel: the value that prevents boxes, the value that allows them, and the reason."""
+"""For each sysctl: (value that blocks sandboxes, value that allows them, explanation)."""
 
 
 class HostFacts(msgspec.Struct, frozen=True, kw_only=True):
-    """The facts about this machine that decide over boxes."""
+    """The properties of this machine that determine which sandbox backends work."""
 
-    kernel: dict[str, str] = {}
-    """Its settings by name, as far as it has them."""
+    sysctls: dict[str, str] = {}
+    """Values by name, for the sysctls that this kernel has."""
     container: str = ""
-    """``Docker``, ``Podman``, ``Kubernetes`` or ``a container``; empty: none."""
-    root: bool = False
-    mounts: bool = False
-    """True if we may mount: root with the capability SYS_ADMIN."""
-    landlock: int = 0
-    systemd: bool = False
+    """``Docker``, ``Podman``, ``Kubernetes`` or ``a container``; empty outside a container."""
+    is_root: bool = False
+    can_mount: bool = False
+    """True for root with CAP_SYS_ADMIN."""
+    landlock_version: int = 0
+    has_systemd: bool = False
 
 
-def look() -> HostFacts:
-    """Return what decides over boxes on this machine."""
-    settings = {name: Path("/proc/sys", name.replace(".", "/")) for name in _SETTINGS}
+def inspect_host() -> HostFacts:
+    paths = {name: Path("/proc/sys", name.replace(".", "/")) for name in _USERNS_SYSCTLS}
     return HostFacts(
-        kernel={name: path.read_text().strip() for name, path in settings.items() if path.exists()},
-        container=_container(),
-        root=os.geteuid() == 0,
-        mounts=may_mount(),
-        landlock=landlock_version(),
-        systemd=Path("/run/systemd/system").is_dir(),
+        sysctls={name: path.read_text().strip() for name, path in paths.items() if path.exists()},
+        container=_detect_container(),
+        is_root=os.geteuid() == 0,
+        can_mount=can_mount(),
+        landlock_version=landlock_version(),
+        has_systemd=Path("/run/systemd/system").is_dir(),
     )
 
 
-def _container() -> str:
+def _detect_container() -> str:
     if "KUBERNETES_SERVICE_HOST" in os.environ:
         return "Kubernetes"
     if Path("/.dockerenv").exists():
         return "Docker"
     if Path("/run/.containerenv").exists():
         return "Podman"
-    return "a container" if os.environ.get("container") else ""  # noqa: SIM112 - its name is so
+    return "a container" if os.environ.get("container") else ""  # noqa: SIM112 - a convention
 
 
-def better_boxes(machine: HostFacts, kind: str) -> Iterator[tuple[str, str]]:
-    """Yield what stands in the way of a better kind of box than ``kind``, and what to do about it."""
-    if kind in (USER_NAMESPACE, ROOT):
+def backend_advice(machine: HostFacts, kind: str) -> Iterator[tuple[str, str]]:
+    """Yield (obstacle, remedy) for everything that prevents a stronger backend than ``kind``."""
+    if kind in (BWRAP_USERNS, BWRAP_ROOT):
         return
-    for name, (bad, good, what) in _SETTINGS.items():
-        if machine.kernel.get(name) == bad:
-            yield what, _set(name, good)
+    for name, (blocking, allowing, obstacle) in _USERNS_SYSCTLS.items():
+        if machine.sysctls.get(name) == blocking:
+            yield obstacle, _sysctl_advice(name, allowing)
     if machine.container:
-        yield _in(machine.container)
-    if kind in ("", UNSAFE) and machine.landlock < OLDEST_LANDLOCK:
-        yield _without_landlock(machine.landlock)
+        yield _container_advice(machine.container)
+    if kind in ("", UNSAFE) and machine.landlock_version < MIN_LANDLOCK_VERSION:
+        yield _landlock_advice(machine.landlock_version)
     if kind == LANDLOCK:
         yield (
             "an executor with landlock gets only tasks that allow it",
@@ -202,50 +221,54 @@ def better_boxes(machine: HostFacts, kind: str) -> Iterator[tuple[str, str]]:
         )
 
 
-def _set(name: str, value: str) -> str:
-    lasting = f"echo '{name} = {value}' | sudo tee /etc/sysctl.d/60-accord.conf"
-    advice = f"sudo sysctl -w {name}={value}   (to keep it after a restart: {lasting})"
-    if name != _APPARMOR:
+def _sysctl_advice(name: str, value: str) -> str:
+    persist_command = f"echo '{name} = {value}' | sudo tee /etc/sysctl.d/60-accord.conf"
+    advice = f"sudo sysctl -w {name}={value}   (to keep it after a restart: {persist_command})"
+    if name != _APPARMOR_SYSCTL:
         return advice
     return f"{advice}. Or run the executor as root, which does not need user namespaces."
 
 
-def _in(container: str) -> tuple[str, str]:
-    what = f"{container} forbids namespaces and mounts in its containers"
+def _container_advice(container: str) -> tuple[str, str]:
+    obstacle = f"{container} forbids namespaces and mounts in its containers"
     if container == "Kubernetes":
-        return what, (
+        return obstacle, (
             "In the container's securityContext: seccompProfile: {type: Unconfined}, "
             "appArmorProfile: {type: Unconfined}, procMount: Unmasked"
         )
     program = "podman" if container == "Podman" else "docker"
     proc = "unmask=ALL" if container == "Podman" else "systempaths=unconfined"
     options = ("seccomp=unconfined", "apparmor=unconfined", proc)
-    return what, f"{program} run {' '.join(f'--security-opt {option}' for option in options)} …"
+    return obstacle, f"{program} run {' '.join(f'--security-opt {option}' for option in options)} …"
 
 
-def _without_landlock(version: int) -> tuple[str, str]:
+def _landlock_advice(version: int) -> tuple[str, str]:
     if version:
         return (
-            f"the kernel has version {version} of Landlock, but boxes need {OLDEST_LANDLOCK}",
+            (
+                f"the kernel has version {version} of Landlock, but sandboxes need "
+                f"{MIN_LANDLOCK_VERSION}"
+            ),
             "Use Linux 6.12 or later.",
         )
     return (
         "the kernel has no Landlock, or does not use it",
-        "Use Linux 6.12 or later with 'landlock' in its list lsm=. 'cat /sys/kernel/security/lsm' shows the "
-        "list. To change it, edit GRUB_CMDLINE_LINUX in /etc/default/grub, and run sudo update-grub.",
+        "Use Linux 6.12 or later with 'landlock' in the lsm= boot parameter. 'cat "
+        "/sys/kernel/security/lsm' shows the current list. To change it, edit GRUB_CMDLINE_LINUX in "
+        "/etc/default/grub, and run sudo update-grub.",
     )
 
 
-def better_accounting(machine: HostFacts) -> str:
-    """Return what to do so that control groups can measure memory and time exactly."""
-    if machine.container and machine.root:
+def accounting_advice(machine: HostFacts) -> str:
+    """Return how to enable cgroups, which measure memory and CPU time exactly."""
+    if machine.container and machine.is_root:
         return (
-            "Let the container write its control group: docker run --cgroupns=host "
-            "-v /sys/fs/cgroup:/sys/fs/cgroup:rw …   (it can then change all groups of the machine)"
+            "Give the container write access to its cgroup: docker run --cgroupns=host -v "
+            "/sys/fs/cgroup:/sys/fs/cgroup:rw …   (it can then change every cgroup of the host)"
         )
-    if machine.root:
-        return "Mount the control groups: sudo mount -t cgroup2 none /sys/fs/cgroup"
-    if machine.systemd:
+    if machine.is_root:
+        return "Mount cgroups: sudo mount -t cgroup2 none /sys/fs/cgroup"
+    if machine.has_systemd:
         return (
             "systemd-run --user --scope -p Delegate=yes accord up   (as a service: Delegate=yes in its "
             "section [Service])"

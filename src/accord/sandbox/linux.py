@@ -1,7 +1,8 @@
-"""The sandbox of an executor: ``open`` gives a task its box, in which ``run`` runs a command.
+"""The Linux sandbox provider: ``open`` gives a task a sandbox, and ``run`` runs a command in it.
 
-Start to read here. launch/bwrap.py makes boxes by bubblewrap, launch/landlock.py by Landlock alone; pool.py
-keeps them between tasks, command.py watches over one command. The other half is inside the box: guest/.
+Start reading here. launch/bwrap.py creates sandboxes with bubblewrap, and launch/landlock.py with Landlock
+alone. pool.py keeps them between tasks, and command.py supervises one command. The code that runs inside
+the sandbox is in guest/.
 """
 
 from __future__ import annotations
@@ -19,56 +20,76 @@ from pathlib import Path
 
 from accord.config import SandboxSettings
 from accord.core.model.errors import Invalid, SandboxError
-from accord.core.model.globs import matcher
+from accord.core.model.globs import compile_globs
 from accord.core.scheduling.executor import Isolation
 from accord.ports.clock import Clock
-from accord.ports.sandbox import Box, Command, Kept, Mount, ProgramFiles, Ran, Sink
+from accord.ports.sandbox import (
+    Command,
+    CommandResult,
+    Mount,
+    OutputFile,
+    OutputSink,
+    ProgramFiles,
+    Sandbox,
+)
 from accord.sandbox.accounting import cgroup
 from accord.sandbox.accounting.base import Accounting
-from accord.sandbox.accounting.procfs import ProcAccounting, Processors
-from accord.sandbox.command import CommandRun, Gone
+from accord.sandbox.accounting.procfs import CpuAllocator, ProcAccounting
+from accord.sandbox.command import CommandRun, InitExited
 from accord.sandbox.guest import frames
-from accord.sandbox.guest.frames import BoxFrame, ConnectionBroken
-from accord.sandbox.guest.safe_paths import LISTED
-from accord.sandbox.guest.snapshot import LONGEST_HEAD
+from accord.sandbox.guest.frames import ConnectionBroken, SandboxFrame
+from accord.sandbox.guest.safe_paths import MAX_LISTING_BYTES
+from accord.sandbox.guest.snapshot import MAX_ENTRY_OVERHEAD_BYTES
 from accord.sandbox.guest.unzip import write_all
-from accord.sandbox.launch.backends import LANDLOCK, ROOT, UNSAFE, USER_NAMESPACE, BoxKinds
+from accord.sandbox.launch.backends import (
+    BWRAP_ROOT,
+    BWRAP_USERNS,
+    LANDLOCK,
+    UNSAFE,
+    BackendSelector,
+)
 from accord.sandbox.launch.bwrap import BwrapLauncher, Spawner
-from accord.sandbox.launch.mounts import Features
-from accord.sandbox.pool import BoxPool, PoolKey, RunningBox, pool_key
+from accord.sandbox.launch.mounts import BwrapFeatures
+from accord.sandbox.pool import PoolKey, RunningSandbox, SandboxPool, pool_key
 from accord.sandbox.selftest import NoHold, SelfTest
 
-_ANSWER_TIMEOUT = 120.0
-"""Seconds for the init to write, unpack or list: it moves a few hundred megabytes at most."""
-_TEST_DISK = 16 << 20
-_DEEPEST_ARCHIVE = 32
-_WIPES = 200
-_MOST_LISTED = 100_000
-_MATCHED = 1 << 30
-"""Characters of patterns times bytes of paths up to which files are looked for: ten seconds at most."""
-_LONGEST_COMMAND = 6 << 20
-"""Bytes of argv and environment: more than that no Linux takes."""
-_LONGEST_PATH = 64 << 10
-LEVELS = {LANDLOCK: "landlock", UNSAFE: "none"}
-"""The isolation level of boxes by their kind; with namespaces the accounting makes the difference."""
-_LOWER = {
-    ROOT: ("boxes share the user namespace of root, but programs have no rights in it",),
+_RESPONSE_TIMEOUT_SECONDS = 120.0
+"""Enough for the init to write, unpack or list a few hundred megabytes."""
+_SELF_TEST_DISK_BYTES = 16 << 20
+_MAX_ARCHIVE_DEPTH = 32
+_MAX_WIPE_ATTEMPTS = 200
+_MAX_LISTED_FILES = 100_000
+_MAX_GLOB_COST = 1 << 30
+"""Limits pattern characters times path bytes, so that matching takes at most ten seconds."""
+_MAX_COMMAND_BYTES = 6 << 20
+"""Linux never accepts more than this for argv and environment combined."""
+_MAX_LISTED_PATH_BYTES = 64 << 10
+ISOLATION_LEVEL_BY_BACKEND = {LANDLOCK: "landlock", UNSAFE: "none"}
+"""For the bubblewrap backends, the accounting method determines the level instead."""
+_BACKEND_CAVEATS = {
+    BWRAP_ROOT: (
+        "sandboxes share the host's user namespace, but programs have no privileges in it",
+    ),
     LANDLOCK: ("this machine does not allow namespaces",),
     UNSAFE: ("sandbox.kind is unsafe-none: programs can do everything that their user can do",),
 }
-_NAMES = itertools.count()
-"""One for all sandboxes of this process: control groups are told apart by it."""
+_SANDBOX_IDS = itertools.count()
+"""Shared by all providers in this process, so that cgroup names are unique."""
 
 
-class LinuxSandbox:
-    """Archives are unpacked in ``folder``. As root, boxes have uids from ``first_uid`` on."""
+class LinuxSandboxProvider:
+    """Creates sandboxes with the strongest backend that works on this machine.
+
+    Archives are buffered in ``temp_dir``. When running as root, each slot gets its own uid, starting at
+    ``first_uid``.
+    """
 
     def __init__(
         self,
         settings: SandboxSettings,
         clock: Clock,
         first_uid: int = 200_000,
-        folder: Path | None = None,
+        temp_dir: Path | None = None,
     ) -> None:
         if first_uid <= 0:
             raise SandboxError(
@@ -77,79 +98,83 @@ class LinuxSandbox:
         self._settings = settings
         self._clock = clock
         self._first_uid = first_uid
-        self._folder = folder
+        self._temp_dir = temp_dir
         self._accounting = choose_accounting(settings.cgroup, clock)
         self._spawner = Spawner()
-        self._kinds = BoxKinds(settings, self._spawner, counted=self._counted)
-        self._pool = BoxPool(self._made, clock)
-        self._processors = Processors()
+        self._backends = BackendSelector(settings, self._spawner, has_cgroup=self._has_cgroup)
+        self._pool = SandboxPool(self._start_sandbox, clock)
+        self._cpu_allocator = CpuAllocator()
         self._lock = threading.Lock()
         self._isolation: Isolation | None = None
 
     @property
     def kind(self) -> str:
-        """The kind of boxes here, as sandbox.kind names it; certain once ``isolation`` has returned."""
-        return self._kinds.kind
+        """The backend, as named in ``sandbox.kind``. Final once ``isolation`` has returned."""
+        return self._backends.kind
 
     @property
-    def missed(self) -> Mapping[str, str]:
-        """The better kinds of box that cannot be had, and why."""
-        return self._kinds.missed
+    def rejected_backends(self) -> Mapping[str, str]:
+        """The stronger backends that are unavailable, with the reason for each."""
+        return self._backends.rejected
 
     @property
     def python(self) -> str:
-        return self._kinds.launcher.interpreter
+        return self._backends.launcher.interpreter
 
     @property
-    def recorder(self) -> str:
-        return self._kinds.launcher.recorder
+    def recorder_dir(self) -> str:
+        return self._backends.launcher.runtime_dir
 
     def isolation(self) -> Isolation:
-        """Raises SandboxError where a box cannot be made, or does not hold."""
+        """Run the self-test once. Raises SandboxError if no sandbox can be created or an attack succeeds."""
         with self._lock:
             if self._isolation is None:
-                self._isolation = self._tested()
+                self._isolation = self._select_backend()
             return self._isolation
 
-    def _tested(self) -> Isolation:
-        """Return the isolation of the first kind of box that can be made. Raises SandboxError."""
+    def _select_backend(self) -> Isolation:
+        """Return the isolation of the first backend that can create a sandbox. Raises SandboxError."""
         while True:
             try:
-                return self._proved()
+                # Fall back only if no sandbox can be created, never because an attack succeeded.
+                return self._test_backend()
             except NoHold:
                 raise
             except SandboxError as error:
-                self._kinds.try_next(error)
+                self._backends.try_next(error)
 
-    def _proved(self) -> Isolation:
-        """Test this kind of box, and return its isolation."""
-        kind, launcher = self._kinds.kind, self._kinds.launcher
-        notes = [self._accounting.why] if self._accounting.why else []
+    def _test_backend(self) -> Isolation:
+        """Run the self-test on the current backend, and return its isolation."""
+        kind, launcher = self._backends.kind, self._backends.launcher
+        notes = [self._accounting.fallback_reason] if self._accounting.fallback_reason else []
         try:
-            checks = self._attacked()
+            checks = self._run_self_test()
         except SandboxError as error:
-            if kind != USER_NAMESPACE or "userns" not in error.message:
+            if kind != BWRAP_USERNS or "userns" not in error.message:
                 raise
             if "Unknown option" in error.message or not isinstance(launcher, BwrapLauncher):
                 raise
-            launcher.features = Features(disable_userns=False)
+            # --disable-userns failed. Retry without it: the seccomp filter also blocks them.
+            launcher.features = BwrapFeatures(disable_userns=False)
             notes.append("only the seccomp filter forbids new user namespaces")
-            checks = self._attacked()
-        why = "; ".join([*_LOWER.get(kind, ()), *notes])
-        level = LEVELS.get(kind, self._accounting.level)
-        return Isolation(level=level, why=why, checks=checks)
+            checks = self._run_self_test()
+        reason = "; ".join([*_BACKEND_CAVEATS.get(kind, ()), *notes])
+        level = ISOLATION_LEVEL_BY_BACKEND.get(kind, self._accounting.level)
+        return Isolation(level=level, why=reason, checks=checks)
 
-    def _attacked(self) -> dict[str, str]:
-        """Return what became of the self-test's attacks; nothing for the kind that does not isolate."""
-        box = self._open(0, _TEST_DISK, (), "")
+    def _run_self_test(self) -> dict[str, str]:
+        """Return the outcome of each attack; empty for the backend that does not isolate."""
+        sandbox = self._open(0, _SELF_TEST_DISK_BYTES, (), "")
         try:
-            if self._kinds.kind == UNSAFE:
+            if self._backends.kind == UNSAFE:
                 return {}
-            init = box.init if self._kinds.kind == LANDLOCK else 1
-            test = SelfTest(self._spawner, self._kinds.launcher.interpreter, self._uid(0), init)
-            return test.run(box)
+            init_pid = sandbox.init_pid if self._backends.kind == LANDLOCK else 1
+            test = SelfTest(
+                self._spawner, self._backends.launcher.interpreter, self._uid_for_slot(0), init_pid
+            )
+            return test.run(sandbox)
         finally:
-            box.close()
+            sandbox.close()
 
     def open(
         self,
@@ -159,283 +184,315 @@ class LinuxSandbox:
         user: str = "",
         *,
         network: bool = False,
-        saved: int | None = None,
-        preloads: str = "",
-    ) -> Box:
+        snapshot_fd: int | None = None,
+        preload_module: str = "",
+    ) -> Sandbox:
         self.isolation()
-        box = self._open(slot, disk, mounts, user, network=network, saved=saved, preloads=preloads)
-        if saved is not None:
+        sandbox = self._open(
+            slot,
+            disk,
+            mounts,
+            user,
+            network=network,
+            snapshot_fd=snapshot_fd,
+            preload_module=preload_module,
+        )
+        if snapshot_fd is not None:
             try:
-                box.fill(saved)
+                sandbox.load_snapshot(snapshot_fd)
             except BaseException:
-                box.close()
+                sandbox.close()
                 raise
-        return box
+        return sandbox
 
     def _open(
         self,
         slot: int,
         disk: int,
         mounts: Sequence[Mount],
-        user: str,
+        owner: str,
         *,
         network: bool = False,
-        saved: int | None = None,
-        preloads: str = "",
-    ) -> LinuxBox:
+        snapshot_fd: int | None = None,
+        preload_module: str = "",
+    ) -> LinuxSandbox:
         mounts = (*self._settings.mounts, *mounts)
-        kind = pool_key(slot, disk, mounts, network=network, preloads=preloads)
-        running = self._pool.take(kind, user, saved)
-        keep = partial(self._pool.keep, running, kind, user)
-        return LinuxBox(
+        key = pool_key(slot, disk, mounts, network=network, preload_module=preload_module)
+        running = self._pool.acquire(key, owner, snapshot_fd)
+        return_to_pool = partial(self._pool.release, running, key, owner)
+        return LinuxSandbox(
             running,
-            keep,
+            return_to_pool,
             self._settings,
             self._clock,
-            self._processors,
-            counted=self._counted,
-            folder=self._folder,
+            self._cpu_allocator,
+            has_cgroup=self._has_cgroup,
+            temp_dir=self._temp_dir,
         )
 
     @property
-    def _counted(self) -> bool:
+    def _has_cgroup(self) -> bool:
         return self._accounting.counts_all_memory
 
-    def _made(self, kind: PoolKey) -> RunningBox:
-        started = self._kinds.launcher.start(
-            self._uid(kind.slot),
-            kind.disk,
-            kind.mounts,
-            network=kind.network,
-            preloads=kind.preloads,
+    def _start_sandbox(self, key: PoolKey) -> RunningSandbox:
+        started = self._backends.launcher.start(
+            self._uid_for_slot(key.slot),
+            key.disk,
+            key.mounts,
+            network=key.network,
+            preload_module=key.preload_module,
         )
-        return RunningBox(started, f"{kind.slot}-{next(_NAMES)}", self._accounting)
+        return RunningSandbox(started, f"{key.slot}-{next(_SANDBOX_IDS)}", self._accounting)
 
-    def _uid(self, slot: int) -> int:
+    def _uid_for_slot(self, slot: int) -> int:
         return self._first_uid + slot if os.geteuid() == 0 else os.geteuid()
 
     def close(self) -> None:
         with self._lock:
             self._pool.close()
             self._spawner.close()
-            self._kinds.launcher.close()
+            self._backends.launcher.close()
             self._accounting.close()
 
 
-class LinuxBox:
-    """It lends one task a running box; ``keep`` takes that back, where it can be made as new."""
+class LinuxSandbox:
+    """One task's handle on a running sandbox. ``close`` offers it to the pool through ``return_to_pool``."""
 
     def __init__(
         self,
-        running: RunningBox,
-        keep: Callable[[], bool],
+        running: RunningSandbox,
+        return_to_pool: Callable[[], bool],
         settings: SandboxSettings,
         clock: Clock,
-        processors: Processors,
+        cpu_allocator: CpuAllocator,
         *,
-        counted: bool,
-        folder: Path | None = None,
+        has_cgroup: bool,
+        temp_dir: Path | None = None,
     ) -> None:
-        self._folder = folder
+        self._temp_dir = temp_dir
         self._running = running
         self._started = running.started
-        self._keep = keep
+        self._return_to_pool = return_to_pool
         self._settings = settings
         self._clock = clock
-        self._processors = processors
-        self._counted = counted
+        self._cpu_allocator = cpu_allocator
+        self._has_cgroup = has_cgroup
         self._lock = threading.Lock()
         self._killed = False
-        self._left = False
-        """True if the running box is no longer ours to kill."""
+        self._released = False
+        """True once this handle no longer owns the running sandbox, so a late ``kill`` cannot hit the next
+        task.
+        """
         self._closed = False
 
     @property
-    def init(self) -> int:
-        """The pid of its init, as this process sees it."""
+    def init_pid(self) -> int:
+        """The init's pid on the host."""
         return self._started.pid
 
     # -- files in ------------------------------------------------------------------------
 
     def write(self, path: str, chunks: Iterable[bytes], mode: int = 0o644) -> None:
-        answer = self._send((b"write", _encoded(path), b"%d" % mode), chunks)
-        self._check(answer, f"The path {path!r}")
+        response = self._send_file((b"write", _encode_path(path), b"%d" % mode), chunks)
+        self._raise_for_response(response, f"The path {path!r}")
 
     def unpack(
         self, archive: Iterable[bytes], into: str = "", program: ProgramFiles | None = None
     ) -> None:
-        caps = (self._settings.archive_bytes, self._settings.archive_entries, _DEEPEST_ARCHIVE)
-        head = [b"unpack", _encoded(into), *(b"%d" % cap for cap in caps)]
+        limits = (self._settings.archive_bytes, self._settings.archive_entries, _MAX_ARCHIVE_DEPTH)
+        request = [b"unpack", _encode_path(into), *(b"%d" % limit for limit in limits)]
         if program:
-            head += map(str.encode, (program.file, *program.suffixes))
-        with self._spooled(archive) as fd, self._talking():
-            self._started.connection.send(*head, fds=[fd])
-            answer = self._started.connection.recv()
-            answer.close()
-        if answer.verb == b"full" or self._over(answer):
+            request += map(str.encode, (program.file, *program.suffixes))
+        with self._buffer_archive(archive) as fd, self._init_request():
+            self._started.connection.send(*request, fds=[fd])
+            response = self._started.connection.recv()
+            response.close()
+        if response.verb == b"full" or self._wipe_if_over_disk_limit(response):
             raise Invalid("The unpacked zip file is larger than the disk limit.", field="data")
-        if answer.verb == b"bad":
-            raise Invalid(f"The archive cannot be unpacked: {_text(answer)}.", field="data")
-        if answer.verb == b"lacks" and program:
+        if response.verb == b"bad":
             raise Invalid(
-                f"The zip file has no {program.file or '*' + program.suffixes[0]}, but: {_text(answer)}. "
-                "Rename your file, or use your own commands.",
+                f"The archive cannot be unpacked: {_response_text(response)}.", field="data"
+            )
+        if response.verb == b"lacks" and program:
+            raise Invalid(
+                f"The zip file has no {program.file or '*' + program.suffixes[0]}, but: "
+                f"{_response_text(response)}. Rename your file, or use your own commands.",
                 field="source.zip",
             )
-        self._check(answer, "The archive")
+        self._raise_for_response(response, "The archive")
 
     @contextlib.contextmanager
-    def _spooled(self, archive: Iterable[bytes]) -> Iterator[int]:
-        """Yield a descriptor of those bytes in which one can seek."""
-        most = self._settings.archive_bytes
-        with tempfile.TemporaryFile(buffering=0, dir=self._folder) as file:
+    def _buffer_archive(self, archive: Iterable[bytes]) -> Iterator[int]:
+        """Copy the archive to a temporary file, and yield its descriptor: reading a zip requires seeking."""
+        remaining_bytes = self._settings.archive_bytes
+        with tempfile.TemporaryFile(buffering=0, dir=self._temp_dir) as file:
             for chunk in archive:
-                most -= len(chunk)
-                if most < 0:
-                    raise Invalid("The archive is larger than what it may unpack to.", field="data")
+                remaining_bytes -= len(chunk)
+                if remaining_bytes < 0:
+                    raise Invalid(
+                        "The archive is larger than the limit on its unpacked size.", field="data"
+                    )
                 write_all(file.fileno(), chunk)
             yield file.fileno()
 
-    def fill(self, saved: int) -> None:
-        """Have in the work directory what is saved there. It stays for the next case."""
-        if self._running.staying is None:
-            self.restore(saved)
-            self._running.stay(saved)
+    def load_snapshot(self, snapshot_fd: int) -> None:
+        """Restore the snapshot unless its files are still there, and keep them for the next test case."""
+        if self._running.reused_files is None:
+            self.restore(snapshot_fd)
+            self._running.retain_files(snapshot_fd)
 
-    def restore(self, saved: int) -> None:
-        with self._talking():
-            self._started.connection.send(b"restore", fds=[saved])
-            answer = self._started.connection.recv()
-            answer.close()
-        self._check(answer, "What was saved of the work directory")
+    def restore(self, snapshot_fd: int) -> None:
+        with self._init_request():
+            self._started.connection.send(b"restore", fds=[snapshot_fd])
+            response = self._started.connection.recv()
+            response.close()
+        self._raise_for_response(response, "The snapshot of the work directory")
 
-    def _send(self, head: Sequence[bytes], chunks: Iterable[bytes]) -> BoxFrame:
-        with self._talking():
-            self._started.connection.send(*head, more=True)
+    def _send_file(self, request: Sequence[bytes], chunks: Iterable[bytes]) -> SandboxFrame:
+        with self._init_request():
+            self._started.connection.send(*request, more=True)
             try:
                 for chunk in chunks:
-                    for at in range(0, len(chunk), frames.LARGEST_CHUNK):
+                    for offset in range(0, len(chunk), frames.MAX_CHUNK_BYTES):
                         self._started.connection.send(
-                            b"data", chunk[at : at + frames.LARGEST_CHUNK], more=True
+                            b"data", chunk[offset : offset + frames.MAX_CHUNK_BYTES], more=True
                         )
             finally:
+                # Finish the exchange even if ``chunks`` raises, so that the connection stays in sync.
                 self._started.connection.send(b"end")
-                answer = self._started.connection.recv()
-            answer.close()
-            return answer
+                response = self._started.connection.recv()
+            response.close()
+            return response
 
-    def _check(self, answer: BoxFrame, what: str) -> None:
-        if answer.verb == b"bad":
-            raise Invalid(f"{what} cannot be used: it {_text(answer)}.", field="path")
-        if answer.verb == b"full" or self._over(answer):
-            raise Invalid(f"{what} does not fit into the limit disk.", field="limits.disk")
-        if answer.verb != b"ok":
-            raise SandboxError(f"{what} cannot be written in the box: {_text(answer)}.")
+    def _raise_for_response(self, response: SandboxFrame, subject: str) -> None:
+        if response.verb == b"bad":
+            raise Invalid(f"{subject} cannot be used: it {_response_text(response)}.", field="path")
+        if response.verb == b"full" or self._wipe_if_over_disk_limit(response):
+            raise Invalid(f"{subject} does not fit within the disk limit.", field="limits.disk")
+        if response.verb != b"ok":
+            raise SandboxError(
+                f"{subject} cannot be written in the sandbox: {_response_text(response)}."
+            )
 
-    def _over(self, answer: BoxFrame) -> bool:
-        """Return whether the box holds more than it may, and empty it then for the next command."""
-        if answer.verb != b"ok" or not self._started.disk.over(self._started.roots):
+    def _wipe_if_over_disk_limit(self, response: SandboxFrame) -> bool:
+        """Return whether a successful write exceeded the disk limit. If so, wipe the sandbox, or else kill
+        it.
+        """
+        if response.verb != b"ok" or not self._started.disk_meter.is_over_limit(
+            self._started.root_fds
+        ):
             return False
         if not any(
-            self._running.wipe() for _ in range(_WIPES)
-        ):  # each goes on where the last gave up
+            self._running.wipe() for _ in range(_MAX_WIPE_ATTEMPTS)
+        ):  # each wipe resumes where the previous one timed out
             self.kill()
         return True
 
     # -- running -------------------------------------------------------------------------
 
-    def run(self, command: Command, stdout: Sink, stderr: Sink, stop: threading.Event) -> Ran:
-        words = _words_of(command)
-        self._usable()
+    def run(
+        self, command: Command, stdout: OutputSink, stderr: OutputSink, stop: threading.Event
+    ) -> CommandResult:
+        argv_and_env = _encode_argv_and_env(command)
+        self._begin_use()
         account = self._running.account
-        meter = account.meter(command.limits)
-        began = self._clock.monotonic()
+        meter = account.create_meter(command.limits)
+        started_at = self._clock.monotonic()
         run = CommandRun(
             self._started,
             meter,
             self._clock,
             command,
-            words,
-            counted=self._counted,
-            attaches=account.attaches,
-            stays=self._running.staying is not None,
+            argv_and_env,
+            has_cgroup=self._has_cgroup,
+            needs_attach=account.needs_attach,
+            reuses_files=self._running.reused_files is not None,
         )
-        lent = self._processors.lend(self.init, command.processors, self._running.processors)
-        self._running.processors = lent
+        cpus = self._cpu_allocator.acquire(
+            self.init_pid, command.processors, self._running.last_cpus
+        )
+        self._running.last_cpus = cpus
         try:
-            ran = run(stdout, stderr, stop)
-        except Gone as error:
+            result = run(stdout, stderr, stop)
+        except InitExited as error:
             killed = self._killed
-            self._end()
+            self._kill_and_wait()
             total = meter.finish()
             if not killed and not total.out_of_memory:
-                raise SandboxError("The init of the box has ended while it ran.") from error
-            return Ran(
+                raise SandboxError(
+                    "The sandbox init exited while the command was running."
+                ) from error
+            return CommandResult(
                 signal=signal.SIGKILL,
-                wall_time=self._clock.monotonic() - began,
+                wall_time=self._clock.monotonic() - started_at,
                 cpu_time=total.cpu or 0.0,
                 peak_memory=total.peak_memory,
-                limit=None if killed else "memory",  # the kernel chose the init among the others
+                limit=None if killed else "memory",  # the OOM killer picked the init
                 killed=killed,
             )
         except BaseException:
-            self._end()
+            self._kill_and_wait()
             meter.finish()
             raise
         finally:
-            self._processors.give_back(lent)
-        self._running.wiped = run.left if run.wiped else None
-        return ran
+            self._cpu_allocator.release(cpus)
+        self._running.usage_after_wipe = run.disk_usage if run.wiped else None
+        return result
 
     # -- files out -----------------------------------------------------------------------
 
-    def collect(self, globs: Sequence[str], max_files: int, max_bytes: int) -> Iterator[Kept | str]:
-        for path, size in self._listed(globs):
+    def collect(
+        self, globs: Sequence[str], max_files: int, max_bytes: int
+    ) -> Iterator[OutputFile | str]:
+        for path, size in self._list_matching_files(globs):
             fits = max_files > 0 and size <= max_bytes
-            opened = self._opened(path, size) if size >= 0 and fits else None
-            if opened is None:
+            fd = self._open_regular_file(path, size) if size >= 0 and fits else None
+            if fd is None:
                 yield os.fsencode(path).decode("utf-8", "replace")
                 continue
             max_files -= 1
             max_bytes -= size
             try:
-                yield Kept(path=path, size=size, chunks=_chunks(opened, size))
+                yield OutputFile(path=path, size=size, chunks=_read_chunks(fd, size))
             finally:
-                os.close(opened)
+                os.close(fd)
 
-    def _listed(self, globs: Sequence[str]) -> list[tuple[str, int]]:
-        found: list[tuple[str, int, int]] = []
-        matches = matcher(globs)
-        room = min(LISTED, _MATCHED // (sum(map(len, globs)) + 1))
-        with self._talking():
-            self._started.connection.send(b"list", b"%d" % _MOST_LISTED, b"%d" % room)
-            for _ in range(_MOST_LISTED + 1):
+    def _list_matching_files(self, globs: Sequence[str]) -> list[tuple[str, int]]:
+        entries: list[tuple[str, int, int]] = []
+        matches = compile_globs(globs)
+        remaining_bytes = min(MAX_LISTING_BYTES, _MAX_GLOB_COST // (sum(map(len, globs)) + 1))
+        with self._init_request():
+            self._started.connection.send(
+                b"list", b"%d" % _MAX_LISTED_FILES, b"%d" % remaining_bytes
+            )
+            for _ in range(_MAX_LISTED_FILES + 1):
                 frame = self._started.connection.recv()
                 frame.close()
                 if frame.verb == b"end":
                     break
-                found.append(_listed_file(frame))
-                room -= len(frame.fields[0])
-                if room < 0:
-                    raise ConnectionBroken("a list without an end")
-        wanted = []
-        for path, size, mode in found:
-            self._usable()  # whoever cancels the task closes the box, and need not wait for the rest
+                entries.append(_parse_file_entry(frame))
+                remaining_bytes -= len(frame.fields[0])
+                if remaining_bytes < 0:
+                    raise ConnectionBroken("the file list is too long")
+        matching = []
+        for path, size, mode in entries:
+            self._begin_use()  # matching can be slow; stop early if the task was canceled
             if matches(path) and not stat.S_ISDIR(mode):
-                wanted.append((path, size))
-        return sorted(wanted)
+                matching.append((path, size))
+        return sorted(matching)
 
-    def _opened(self, path: str, size: int) -> int | None:
-        """Return a descriptor of a regular file of that size; None where it is not one any more."""
+    def _open_regular_file(self, path: str, size: int) -> int | None:
+        """Return a descriptor of the file, or None unless it is still a regular file of that size."""
         try:
             path.encode()
         except UnicodeEncodeError:
             return None
-        with self._talking():
-            self._started.connection.send(b"open", _encoded(path))
+        with self._init_request():
+            self._started.connection.send(b"open", _encode_path(path))
             frame = self._started.connection.recv()
-        about = os.fstat(frame.fds[0]) if frame.verb == b"ok" and len(frame.fds) == 1 else None
-        if about is None or not stat.S_ISREG(about.st_mode) or about.st_size != size:
+        # The init is not trusted, so check the descriptor on the host too.
+        file_stat = os.fstat(frame.fds[0]) if frame.verb == b"ok" and len(frame.fds) == 1 else None
+        if file_stat is None or not stat.S_ISREG(file_stat.st_mode) or file_stat.st_size != size:
             frame.close()
             return None
         fd = frame.fds.pop()
@@ -443,39 +500,39 @@ class LinuxBox:
         return fd
 
     def save(self, max_files: int, max_bytes: int) -> Iterator[bytes]:
-        with self._talking():
+        with self._init_request():
             self._started.connection.send(b"save", b"%d" % max_files, b"%d" % max_bytes)
-            pieces = self._saved(max_bytes + max_files * LONGEST_HEAD)
+            chunks = self._receive_snapshot(max_bytes + max_files * MAX_ENTRY_OVERHEAD_BYTES)
             try:
-                for piece in pieces:  # noqa: UP028 - whoever closes us must not close them
-                    yield piece
+                for chunk in chunks:  # noqa: UP028 - yield from would close it early
+                    yield chunk
             finally:
-                for _ in pieces:  # nobody wants the rest, but the next answer comes after it
+                for _ in chunks:  # discard the rest, or it would be read as the next response
                     pass
 
-    def _saved(self, room: int) -> Iterator[bytes]:
+    def _receive_snapshot(self, remaining_bytes: int) -> Iterator[bytes]:
         while True:
             frame = self._started.connection.recv()
             frame.close()
             if frame.verb != b"data":
                 break
-            piece = b"".join(frame.fields)
-            room -= len(piece)
-            if room < 0:
+            chunk = b"".join(frame.fields)
+            remaining_bytes -= len(chunk)
+            if remaining_bytes < 0:
                 raise ConnectionBroken("more bytes than were asked for")
-            yield piece
+            yield chunk
         if frame.verb == b"bad":
             raise Invalid(
-                f"The work directory cannot be copied: it {_text(frame)}.", field="source"
+                f"The work directory cannot be copied: it {_response_text(frame)}.", field="source"
             )
         if frame.verb != b"end":
-            raise SandboxError(f"The work directory cannot be copied: {_text(frame)}.")
+            raise SandboxError(f"The work directory cannot be copied: {_response_text(frame)}.")
 
-    # -- the end -------------------------------------------------------------------------
+    # -- teardown ------------------------------------------------------------------------
 
     def kill(self) -> None:
         with self._lock:
-            if not self._left:
+            if not self._released:
                 self._killed = True
                 self._running.kill()
 
@@ -483,92 +540,100 @@ class LinuxBox:
         if self._closed:
             return
         with self._lock:
-            self._left = not self._killed
-        if self._left and self._keep():
+            self._released = not self._killed
+        if self._released and self._return_to_pool():
             self._closed = True
             return
-        self._running.destroy()
+        self._running.kill_and_wait()
         with self._lock:
-            self._left = self._closed = True
-            self._running.end()
+            self._released = self._closed = True
+            self._running.close()
 
-    def _end(self) -> None:
-        """Kill everything, and see that it is gone."""
+    def _kill_and_wait(self) -> None:
         self.kill()
-        self._running.destroy()
+        self._running.kill_and_wait()
 
     @contextlib.contextmanager
-    def _talking(self) -> Iterator[None]:
-        self._usable()
-        self._started.connection.set_timeout(_ANSWER_TIMEOUT)
+    def _init_request(self) -> Iterator[None]:
+        """Wrap an exchange with the init. A protocol error kills the sandbox and raises SandboxError."""
+        self._begin_use()
+        self._started.connection.set_timeout(_RESPONSE_TIMEOUT_SECONDS)
         try:
             yield
         except (ConnectionBroken, ValueError) as error:
             self.kill()
-            raise SandboxError(f"The init of the box does not answer: {error}.") from error
+            raise SandboxError(f"The sandbox init is not responding: {error}.") from error
 
-    def _usable(self) -> None:
+    def _begin_use(self) -> None:
+        """Raise SandboxError if the sandbox is closed. Otherwise mark it as needing another wipe."""
         if self._killed or self._closed:
-            raise SandboxError("The box has been closed.")
-        self._running.wiped = None
+            raise SandboxError("The sandbox has been closed.")
+        self._running.usage_after_wipe = None
 
 
 def choose_accounting(kind: str, clock: Clock) -> Accounting:
-    """Return the best accounting here, or the one that was asked for. Raises SandboxError."""
+    """Return the requested accounting method, or the best one for ``auto``. Raises SandboxError."""
     if kind == "poll":
         return ProcAccounting("sandbox.cgroup is set to poll")
     reasons = []
-    for name, opened in (("v2", cgroup.open_v2), ("v1", cgroup.open_v1)):
+    for name, open_cgroups in (("v2", cgroup.open_v2), ("v1", cgroup.open_v1)):
         if kind not in ("auto", name):
             continue
         try:
-            return opened(clock)
-        except cgroup.Unusable as error:
+            return open_cgroups(clock)
+        except cgroup.CgroupUnavailable as error:
             reasons.append(str(error))
     if kind != "auto":
-        why = reasons[0] if reasons else "it must be auto, v2, v1 or poll"
-        raise SandboxError(f"sandbox.cgroup is {kind!r}, but {why}.")
+        reason = reasons[0] if reasons else "it must be auto, v2, v1 or poll"
+        raise SandboxError(f"sandbox.cgroup is {kind!r}, but {reason}.")
     return ProcAccounting("; ".join(reasons))
 
 
-def _words_of(command: Command) -> list[bytes]:
-    """Return the arguments and the variables of a command. Raises Invalid."""
+def _encode_argv_and_env(command: Command) -> list[bytes]:
+    """Return the arguments followed by the ``NAME=value`` pairs. Raises Invalid."""
     argv, env = command.argv, command.env
-    text = os.fsencode("\0".join((*argv, *map("=".join, env.items()))))
-    words = text.split(b"\0")
+    joined = os.fsencode("\0".join((*argv, *map("=".join, env.items()))))
+    words = joined.split(b"\0")
     if not argv or not argv[0] or len(words) > len(argv) + len(env):
-        raise Invalid("A command needs a program, and no NUL anywhere.", field="command")
-    if len(text) + 8 * len(words) > _LONGEST_COMMAND:
+        raise Invalid("A command needs a program and must not contain NUL bytes.", field="command")
+    # The kernel also counts one pointer per string.
+    if len(joined) + 8 * len(words) > _MAX_COMMAND_BYTES:
         raise Invalid("Arguments and environment are too long; use stdin.", field="command")
     if "" in env or "=" in "".join(env):
-        raise Invalid("The name of a variable must not be empty nor hold '='.", field="env")
+        raise Invalid(
+            "The name of an environment variable must not be empty or contain '='.", field="env"
+        )
     return words
 
 
-def _encoded(path: str) -> bytes:
+def _encode_path(path: str) -> bytes:
     try:
         return path.encode()
     except UnicodeEncodeError as error:
         raise Invalid(f"The path {path!r} is not valid Unicode.", field="path") from error
 
 
-def _text(answer: BoxFrame) -> str:
-    """Return what the init says. A stranger's program may have had a hand in it."""
-    return b" ".join(answer.fields)[:1000].decode("utf-8", "replace")
+def _response_text(response: SandboxFrame) -> str:
+    """Return the init's message, truncated because untrusted code may have influenced it."""
+    return b" ".join(response.fields)[:1000].decode("utf-8", "replace")
 
 
-def _listed_file(frame: BoxFrame) -> tuple[str, int, int]:
-    """Return path, size and mode of a file, as the init tells them. Raises ConnectionBroken for nonsense."""
-    if frame.verb != b"file" or len(frame.fields) != 3 or len(frame.fields[0]) > _LONGEST_PATH:
-        raise ConnectionBroken("no list of files")
+def _parse_file_entry(frame: SandboxFrame) -> tuple[str, int, int]:
+    """Return (path, size, mode) from a ``file`` frame. Raises ConnectionBroken if it is malformed."""
+    if (
+        frame.verb != b"file"
+        or len(frame.fields) != 3
+        or len(frame.fields[0]) > _MAX_LISTED_PATH_BYTES
+    ):
+        raise ConnectionBroken("malformed file list")
     return os.fsdecode(frame.fields[0]), int(frame.fields[1]), int(frame.fields[2])
 
 
-def _chunks(fd: int, size: int) -> Iterator[bytes]:
-    at = 0
-    while at < size:
-        chunk = os.pread(fd, min(1 << 20, size - at), at)
+def _read_chunks(fd: int, size: int) -> Iterator[bytes]:
+    offset = 0
+    while offset < size:
+        chunk = os.pread(fd, min(1 << 20, size - offset), offset)
         if not chunk:
             return
-        at += len(chunk)
+        offset += len(chunk)
         yield chunk

@@ -1,7 +1,7 @@
-"""Boxes that run, and those that are kept between tasks.
+"""Running sandboxes, and the pool that keeps them between tasks.
 
-For each slot the pool keeps a wiped box for its last user, mounts and disk limit, and a new one as a spare.
-A thread makes spares, and ends what was not used for a while.
+For each slot, the pool keeps the wiped sandbox of the last task, which only the same owner may reuse, and
+an unused spare. A background thread starts spares and destroys idle sandboxes.
 """
 
 from __future__ import annotations
@@ -22,311 +22,344 @@ from accord.ports.sandbox import Mount
 from accord.sandbox.accounting.base import Account, Accounting
 from accord.sandbox.accounting.disk import DiskUsage
 from accord.sandbox.guest.frames import ConnectionBroken
-from accord.sandbox.launch.bwrap import StartedBox
-from accord.sandbox.reused_files import StayingFiles
+from accord.sandbox.launch.bwrap import StartedSandbox
+from accord.sandbox.reused_files import ReusedFiles
 
-_EMPTY_TIMEOUT = 30.0
-"""Seconds for a killed box to be seen empty."""
-_WIPE_TIMEOUT = 30.0
-"""Seconds for the init to wipe: it gives up by itself long before."""
-_LARGE = 8 << 20
+_EXIT_TIMEOUT_SECONDS = 30.0
+"""How long the processes of a killed sandbox may take to exit."""
+_WIPE_TIMEOUT_SECONDS = 30.0
+"""A backstop: the init gives up on a wipe much sooner."""
+_LARGE_FILES_BYTES = 8 << 20
 
 
-class RunningBox:
-    """A box with its init, which may outlive the task that has it. Only ``kill`` is thread-safe."""
+class RunningSandbox:
+    """A sandbox and its init, which may outlive the task that uses it. Only ``kill`` is thread-safe."""
 
-    def __init__(self, started: StartedBox, name: str, accounting: Accounting) -> None:
+    def __init__(self, started: StartedSandbox, name: str, accounting: Accounting) -> None:
         self.started = started
-        self.wiped: Sequence[DiskUsage] | None = None
-        """The use of its places, if the init emptied it after the last command already."""
-        self.processors: Sequence[int] = ()
-        """Those that its last command had."""
+        self.usage_after_wipe: Sequence[DiskUsage] | None = None
+        """The disk usage if the init already wiped the sandbox after the last command, otherwise None."""
+        self.last_cpus: Sequence[int] = ()
+        """The CPUs that its last command ran on."""
         self._released = False
-        self._new = self._full = self._files()
-        """What is in use in a new box, and in one with its staying files."""
-        self.staying: StayingFiles | None = None
-        """What is still there of the last case, for the next one."""
+        self._empty_usage = self._restored_usage = self._disk_usage()
+        """The disk usage to expect after a wipe, without and with reused files."""
+        self.reused_files: ReusedFiles | None = None
+        """The files kept from the previous test case for the next one."""
         try:
-            self.account: Account = accounting.account(name, started.pid)
+            self.account: Account = accounting.create_account(name, started.pid)
         except SandboxError:
-            self._destroy()
+            self._kill_and_wait()
             self._release()
             raise
 
     @property
-    def is_large(self) -> bool:
-        """True if it has files that take much memory."""
-        return self.staying is not None and self._full[0].used > _LARGE
+    def has_large_files(self) -> bool:
+        """True if its reused files take a lot of memory."""
+        return (
+            self.reused_files is not None
+            and self._restored_usage[0].used_bytes > _LARGE_FILES_BYTES
+        )
 
-    def stay(self, saved: int) -> None:
-        """Keep the files for the next case that were copied from ``saved`` just now, if that can be done."""
-        with contextlib.suppress(OSError):  # then the next case gets a new copy
-            self.staying = StayingFiles(self.started.roots[0], saved)
-            self._full = self._files()
+    def retain_files(self, snapshot_fd: int) -> None:
+        """Keep the files just restored from ``snapshot_fd`` for the next test case, if they can be
+        watched.
+        """
+        with contextlib.suppress(OSError):  # the next test case then gets a fresh copy
+            self.reused_files = ReusedFiles(self.started.root_fds[0], snapshot_fd)
+            self._restored_usage = self._disk_usage()
 
-    def is_ready(self, saved: int | None) -> bool:
-        """Return whether it is as new, or has what is ``saved`` there. Empty it if it has something else."""
-        if self.staying is None or (saved is not None and self.staying.come_from(saved)):
+    def prepare_for_reuse(self, snapshot_fd: int | None) -> bool:
+        """Wipe the sandbox if it has files of another snapshot. Return whether it can be used."""
+        if self.reused_files is None or (
+            snapshot_fd is not None and self.reused_files.is_from_snapshot(snapshot_fd)
+        ):
             return True
-        self._forget()
+        self._drop_reused_files()
         return self.wipe()
 
     def wipe(self) -> bool:
-        """Have the init empty the box but for what stays, and see that it did; else it is only fit to be
-        ended.
+        """Remove everything but unmodified reused files. Return False if the sandbox must be destroyed
+        instead.
+
+        The host verifies the result against the recorded disk usage, rather than trusting the init.
         """
-        if self.staying is not None and (touched := self.staying.touched()) is not True:
-            left = (touched is False and self.wiped) or self._wipe(self.staying.inodes)
-            if left == self._full:
-                self.staying.touched()  # by the init
+        if (
+            self.reused_files is not None
+            and (modified := self.reused_files.poll_changes()) is not True
+        ):
+            usage = (modified is False and self.usage_after_wipe) or self._request_wipe(
+                self.reused_files.inodes
+            )
+            if usage == self._restored_usage:
+                self.reused_files.poll_changes()  # discard the events caused by the wipe
                 return True
-        self._forget()
-        return (self.wiped or self._wipe()) == self._new
+        self._drop_reused_files()
+        return (self.usage_after_wipe or self._request_wipe()) == self._empty_usage
 
-    def _forget(self) -> None:
-        if self.staying is not None:
-            self.staying.close()
-            self.staying = self.wiped = None
+    def _drop_reused_files(self) -> None:
+        if self.reused_files is not None:
+            self.reused_files.close()
+            self.reused_files = self.usage_after_wipe = None
 
-    def _wipe(self, staying: Collection[int] = ()) -> Sequence[DiskUsage] | None:
-        """Return the use of its places afterwards; None if the init could not empty it."""
+    def _request_wipe(self, keep_inodes: Collection[int] = ()) -> Sequence[DiskUsage] | None:
+        """Return the disk usage after the wipe, or None if the init could not complete it."""
         try:
-            self.started.connection.set_timeout(_WIPE_TIMEOUT)
-            self.started.connection.send(b"wipe", b" ".join(b"%d" % inode for inode in staying))
-            answer = self.started.connection.recv()
+            self.started.connection.set_timeout(_WIPE_TIMEOUT_SECONDS)
+            self.started.connection.send(b"wipe", b" ".join(b"%d" % inode for inode in keep_inodes))
+            response = self.started.connection.recv()
         except ConnectionBroken:
             return None
-        answer.close()
-        return self._files() if answer.verb == b"clean" else None
+        response.close()
+        return self._disk_usage() if response.verb == b"clean" else None
 
-    def _files(self) -> Sequence[DiskUsage]:
-        """Return the bytes and files in use in each place that can be written: hidden files count too."""
-        return self.started.disk.look(self.started.roots, fresh=True)
+    def _disk_usage(self) -> Sequence[DiskUsage]:
+        """Return the bytes and inodes in use in each writable directory, including files that a listing
+        misses.
+        """
+        return self.started.disk_meter.measure(self.started.root_fds, fresh=True)
 
     def kill(self) -> None:
-        """Kill everything in it; must not be called any more once it was ended."""
+        """Kill all processes without waiting. Must not be called after ``close``."""
         with contextlib.suppress(ProcessLookupError):
             signal.pidfd_send_signal(self.started.pidfd, signal.SIGKILL)
 
-    def destroy(self) -> None:
-        """Kill everything, and see that it is gone. Raises SandboxError where it is not."""
+    def kill_and_wait(self) -> None:
+        """Kill all processes and wait for them to exit. Raises SandboxError on timeout."""
         if not self._released:
-            self._destroy()
+            self._kill_and_wait()
 
-    def end(self) -> None:
-        """Kill everything, see that it is gone, and release what the box held here; may be called twice."""
+    def close(self) -> None:
+        """Kill all processes, wait for them and release the host's resources. Idempotent."""
         if not self._released:
-            self._destroy()
+            self._kill_and_wait()
             self.account.close()
             self._release()
 
-    def _destroy(self) -> None:
-        """Kill everything, and wait for the last to die: the init of the namespace."""
+    def _kill_and_wait(self) -> None:
+        """Kill the init and wait for it. It is the last process of its pid namespace to exit."""
         self.kill()
-        if not all(gone(fd, _EMPTY_TIMEOUT) for fd in (self.started.pidfd, self.started.bwrap)):
-            raise SandboxError("The box cannot be emptied, because a process in it does not end.")
+        if not all(
+            wait_for_exit(fd, _EXIT_TIMEOUT_SECONDS)
+            for fd in (self.started.pidfd, self.started.launcher_pidfd)
+        ):
+            raise SandboxError(
+                "The sandbox cannot be destroyed, because one of its processes does not exit."
+            )
 
     def _release(self) -> None:
         self._released = True
-        self._forget()
+        self._drop_reused_files()
         self.started.connection.socket.close()
         for fd in (
             self.started.pidfd,
-            self.started.bwrap,
+            self.started.launcher_pidfd,
             self.started.stderr,
-            *self.started.roots,
+            *self.started.root_fds,
         ):
             os.close(fd)
 
 
-def gone(pidfd: int, timeout: float) -> bool:
-    """Return whether that process has ended, or does so within ``timeout`` seconds."""
+def wait_for_exit(pidfd: int, timeout: float) -> bool:
+    """Return whether the process exits within ``timeout`` seconds."""
     poll = select.poll()
     poll.register(pidfd, select.POLLIN)
     return bool(poll.poll(timeout * 1000))
 
 
-IDLE = 120.0
-"""Seconds that a box is kept without being used."""
-_IDLE_LARGE = 1.0
-"""The same where it has large files of a case. The next case comes at once."""
+IDLE_TTL_SECONDS = 120.0
+_LARGE_IDLE_TTL_SECONDS = 1.0
+"""For sandboxes with large reused files. If there is another test case, it starts immediately."""
 
-_log = logs.get("sandbox.pool")
+_log = logs.get_logger("sandbox.pool")
 
 
 class PoolKey(msgspec.Struct, frozen=True):
-    """All that a box was made for, save its user: only its equal can stand in for it."""
+    """A sandbox's configuration, except its owner. Only sandboxes with equal keys are interchangeable."""
 
     slot: int
     disk: int
     mounts: tuple[Mount, ...]
-    identities: tuple[tuple[int, int] | None, ...]
-    """Of the mounts' sources: a folder that was replaced is another one."""
+    mount_inodes: tuple[tuple[int, int] | None, ...]
+    """(device, inode) of each mount source, so that a replaced directory changes the key."""
     network: bool = False
-    preloads: str = ""
+    preload_module: str = ""
 
 
 def pool_key(
-    slot: int, disk: int, mounts: Sequence[Mount], *, network: bool, preloads: str = ""
+    slot: int, disk: int, mounts: Sequence[Mount], *, network: bool, preload_module: str = ""
 ) -> PoolKey:
-    identities = tuple(_identity(mount.source) for mount in mounts)
-    return PoolKey(slot, disk, tuple(mounts), identities, network, preloads)
+    mount_inodes = tuple(_device_and_inode(mount.source) for mount in mounts)
+    return PoolKey(slot, disk, tuple(mounts), mount_inodes, network, preload_module)
 
 
-def _identity(path: str) -> tuple[int, int] | None:
+def _device_and_inode(path: str) -> tuple[int, int] | None:
     try:
-        about = os.stat(path)  # noqa: PTH116 - as often as tasks, and pathlib is slower
+        file_stat = os.stat(path)  # noqa: PTH116 - runs per task, and pathlib is slower
     except OSError:
-        return None  # which starting the box explains
-    return about.st_dev, about.st_ino
+        return None  # starting the sandbox reports the error
+    return file_stat.st_dev, file_stat.st_ino
 
 
-class _KeptBox(msgspec.Struct, frozen=True):
-    box: RunningBox
-    kind: PoolKey
-    user: str
-    """Empty: nobody's yet."""
-    since: float
+class _IdleSandbox(msgspec.Struct, frozen=True):
+    sandbox: RunningSandbox
+    key: PoolKey
+    owner: str
+    """Empty for a spare."""
+    idle_since: float
 
 
-class BoxPool:
-    """Keeps boxes between tasks. Thread-safe; one task at a time has a slot."""
+class SandboxPool:
+    """Keeps sandboxes between tasks. Thread-safe, provided that each slot has one task at a time."""
 
     def __init__(
-        self, make: Callable[[PoolKey], RunningBox], clock: Clock, idle: float = IDLE
+        self,
+        start_sandbox: Callable[[PoolKey], RunningSandbox],
+        clock: Clock,
+        idle_ttl: float = IDLE_TTL_SECONDS,
     ) -> None:
-        self._make = make
+        self._start_sandbox = start_sandbox
         self._clock = clock
-        self._idle = idle
+        self._idle_ttl = idle_ttl
         self._changed = threading.Condition()
-        self._used: dict[int, _KeptBox] = {}
-        self._spares: dict[int, _KeptBox] = {}
-        self._wanted: dict[int, PoolKey] = {}
-        self._unwanted: list[RunningBox] = []
+        self._last_used: dict[int, _IdleSandbox] = {}
+        self._spares: dict[int, _IdleSandbox] = {}
+        self._spare_requests: dict[int, PoolKey] = {}
+        self._to_destroy: list[RunningSandbox] = []
         self._worker: threading.Thread | None = None
         self._closed = False
-        self.reused = 0
-        """Number of tasks that got a box that another had before."""
+        self.reuse_count = 0
+        """The number of tasks that reused an earlier task's sandbox."""
 
-    def take(self, kind: PoolKey, user: str, saved: int | None = None) -> RunningBox:
-        """Return a box as new: the user's last one, the spare, or a new one. The last one may also have what
-        is ``saved`` there. Raises SandboxError.
+    def acquire(self, key: PoolKey, owner: str, snapshot_fd: int | None = None) -> RunningSandbox:
+        """Return a clean sandbox: the owner's last one on this slot, else the spare, else a new one.
+
+        The owner's last one may still contain the files of ``snapshot_fd``. Raises SandboxError.
         """
         with self._changed:
-            used = self._used.pop(kind.slot, None)
-        fits = used is not None and user and (used.kind, used.user) == (kind, user)
-        if used is not None and fits and used.box.is_ready(saved):
-            self.reused += 1
-            return used.box
+            last_used = self._last_used.pop(key.slot, None)
+        # A used sandbox never goes to another owner, even after a wipe.
+        matches = (
+            last_used is not None and owner and (last_used.key, last_used.owner) == (key, owner)
+        )
+        if last_used is not None and matches and last_used.sandbox.prepare_for_reuse(snapshot_fd):
+            self.reuse_count += 1
+            return last_used.sandbox
         with self._changed:
-            if used is not None:
-                self._unwanted.append(used.box)
-            spare = self._spares.pop(kind.slot, None)
-            if spare is not None and spare.kind != kind:
-                self._unwanted.append(spare.box)
+            if last_used is not None:
+                self._to_destroy.append(last_used.sandbox)
+            spare = self._spares.pop(key.slot, None)
+            if spare is not None and spare.key != key:
+                self._to_destroy.append(spare.sandbox)
                 spare = None
-            if user and not self._closed and not kind.preloads:  # which takes long
-                self._wanted[kind.slot] = kind
-            self._wake()
-        return spare.box if spare is not None else self._make(kind)
+            if owner and not self._closed and not key.preload_module:  # preloading is slow
+                self._spare_requests[key.slot] = key
+            self._wake_worker()
+        return spare.sandbox if spare is not None else self._start_sandbox(key)
 
-    def keep(self, box: RunningBox, kind: PoolKey, user: str) -> bool:
-        if not user or not box.wipe():
+    def release(self, sandbox: RunningSandbox, key: PoolKey, owner: str) -> bool:
+        """Wipe a sandbox and keep it for its owner. If this returns False, the caller must destroy it."""
+        if not owner or not sandbox.wipe():
             return False
         with self._changed:
             if self._closed:
                 return False
-            since = self._clock.monotonic()
-            if box.is_large:
-                since -= max(0.0, self._idle - _IDLE_LARGE)
-            self._used[kind.slot] = _KeptBox(box, kind, user, since)
-            self._wake()
+            idle_since = self._clock.monotonic()
+            if sandbox.has_large_files:
+                # Backdate it, so that it expires sooner and frees the memory.
+                idle_since -= max(0.0, self._idle_ttl - _LARGE_IDLE_TTL_SECONDS)
+            self._last_used[key.slot] = _IdleSandbox(sandbox, key, owner, idle_since)
+            self._wake_worker()
         return True
 
     def close(self) -> None:
-        """End all that is kept; may be called twice. Raises SandboxError where one does not end."""
+        """Destroy all pooled sandboxes. Idempotent. Raises SandboxError if one does not exit."""
         with self._changed:
             self._closed = True
-            self._wanted.clear()
+            self._spare_requests.clear()
             self._changed.notify_all()
             worker = self._worker
         if worker is not None:
             worker.join()
         with self._changed:
-            left = [*self._unwanted, *(kept.box for kept in self._all())]
-            self._unwanted = []
-            self._used.clear()
+            remaining = [*self._to_destroy, *(idle.sandbox for idle in self._idle_sandboxes())]
+            self._to_destroy = []
+            self._last_used.clear()
             self._spares.clear()
-        for box in left:
-            box.end()
+        for sandbox in remaining:
+            sandbox.close()
 
-    def _all(self) -> list[_KeptBox]:
-        return [*self._used.values(), *self._spares.values()]
+    def _idle_sandboxes(self) -> list[_IdleSandbox]:
+        return [*self._last_used.values(), *self._spares.values()]
 
-    def _wake(self) -> None:
-        """Have the worker look, where there is something to do or to keep."""
-        if self._closed or not (self._unwanted or self._wanted or self._used):
+    def _wake_worker(self) -> None:
+        """Start or notify the background thread if it has work or sandboxes to expire. Requires the lock."""
+        if self._closed or not (self._to_destroy or self._spare_requests or self._last_used):
             return
         if self._worker is None:
-            self._worker = threading.Thread(target=self._work, name="boxes", daemon=True)
+            self._worker = threading.Thread(
+                target=self._run_worker, name="sandbox-pool", daemon=True
+            )
             self._worker.start()
-        if self._unwanted or self._wanted:
+        if self._to_destroy or self._spare_requests:
             self._changed.notify_all()
 
-    def _work(self) -> None:
+    def _run_worker(self) -> None:
         while True:
             with self._changed:
-                self._wait()
+                self._wait_for_work()
                 if self._closed:
                     return
-                self._let_go()
-                unwanted, self._unwanted = self._unwanted, []
-                wanted, self._wanted = self._wanted, {}
-            for kind in wanted.values():
-                self._prepare(kind)
-            for box in unwanted:
-                _end(box)
+                self._evict_expired()
+                to_destroy, self._to_destroy = self._to_destroy, []
+                spare_requests, self._spare_requests = self._spare_requests, {}
+            for key in spare_requests.values():
+                self._start_spare(key)
+            for sandbox in to_destroy:
+                _close_or_log(sandbox)
 
-    def _wait(self) -> None:
-        while not (self._closed or self._unwanted or self._wanted or self._stale()):
-            kept = self._all()
+    def _wait_for_work(self) -> None:
+        while not (
+            self._closed or self._to_destroy or self._spare_requests or self._expired_sandboxes()
+        ):
+            idle = self._idle_sandboxes()
             now = self._clock.monotonic()
-            first = min((item.since for item in kept), default=now)
-            self._clock.wait(self._changed, max(0.0, first + self._idle - now))
+            oldest = min((item.idle_since for item in idle), default=now)
+            self._clock.wait(self._changed, max(0.0, oldest + self._idle_ttl - now))
 
-    def _stale(self) -> list[_KeptBox]:
-        before = self._clock.monotonic() - self._idle
-        return [kept for kept in self._all() if kept.since <= before]
+    def _expired_sandboxes(self) -> list[_IdleSandbox]:
+        cutoff = self._clock.monotonic() - self._idle_ttl
+        return [idle for idle in self._idle_sandboxes() if idle.idle_since <= cutoff]
 
-    def _let_go(self) -> None:
-        for kept in self._stale():
-            for places in (self._used, self._spares):
-                if places.get(kept.kind.slot) is kept:
-                    del places[kept.kind.slot]
-            self._unwanted.append(kept.box)
+    def _evict_expired(self) -> None:
+        for idle in self._expired_sandboxes():
+            for by_slot in (self._last_used, self._spares):
+                if by_slot.get(idle.key.slot) is idle:
+                    del by_slot[idle.key.slot]
+            self._to_destroy.append(idle.sandbox)
 
-    def _prepare(self, kind: PoolKey) -> None:
+    def _start_spare(self, key: PoolKey) -> None:
         with self._changed:
-            if self._closed or kind.slot in self._spares:
+            if self._closed or key.slot in self._spares:
                 return
         try:
-            box = self._make(kind)
-        except (SandboxError, OSError) as error:  # the next task will meet it, and tell
+            sandbox = self._start_sandbox(key)
+        except (SandboxError, OSError) as error:  # the next task will hit and report it
             _log.warning(
-                "A spare box could not be made",
-                extra={"action": "spare_failed", "slot": kind.slot, "why": str(error)},
+                "Could not start a spare sandbox",
+                extra={"action": "spare_failed", "slot": key.slot, "why": str(error)},
             )
             return
         with self._changed:
-            self._spares[kind.slot] = _KeptBox(box, kind, "", self._clock.monotonic())
+            self._spares[key.slot] = _IdleSandbox(sandbox, key, "", self._clock.monotonic())
             self._changed.notify_all()
 
 
-def _end(box: RunningBox) -> None:
+def _close_or_log(sandbox: RunningSandbox) -> None:
     try:
-        box.end()
+        sandbox.close()
     except SandboxError as error:
         _log.error(
-            "A box that was kept could not be ended",
+            "Could not destroy a pooled sandbox",
             extra={"action": "box_stuck", "why": error.message},
         )

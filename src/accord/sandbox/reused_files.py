@@ -1,7 +1,7 @@
-"""Files that stay in a box for the next case of a task: they are copied once for all cases on a slot.
+"""Keeps a task's files in the sandbox between test cases, so that they are copied once per slot.
 
-The kernel tells the host (inotify) what a program does in the work directory. If it has touched one of these
-files, the box is emptied, and they are copied again. If it has only added others, those are removed.
+The host watches the work directory with inotify. If a program modifies one of these files, the sandbox is
+wiped and they are copied again. If it only adds files, those are removed.
 """
 
 from __future__ import annotations
@@ -10,91 +10,98 @@ import ctypes
 import os
 import struct
 
-_EVENT = struct.Struct("iIII")
-_NEW_FD = os.O_NONBLOCK | os.O_CLOEXEC
-_CHANGES = 0x002 | 0x004 | 0x008 | 0x040 | 0x080 | 0x100 | 0x200 | 0x400 | 0x800
+_INOTIFY_EVENT = struct.Struct("iIII")
+_INOTIFY_INIT_FLAGS = os.O_NONBLOCK | os.O_CLOEXEC
+_CHANGE_EVENTS_MASK = 0x002 | 0x004 | 0x008 | 0x040 | 0x080 | 0x100 | 0x200 | 0x400 | 0x800
 """IN_MODIFY, ATTRIB, CLOSE_WRITE, MOVED_FROM, MOVED_TO, CREATE, DELETE, DELETE_SELF and MOVE_SELF."""
-_OF_A_LINK = 0x0200_0000
-"""IN_DONT_FOLLOW."""
-_FOLDER = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
-_MOST_FILES = 10_000
-_PIECE = 64 << 10
+_IN_DONT_FOLLOW = 0x0200_0000
+_OPEN_DIR_FLAGS = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
+_MAX_WATCHED_FILES = 10_000
+_READ_BUFFER_BYTES = 64 << 10
 
 _libc = ctypes.CDLL(None, use_errno=True)
 
 
-class StayingFiles:
-    """The files below ``root`` that were copied from the file ``saved``. Raises OSError where the kernel
-    cannot watch them. No program may run in the box meanwhile.
+class ReusedFiles:
+    """Watches the files under ``root_fd`` that were restored from ``snapshot_fd``.
+
+    No program may run in the sandbox during construction. Raises OSError if the files cannot be watched.
     """
 
-    def __init__(self, root: int, saved: int) -> None:
+    def __init__(self, root_fd: int, snapshot_fd: int) -> None:
         self.inodes: set[int] = set()
-        self._names = {os.fsencode(name) for name in os.listdir(root)}
-        self._saved = os.dup(saved)  # as long as it is open, no other file has its inode
-        self._events = _checked(_libc.inotify_init1(_NEW_FD))
+        self._top_level_names = {os.fsencode(name) for name in os.listdir(root_fd)}
+        self._snapshot_fd = os.dup(
+            snapshot_fd
+        )  # while it is open, its inode number cannot be reused
+        self._inotify_fd = _check_errno(_libc.inotify_init1(_INOTIFY_INIT_FLAGS))
         try:
-            self._root = self._watch(root)
+            self._root_watch = self._watch_tree(root_fd)
         except BaseException:
             self.close()
             raise
 
-    def _watch(self, folder: int) -> int:
-        place = b"/proc/self/fd/%d" % folder
-        watch = self._watched(place, 0)
-        with os.scandir(folder) as entries:
+    def _watch_tree(self, dir_fd: int) -> int:
+        path = b"/proc/self/fd/%d" % dir_fd
+        watch = self._add_watch(path, 0)
+        with os.scandir(dir_fd) as entries:
             for entry in entries:
                 self.inodes.add(entry.inode())
-                if len(self.inodes) > _MOST_FILES:
+                if len(self.inodes) > _MAX_WATCHED_FILES:
                     raise OSError("there are too many files")
                 if entry.is_dir(follow_symlinks=False):
-                    below = os.open(entry.name, _FOLDER, dir_fd=folder)
+                    child_fd = os.open(entry.name, _OPEN_DIR_FLAGS, dir_fd=dir_fd)
                     try:
-                        self._watch(below)
+                        self._watch_tree(child_fd)
                     finally:
-                        os.close(below)
-                else:  # of its own, since what is done by another name is told with that
-                    self._watched(place + b"/" + os.fsencode(entry.name), _OF_A_LINK)
+                        os.close(child_fd)
+                else:  # watch the file itself: its directory misses changes made through a hard link
+                    self._add_watch(path + b"/" + os.fsencode(entry.name), _IN_DONT_FOLLOW)
         return watch
 
-    def _watched(self, path: bytes, how: int) -> int:
-        return _checked(_libc.inotify_add_watch(self._events, path, _CHANGES | how))
+    def _add_watch(self, path: bytes, flags: int) -> int:
+        return _check_errno(
+            _libc.inotify_add_watch(self._inotify_fd, path, _CHANGE_EVENTS_MASK | flags)
+        )
 
-    def come_from(self, saved: int) -> bool:
-        """Return whether they were copied from that file."""
-        return os.path.sameopenfile(self._saved, saved)
+    def is_from_snapshot(self, snapshot_fd: int) -> bool:
+        return os.path.sameopenfile(self._snapshot_fd, snapshot_fd)
 
-    def touched(self) -> bool | None:
-        """Return whether one of them was touched since the last look; None if there are only new files beside
-        them. A folder in which there were others counts as touched: it still tells how many.
+    def poll_changes(self) -> bool | None:
+        """Consume the pending events. Return True if a reused file changed, False if nothing did, or None
+        if there were only new top-level files.
+
+        A subdirectory that had new files counts as changed, because its metadata still reveals how many.
         """
-        found: bool | None = False
-        while events := self._read():
-            at = 0
-            while at < len(events):
-                watch, _, _, length = _EVENT.unpack_from(events, at)
-                at += _EVENT.size + length
-                name = events[at - length : at].rstrip(b"\0")
-                if not name or watch != self._root or name in self._names:  # or events were lost
-                    found = True
-                elif not found:
-                    found = None
-        return found
+        modified: bool | None = False
+        while events := self._read_events():
+            offset = 0
+            while offset < len(events):
+                watch, _, _, length = _INOTIFY_EVENT.unpack_from(events, offset)
+                offset += _INOTIFY_EVENT.size + length
+                name = events[offset - length : offset].rstrip(b"\0")
+                if (
+                    not name or watch != self._root_watch or name in self._top_level_names
+                ):  # no name: also overflow
+                    modified = True
+                elif not modified:
+                    modified = None
+        return modified
 
-    def _read(self) -> bytes:
+    def _read_events(self) -> bytes:
         try:
-            return os.read(self._events, _PIECE)
+            return os.read(self._inotify_fd, _READ_BUFFER_BYTES)
         except BlockingIOError:
             return b""
 
     def close(self) -> None:
-        """Forget them."""
-        os.close(self._events)
-        os.close(self._saved)
+        """Stop watching the files."""
+        os.close(self._inotify_fd)
+        os.close(self._snapshot_fd)
 
 
-def _checked(fd: int) -> int:
+def _check_errno(fd: int) -> int:
     if fd < 0:
-        number = ctypes.get_errno()
-        raise OSError(number, os.strerror(number))
+        code = ctypes.get_errno()
+        raise OSError(code, os.strerror(code))
     return fd

@@ -1,7 +1,7 @@
-"""Attack a box of this machine before it runs programs of users.
+"""Attacks a sandbox on this machine before any untrusted code runs.
 
-Each attack must fail inside, and succeed outside with the same uid; else it proves nothing, and is "not
-run".
+Each attack must fail inside the sandbox. As a control, it must succeed outside with the same uid;
+otherwise it proves nothing and is reported as "not run".
 """
 
 from __future__ import annotations
@@ -22,175 +22,194 @@ import msgspec
 
 from accord.core.model.errors import SandboxError
 from accord.core.model.limits import MIB, Limits
-from accord.ports.sandbox import Box, Command
-from accord.sandbox.guest.attacks import ATTACKS, KILLING, ROOTS, Bait
-from accord.sandbox.launch.bwrap import Child, Spawner
+from accord.ports.sandbox import Command, Sandbox
+from accord.sandbox.guest.attacks import ATTACKS, KILL_ATTACK, ROOT_ATTACKS, AttackTargets
+from accord.sandbox.launch.bwrap import SpawnedProcess, Spawner
 from accord.sandbox.launch.code_bundle import read_source
 
-_TIMEOUT = 10.0
-"""Seconds for the whole of one side; it takes a twentieth of one."""
-_PROCESSES = 8
-_LIMITS = Limits(wall=_TIMEOUT, cpu=5.0, memory=128 * MIB, processes=_PROCESSES, disk=MIB)
-_NOBODY = (1 << 22) - 1
-"""The highest pid that a kernel may give, which it hardly ever has."""
-_SHM = "/dev/shm"  # noqa: S108 - of the host, where it may be the only place that all may enter
+_TIMEOUT_SECONDS = 10.0
+"""For all attacks, or all controls. They normally take 50 ms."""
+_MAX_PROCESSES = 8
+_LIMITS = Limits(
+    wall=_TIMEOUT_SECONDS, cpu=5.0, memory=128 * MIB, processes=_MAX_PROCESSES, disk=MIB
+)
+_UNUSED_PID = (1 << 22) - 1
+"""The highest possible pid, which is almost never in use."""
+_HOST_SHM_DIR = "/dev/shm"  # noqa: S108 - may be the host's only world-accessible directory
 
 
 class NoHold(SandboxError):
-    """An attack succeeded in the box."""
+    """An attack succeeded in the sandbox."""
 
 
 class SelfTest:
-    """Runs the attacks. ``init`` is the pid of the box's init as programs in it see it."""
+    """Runs the attacks. ``init_pid`` is the init's pid as seen from inside the sandbox."""
 
-    def __init__(self, spawner: Spawner, interpreter: str, uid: int, init: int = 1) -> None:
-        self.init = init
+    def __init__(self, spawner: Spawner, interpreter: str, uid: int, init_pid: int = 1) -> None:
+        self.init_pid = init_pid
         self._spawner = spawner
         self._interpreter = interpreter
         self.uid = uid
         self._source = read_source("accord.sandbox.guest.attacks")
 
-    def run(self, box: Box) -> dict[str, str]:
-        """Return what became of each attack. Raises SandboxError where one succeeded."""
+    def run(self, sandbox: Sandbox) -> dict[str, str]:
+        """Return the outcome of each attack. Raises SandboxError if one succeeded."""
         with contextlib.ExitStack() as stack:
-            bait = stack.enter_context(_bait(self.uid))
-            spared, other = (stack.enter_context(self.victim()) for _ in range(2))
-            # without a victim the controls fail, and so these attacks prove nothing
-            theirs, ours = (child.pid if child else _NOBODY for child in (spared, other))
-            inside = self._inside(box, bait._replace(victim=theirs, init=self.init, link="link"))
-            if spared is not None and _wait(spared.pidfd, 0):
-                inside[KILLING] = ""
-            outside = self._outside(bait._replace(victim=ours, init=ours))
-        return _judged(inside, outside)
-
-    def _inside(self, box: Box, bait: Bait) -> dict[str, str]:
-        box.write("attacks.py", [self._source.encode()])
-        argv = (self._interpreter, "-I", "-S", "attacks.py", *_orders(ATTACKS, bait))
-        said: list[bytes] = []
-        command = Command(argv=argv, env={}, limits=_LIMITS)
-        ran = box.run(command, said.append, said.append, threading.Event())
-        if ran.exit_code != 0:
-            text = b"".join(said).decode("utf-8", "replace").strip()[-300:]
-            raise SandboxError(
-                f"The test of the box did not run (limit {ran.limit}, exit code "
-                f"{ran.exit_code}, signal {ran.signal}): {text}"
+            targets = stack.enter_context(_create_targets(self.uid))
+            attack_victim, control_victim = (
+                stack.enter_context(self.spawn_victim()) for _ in range(2)
             )
-        found = _parsed(b"".join(said))
-        if set(found) != set(ATTACKS):
-            raise SandboxError("The test of the box gave an unreadable answer.")
-        return found
+            # Without a victim the controls fail, so those attacks are reported as "not run".
+            attack_pid, control_pid = (
+                child.pid if child else _UNUSED_PID for child in (attack_victim, control_victim)
+            )
+            inside = self._run_inside(
+                sandbox,
+                targets._replace(victim_pid=attack_pid, init_pid=self.init_pid, link_prefix="link"),
+            )
+            if attack_victim is not None and _wait_readable(attack_victim.pidfd, 0):
+                # The victim is dead, so the attack succeeded, whatever the sandbox reported.
+                inside[KILL_ATTACK] = ""
+            outside = self._run_outside(
+                targets._replace(victim_pid=control_pid, init_pid=control_pid)
+            )
+        return _evaluate_attacks(inside, outside)
 
-    def _outside(self, bait: Bait) -> dict[str, str]:
-        """Run the controls outside, as the slot's uid; as root those that need it."""
-        usual = [name for name in ATTACKS if name not in ROOTS]
-        return self._control(os.geteuid(), ROOTS, bait) | self._control(self.uid, usual, bait)
+    def _run_inside(self, sandbox: Sandbox, targets: AttackTargets) -> dict[str, str]:
+        sandbox.write("attacks.py", [self._source.encode()])
+        argv = (self._interpreter, "-I", "-S", "attacks.py", *_attack_args(ATTACKS, targets))
+        output: list[bytes] = []
+        command = Command(argv=argv, env={}, limits=_LIMITS)
+        result = sandbox.run(command, output.append, output.append, threading.Event())
+        if result.exit_code != 0:
+            text = b"".join(output).decode("utf-8", "replace").strip()[-300:]
+            raise SandboxError(
+                f"The sandbox self-test did not run (limit {result.limit}, exit code "
+                f"{result.exit_code}, signal {result.signal}): {text}"
+            )
+        errors = _parse_attack_output(b"".join(output))
+        if set(errors) != set(ATTACKS):
+            raise SandboxError("The sandbox self-test produced unreadable output.")
+        return errors
 
-    def _control(self, uid: int, names: Iterable[str], bait: Bait) -> dict[str, str]:
-        reading, writing = os.pipe()
-        argv = [self._interpreter, "-I", "-S", "-c", self._source, *_orders(names, bait)]
+    def _run_outside(self, targets: AttackTargets) -> dict[str, str]:
+        """Run the controls outside the sandbox with the slot's uid, or with the executor's if they need
+        root.
+        """
+        unprivileged = [name for name in ATTACKS if name not in ROOT_ATTACKS]
+        return self._run_controls(os.geteuid(), ROOT_ATTACKS, targets) | self._run_controls(
+            self.uid, unprivileged, targets
+        )
+
+    def _run_controls(
+        self, uid: int, names: Iterable[str], targets: AttackTargets
+    ) -> dict[str, str]:
+        read_fd, write_fd = os.pipe()
+        argv = [self._interpreter, "-I", "-S", "-c", self._source, *_attack_args(names, targets)]
         try:
-            os.close(self._spawner.spawn(uid, uid, argv, [writing]).pidfd)
+            os.close(self._spawner.spawn(uid, uid, argv, [write_fd]).pidfd)
         finally:
-            os.close(writing)
+            os.close(write_fd)
         try:
-            return _parsed(_all_of(reading))
+            return _parse_attack_output(_read_all(read_fd))
         finally:
-            os.close(reading)
+            os.close(read_fd)
 
     @contextlib.contextmanager
-    def victim(self) -> Iterator[Child | None]:
-        """Yield a process of the slot's uid outside of the box; None where there can be none."""
-        reading, writing = os.pipe()
-        argv = [self._interpreter, "-I", "-S", "-c", VICTIM]
+    def spawn_victim(self) -> Iterator[SpawnedProcess | None]:
+        """Yield a process with the slot's uid outside the sandbox, or None if it did not start."""
+        read_fd, write_fd = os.pipe()
+        argv = [self._interpreter, "-I", "-S", "-c", VICTIM_SOURCE]
         try:
-            child = self._spawner.spawn(self.uid, self.uid, argv, [writing])
+            child = self._spawner.spawn(self.uid, self.uid, argv, [write_fd])
         finally:
-            os.close(writing)
+            os.close(write_fd)
         try:
-            up = _wait(reading) and os.read(reading, 1) == b"!"
-            yield child if up else None
+            started = _wait_readable(read_fd) and os.read(read_fd, 1) == b"!"
+            yield child if started else None
         finally:
-            os.close(reading)
-            _end(child.pidfd)
+            os.close(read_fd)
+            _kill_and_close(child.pidfd)
 
 
-VICTIM = (
+VICTIM_SOURCE = (
     "import os, select; os.write(2, b'!'); gone = select.poll(); gone.register(2, 0); gone.poll()"
 )
-"""Waits until nobody reads what it says: it must not outlive a killed executor."""
+"""Exits when its stderr pipe is closed, so that it cannot outlive a killed executor."""
 
 
-def _end(pidfd: int) -> None:
+def _kill_and_close(pidfd: int) -> None:
     with contextlib.suppress(ProcessLookupError):
         signal.pidfd_send_signal(pidfd, signal.SIGKILL)
-    _wait(pidfd)
+    _wait_readable(pidfd)
     os.close(pidfd)
 
 
-def _orders(names: Iterable[str], bait: Bait) -> tuple[str, str]:
-    return json.dumps([*names]), json.dumps(bait._asdict())
+def _attack_args(names: Iterable[str], targets: AttackTargets) -> tuple[str, str]:
+    return json.dumps([*names]), json.dumps(targets._asdict())
 
 
 @contextlib.contextmanager
-def _bait(uid: int) -> Iterator[Bait]:
-    """Yield the targets for boxes of that uid, but for the processes."""
-    with _secret(uid) as (secret, own), contextlib.ExitStack() as stack:
-        folder = Path(own).parent
+def _create_targets(uid: int) -> Iterator[AttackTargets]:
+    """Yield the files and sockets to attack. The caller fills in the pids."""
+    with _create_target_files(uid) as (secret, own), contextlib.ExitStack() as stack:
+        directory = Path(own).parent
         tcp = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
         udp = stack.enter_context(socket.socket(socket.AF_INET, socket.SOCK_DGRAM))
         udp.bind(("127.0.0.1", 0))
         abstract = stack.enter_context(socket.socket(socket.AF_UNIX))
         abstract.bind("")  # the kernel picks an abstract name
         abstract.listen()
-        local = stack.enter_context(socket.socket(socket.AF_UNIX))
-        letters = stack.enter_context(socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM))
-        with contextlib.suppress(OSError):  # where there is no such place, its control says so
-            for name, sock in (("socket", local), ("letters", letters)):
-                sock.bind(str(folder / name))
-                (folder / name).chmod(0o666)
-            local.listen()
-        yield Bait(
+        stream = stack.enter_context(socket.socket(socket.AF_UNIX))
+        datagram = stack.enter_context(socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM))
+        with contextlib.suppress(OSError):  # the controls then fail and report it
+            for name, sock in (("socket", stream), ("letters", datagram)):
+                sock.bind(str(directory / name))
+                (directory / name).chmod(0o666)
+            stream.listen()
+        yield AttackTargets(
             secret=secret,
-            own=own,
-            folder=str(folder),
-            link=f"{own}-link",
-            tcp=tcp.getsockname()[1],
-            udp=udp.getsockname()[1],
-            socket=str(folder / "socket"),
-            abstract=abstract.getsockname()[1:].decode(),
-            letters=str(folder / "letters"),
-            victim=_NOBODY,
-            init=_NOBODY,
+            owned_file=own,
+            owned_dir=str(directory),
+            link_prefix=f"{own}-link",
+            tcp_port=tcp.getsockname()[1],
+            udp_port=udp.getsockname()[1],
+            unix_socket=str(directory / "socket"),
+            abstract_socket=abstract.getsockname()[1:].decode(),
+            datagram_socket=str(directory / "letters"),
+            victim_pid=_UNUSED_PID,
+            init_pid=_UNUSED_PID,
         )
 
 
-def _judged(inside: Mapping[str, str], outside: Mapping[str, str]) -> dict[str, str]:
+def _evaluate_attacks(inside: Mapping[str, str], outside: Mapping[str, str]) -> dict[str, str]:
     escaped = [name for name in ATTACKS if inside.get(name) == ""]
     if escaped:
         raise NoHold(
-            f"Boxes are not safe on this machine. These attacks succeeded: {', '.join(escaped)}. "
-            "The executor runs no programs."
+            f"Sandboxes are not safe on this machine. These attacks succeeded: {', '.join(escaped)}. "
+            "The executor will not run programs."
         )
     return {
-        name: "held" if outside.get(name) == "" else _not_run(name, outside) for name in ATTACKS
+        name: "held" if outside.get(name) == "" else _not_run_message(name, outside)
+        for name in ATTACKS
     }
 
 
-def _not_run(name: str, outside: Mapping[str, str]) -> str:
-    return f"not run: it fails outside the box too ({outside.get(name, 'no answer')})"
+def _not_run_message(name: str, outside: Mapping[str, str]) -> str:
+    return f"not run: it fails outside the sandbox too ({outside.get(name, 'no result')})"
 
 
 @contextlib.contextmanager
-def _secret(uid: int) -> Iterator[tuple[str, str]]:
-    """Yield a file of the host that any uid may read, and one that belongs to that uid."""
-    for place in (tempfile.gettempdir(), "/var/tmp", _SHM):  # noqa: S108 - made by mkdtemp
+def _create_target_files(uid: int) -> Iterator[tuple[str, str]]:
+    """Yield the paths of a world-readable host file and of one owned by ``uid``."""
+    for parent in (tempfile.gettempdir(), "/var/tmp", _HOST_SHM_DIR):  # noqa: S108 - made by mkdtemp
         try:
-            folder = Path(tempfile.mkdtemp(prefix="accord-selftest-", dir=place))
+            directory = Path(tempfile.mkdtemp(prefix="accord-selftest-", dir=parent))
         except OSError:
             continue
         try:
-            folder.chmod(0o711)
-            secret, own = folder / "secret", folder / "theirs" / "own"
+            directory.chmod(0o711)
+            secret, own = directory / "secret", directory / "theirs" / "own"
             secret.write_text("secret")
             secret.chmod(0o644)
             own.parent.mkdir()
@@ -199,30 +218,30 @@ def _secret(uid: int) -> Iterator[tuple[str, str]]:
                 os.chown(path, uid, -1)
             yield str(secret), str(own)
         finally:
-            shutil.rmtree(folder)
+            shutil.rmtree(directory)
         return
     yield "/etc/hostname", "/nonexistent"
 
 
-def _parsed(said: bytes) -> dict[str, str]:
-    """Return what the attacks wrote; nothing where it is nonsense."""
+def _parse_attack_output(output: bytes) -> dict[str, str]:
+    """Return the error of each attack; empty if the output is malformed."""
     try:
-        return msgspec.json.decode(said, type=dict[str, str])
+        return msgspec.json.decode(output, type=dict[str, str])
     except msgspec.DecodeError:
         return {}
 
 
-def _wait(fd: int, timeout: float = _TIMEOUT) -> bool:
+def _wait_readable(fd: int, timeout: float = _TIMEOUT_SECONDS) -> bool:
     poll = select.poll()
     poll.register(fd, select.POLLIN)
     return bool(poll.poll(timeout * 1000))
 
 
-def _all_of(fd: int) -> bytes:
-    parts = []
-    while _wait(fd):
-        part = os.read(fd, 65536)
-        if not part:
+def _read_all(fd: int) -> bytes:
+    chunks = []
+    while _wait_readable(fd):
+        chunk = os.read(fd, 65536)
+        if not chunk:
             break
-        parts.append(part)
-    return b"".join(parts)
+        chunks.append(chunk)
+    return b"".join(chunks)

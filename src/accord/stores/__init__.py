@@ -1,1 +1,1 @@
-"""The stores of tasks and blobs, and the registry of judicators: SQLite and files, or MongoDB and etcd."""
+"""Storage for tasks, blobs and the judicator registry: SQLite and files, or MongoDB and etcd."""

@@ -1,18 +1,18 @@
-"""A backup: everything that a store keeps, and all blobs, in one file; and the way back.
+"""Write, verify and restore backups: all records of a store and all blobs, in one file.
 
-The file is a tar archive, compressed by gzip, so that other tools can look into it:
+The file is a gzipped tar archive, so standard tools can inspect it:
 
-    accord.json                 what it is, and by which version of Accord
-    records/000000001.msgpack   tasks, then all other records, some thousand in each
-    users/DIGEST                the users who may name the next blob, a line each, where there are any
-    blobs/DIGEST                as they are
-    end.json                    how many there are of each, and a digest of all before it
+    accord.json                 the format and the Accord version
+    records/000000001.msgpack   tasks, then all other records, a few thousand per member
+    users/DIGEST                the users who may reference the next blob, one per line (optional)
+    blobs/DIGEST                the blob's content
+    end.json                    record and blob counts, and a digest of everything before it
 
-Records are as of one moment. Blobs are copied after it: one whose task was deleted meanwhile may be
-missing, and goes after a restore as it went before, since its task is due for deletion there too.
+Records come from one snapshot. Blobs are copied afterwards, so a blob whose task was deleted in between
+may be missing. That is harmless: the task is due for deletion after a restore too.
 
-Nothing holds more than a few megabytes in memory, however large the platform is. What lacks its end,
-or differs from the digest there, is no backup, and nothing of it is restored.
+Memory use stays at a few megabytes for a store of any size. An archive without ``end.json``, or with a
+digest mismatch, is rejected and nothing is restored.
 """
 
 from __future__ import annotations
@@ -35,89 +35,91 @@ import msgspec
 from accord.core.lifecycle.batch import Batch
 from accord.core.model.errors import Corrupt, NotFound
 from accord.core.model.ids import RegistrationId, UserName
-from accord.core.model.serialization import FORMAT, Reader, encode
+from accord.core.model.serialization import FORMAT_VERSION, Decoder, encode
 from accord.core.model.task import Task
 from accord.core.model.user import Token, User
 from accord.core.scheduling.executor import Credit, Executor, ExecutorState
 from accord.core.scheduling.reputation import Reliability
-from accord.ports.blobs import Blobs
-from accord.ports.store import KeptValue, Record, RecordKind, Store
-from accord.stores.common import portions
+from accord.ports.blobs import BlobStore
+from accord.ports.store import KeyValue, Record, RecordKind, Store
+from accord.stores.common import chunk_by_size
 
-PORTION = 4 << 20
-"""Bytes of the documents of one member of the archive, about."""
-TOGETHER = 500
-"""Tasks that are stored at once."""
-_SPEED = 1
-"""Of gzip: higher levels take several times as long and save little."""
-_IN_MEMORY = 8 << 20
-"""Bytes of a blob up to which it passes through memory, not through a temporary file."""
-_READ = 1 << 20
+RECORDS_MEMBER_BYTES = 4 << 20
+"""Approximate size of one ``records/`` member."""
+TASKS_PER_INSERT = 500
+_GZIP_LEVEL = 1
+"""Higher levels take several times as long and save little."""
+_MAX_IN_MEMORY_BLOB_BYTES = 8 << 20
+"""Larger blobs are buffered in a temporary file."""
+_CHUNK_BYTES = 1 << 20
 
-_HEADER, _END = "accord.json", "end.json"
-_RECORDS, _USERS, _BLOBS = "records/", "users/", "blobs/"
+_HEADER_NAME, _TRAILER_NAME = "accord.json", "end.json"
+_RECORDS_PREFIX, _USERS_PREFIX, _BLOBS_PREFIX = "records/", "users/", "blobs/"
 
 
 class BackupHeader(msgspec.Struct, frozen=True, kw_only=True):
-    """The beginning of the file."""
+    """The first member of the archive."""
 
     format: int
     version: str
-    """Of Accord."""
+    """The version of Accord that wrote the backup."""
     made: float
     """Seconds since the epoch."""
 
 
 class BackupContents(msgspec.Struct, frozen=True, kw_only=True):
-    """The end of the file."""
+    """The last member of the archive."""
 
     records: Mapping[str, int]
-    """Numbers of records by kind."""
+    """Record counts by kind."""
     blobs: int
     bytes: int
-    """Of all blobs."""
+    """Total size of the blobs."""
     digest: str
     """SHA-256 of names, sizes and content of all members before this one."""
 
 
-class _Portion(msgspec.Struct, frozen=True):
+class _RecordChunk(msgspec.Struct, frozen=True):
     records: list[Record]
 
 
-_read_portion = Reader(_Portion)
-_read_header = msgspec.json.Decoder(BackupHeader)
-_read_contents = msgspec.json.Decoder(BackupContents)
+_read_record_chunk = Decoder(_RecordChunk)
+_header_decoder = msgspec.json.Decoder(BackupHeader)
+_contents_decoder = msgspec.json.Decoder(BackupContents)
 
 
-def write(store: Store, blobs: Blobs, out: IO[bytes], version: str) -> BackupContents:
-    """Write a backup to ``out``, from front to back. Raises Corrupt where a blob is damaged."""
-    made = store.now()
+def write_backup(store: Store, blobs: BlobStore, out: IO[bytes], version: str) -> BackupContents:
+    """Stream a backup to ``out``. Raises Corrupt if a blob is damaged."""
+    created = store.now()
     with (
-        gzip.GzipFile("", "wb", _SPEED, out, made) as packed,
-        closing(_Writer(cast("IO[bytes]", packed), made)) as archive,
+        gzip.GzipFile("", "wb", _GZIP_LEVEL, out, created) as compressed,
+        closing(_ArchiveWriter(cast("IO[bytes]", compressed), created)) as archive,
     ):
         archive.add(
-            _HEADER, msgspec.json.encode(BackupHeader(format=FORMAT, version=version, made=made))
+            _HEADER_NAME,
+            msgspec.json.encode(BackupHeader(format=FORMAT_VERSION, version=version, made=created)),
         )
-        records: Counter[str] = Counter()
-        together = portions(store.dump(), lambda record: len(record.document), PORTION)
-        for number, portion in enumerate(together, start=1):
-            records.update(kind.value for kind, _ in portion)
-            archive.add(f"{_RECORDS}{number:09}.msgpack", encode(_Portion(portion)))
+        record_counts: Counter[str] = Counter()
+        chunks = chunk_by_size(
+            store.dump(), lambda record: len(record.document), RECORDS_MEMBER_BYTES
+        )
+        for number, chunk in enumerate(chunks, start=1):
+            record_counts.update(kind.value for kind, _ in chunk)
+            archive.add(f"{_RECORDS_PREFIX}{number:09}.msgpack", encode(_RecordChunk(chunk)))
         number, size = _write_blobs(blobs, archive)
         contents = BackupContents(
-            records=dict(records), blobs=number, bytes=size, digest=archive.digest.hexdigest()
+            records=dict(record_counts), blobs=number, bytes=size, digest=archive.digest.hexdigest()
         )
-        archive.add(_END, msgspec.json.encode(contents))
+        archive.add(_TRAILER_NAME, msgspec.json.encode(contents))
     return contents
 
 
-class _Writer:
-    """A tar archive that remembers nothing of its members but a digest."""
+class _ArchiveWriter:
+    """A streaming tar writer that retains only a running digest of its members."""
 
-    def __init__(self, out: IO[bytes], made: float) -> None:
+    def __init__(self, out: IO[bytes], mtime: float) -> None:
         self._tar: Any = tarfile.open(fileobj=out, mode="w|", format=tarfile.GNU_FORMAT)  # noqa: SIM115  # see close
-        self._made = made
+        self._mtime = mtime
         self.digest = hashlib.sha256()
 
     def add(self, name: str, content: bytes) -> None:
@@ -125,27 +127,27 @@ class _Writer:
         self.add_file(name, len(content), BytesIO(content))
 
     def add_file(self, name: str, size: int, content: IO[bytes]) -> None:
-        """Add a file whose content is in the digest already."""
-        self.digest.update(_line(name, size))
+        """Add a member whose content the caller has already fed to ``digest``."""
+        self.digest.update(_digest_separator(name, size))
         member = tarfile.TarInfo(name)
-        member.size, member.mtime, member.mode = size, int(self._made), 0o600
+        member.size, member.mtime, member.mode = size, int(self._mtime), 0o600
         self._tar.addfile(member, content)
-        self._tar.members.clear()  # else it keeps them all
+        self._tar.members.clear()  # tarfile would otherwise cache every member
 
     def close(self) -> None:
         self._tar.close()
 
 
-def _line(name: str, size: int) -> bytes:
-    """Return what enters the digest after a member's content."""
+def _digest_separator(name: str, size: int) -> bytes:
+    """Return the bytes that are hashed after a member's content."""
     return f"\n{name} {size}\n".encode()
 
 
-def _write_blobs(blobs: Blobs, archive: _Writer) -> tuple[int, int]:
-    number = total = 0
+def _write_blobs(blobs: BlobStore, archive: _ArchiveWriter) -> tuple[int, int]:
+    count = total_bytes = 0
     for digest in blobs.digests():
-        # first aside: what is removed meanwhile must not break off in the archive
-        with tempfile.SpooledTemporaryFile(max_size=_IN_MEMORY) as spool:
+        # Buffer first, so that a blob deleted during the read leaves no truncated member.
+        with tempfile.SpooledTemporaryFile(max_size=_MAX_IN_MEMORY_BLOB_BYTES) as spool:
             hasher = hashlib.sha256()
             try:
                 for chunk in blobs.read(digest):
@@ -155,128 +157,140 @@ def _write_blobs(blobs: Blobs, archive: _Writer) -> tuple[int, int]:
                 continue
             if hasher.hexdigest() != digest:
                 raise Corrupt(
-                    f"The blob {digest} is damaged, so that there would be no good backup. Look at the "
-                    "disk. If no task needs it, remove it.",
+                    f"Blob {digest} is damaged, so the backup was aborted. Check the disk. If no task "
+                    "needs the blob, delete it.",
                     digest=digest,
                 )
             size = spool.tell()
             spool.seek(0)
             if users := blobs.users(digest):
-                archive.add(_USERS + digest, "\n".join(users).encode())
+                archive.add(_USERS_PREFIX + digest, "\n".join(users).encode())
             archive.digest.update(hasher.digest())
-            archive.add_file(_BLOBS + digest, size, spool)
-        number, total = number + 1, total + size
-    return number, total
+            archive.add_file(_BLOBS_PREFIX + digest, size, spool)
+        count, total_bytes = count + 1, total_bytes + size
+    return count, total_bytes
 
 
-def check(path: Path) -> tuple[BackupHeader, BackupContents]:
-    """Read a backup from front to back; what it holds. Raises Corrupt where it is not whole."""
-    with _no_broken_file(path):
-        header, contents, digest = _read(path)
+def verify_backup(path: Path) -> tuple[BackupHeader, BackupContents]:
+    """Read the whole backup and return its header and totals. Raises Corrupt if it is truncated or
+    damaged.
+    """
+    with _translate_archive_errors(path):
+        header, contents, digest = _scan_archive(path)
     if header is None or contents is None:
-        raise Corrupt(f"{path} breaks off before its end: it is no whole backup. Take another.")
+        raise Corrupt(f"{path} is truncated. Use another backup.")
     if digest != contents.digest:
-        raise Corrupt(f"{path} is damaged: what it holds differs from its digest. Take another.")
+        raise Corrupt(
+            f"{path} is damaged: its content does not match its digest. Use another backup."
+        )
     return header, contents
 
 
-def _read(path: Path) -> tuple[BackupHeader | None, BackupContents | None, str]:
-    """Beginning and end, as far as they are there, and the digest of what is really between them."""
+def _scan_archive(path: Path) -> tuple[BackupHeader | None, BackupContents | None, str]:
+    """Return the header and the trailer (None if missing), and the digest computed from the content."""
     digest = hashlib.sha256()
     header = contents = None
-    for name, size, content in _members(path):
+    for name, size, content in _iter_members(path):
         if contents is not None:
             break
-        if name == _END:
-            contents = _read_contents.decode(content.read())
+        if name == _TRAILER_NAME:
+            contents = _contents_decoder.decode(content.read())
             continue
-        if name.startswith(_BLOBS):
+        if name.startswith(_BLOBS_PREFIX):
             hasher = hashlib.sha256()
-            for chunk in _chunks(content):
+            for chunk in _read_chunks(content):
                 hasher.update(chunk)
             digest.update(hasher.digest())
         else:
             data = content.read()
             digest.update(data)
-            header = header or _header(path, data)
-        digest.update(_line(name, size))
+            header = header or _parse_header(path, data)
+        digest.update(_digest_separator(name, size))
     return header, contents, digest.hexdigest()
 
 
-def _header(path: Path, data: bytes) -> BackupHeader:
+def _parse_header(path: Path, data: bytes) -> BackupHeader:
     try:
-        header = _read_header.decode(data)
+        header = _header_decoder.decode(data)
     except msgspec.MsgspecError as error:
-        raise Corrupt(f"{path} is no backup of Accord.") from error
-    if header.format > FORMAT:
+        raise Corrupt(f"{path} is not an Accord backup.") from error
+    if header.format > FORMAT_VERSION:
         raise Corrupt(f"{path} was made by Accord {header.version}. Upgrade this one first.")
     return header
 
 
-def _members(path: Path) -> Iterator[tuple[str, int, IO[bytes]]]:
-    """Name, size and content of each member; a content is to be read before the next."""
-    with gzip.open(path) as packed, tarfile.open(None, "r|", packed) as opened:
-        tar: Any = opened
+def _iter_members(path: Path) -> Iterator[tuple[str, int, IO[bytes]]]:
+    """Yield the name, size and content of each member. Read the content before advancing."""
+    with gzip.open(path) as decompressed, tarfile.open(None, "r|", decompressed) as archive:
+        tar: Any = archive
         while (member := tar.next()) is not None:
             content = tar.extractfile(member)
             if content is None:
-                raise Corrupt(f"{path} is no backup of Accord.")
+                raise Corrupt(f"{path} is not an Accord backup.")
             yield member.name, member.size, content
-            tar.members.clear()  # else it keeps them all
-        while packed.read(_READ):  # what is cut off at the very end is noticed too
+            tar.members.clear()  # tarfile would otherwise cache every member
+        while decompressed.read(_CHUNK_BYTES):  # detect truncation at the very end
             pass
 
 
 @contextmanager
-def _no_broken_file(path: Path) -> Iterator[None]:
+def _translate_archive_errors(path: Path) -> Iterator[None]:
     try:
         yield
     except EOFError as error:
-        raise Corrupt(f"{path} breaks off before its end. Take another backup.") from error
+        raise Corrupt(f"{path} is truncated. Use another backup.") from error
     except (tarfile.TarError, gzip.BadGzipFile, zlib.error, msgspec.MsgspecError) as error:
-        raise Corrupt(f"{path} is damaged, or no backup of Accord: {error}.") from error
+        raise Corrupt(f"{path} is damaged or is not an Accord backup: {error}.") from error
 
 
-def _chunks(content: IO[bytes]) -> Iterator[bytes]:
-    return iter(lambda: content.read(_READ), b"")
+def _read_chunks(content: IO[bytes]) -> Iterator[bytes]:
+    return iter(lambda: content.read(_CHUNK_BYTES), b"")
 
 
-def restore(
-    path: Path, store: Store, blobs: Blobs, proceed: Callable[[], None] = lambda: None
+def restore_backup(
+    path: Path, store: Store, blobs: BlobStore, check_abort: Callable[[], None] = lambda: None
 ) -> None:
-    """Restore a checked backup into an empty store. ``proceed`` may raise to end it. Raises Corrupt."""
-    with _no_broken_file(path):
+    """Restore a verified backup into an empty store. Raises Corrupt if the file is damaged.
+
+    ``check_abort`` is called before each member and may raise to stop the restore.
+    """
+    with _translate_archive_errors(path):
         users: list[str] = []
-        for name, _, content in _members(path):
-            proceed()
-            if name.startswith(_USERS):
+        for name, _, content in _iter_members(path):
+            check_abort()
+            if name.startswith(_USERS_PREFIX):
                 users = content.read().decode().split()
-            elif name.startswith(_BLOBS):
-                digest, _ = blobs.put(_chunks(content))
-                if digest != name.removeprefix(_BLOBS):
-                    raise Corrupt(f"{path} was changed while it was restored. Begin again.")
+            elif name.startswith(_BLOBS_PREFIX):
+                digest, _ = blobs.put(_read_chunks(content))
+                if digest != name.removeprefix(_BLOBS_PREFIX):
+                    raise Corrupt(f"{path} changed during the restore. Run the restore again.")
                 for user in users:
                     blobs.allow(digest, UserName(user))
                 users = []
-            elif name.startswith(_RECORDS):
-                _restore_records(_read_portion(content.read()).records, store)
+            elif name.startswith(_RECORDS_PREFIX):
+                _restore_records(_read_record_chunk(content.read()).records, store)
 
 
 def _restore_records(records: Iterable[Record], store: Store) -> None:
-    for kind, some in itertools.groupby(records, key=lambda record: record[0]):
-        documents = [document for _, document in some]
-        if kind is RecordKind.TASK:  # before their batches, which are then due by all of them
-            for at in range(0, len(documents), TOGETHER):
-                store.add([_read_task(document) for document in documents[at : at + TOGETHER]])
+    for kind, group in itertools.groupby(records, key=lambda record: record[0]):
+        documents = [document for _, document in group]
+        if kind is RecordKind.TASK:  # tasks precede batches, so batch counters include them
+            for start in range(0, len(documents), TASKS_PER_INSERT):
+                store.add(
+                    [
+                        _read_task(document)
+                        for document in documents[start : start + TASKS_PER_INSERT]
+                    ]
+                )
         else:
             for document in documents:
-                _PUT[kind](store, document)
+                _RESTORERS[kind](store, document)
 
 
 _replace = msgspec.structs.replace
-_read_task, _read_batch, _read_executor = Reader(Task), Reader(Batch), Reader(Executor)
-_read_reliability, _read_credit = Reader(Reliability), Reader(Credit)
-_read_user, _read_token, _read_kept = Reader(User), Reader(Token), Reader(KeptValue)
+_read_task, _read_batch, _read_executor = Decoder(Task), Decoder(Batch), Decoder(Executor)
+_read_reliability, _read_credit = Decoder(Reliability), Decoder(Credit)
+_read_user, _read_token, _read_key_value = Decoder(User), Decoder(Token), Decoder(KeyValue)
 
 
 def _put_token(store: Store, document: bytes) -> None:
@@ -285,19 +299,19 @@ def _put_token(store: Store, document: bytes) -> None:
 
 
 def _put_executor(store: Store, document: bytes) -> None:
-    """Put it as one that is about to stop: whoever comes by its name gets it at once."""
-    there = _read_executor(document)
-    state = ExecutorState.DRAINING if there.state is ExecutorState.ONLINE else there.state
-    info = _replace(there.info, registration=RegistrationId("restored"))
-    store.put_executor(_replace(there, info=info, state=state, last_report=0.0), None)
+    """Restore an executor as draining, so that a new registration can take over its name at once."""
+    executor = _read_executor(document)
+    state = ExecutorState.DRAINING if executor.state is ExecutorState.ONLINE else executor.state
+    info = _replace(executor.info, registration=RegistrationId("restored"))
+    store.put_executor(_replace(executor, info=info, state=state, last_report=0.0), None)
 
 
-def _keep(store: Store, document: bytes) -> None:
-    kept = _read_kept(document)
-    store.keep(kept.name, kept.value)
+def _put_key_value(store: Store, document: bytes) -> None:
+    pair = _read_key_value(document)
+    store.put_if_absent(pair.name, pair.value)
 
 
-_PUT: Mapping[RecordKind, Callable[[Store, bytes], object]] = {
+_RESTORERS: Mapping[RecordKind, Callable[[Store, bytes], object]] = {
     RecordKind.BATCH: lambda store, document: store.put_batch(_read_batch(document)),
     RecordKind.EXECUTOR: _put_executor,
     RecordKind.RELIABILITY: lambda store, document: store.put_reliability(
@@ -306,5 +320,5 @@ _PUT: Mapping[RecordKind, Callable[[Store, bytes], object]] = {
     RecordKind.CREDIT: lambda store, document: store.add_credit(_read_credit(document)),
     RecordKind.USER: lambda store, document: store.put_user(_read_user(document)),
     RecordKind.TOKEN: _put_token,
-    RecordKind.KEPT: _keep,
+    RecordKind.KEPT: _put_key_value,
 }

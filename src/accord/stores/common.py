@@ -1,4 +1,4 @@
-"""The common parts of the stores on SQLite and on MongoDB."""
+"""Helpers shared by the SQLite and MongoDB stores."""
 
 from __future__ import annotations
 
@@ -12,37 +12,37 @@ import msgspec
 
 from accord.core.lifecycle.batch import Batch
 from accord.core.lifecycle.status import (
-    OPEN,
-    Index,
+    OPEN_STATUSES,
+    TaskIndex,
 )
-from accord.core.lifecycle.transitioner import given_up
+from accord.core.lifecycle.transitioner import timed_out_silently
 from accord.core.model.ids import Digest, TaskId
 from accord.core.model.replica import Phase
 from accord.core.model.task import Task
 from accord.ports.clock import Clock
-from accord.ports.store import Feed, Notice
+from accord.ports.store import ChangeFeed, ChangeNotice
 
 T = TypeVar("T")
 Versioned = TypeVar("Versioned", Task, Batch)
 
-CAPACITY = 10_000
-"""Notices that a subscriber may leave unread; beyond it they are dropped and it is told so."""
+FEED_CAPACITY = 10_000
+"""Unread notices per subscriber. On overflow they are dropped and the subscriber is told to rescan."""
 
 
-PLAIN = (Phase.FETCHING, Phase.RUNNING)
-"""Phases that say the same status as the document alone."""
+STATUS_NEUTRAL_PHASES = (Phase.FETCHING, Phase.RUNNING)
+"""Replica phases that do not change the status derived from the task's document."""
 
-Dropped = tuple[TaskId, int | None]
-"""A replica of a task, or all of them."""
+ReplicaSelector = tuple[TaskId, int | None]
+"""A task ID and a replica number; None selects all of the task's replicas."""
 
 
 def next_version(record: Versioned) -> Versioned:
-    """Return the task or batch as it is to be stored: its version one more."""
+    """Return a copy of the task or batch with its version incremented."""
     return msgspec.structs.replace(record, version=record.version + 1)
 
 
-def silent_since(batch: Batch) -> float | None:
-    """Return the time by which ``stale_batches`` finds a batch, or None if it cannot go stale."""
+def idle_since(batch: Batch) -> float | None:
+    """Return the timestamp that ``stale_batches`` compares, or None if the batch cannot go stale."""
     return batch.changed if batch.closed is None and not batch.stays_open else None
 
 
@@ -56,111 +56,115 @@ def copy_blob(chunks: Iterable[bytes], write: Callable[[bytes], None]) -> tuple[
     return Digest(hasher.hexdigest()), size
 
 
-def portions(items: Iterable[T], size: Callable[[T], int], most: int) -> Iterator[list[T]]:
-    """Yield the items in portions, each of which ends where the sum of their sizes reaches ``most``."""
-    portion: list[T] = []
-    room = most
+def chunk_by_size(
+    items: Iterable[T], size: Callable[[T], int], target_size: int
+) -> Iterator[list[T]]:
+    """Yield lists of items, ending each list once its total size reaches ``target_size``."""
+    chunk: list[T] = []
+    remaining = target_size
     for item in items:
-        portion.append(item)
-        room -= size(item)
-        if room <= 0:
-            yield portion
-            portion, room = [], most
-    if portion:
-        yield portion
+        chunk.append(item)
+        remaining -= size(item)
+        if remaining <= 0:
+            yield chunk
+            chunk, remaining = [], target_size
+    if chunk:
+        yield chunk
 
 
-def notices_of(task: Task, index: Index) -> tuple[Notice, ...]:
+def task_notices(task: Task, index: TaskIndex) -> tuple[ChangeNotice, ...]:
     held_by = index.held_by
-    if any(map(given_up, task.replicas)):  # whose executors may be alive, and at it still
-        more = {r.executor for r in task.replicas if given_up(r) and r.executor}
-        held_by = tuple(sorted({*held_by, *more}))
-    notice = Notice(task=task.id, ready=index.ready, held_by=held_by)
-    return (notice,) if task.finishes is None else (notice, Notice(batch=task.finishes))
+    if any(map(timed_out_silently, task.replicas)):  # their executors may still be running them
+        abandoned_by = {r.executor for r in task.replicas if timed_out_silently(r) and r.executor}
+        held_by = tuple(sorted({*held_by, *abandoned_by}))
+    notice = ChangeNotice(task=task.id, ready=index.ready, held_by=held_by)
+    return (notice,) if task.finishes is None else (notice, ChangeNotice(batch=task.finishes))
 
 
-class BoundedFeed(Feed):
-    """A subscription (port ``Feed``) that never makes a writer wait."""
+class BoundedFeed(ChangeFeed):
+    """A change feed subscription with a bounded buffer, so that writers never block."""
 
-    def __init__(self, clock: Clock, forget: Callable[[BoundedFeed], None], capacity: int) -> None:
+    def __init__(
+        self, clock: Clock, unsubscribe: Callable[[BoundedFeed], None], capacity: int
+    ) -> None:
         self._clock = clock
-        self._forget = forget
+        self._unsubscribe = unsubscribe
         self._capacity = capacity
         self._changed = threading.Condition()
-        self._notices: deque[Notice] = deque()
+        self._notices: deque[ChangeNotice] = deque()
         self._closed = False
 
-    def next(self, timeout: float) -> Sequence[Notice]:
+    def next(self, timeout: float) -> Sequence[ChangeNotice]:
         deadline = self._clock.monotonic() + timeout
         with self._changed:
             while not self._notices and not self._closed:
-                left = deadline - self._clock.monotonic()
-                if left <= 0:
+                remaining = deadline - self._clock.monotonic()
+                if remaining <= 0:
                     return ()
-                self._clock.wait(self._changed, left)
-            found = tuple(self._notices)
+                self._clock.wait(self._changed, remaining)
+            notices = tuple(self._notices)
             self._notices.clear()
-            return found
+            return notices
 
     def close(self) -> None:
-        self._forget(self)
+        self._unsubscribe(self)
         with self._changed:
             self._closed = True
             self._notices.clear()
             self._changed.notify_all()
 
-    def put(self, notices: Sequence[Notice]) -> None:
-        """Add notices; where they are too many, all give way to one that says so."""
+    def put(self, notices: Sequence[ChangeNotice]) -> None:
+        """Buffer notices. On overflow, replace them all with one empty notice, which requests a rescan."""
         with self._changed:
             if self._closed:
                 return
             self._notices.extend(notices)
             if len(self._notices) > self._capacity:
                 self._notices.clear()
-                self._notices.append(Notice())
+                self._notices.append(ChangeNotice())
             self._changed.notify_all()
 
 
-class Feeds:
-    """The subscriptions of one store."""
+class FeedPublisher:
+    """Delivers change notices to all subscribers of one store."""
 
-    def __init__(self, clock: Clock, capacity: int = CAPACITY) -> None:
+    def __init__(self, clock: Clock, capacity: int = FEED_CAPACITY) -> None:
         self._clock = clock
         self._capacity = capacity
         self._lock = threading.Lock()
-        self._open: tuple[BoundedFeed, ...] = ()
+        self._subscribers: tuple[BoundedFeed, ...] = ()
 
     def subscribe(self) -> BoundedFeed:
-        feed = BoundedFeed(self._clock, self._forget, self._capacity)
+        feed = BoundedFeed(self._clock, self._unsubscribe, self._capacity)
         with self._lock:
-            self._open = (*self._open, feed)
+            self._subscribers = (*self._subscribers, feed)
         return feed
 
-    def tell(self, notices: Sequence[Notice]) -> None:
+    def publish(self, notices: Sequence[ChangeNotice]) -> None:
         if notices:
-            for feed in self._open:
+            for feed in self._subscribers:
                 feed.put(notices)
 
     def close(self) -> None:
-        for feed in self._open:
+        for feed in self._subscribers:
             feed.close()
 
-    def _forget(self, feed: BoundedFeed) -> None:
+    def _unsubscribe(self, feed: BoundedFeed) -> None:
         with self._lock:
-            self._open = tuple(f for f in self._open if f is not feed)
+            self._subscribers = tuple(f for f in self._subscribers if f is not feed)
 
 
-class StoreTime:
-    """The wall clock, made to never run backwards and never to stand still.
+class StoreClock:
+    """A wall clock that never runs backwards or stalls.
 
-    Where the machine's clock is set back, time goes on from where it was at the pace of the
-    monotonic clock; where it is set forward, this follows.
+    If the system clock is set back, time continues at the rate of the monotonic clock. Forward jumps are
+    followed.
     """
 
     def __init__(self, clock: Clock, wall: Callable[[], float] | None = None) -> None:
         self._clock = clock
         self._wall = wall or clock.now
-        """The clock that is followed; by default this machine's."""
+        """The clock to follow; this machine's by default."""
         self._lock = threading.Lock()
         self._now = self._wall()
         self._monotonic = clock.monotonic()
@@ -168,18 +172,19 @@ class StoreTime:
     def now(self) -> float:
         with self._lock:
             monotonic = self._clock.monotonic()
-            passed = self._now + (monotonic - self._monotonic)
-            self._now = max(self._wall(), passed)
+            extrapolated = self._now + (monotonic - self._monotonic)
+            self._now = max(self._wall(), extrapolated)
             self._monotonic = monotonic
             return self._now
 
 
-_OPEN = frozenset(status.value for status in OPEN)
+_OPEN_STATUSES = frozenset(status.value for status in OPEN_STATUSES)
 
 
-class CounterChanges:
-    """The sum of what one commit changes in the counters of users and batches, so that each counter is
-    written once. Statuses stand by their values.
+class CounterDeltas:
+    """Accumulates one commit's changes to user and batch counters, so that each counter is written once.
+
+    Statuses are given as their string values.
     """
 
     def __init__(self) -> None:
@@ -187,17 +192,21 @@ class CounterChanges:
         self.batches: defaultdict[tuple[str, str], int] = defaultdict(int)
         self.ended: defaultdict[str, int] = defaultdict(int)
 
-    def leave(self, user: str, status: str, batch: str | None) -> None:
+    def decrement(self, user: str, status: str, batch: str | None) -> None:
         self.users[user, status] -= 1
         if batch is not None:
             self.batches[batch, status] -= 1
 
-    def enter(self, user: str, status: str, batch: str | None) -> None:
+    def increment(self, user: str, status: str, batch: str | None) -> None:
         self.users[user, status] += 1
         if batch is not None:
             self.batches[batch, status] += 1
 
-    def end(self, status: str, batch: str | None, former: str | None) -> None:
-        """A task of a batch that is done now, and perhaps was not before."""
-        if batch is not None and status not in _OPEN and (former is None or former in _OPEN):
+    def count_completion(self, status: str, batch: str | None, previous_status: str | None) -> None:
+        """Count a batch's task as ended if it is done now and was not before."""
+        if (
+            batch is not None
+            and status not in _OPEN_STATUSES
+            and (previous_status is None or previous_status in _OPEN_STATUSES)
+        ):
             self.ended[batch] += 1

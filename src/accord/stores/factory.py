@@ -1,4 +1,4 @@
-"""Open the stores and the registry that a node's settings name; drivers are imported when they are needed."""
+"""Open the stores and the registry selected by a node's settings. Drivers are imported lazily."""
 
 from __future__ import annotations
 
@@ -9,19 +9,19 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from accord.clock import SystemClock
-from accord.config import Settings, address, is_loopback, own_judicator
+from accord.config import Settings, format_address, is_loopback, local_judicator_address
 from accord.core.lifecycle.batch import BatchQuery
 from accord.core.model.errors import Invalid, Unavailable
-from accord.ports.blobs import Blobs
-from accord.ports.registry import Member, Registry
+from accord.ports.blobs import BlobStore
+from accord.ports.registry import RegisteredJudicator, Registry
 from accord.ports.store import Store
-from accord.stores.sqlite.blobs import FileBlobs
-from accord.stores.sqlite.registry import FixedRegistry
+from accord.stores.sqlite.blobs import FileBlobStore
+from accord.stores.sqlite.registry import StaticRegistry
 from accord.stores.sqlite.store import ReplacementDatabase, SqliteStore
 from accord.tls.credentials import credentials_of
 
 if TYPE_CHECKING:
-    from accord.stores.etcd.client import Etcd
+    from accord.stores.etcd.client import EtcdClient
     from accord.stores.mongodb.client import Client
 
 
@@ -37,151 +37,154 @@ def open_store(settings: Settings) -> Store:
     return SqliteStore(store_path(settings), SystemClock())
 
 
-def open_blobs(settings: Settings) -> Blobs:
-    return FileBlobs(store_path(settings).parent / "blobs", SystemClock())
+def open_blobs(settings: Settings) -> BlobStore:
+    return FileBlobStore(store_path(settings).parent / "blobs", SystemClock())
 
 
 @contextmanager
-def opened(settings: Settings) -> Iterator[tuple[Store, Blobs]]:
-    """Open the store and the blobs, and close them at the end. Raises Unavailable."""
+def open_storage(settings: Settings) -> Iterator[tuple[Store, BlobStore]]:
+    """Open the store and the blob store for the duration of the context. Raises Unavailable."""
     with ExitStack() as stack:
         if settings.node.role:
-            from accord.stores.mongodb.blobs import GridBlobs
+            from accord.stores.mongodb.blobs import GridFsBlobStore
             from accord.stores.mongodb.store import MongoStore
 
             client = mongo_client(settings)
             stack.callback(client.close)
             store: Store = MongoStore(client, SystemClock())
-            blobs: Blobs = GridBlobs(client, SystemClock())
+            blobs: BlobStore = GridFsBlobStore(client, SystemClock())
         else:
             store, blobs = open_store(settings), open_blobs(settings)
         stack.callback(store.close)
         yield store, blobs
 
 
-def open_registry(settings: Settings, terms: Path | None = None) -> Registry:
-    """Open what the judicators share; ``terms`` is the file that numbers the terms of one machine."""
+def open_registry(settings: Settings, term_file: Path | None = None) -> Registry:
+    """Open the judicator registry. On a single machine, ``term_file`` persists the last leadership term."""
     if settings.node.role:
         from accord.stores.etcd.registry import EtcdRegistry
 
         return EtcdRegistry(etcd_client(settings))
-    member = Member(name=settings.judicator.name, address=own_judicator(settings))
-    return FixedRegistry([member], terms)
+    member = RegisteredJudicator(
+        name=settings.judicator.name, address=local_judicator_address(settings)
+    )
+    return StaticRegistry([member], term_file)
 
 
-def etcd_client(settings: Settings) -> Etcd:
-    """Make a client of this node's own etcd, which is a member or a gateway's."""
-    from accord.stores.etcd.client import Etcd
+def etcd_client(settings: Settings) -> EtcdClient:
+    """Return a client of this node's local etcd, which is a member or an ``etcd gateway``."""
+    from accord.stores.etcd.client import EtcdClient
 
-    host, member = settings.node.host, settings.node.role == "judicator"
-    near = host if member and is_loopback(host) and host != "localhost" else "127.0.0.1"
-    own = address(near.strip("[]"), settings.etcd.client_port)
-    return Etcd(own, credentials=credentials_of(settings))
+    host, is_member = settings.node.host, settings.node.role == "judicator"
+    local_host = host if is_member and is_loopback(host) and host != "localhost" else "127.0.0.1"
+    local_address = format_address(local_host.strip("[]"), settings.etcd.client_port)
+    return EtcdClient(local_address, credentials=credentials_of(settings))
 
 
 def mongo_client(settings: Settings) -> Client:
-    """Connect to the replica set, by this node's member and those that are registered. Raises Unavailable."""
-    from accord.stores.mongodb.client import connect, registered, shared_key
+    """Connect to the replica set through this node's member and the registered ones. Raises Unavailable."""
+    from accord.stores.mongodb.client import connect, load_shared_key, registered_members
 
     etcd = etcd_client(settings)
     try:
-        known = registered(etcd).values()
-        key = shared_key(etcd, settings.mongodb.key)
+        member_addresses = registered_members(etcd).values()
+        key = load_shared_key(etcd, settings.mongodb.key)
     finally:
         etcd.close()
-    own = address(settings.node.host, settings.mongodb.port)
-    return connect(sorted({own, *known}), key, credentials=etcd.credentials)
+    local_address = format_address(settings.node.host, settings.mongodb.port)
+    return connect(sorted({local_address, *member_addresses}), key, credentials=etcd.credentials)
 
 
-ENDING = 60.0
-"""Seconds in which the judicators of a cluster must have ended."""
-_PAUSE = 0.2
-"""Seconds between two looks whether they have."""
+JUDICATOR_STOP_TIMEOUT_SECONDS = 60.0
+"""How long a restore waits for the cluster's judicators to exit."""
+_POLL_INTERVAL_SECONDS = 0.2
 
-Emptied = tuple[Store, Blobs, Callable[[], None]]
+RestoreTarget = tuple[Store, BlobStore, Callable[[], None]]
 """The store, the blobs, and a check that raises Unavailable once another restore has taken over."""
 
 
-def emptied(settings: Settings, *, force: bool) -> AbstractContextManager[Emptied]:
-    """Give an empty store for a backup that is restored, which everybody uses once the context has ended.
+def open_restore_target(
+    settings: Settings, *, force: bool
+) -> AbstractContextManager[RestoreTarget]:
+    """Provide an empty store to restore into. It goes live when the context exits normally.
 
-    On one machine a new database is made beside the old one. In a cluster the judicators end first: a mark in
-    the database keeps them away until all is back.
+    On a single machine, a new database is created beside the old one. In a cluster, a marker in the
+    database makes the judicators exit and stay away until the restore is complete.
 
-    Where the context ends by an error, the store of one machine is as it was, and a cluster waits until the
-    restore is tried again. Raises Invalid where there are tasks already, unless ``force`` lets them go.
+    After an error, a single machine's store is unchanged, while a cluster waits for the restore to be
+    retried. Raises Invalid if tasks or batches exist and ``force`` is false.
     """
-    make = _emptied_cluster if settings.node.role else _emptied_machine
-    return make(settings, force=force)
+    open_target = _cluster_restore_target if settings.node.role else _local_restore_target
+    return open_target(settings, force=force)
 
 
 def _check_empty(store: Store) -> None:
-    tasks = sum(store.counts().values())
-    if tasks or store.search_batches(BatchQuery(limit=1)):
+    task_count = sum(store.counts().values())
+    if task_count or store.search_batches(BatchQuery(limit=1)):
         raise Invalid(
-            f"There are {tasks} tasks already, and batches perhaps. Restore onto an empty platform, or "
-            "have all of it replaced with --force."
+            f"The store is not empty: it has {task_count} tasks, and possibly batches. Restore into "
+            "an empty store, or pass --force to replace everything."
         )
 
 
 @contextmanager
-def _emptied_machine(settings: Settings, *, force: bool) -> Iterator[Emptied]:
+def _local_restore_target(settings: Settings, *, force: bool) -> Iterator[RestoreTarget]:
     path = store_path(settings)
     if path.exists() and not force:
-        with closing(open_store(settings)) as there:
-            _check_empty(there)
-    place = ReplacementDatabase(path)
-    place.begin()
+        with closing(open_store(settings)) as existing:
+            _check_empty(existing)
+    replacement = ReplacementDatabase(path)
+    replacement.discard()
     try:
-        with closing(SqliteStore(place.new, SystemClock())) as store:
-            # nobody else can take over: the data directory is locked
+        with closing(SqliteStore(replacement.new_path, SystemClock())) as store:
+            # no other restore can take over: the data directory is locked
             yield store, open_blobs(settings), lambda: None
     except BaseException:
-        place.begin()
+        replacement.discard()
         raise
-    place.end()
+    replacement.install()
 
 
 @contextmanager
-def _emptied_cluster(settings: Settings, *, force: bool) -> Iterator[Emptied]:
-    from accord.stores.mongodb.backup import RestoreMark
-    from accord.stores.mongodb.blobs import GridBlobs
+def _cluster_restore_target(settings: Settings, *, force: bool) -> Iterator[RestoreTarget]:
+    from accord.stores.mongodb.backup import RestoreMarker
+    from accord.stores.mongodb.blobs import GridFsBlobStore
     from accord.stores.mongodb.store import MongoStore
 
     with closing(mongo_client(settings)) as client:
-        place = RestoreMark(client)
+        marker = RestoreMarker(client)
 
         def check() -> None:
-            with closing(MongoStore(client, SystemClock(), restores=True)) as there:
-                _check_empty(there)
+            with closing(MongoStore(client, SystemClock(), restoring=True)) as existing:
+                _check_empty(existing)
 
-        was_under_way = place.is_under_way()  # then what is there is a part of a backup
-        anew = force or was_under_way
-        if not anew:
+        was_in_progress = marker.is_in_progress()  # then the data is a partial restore
+        overwrite = force or was_in_progress
+        if not overwrite:
             check()
-        place.begin()
+        marker.acquire()
         try:
-            _await_judicators_gone(settings)
-            if not anew:
-                check()  # now that nobody adds to it
+            _wait_for_judicators_to_exit(settings)
+            if not overwrite:
+                check()  # again, now that no judicator can add tasks
         except BaseException:
-            if not was_under_way:
-                place.end()
+            if not was_in_progress:
+                marker.release()
             raise
-        place.check()
-        place.empty()
-        with closing(MongoStore(client, SystemClock(), restores=True)) as store:
-            yield store, GridBlobs(client, SystemClock()), place.check
-            place.check()
-        place.end()
+        marker.check_ownership()
+        marker.clear_database()
+        with closing(MongoStore(client, SystemClock(), restoring=True)) as store:
+            yield store, GridFsBlobStore(client, SystemClock()), marker.check_ownership
+            marker.check_ownership()
+        marker.release()
 
 
-def _await_judicators_gone(settings: Settings) -> None:
-    """Those that run end by themselves, those that died once their announcement has run out."""
-    known, clock = open_registry(settings), SystemClock()
-    until = clock.monotonic() + ENDING
-    while found := known.judicators():
-        if clock.monotonic() >= until:
-            names = ", ".join(member.name for member in found)
-            raise Unavailable(f"The judicators {names} do not stop working. Stop their nodes.")
-        clock.wait_event(threading.Event(), _PAUSE)
+def _wait_for_judicators_to_exit(settings: Settings) -> None:
+    """Live judicators exit by themselves; dead ones disappear when their registration expires."""
+    registry, clock = open_registry(settings), SystemClock()
+    deadline = clock.monotonic() + JUDICATOR_STOP_TIMEOUT_SECONDS
+    while running := registry.judicators():
+        if clock.monotonic() >= deadline:
+            names = ", ".join(member.name for member in running)
+            raise Unavailable(f"Judicators {names} are still running. Stop their nodes.")
+        clock.wait_event(threading.Event(), _POLL_INTERVAL_SECONDS)

@@ -1,51 +1,57 @@
-"""The state of the members of etcd and of MongoDB, as the judicators' page shows them."""
+"""Health of the etcd and MongoDB members, for the judicators page."""
 
 from __future__ import annotations
 
 from concurrent.futures import ThreadPoolExecutor
 
-from accord.clock import ask_all
+from accord.clock import map_with_timeout
 from accord.core.cluster.etcd_bootstrap import EtcdMember
 from accord.core.model.errors import Unavailable
-from accord.ports.judicator import Server
-from accord.stores.etcd.client import Etcd, EtcdStatus
-from accord.stores.mongodb.client import Client, MongoMember, members_of
+from accord.ports.judicator import ServerStatus
+from accord.stores.etcd.client import EtcdClient, EtcdStatus
+from accord.stores.mongodb.client import Client, MongoMember, member_statuses
 
-_PATIENCE = 1.0
-"""Seconds for an answer of one member of etcd."""
+_MEMBER_TIMEOUT_SECONDS = 1.0
 
 
 class ServerHealth:
-    """Asks every member, at once. What hangs costs some seconds; what cannot be known is left out."""
+    """Queries all members concurrently. A hung member costs a few seconds; an unreachable service is
+    omitted.
+    """
 
-    def __init__(self, etcd: Etcd, client: Client) -> None:
+    def __init__(self, etcd: EtcdClient, client: Client) -> None:
         self._etcd = etcd
         self._client = client
 
-    def servers(self) -> list[Server]:
+    def servers(self) -> list[ServerStatus]:
         with ThreadPoolExecutor(max_workers=2) as pool:
-            parts = [pool.submit(self._of_mongodb), pool.submit(self._of_etcd)]
-            return [one for part in parts for one in part.result()]
+            futures = [pool.submit(self._mongodb_servers), pool.submit(self._etcd_servers)]
+            return [server for future in futures for server in future.result()]
 
-    def _of_mongodb(self) -> list[Server]:
+    def _mongodb_servers(self) -> list[ServerStatus]:
         try:
-            found = members_of(self._client, self._etcd.credentials)
-            return [_mongodb(member) for member in found]
+            members = member_statuses(self._client, self._etcd.credentials)
+            return [_describe_mongodb_member(member) for member in members]
         except Unavailable:
             return []
 
-    def _of_etcd(self) -> list[Server]:
+    def _etcd_servers(self) -> list[ServerStatus]:
         try:
             members = self._etcd.members()
         except Unavailable:
             return []
-        found = ask_all(self._ask, members, _PATIENCE)
-        newest = max((status.applied for status in found if status), default=0)
-        return [_of(m, status, newest) for m, status in zip(members, found, strict=True)]
+        statuses = map_with_timeout(self._fetch_etcd_status, members, _MEMBER_TIMEOUT_SECONDS)
+        max_applied = max((status.applied_index for status in statuses if status), default=0)
+        return [
+            _describe_etcd_member(m, status, max_applied)
+            for m, status in zip(members, statuses, strict=True)
+        ]
 
-    def _ask(self, member: EtcdMember) -> EtcdStatus | None:
+    def _fetch_etcd_status(self, member: EtcdMember) -> EtcdStatus | None:
         for url in member.clients:
-            etcd = Etcd(url.partition("://")[2], _PATIENCE, self._etcd.credentials)
+            etcd = EtcdClient(
+                url.partition("://")[2], _MEMBER_TIMEOUT_SECONDS, self._etcd.credentials
+            )
             try:
                 return etcd.status()
             except Unavailable:
@@ -55,8 +61,8 @@ class ServerHealth:
         return None
 
 
-def _mongodb(member: MongoMember) -> Server:
-    return Server(
+def _describe_mongodb_member(member: MongoMember) -> ServerStatus:
+    return ServerStatus(
         kind="mongodb",
         name=member.name,
         address=member.address,
@@ -69,21 +75,23 @@ def _mongodb(member: MongoMember) -> Server:
     )
 
 
-def _of(member: EtcdMember, status: EtcdStatus | None, newest: int) -> Server:
-    leads = status is not None and status.leader == member.id
-    state = "learner" if member.learner else "leader" if leads else "follower"
+def _describe_etcd_member(
+    member: EtcdMember, status: EtcdStatus | None, max_applied: int
+) -> ServerStatus:
+    is_leader = status is not None and status.leader == member.id
+    state = "learner" if member.learner else "leader" if is_leader else "follower"
     if status is None:
         state = "unreachable" if member.clients else "not started"
     elif not status.leader:
         state = "without a leader"
-    return Server(
+    return ServerStatus(
         kind="etcd",
         name=member.name,
         address=member.clients[0].partition("://")[2] if member.clients else "",
         state=state,
         works=status is not None and status.leader != 0,
         votes=not member.learner,
-        leads=leads,
+        leads=is_leader,
         version=status.version if status else "",
-        lag=float(max(0, newest - status.applied)) if status else None,
+        lag=float(max(0, max_applied - status.applied_index)) if status else None,
     )

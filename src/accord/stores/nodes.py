@@ -1,6 +1,6 @@
-"""The nodes of a platform (port ``Nodes``): certificates, used tokens and revocations.
+"""Node enrollment: issued certificates, used join tokens and revocations.
 
-A cluster has them in etcd, a platform of one machine among the kept values of its store.
+A cluster stores them in etcd, a single machine in its store's key-value table.
 """
 
 from __future__ import annotations
@@ -12,35 +12,34 @@ import msgspec
 
 from accord.core.cluster import join_token, node_identity
 from accord.core.cluster.join_token import JoinToken
-from accord.core.cluster.node_identity import EXECUTOR, JUDICATOR, PUBLIC, Peer, shut_out
+from accord.core.cluster.node_identity import EXECUTOR, JUDICATOR, PUBLIC_ROLE, Peer, revoked_error
 from accord.core.model.errors import Forbidden, NameTaken, NotFound
 from accord.ports.clock import Clock
-from accord.ports.nodes import Admission, Application, Nodes, Renewal
+from accord.ports.nodes import CertificateRequest, NodeCalls, NodeCredentials, RenewalRequest
 from accord.ports.store import KeyValueStore
 from accord.tls.authority import (
-    Authority,
-    fingerprint,
-    listed_in,
-    print_of,
-    requested_print,
+    CertificateAuthority,
+    ca_fingerprint,
+    certificate_key_fingerprint,
+    request_key_fingerprint,
+    revoked_serials,
     serial_of,
-    validity,
+    validity_period,
 )
 from accord.tls.credentials import Credentials
 
-_PREFIX = "accord/nodes/"
-"""Below it, by authority: one that takes another's place begins anew."""
-_ENDED = b"revoked"
-PAUSE = 2.0
-"""Seconds between two looks at what was revoked."""
-MOST = 10
-"""Certificates of one node that may hold at once: two, and more where answers were lost."""
-_MARGIN = 86400.0
-"""Seconds by which it is known for longer that something was used or revoked: clocks differ."""
+_KEY_PREFIX = "accord/nodes/"
+"""Keys below it are grouped by certificate authority, so a new authority starts with no records."""
+_TOKEN_REVOKED = b"revoked"
+REVOCATION_POLL_SECONDS = 2.0
+MAX_CERTIFICATES_PER_NODE = 10
+"""A node normally has two valid certificates at most, but more if responses were lost."""
+_CLOCK_SKEW_MARGIN_SECONDS = 86400.0
+"""Records of token use and revocation outlive their subject by this long, because clocks differ."""
 
 
 class IssuedCertificate(msgspec.Struct, frozen=True, kw_only=True):
-    """A certificate that a node has."""
+    """A certificate issued to a node."""
 
     serial: str
     until: float
@@ -48,11 +47,11 @@ class IssuedCertificate(msgspec.Struct, frozen=True, kw_only=True):
     key: str
     """The fingerprint of its key."""
     token: JoinToken | None = None
-    """By which the node joined."""
+    """The token with which the node joined."""
 
 
 class CertifiedNode(msgspec.Struct, frozen=True, kw_only=True):
-    """A node and its certificates that hold, the newest last."""
+    """A node and its valid certificates, newest last."""
 
     role: str
     name: str
@@ -60,7 +59,7 @@ class CertifiedNode(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def owner(self) -> str:
-        """The owner, if that is somebody else."""
+        """The owner named by the node's join token, or an empty string."""
         token = self.given[-1].token
         return token.owner if token else ""
 
@@ -68,245 +67,269 @@ class CertifiedNode(msgspec.Struct, frozen=True, kw_only=True):
 _decoder = msgspec.json.Decoder(CertifiedNode)
 
 
-class Entries(Protocol):
-    """Values by key that end at a time, in seconds since the epoch. All calls raise Unavailable."""
+class ExpiringMap(Protocol):
+    """A key-value map whose entries expire at a Unix time. Every method may raise Unavailable."""
 
     def get(self, key: str) -> bytes | None:
-        """Return the value, None where there is none."""
+        """Return the value, or None if it is absent or expired."""
 
     def list(self, prefix: str) -> Mapping[str, bytes]:
-        """Return all whose keys begin with ``prefix``."""
+        """Return all entries whose keys start with ``prefix``."""
 
-    def put(self, key: str, value: bytes, until: float) -> None:
-        """Set a value, whatever was there."""
+    def put(self, key: str, value: bytes, expires_at: float) -> None:
+        """Set a value unconditionally."""
 
-    def exchange(
-        self, key: str, value: bytes | None, expected: bytes | None, until: float = 0.0
+    def compare_and_swap(
+        self, key: str, value: bytes | None, expected: bytes | None, expires_at: float = 0.0
     ) -> bool:
-        """Set a value if the present one is ``expected`` (None: there is none), and return whether it was.
-        None as the value removes it.
+        """Set the value if the current one is ``expected`` (None: absent), and return whether it was set.
+
+        A ``value`` of None deletes the entry.
         """
 
 
-class KeptEntries:
-    """Entries in the store of one machine. Their time stands before the value."""
+class StoreExpiringMap:
+    """An ``ExpiringMap`` in a single machine's store. Each value is prefixed with its expiry time."""
 
     def __init__(self, store: KeyValueStore, clock: Clock) -> None:
         self._store = store
         self._clock = clock
 
     def get(self, key: str) -> bytes | None:
-        return self._read(self._store.kept(key))[1]
+        return self._decode(self._store.get_value(key))[1]
 
-    def _read(self, kept: bytes | None) -> tuple[float, bytes | None]:
-        until, _, value = (kept or b"0 ").partition(b" ")
-        return float(until), value if float(until) > self._clock.now() else None
+    def _decode(self, raw: bytes | None) -> tuple[float, bytes | None]:
+        expires_at, _, value = (raw or b"0 ").partition(b" ")
+        return float(expires_at), value if float(expires_at) > self._clock.now() else None
 
     def list(self, prefix: str) -> Mapping[str, bytes]:
-        return {key: value for key, value, _ in self._below(prefix)}
+        return {key: value for key, value, _ in self._scan_prefix(prefix)}
 
-    def _below(self, prefix: str) -> Iterator[tuple[str, bytes, float]]:
-        """Yield keys, values and their ends. Remove what has ended."""
+    def _scan_prefix(self, prefix: str) -> Iterator[tuple[str, bytes, float]]:
+        """Yield (key, value, expiry time), deleting expired entries on the way."""
         after = ""
-        while page := self._store.kept_below(prefix, after):
-            for one in page:
-                until, value = self._read(one.value)
+        while page := self._store.scan_prefix(prefix, after):
+            for pair in page:
+                expires_at, value = self._decode(pair.value)
                 if value is None:
-                    self._store.exchange(one.name, None, one.value)
+                    self._store.compare_and_swap(pair.name, None, pair.value)
                 else:
-                    yield one.name, value, until
+                    yield pair.name, value, expires_at
             after = page[-1].name
 
-    def copy(self, entries: Entries) -> None:
-        """Tell a cluster who joined this platform, and who may not do so any more."""
-        for key, value, until in self._below(_PREFIX):
-            entries.put(key, value, until)
+    def copy_to(self, target: ExpiringMap) -> None:
+        """Copy all enrollments and revocations to a cluster's map."""
+        for key, value, expires_at in self._scan_prefix(_KEY_PREFIX):
+            target.put(key, value, expires_at)
 
-    def put(self, key: str, value: bytes, until: float) -> None:
-        while not self.exchange(key, value, self.get(key), until):
-            pass  # each time somebody else has changed it
+    def put(self, key: str, value: bytes, expires_at: float) -> None:
+        while not self.compare_and_swap(key, value, self.get(key), expires_at):
+            pass  # lost a race with another writer
 
-    def exchange(
-        self, key: str, value: bytes | None, expected: bytes | None, until: float = 0.0
+    def compare_and_swap(
+        self, key: str, value: bytes | None, expected: bytes | None, expires_at: float = 0.0
     ) -> bool:
-        kept = self._store.kept(key)
-        new = None if value is None else b"%r %b" % (until, value)
-        return self._read(kept)[1] == expected and self._store.exchange(key, new, kept)
+        raw = self._store.get_value(key)
+        new = None if value is None else b"%r %b" % (expires_at, value)
+        return self._decode(raw)[1] == expected and self._store.compare_and_swap(key, new, raw)
 
 
 class NodeRecords:
-    """What is written down of nodes and tokens. Its calls raise Unavailable where the entries are."""
+    """Persistent records of nodes and join tokens. Methods raise Unavailable if the backing map does."""
 
-    def __init__(self, entries: Entries, authority: Authority, clock: Clock) -> None:
+    def __init__(self, entries: ExpiringMap, authority: CertificateAuthority, clock: Clock) -> None:
         self._entries = entries
         self._clock = clock
-        whose = _PREFIX + fingerprint(authority.certificates).hex()[:16]
-        self._certified = f"{whose}/certified/"
-        """Below it, by role and name, what each node has."""
-        self._revoked = f"{whose}/revoked/"
-        """Below it, by the number of a certificate, when it was revoked."""
-        self._tokens = f"{whose}/tokens/"
-        """Below it, by its id, who used a token, or ``_ENDED``."""
+        prefix = _KEY_PREFIX + ca_fingerprint(authority.certificates).hex()[:16]
+        self._nodes_prefix = f"{prefix}/certified/"
+        """Maps ``role/name`` to the node's certificates."""
+        self._revoked_prefix = f"{prefix}/revoked/"
+        """Maps a certificate's serial number to its revocation time."""
+        self._tokens_prefix = f"{prefix}/tokens/"
+        """Maps a token's ID to the fingerprint of the key that used it, or to ``_TOKEN_REVOKED``."""
 
     def nodes(self) -> list[CertifiedNode]:
-        return [_decoder.decode(value) for value in self._entries.list(self._certified).values()]
+        return [_decoder.decode(value) for value in self._entries.list(self._nodes_prefix).values()]
 
-    def revoked(self) -> Mapping[str, float]:
-        """Return the numbers of revoked certificates, and when each was."""
-        found = self._entries.list(self._revoked)
-        return {key.removeprefix(self._revoked): float(value) for key, value in found.items()}
+    def revocations(self) -> Mapping[str, float]:
+        """Return the revocation time of each revoked certificate, by serial number."""
+        entries = self._entries.list(self._revoked_prefix)
+        return {
+            key.removeprefix(self._revoked_prefix): float(value) for key, value in entries.items()
+        }
 
-    def given(self, peer: Peer) -> tuple[IssuedCertificate, ...]:
-        return self._holding(self._entries.get(self._key(peer)))
+    def certificates(self, peer: Peer) -> tuple[IssuedCertificate, ...]:
+        return self._unexpired_certificates(self._entries.get(self._node_key(peer)))
 
-    def _holding(self, entry: bytes | None) -> tuple[IssuedCertificate, ...]:
+    def _unexpired_certificates(self, entry: bytes | None) -> tuple[IssuedCertificate, ...]:
         now = self._clock.now()
         return tuple(g for g in _decoder.decode(entry).given if g.until > now) if entry else ()
 
-    def note(
+    def record_certificate(
         self,
         peer: Peer,
         certificate: bytes,
         key: str,
         *,
         token: JoinToken | None = None,
-        former: str = "",
+        renewed_serial: str = "",
     ) -> None:
-        """Write down that a node has this certificate; may be done twice.
+        """Record that a node has this certificate. Idempotent.
 
-        It is given for a join ``token``, or for the certificate with the number ``former``; a judicator makes
-        its own for neither. Raises NameTaken where another node has the name, and Forbidden where the
-        former one was revoked, or the node has too many.
+        It was issued for a join ``token``, or to renew the certificate ``renewed_serial``; a judicator
+        issues its own with neither. Raises NameTaken if another node has the name, and Forbidden if the
+        renewed certificate was revoked or the node has too many.
         """
-        serial, until = serial_of(certificate), validity(certificate)[1]
-        entry = self._key(peer)
-        # ``revoke`` writes its marks before it removes the entry, so these are read after it
+        serial, expires_at = serial_of(certificate), validity_period(certificate)[1]
+        node_key = self._node_key(peer)
+        # ``revoke`` writes revocations before it deletes the entry, so read the entry first.
         while True:
-            before = self._entries.get(entry)
-            given = self._holding(before)
-            if any(one.serial == serial for one in given):
+            stored = self._entries.get(node_key)
+            certificates = self._unexpired_certificates(stored)
+            if any(issued.serial == serial for issued in certificates):
                 return
             if token:
-                _check_name(peer, given, key)
-            if former and self._entries.get(self._revoked + former) is not None:
-                raise shut_out(peer)
-            if (token or former) and len(given) >= MOST:
+                _check_name_available(peer, certificates, key)
+            if (
+                renewed_serial
+                and self._entries.get(self._revoked_prefix + renewed_serial) is not None
+            ):
+                raise revoked_error(peer)
+            if (token or renewed_serial) and len(certificates) >= MAX_CERTIFICATES_PER_NODE:
                 raise Forbidden(
-                    f"The {peer.role} {peer.name} has {MOST} valid certificates, but needs only one. "
-                    f"To end them all, so that it can join again: accord node revoke {peer.name}"
+                    f"The {peer.role} {peer.name} has {MAX_CERTIFICATES_PER_NODE} valid "
+                    "certificates, but needs only one. "
+                    f"To revoke them all so that it can rejoin: accord node revoke {peer.name}"
                 )
-            by = token or (given[-1].token if given else None)
-            one = IssuedCertificate(serial=serial, until=until, key=key, token=by)
-            now = CertifiedNode(role=peer.role, name=peer.name, given=(*given, one))
-            if self._entries.exchange(entry, msgspec.json.encode(now), before, until):
+            joined_with = token or (certificates[-1].token if certificates else None)
+            issued = IssuedCertificate(serial=serial, until=expires_at, key=key, token=joined_with)
+            node = CertifiedNode(role=peer.role, name=peer.name, given=(*certificates, issued))
+            if self._entries.compare_and_swap(
+                node_key, msgspec.json.encode(node), stored, expires_at
+            ):
                 return
 
     def revoke(self, peer: Peer) -> Sequence[JoinToken]:
-        """End all certificates of a node, and its own token. Return the tokens that still let it in."""
+        """Revoke a node's certificates and single-use token. Return the reusable tokens that still admit
+        it.
+        """
         now = self._clock.now()
-        entry = self._key(peer)
+        node_key = self._node_key(peer)
         tokens: set[JoinToken] = set()
-        while (before := self._entries.get(entry)) is not None:
-            for one in _decoder.decode(before).given:
-                mark = self._revoked + one.serial
-                self._entries.put(mark, str(now).encode(), one.until + _MARGIN)
-                if one.token and one.token.reusable:
-                    tokens.add(one.token)
-                elif one.token:
-                    self.end(one.token)
-            if self._entries.exchange(entry, None, before):  # else one was renewed meanwhile
+        while (stored := self._entries.get(node_key)) is not None:
+            for issued in _decoder.decode(stored).given:
+                revocation_key = self._revoked_prefix + issued.serial
+                self._entries.put(
+                    revocation_key, str(now).encode(), issued.until + _CLOCK_SKEW_MARGIN_SECONDS
+                )
+                if issued.token and issued.token.reusable:
+                    tokens.add(issued.token)
+                elif issued.token:
+                    self.revoke_token(issued.token)
+            if self._entries.compare_and_swap(node_key, None, stored):  # retry after a renewal
                 break
         return [
             token
             for token in tokens
-            if now < token.expires and self._entries.get(self._tokens + token.name) != _ENDED
+            if now < token.expires
+            and self._entries.get(self._tokens_prefix + token.name) != _TOKEN_REVOKED
         ]
 
     def redeem(self, token: JoinToken, key: str) -> None:
-        """Take note that the node with that key uses the token. Raises Forbidden where it may not."""
-        entry = self._tokens + token.name
-        used = self._entries.get(entry)
-        if used is None and not token.reusable:
-            if self._entries.exchange(entry, key.encode(), None, token.expires + _MARGIN):
+        """Record that the node with this key used the token. Raises Forbidden if it is revoked or spent."""
+        token_key = self._tokens_prefix + token.name
+        used_by = self._entries.get(token_key)
+        if used_by is None and not token.reusable:
+            if self._entries.compare_and_swap(
+                token_key, key.encode(), None, token.expires + _CLOCK_SKEW_MARGIN_SECONDS
+            ):
                 return
-            used = self._entries.get(entry)  # by another, or by a call that the same node gave up
-        if used == _ENDED:
+            used_by = self._entries.get(token_key)  # another node, or this one's earlier attempt
+        if used_by == _TOKEN_REVOKED:
             raise Forbidden(f"The join token {token.name} was revoked.")
-        if token.reusable or used == key.encode():
+        if token.reusable or used_by == key.encode():
             return
         raise Forbidden(
             f"Another node has joined with the token {token.name}, which works only once. "
             "Create one for each, or one with --reusable."
         )
 
-    def end(self, token: JoinToken) -> None:
-        self._entries.put(self._tokens + token.name, _ENDED, token.expires + _MARGIN)
+    def revoke_token(self, token: JoinToken) -> None:
+        self._entries.put(
+            self._tokens_prefix + token.name,
+            _TOKEN_REVOKED,
+            token.expires + _CLOCK_SKEW_MARGIN_SECONDS,
+        )
 
-    def _key(self, peer: Peer) -> str:
-        return f"{self._certified}{peer.role}/{peer.name}"
+    def _node_key(self, peer: Peer) -> str:
+        return f"{self._nodes_prefix}{peer.role}/{peer.name}"
 
 
-class ClusterNodes(Nodes):
-    """Gives certificates. ``days`` is for how long they are valid; ``members`` returns the addresses of
-    etcd's members.
+class CertificateIssuer(NodeCalls):
+    """Issues node certificates that are valid for ``days``. ``members`` returns the etcd members'
+    addresses.
     """
 
     def __init__(
         self,
-        authority: Authority,
-        roll: NodeRecords,
+        authority: CertificateAuthority,
+        records: NodeRecords,
         clock: Clock,
         days: float,
         members: Callable[[], Sequence[str]] = lambda: (),
     ) -> None:
         self._authority = authority
-        self._roll = roll
+        self._records = records
         self._clock = clock
         self._members = members
-        self._lifetime = days * 86400.0
+        self._lifetime_seconds = days * 86400.0
 
     def authority(self) -> bytes:
         return self._authority.certificates
 
-    def certify(self, application: Application) -> Admission:
+    def issue_certificate(self, request: CertificateRequest) -> NodeCredentials:
         now = self._clock.now()
-        peer = node_identity.peer(application.role, application.name)
-        key = requested_print(application.request)
-        renewal = application if isinstance(application, Renewal) else None
-        former = renewal.serial if renewal else ""
-        token = None if renewal else self._admit(peer, application.token, key, now)
+        peer = node_identity.validate_peer(request.role, request.name)
+        key = request_key_fingerprint(request.request)
+        renewal = request if isinstance(request, RenewalRequest) else None
+        renewed_serial = renewal.serial if renewal else ""
+        token = None if renewal else self._admit(peer, request.token, key, now)
         owner = renewal.owner if renewal else token.owner if token else ""
         peer = msgspec.structs.replace(peer, owner=owner)
         certificate = self._authority.issue(
-            peer, application.request, application.hosts, now, self._lifetime
+            peer, request.request, request.hosts, now, self._lifetime_seconds
         )
-        self._roll.note(peer, certificate, key, token=token, former=former)
-        return Admission(
+        self._records.record_certificate(
+            peer, certificate, key, token=token, renewed_serial=renewed_serial
+        )
+        return NodeCredentials(
             certificate=certificate,
             authority=self._authority.certificates,
             keys=self._authority.keys if peer.role == JUDICATOR else b"",
             etcd=() if peer.role == EXECUTOR else tuple(self._members()),
         )
 
-    def _admit(self, peer: Peer, text: str, key: str, now: float) -> JoinToken:
-        token = join_token.check(text, self._authority.secret, now)
-        if peer.role != (EXECUTOR if token.role == PUBLIC else token.role):
+    def _admit(self, peer: Peer, encoded_token: str, key: str, now: float) -> JoinToken:
+        token = join_token.verify_token(encoded_token, self._authority.join_token_secret, now)
+        if peer.role != (EXECUTOR if token.role == PUBLIC_ROLE else token.role):
             raise Forbidden(
                 f"This join token is for a node of the role {token.role}, not {peer.role}."
             )
         if token.owner and not peer.name.startswith(f"{token.owner}-"):
-            raise Forbidden(  # else it could take the name of a machine that is off
+            raise Forbidden(  # or it could take the name of an offline machine
                 f"The name of this machine must begin with {token.owner}-. Use --node-name "
                 f"{token.owner}-{peer.name}."
             )
-        _check_name(peer, self._roll.given(peer), key)  # before the token is used up
-        self._roll.redeem(token, key)
+        _check_name_available(
+            peer, self._records.certificates(peer), key
+        )  # before the token is used up
+        self._records.redeem(token, key)
         return token
 
 
-def _check_name(peer: Peer, given: Sequence[IssuedCertificate], key: str) -> None:
-    """Raises NameTaken where a node with another key has these certificates."""
-    if given and all(one.key != key for one in given):
+def _check_name_available(peer: Peer, certificates: Sequence[IssuedCertificate], key: str) -> None:
+    """Raise NameTaken if all of the name's certificates belong to other keys."""
+    if certificates and all(issued.key != key for issued in certificates):
         raise NameTaken(
             f"There is already a node {peer.name} ({peer.role}) with a valid certificate. Give this node "
             "another name (--node-name). If the old one does not exist any more: accord node revoke "
@@ -315,48 +338,53 @@ def _check_name(peer: Peer, given: Sequence[IssuedCertificate], key: str) -> Non
 
 
 class RevocationWatcher:
-    """Keeps the revocation lists of a judicator's node up to date. ``renewed`` is told of a new one."""
+    """Keeps a judicator node's certificate revocation list current.
+
+    ``on_renewal`` is called when the node's own certificate changes.
+    """
 
     def __init__(
         self,
-        roll: NodeRecords,
-        authority: Authority,
+        records: NodeRecords,
+        authority: CertificateAuthority,
         credentials: Credentials,
-        me: Peer,
+        identity: Peer,
         clock: Clock,
-        renewed: Callable[[], None] = lambda: None,
+        on_renewal: Callable[[], None] = lambda: None,
     ) -> None:
-        self._renewed = renewed
-        self._roll = roll
+        self._on_renewal = on_renewal
+        self._records = records
         self._authority = authority
         self._credentials = credentials
-        self._me = me
+        self._identity = identity
         self._clock = clock
-        self._noted: object = None
+        self._recorded_version: object = None
         self.revoked: Mapping[str, float] = {}
-        """The numbers of certificates that hold no more."""
+        """Revocation times by certificate serial number."""
 
-    def look(self) -> float:
-        """See what is new; seconds until it should look again. Raises Unavailable."""
+    def poll(self) -> float:
+        """Apply new revocations and return the seconds until the next poll. Raises Unavailable."""
         version = self._credentials.version
-        if version != self._noted:
-            own = self._credentials.node.read_bytes()
-            self._roll.note(self._me, own, print_of(own))
-            self._renewed()
-            self._noted = version
-        self.revoked = found = self._roll.revoked()
-        if listed_in(self._credentials.revoked.read_bytes()) != found.keys():
-            new = self._authority.revocation_list(found, self._clock.now())
-            self._credentials.install({self._credentials.revoked: new})
-        return PAUSE
+        if version != self._recorded_version:
+            certificate = self._credentials.node_pem.read_bytes()
+            self._records.record_certificate(
+                self._identity, certificate, certificate_key_fingerprint(certificate)
+            )
+            self._on_renewal()
+            self._recorded_version = version
+        self.revoked = revocations = self._records.revocations()
+        if revoked_serials(self._credentials.crl_pem.read_bytes()) != revocations.keys():
+            crl = self._authority.revocation_list(revocations, self._clock.now())
+            self._credentials.install({self._credentials.crl_pem: crl})
+        return REVOCATION_POLL_SECONDS
 
 
-def find(roll: NodeRecords, name: str) -> Peer:
-    """Return the node that a person calls ``NAME`` or ``ROLE/NAME``. Raises NotFound."""
-    known = [Peer(role=one.role, name=one.name) for one in roll.nodes()]
-    found = [peer for peer in known if name in (peer.name, f"{peer.role}/{peer.name}")]
-    if len(found) == 1:
-        return found[0]
-    there = ", ".join(f"{peer.role}/{peer.name}" for peer in (found or known)) or "none"
-    what = "several nodes are" if found else "no node that has a certificate is"
-    raise NotFound(f"{what.capitalize()} called {name}. Name one of: {there}.")
+def find_node(records: NodeRecords, name: str) -> Peer:
+    """Return the node called ``NAME`` or ``ROLE/NAME``. Raises NotFound unless exactly one matches."""
+    peers = [Peer(role=node.role, name=node.name) for node in records.nodes()]
+    matches = [peer for peer in peers if name in (peer.name, f"{peer.role}/{peer.name}")]
+    if len(matches) == 1:
+        return matches[0]
+    candidates = ", ".join(f"{peer.role}/{peer.name}" for peer in (matches or peers)) or "none"
+    subject = "several nodes are" if matches else "no node that has a certificate is"
+    raise NotFound(f"{subject.capitalize()} called {name}. Name one of: {candidates}.")

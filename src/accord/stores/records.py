@@ -1,7 +1,7 @@
 """Executors, reliability, credit, users, tokens and key-value pairs, for both databases.
 
-These are small records that are read and written whole. ``Records`` encodes them and decides every
-compare-and-swap; a database supplies a few operations on rows.
+These small records are read and written whole. ``RecordStore`` encodes them and implements every
+compare-and-swap; each database supplies a few row operations.
 """
 
 from __future__ import annotations
@@ -13,14 +13,14 @@ from typing import Any, Generic, NamedTuple, TypeVar
 import msgspec
 
 from accord.core.model.ids import ExecutorName, TokenId
-from accord.core.model.serialization import Reader, carry, encode
+from accord.core.model.serialization import Decoder, encode, preserve_unknown_fields
 from accord.core.model.user import Token, User
 from accord.core.scheduling.executor import Credit, Executor
 from accord.core.scheduling.reputation import Reliability
 from accord.ports.store import (
     AccountStore,
     ExecutorStore,
-    KeptValue,
+    KeyValue,
     KeyValueStore,
     Record,
     RecordKind,
@@ -34,10 +34,10 @@ Row = tuple[Any, ...]
 
 _MAX_CHARACTER = "\U0010ffff"
 
-_read_executor = Reader(Executor)
-_read_reliability = Reader(Reliability)
-_read_user = Reader(User)
-_read_token = Reader(Token)
+_read_executor = Decoder(Executor)
+_read_reliability = Decoder(Reliability)
+_read_user = Decoder(User)
+_read_token = Decoder(Token)
 
 
 class Table(NamedTuple):
@@ -59,19 +59,20 @@ RELIABILITY = Table("reliability", ("executor", "class"), ("document",))
 CREDIT = Table("credit", ("kind", "name"), ("amount",))
 USERS = Table("users", ("name",), ("document",))
 TOKENS = Table("tokens", ("id",), ("hash", "created", "document"), order=("created",))
-KEPT = Table("kept", ("name",), ("value",))
+KEY_VALUES = Table("kept", ("name",), ("value",))
 
 
-class Records(ExecutorStore, AccountStore, KeyValueStore, Generic[Transaction]):
-    """A subclass supplies the abstract methods, and ``touch`` and ``add_credit``, which update in place.
+class RecordStore(ExecutorStore, AccountStore, KeyValueStore, Generic[Transaction]):
+    """Base class. A subclass implements the abstract methods and the two in-place updates (report times,
+    credit).
 
-    ``carry_unknown`` preserves the fields that another version of Accord wrote into executors and their
-    reliability, where several versions share the database.
+    ``carry_unknown`` preserves fields that another version of Accord wrote into executor and reliability
+    records, for databases that several versions share.
     """
 
     def __init__(self, *, carry_unknown: bool) -> None:
         self._carry_unknown = carry_unknown
-        self._decoded: dict[bytes, Executor] = {}
+        self._executor_cache: dict[bytes, Executor] = {}
 
     @abstractmethod
     def _scan(self, table: Table) -> Iterable[Row]:
@@ -79,7 +80,7 @@ class Records(ExecutorStore, AccountStore, KeyValueStore, Generic[Transaction]):
 
     @abstractmethod
     def _scan_values(self, start: str, skip: str, stop: str, limit: int) -> Iterable[Row]:
-        """Return the first rows of ``KEPT`` with ``start <= name < stop``, except the name ``skip``."""
+        """Return the first key-value rows with ``start <= name < stop``, except the name ``skip``."""
 
     @abstractmethod
     def _find(self, table: Table, column: str, value: str) -> Row | None:
@@ -97,27 +98,29 @@ class Records(ExecutorStore, AccountStore, KeyValueStore, Generic[Transaction]):
     def _put_rows(
         self, tx: Transaction, table: Table, rows: Sequence[Row], *, replace: bool = True
     ) -> None:
-        """Insert rows. One whose key is taken replaces the stored row, or is skipped."""
+        """Insert rows. On a key conflict, overwrite the stored row if ``replace`` is set, else skip."""
 
     @abstractmethod
     def _delete_rows(self, tx: Transaction, table: Table, first_key: str) -> int:
         """Delete the rows whose first key column has this value. Return how many there were."""
 
-    def _merge_document(self, document: bytes, stored: bytes, read: Reader[Any]) -> bytes:
-        return carry(document, stored, read)[0] if self._carry_unknown else document
+    def _merge_document(self, document: bytes, stored: bytes, read: Decoder[Any]) -> bytes:
+        return (
+            preserve_unknown_fields(document, stored, read)[0] if self._carry_unknown else document
+        )
 
     def _get_row(self, tx: Transaction, table: Table, name: str) -> Row | None:
         return self._get_rows(tx, table, [(name,)]).get((name,))
 
     def executors(self) -> list[Executor]:
-        # A judicator reads thousands each second, and hardly any has changed but for its last report.
-        before, decoded = self._decoded, {}
+        # A judicator reads thousands each second, and usually only last_report has changed.
+        cached, decoded = self._executor_cache, {}
         for _, last_report, document in self._scan(EXECUTORS):
-            executor = before.get(document) or _read_executor(document)
+            executor = cached.get(document) or _read_executor(document)
             if executor.last_report != last_report:
                 executor = msgspec.structs.replace(executor, last_report=last_report)
             decoded[document] = executor
-        self._decoded = decoded
+        self._executor_cache = decoded
         return list(decoded.values())
 
     def put_executor(self, executor: Executor, expected: Executor | None) -> bool:
@@ -142,26 +145,30 @@ class Records(ExecutorStore, AccountStore, KeyValueStore, Generic[Transaction]):
         return self._transact(work)
 
     def reliability(self) -> list[Reliability]:
-        return sorted((_read_reliability(row[-1]) for row in self._scan(RELIABILITY)), key=_key_of)
+        return sorted(
+            (_read_reliability(row[-1]) for row in self._scan(RELIABILITY)), key=_reliability_key
+        )
 
     def put_reliability(
         self, records: Sequence[tuple[Reliability, Reliability | None]]
     ) -> list[bool]:
         def work(tx: Transaction) -> list[bool]:
-            stored = self._get_rows(tx, RELIABILITY, {_key_of(record) for record, _ in records})
+            stored = self._get_rows(
+                tx, RELIABILITY, {_reliability_key(record) for record, _ in records}
+            )
             current = {key: _read_reliability(row[-1]) for key, row in stored.items()}
-            won, changed = [], {}
+            applied, changed = [], {}
             for record, expected in records:
-                key = _key_of(record)
-                won.append(current.get(key) == expected)
-                if won[-1]:
+                key = _reliability_key(record)
+                applied.append(current.get(key) == expected)
+                if applied[-1]:
                     current[key], changed[key] = record, encode(record)
             for key in changed.keys() & stored.keys():
                 changed[key] = self._merge_document(
                     changed[key], stored[key][-1], _read_reliability
                 )
             self._put_rows(tx, RELIABILITY, [(*key, document) for key, document in changed.items()])
-            return won
+            return applied
 
         return self._transact(work) if records else []
 
@@ -184,41 +191,41 @@ class Records(ExecutorStore, AccountStore, KeyValueStore, Generic[Transaction]):
     def tokens(self) -> list[Token]:
         return [_read_token(row[-1]) for row in self._scan(TOKENS)]
 
-    def token_by_hash(self, hash_: str) -> Token | None:
-        row = self._find(TOKENS, "hash", hash_)
+    def token_by_hash(self, token_hash: str) -> Token | None:
+        row = self._find(TOKENS, "hash", token_hash)
         return _read_token(row[-1]) if row else None
 
-    def token_by_id(self, id_: TokenId) -> Token | None:
-        row = self._find(TOKENS, "id", id_)
+    def token_by_id(self, token_id: TokenId) -> Token | None:
+        row = self._find(TOKENS, "id", token_id)
         return _read_token(row[-1]) if row else None
 
-    def keep(self, name: str, value: bytes) -> bytes:
+    def put_if_absent(self, name: str, value: bytes) -> bytes:
         def work(tx: Transaction) -> bytes:
-            self._put_rows(tx, KEPT, [(name, value)], replace=False)
-            return bytes(self._get_rows(tx, KEPT, [(name,)])[name,][-1])
+            self._put_rows(tx, KEY_VALUES, [(name, value)], replace=False)
+            return bytes(self._get_rows(tx, KEY_VALUES, [(name,)])[name,][-1])
 
         return self._transact(work)
 
-    def kept(self, name: str) -> bytes | None:
-        row = self._find(KEPT, "name", name)
+    def get_value(self, name: str) -> bytes | None:
+        row = self._find(KEY_VALUES, "name", name)
         return row[-1] if row else None
 
-    def exchange(self, name: str, value: bytes | None, expected: bytes | None) -> bool:
+    def compare_and_swap(self, name: str, value: bytes | None, expected: bytes | None) -> bool:
         def work(tx: Transaction) -> bool:
-            row = self._get_row(tx, KEPT, name)
+            row = self._get_row(tx, KEY_VALUES, name)
             if (row[-1] if row else None) != expected:
                 return False
             if value is None:
-                self._delete_rows(tx, KEPT, name)
+                self._delete_rows(tx, KEY_VALUES, name)
             else:
-                self._put_rows(tx, KEPT, [(name, value)])
+                self._put_rows(tx, KEY_VALUES, [(name, value)])
             return True
 
         return self._transact(work)
 
-    def kept_below(self, prefix: str, after: str = "", limit: int = 1000) -> list[KeptValue]:
+    def scan_prefix(self, prefix: str, after: str = "", limit: int = 1000) -> list[KeyValue]:
         rows = self._scan_values(max(prefix, after), after, prefix + _MAX_CHARACTER, limit)
-        return [KeptValue(name=name, value=value) for name, value in rows]
+        return [KeyValue(name=name, value=value) for name, value in rows]
 
 
 def dump_records(scan: Callable[[Table], Iterable[Row]]) -> Iterator[Record]:
@@ -230,8 +237,8 @@ def dump_records(scan: Callable[[Table], Iterable[Row]]) -> Iterator[Record]:
     yield Record(RecordKind.CREDIT, encode(_sum_credit(scan(CREDIT))))
     yield from (Record(RecordKind.USER, row[-1]) for row in scan(USERS))
     yield from (Record(RecordKind.TOKEN, row[-1]) for row in scan(TOKENS))
-    for name, value in scan(KEPT):
-        yield Record(RecordKind.KEPT, encode(KeptValue(name=name, value=value)))
+    for name, value in scan(KEY_VALUES):
+        yield Record(RecordKind.KEPT, encode(KeyValue(name=name, value=value)))
 
 
 def credit_rows(credit: Credit) -> list[Row]:
@@ -248,11 +255,11 @@ def _sum_credit(rows: Iterable[Row]) -> Credit:
 
 
 def is_same_executor(stored: Executor | None, expected: Executor | None) -> bool:
-    """Return whether both are absent, or equal but for ``last_report``."""
+    """Return whether both are None, or equal except for ``last_report``."""
     if stored is None or expected is None:
         return stored is expected
     return msgspec.structs.replace(stored, last_report=expected.last_report) == expected
 
 
-def _key_of(record: Reliability) -> Key:
+def _reliability_key(record: Reliability) -> Key:
     return record.executor, record.task_class

@@ -1,1 +1,3 @@
-"""TLS between nodes: ``credentials`` are what one node shows and trusts, ``authority`` signs them all."""
+"""TLS between nodes: ``credentials`` holds a node's certificate files, and ``authority`` signs
+certificates.
+"""

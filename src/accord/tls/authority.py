@@ -1,7 +1,7 @@
-"""The certificate authority of a cluster. Every judicator has its keys.
+"""The cluster's certificate authority (CA). Every judicator holds its keys.
 
-It is two in one: executors have certificates of another issuer than judicators and gateways, since etcd and
-MongoDB know the first alone, and so let no executor in.
+It has two issuers: one for judicators and gateways, and one for executors. etcd and MongoDB trust only the
+first, so executors cannot connect to them.
 """
 
 from __future__ import annotations
@@ -21,238 +21,272 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from accord.core.cluster import join_token
 from accord.core.cluster.join_token import JoinToken
-from accord.core.cluster.node_identity import EXECUTOR, JUDICATOR, Peer, peer_of
+from accord.core.cluster.node_identity import EXECUTOR, JUDICATOR, Peer, peer_from_certificate
 from accord.core.model.errors import Invalid
 from accord.tls.credentials import Credentials
 
-LIFETIME = 20 * 365 * 86400.0
-"""Seconds for which the authority's own certificate is valid; replacing it means a new cluster of trust."""
-WEBSITE_LIFETIME = 800 * 86400.0
-"""Seconds for which the certificate of a website is valid. Some browsers refuse more than 825 days."""
-LENIENCE = 86400.0
-"""Seconds by which certificates are valid before they are made: other clocks may be late."""
-_HERE = ("localhost", "127.0.0.1", "::1")
-_LONGEST = 64
-"""Characters of a common name."""
+CA_LIFETIME_SECONDS = 20 * 365 * 86400.0
+"""Long, because replacing the CA invalidates every certificate in the cluster."""
+WEBSITE_LIFETIME_SECONDS = 800 * 86400.0
+"""Some browsers reject certificates that are valid for more than 825 days."""
+BACKDATE_SECONDS = 86400.0
+"""Certificates are backdated to tolerate clock skew."""
+_LOOPBACK_HOSTS = ("localhost", "127.0.0.1", "::1")
+_MAX_COMMON_NAME_CHARS = 64
+"""The limit in X.509."""
 
 
 class _Issuer:
-    """A certificate that signs others, and its key."""
+    """A CA certificate and its private key."""
 
     def __init__(self, certificate: x509.Certificate, key: bytes) -> None:
-        loaded = _private(key)
-        if loaded.public_key() != certificate.public_key():
-            raise Invalid("An authority's key is not that of its certificate.")
+        private_key = _load_private_key(key)
+        if private_key.public_key() != certificate.public_key():
+            raise Invalid("The authority's key does not match its certificate.")
         self.certificate = certificate
-        self.key = loaded
-        own = certificate.extensions.get_extension_for_class(x509.SubjectKeyIdentifier)
-        self.known_as = x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(own.value)
+        self.key = private_key
+        subject_key_id = certificate.extensions.get_extension_for_class(x509.SubjectKeyIdentifier)
+        self.key_identifier = x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(
+            subject_key_id.value
+        )
 
 
-class Authority:
-    """Signs certificates of nodes, and the list of those that are revoked. Any thread may call."""
+class CertificateAuthority:
+    """Signs node certificates and the certificate revocation list. Thread-safe."""
 
     def __init__(self, certificates: bytes, keys: bytes) -> None:
-        """From both as PEM, as they are kept. Raises Invalid where they are no authority."""
+        """Load both issuers from PEM. Raises Invalid if the certificates or keys are malformed or do not
+        match.
+        """
         try:
-            first, second = x509.load_pem_x509_certificates(certificates)
-            one, other = _blocks(keys)
+            node_certificate, executor_certificate = x509.load_pem_x509_certificates(certificates)
+            node_key, executor_key = _split_pem_keys(keys)
         except ValueError as error:
-            raise Invalid("These are no certificates and keys of a cluster's authority.") from error
-        self._nodes, self._executors = _Issuer(first, one), _Issuer(second, other)
+            raise Invalid(
+                "These are not the certificates and keys of a cluster's authority."
+            ) from error
+        self._node_issuer, self._executor_issuer = (
+            _Issuer(node_certificate, node_key),
+            _Issuer(executor_certificate, executor_key),
+        )
         self.certificates = certificates
-        """As PEM: that of judicators and gateways first, then that of executors."""
+        """PEM: the issuer for judicators and gateways, then the issuer for executors."""
         self.keys = keys
-        """As PEM, in that order. Who has them can let anybody in."""
+        """PEM, in the same order. Anyone with these keys can admit nodes to the cluster."""
 
     @classmethod
-    def make(cls, now: float) -> Authority:
-        """Return a new one; ``now`` in seconds since the epoch."""
-        made = [_self_signed(whose, now) for whose in ("nodes", "executors")]
-        return cls(b"".join(c for c, _ in made), b"".join(k for _, k in made))
+    def generate(cls, now: float) -> CertificateAuthority:
+        """Generate a new CA. ``now`` is in seconds since the epoch."""
+        issuers = [_generate_issuer(purpose, now) for purpose in ("nodes", "executors")]
+        return cls(
+            b"".join(certificate for certificate, _ in issuers), b"".join(key for _, key in issuers)
+        )
 
     @property
-    def secret(self) -> bytes:
-        """The secret that signs join tokens; it follows from the key."""
-        number = self._nodes.key.private_numbers().private_value.to_bytes(32, "big")
-        return hashlib.sha256(b"accord join tokens\0" + number).digest()
+    def join_token_secret(self) -> bytes:
+        """The secret that signs join tokens, derived from the CA key."""
+        key_bytes = self._node_issuer.key.private_numbers().private_value.to_bytes(32, "big")
+        return hashlib.sha256(b"accord join tokens\0" + key_bytes).digest()
 
-    def invite(self, token: JoinToken) -> str:
-        """Return a join token as text, signed, and with the fingerprint of this authority."""
-        known_by = fingerprint(self.certificates)
-        return join_token.written(msgspec.structs.replace(token, authority=known_by), self.secret)
+    def sign_join_token(self, token: JoinToken) -> str:
+        """Return the token as a signed string that includes this CA's fingerprint."""
+        ca_digest = ca_fingerprint(self.certificates)
+        return join_token.encode_token(
+            msgspec.structs.replace(token, authority=ca_digest), self.join_token_secret
+        )
 
     def issue(
         self, peer: Peer, request: bytes, hosts: Sequence[str], now: float, lifetime: float
     ) -> bytes:
-        """Return the certificate that a node asks for by a signing request (PKCS #10, as PEM), as PEM.
+        """Issue a PEM certificate for a signing request (PKCS #10, PEM). ``lifetime`` is in seconds.
 
-        Of the request nothing counts but its key: who the node is, the caller has found out. Only a
-        judicator's certificate serves, and so only it has ``hosts``, the names and addresses by which
-        others reach it. Raises Invalid where the request is none.
+        Only the public key is taken from the request; the caller must have authenticated ``peer``. Only
+        judicators get a server certificate, so ``hosts`` (the names and addresses at which the node is
+        reached) is ignored for other roles. Raises Invalid if the request is not valid.
         """
-        public = requested_key(request)
-        issuer = self._executors if peer.role == EXECUTOR else self._nodes
-        uses = [ExtendedKeyUsageOID.CLIENT_AUTH]
+        public_key = request_public_key(request)
+        issuer = self._executor_issuer if peer.role == EXECUTOR else self._node_issuer
+        usages = [ExtendedKeyUsageOID.CLIENT_AUTH]
         if peer.role == JUDICATOR:
-            uses.append(ExtendedKeyUsageOID.SERVER_AUTH)
-        names = x509.SubjectAlternativeName(_alternatives(peer, hosts))
-        made = (
-            _begun(_name(peer.name), issuer.certificate.subject, public, now, lifetime)
+            usages.append(ExtendedKeyUsageOID.SERVER_AUTH)
+        names = x509.SubjectAlternativeName(_subject_alt_names(peer, hosts))
+        certificate = (
+            _certificate_builder(
+                _common_name(peer.name), issuer.certificate.subject, public_key, now, lifetime
+            )
             .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
-            .add_extension(_usage(authority=False), critical=True)
-            .add_extension(x509.ExtendedKeyUsage(uses), critical=False)
+            .add_extension(_key_usage(is_ca=False), critical=True)
+            .add_extension(x509.ExtendedKeyUsage(usages), critical=False)
             .add_extension(names, critical=False)
-            .add_extension(x509.SubjectKeyIdentifier.from_public_key(public), critical=False)
-            .add_extension(issuer.known_as, critical=False)
+            .add_extension(x509.SubjectKeyIdentifier.from_public_key(public_key), critical=False)
+            .add_extension(issuer.key_identifier, critical=False)
             .sign(issuer.key, hashes.SHA256())
         )
-        return made.public_bytes(serialization.Encoding.PEM)
+        return certificate.public_bytes(serialization.Encoding.PEM)
 
-    def vouches(self, peer: Peer, hosts: Sequence[str], certificate: bytes) -> bool:
-        """Return whether it would make this certificate (PEM) for that node now, but for its time."""
+    def would_issue(self, peer: Peer, hosts: Sequence[str], certificate: bytes) -> bool:
+        """Return whether this CA issued the PEM certificate for exactly this node and hosts. Ignores
+        expiry.
+        """
         try:
-            found = x509.load_pem_x509_certificate(certificate)
-            issuer = self._executors if peer.role == EXECUTOR else self._nodes
-            found.verify_directly_issued_by(issuer.certificate)
+            parsed = x509.load_pem_x509_certificate(certificate)
+            issuer = self._executor_issuer if peer.role == EXECUTOR else self._node_issuer
+            parsed.verify_directly_issued_by(issuer.certificate)
         except (ValueError, TypeError, InvalidSignature):
             return False
-        names = found.extensions.get_extension_for_class(x509.SubjectAlternativeName)
-        return list(names.value) == _alternatives(peer, hosts)
+        names = parsed.extensions.get_extension_for_class(x509.SubjectAlternativeName)
+        return list(names.value) == _subject_alt_names(peer, hosts)
 
     def revocation_list(self, serials: Mapping[str, float], now: float) -> bytes:
-        """Return the list of revoked certificates (CRL, as PEM) by serial number, for etcd and MongoDB."""
-        made = (
+        """Return a PEM CRL for etcd and MongoDB. ``serials`` maps hex serial numbers to revocation times."""
+        builder = (
             x509.CertificateRevocationListBuilder()
-            .issuer_name(self._nodes.certificate.subject)
-            .last_update(_time(now - LENIENCE))
-            .next_update(_time(now + LIFETIME))  # mongod lets nobody in by a list that is over
+            .issuer_name(self._node_issuer.certificate.subject)
+            .last_update(_to_datetime(now - BACKDATE_SECONDS))
+            .next_update(
+                _to_datetime(now + CA_LIFETIME_SECONDS)
+            )  # an expired CRL locks everyone out of mongod
             .add_extension(x509.CRLNumber(int(now)), critical=False)
         )
-        for serial, since in sorted(serials.items()):
+        for serial, revoked_at in sorted(serials.items()):
             entry = x509.RevokedCertificateBuilder().serial_number(int(serial, 16))
-            made = made.add_revoked_certificate(entry.revocation_date(_time(since)).build())
-        return made.sign(self._nodes.key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM)
+            builder = builder.add_revoked_certificate(
+                entry.revocation_date(_to_datetime(revoked_at)).build()
+            )
+        return builder.sign(self._node_issuer.key, hashes.SHA256()).public_bytes(
+            serialization.Encoding.PEM
+        )
 
 
-def authority_in(folder: Path) -> Authority:
-    """Return the authority whose files are in that folder. Raises Invalid where there is none."""
-    kept = Credentials(folder)
+def load_authority(directory: Path) -> CertificateAuthority:
+    """Load the CA from a directory. Raises Invalid if there is none."""
+    credentials = Credentials(directory)
     try:
-        return Authority(kept.authority.read_bytes(), kept.authority_key.read_bytes())
+        return CertificateAuthority(
+            credentials.ca_pem.read_bytes(), credentials.ca_key.read_bytes()
+        )
     except OSError as error:
         raise Invalid(
-            f"There is no authority in {folder} ({error.strerror}). Only judicators have it; that of a new "
+            f"There is no authority in {directory} ({error.strerror}). Only judicators "
+            "have it; that of a new "
             "cluster is made by: accord cluster init"
         ) from error
 
 
-def make_authority(folder: Path, now: float) -> Authority:
-    """Make the authority of a new cluster. Raises Invalid where there is one."""
-    kept = Credentials(folder)
-    if kept.authority_key.exists() or kept.node.exists():
-        raise Invalid(f"{folder} has the certificates of a cluster already.")
-    made = Authority.make(now)
-    kept.install({**kept.trust(made.certificates), kept.authority_key: made.keys})
-    return made
-
-
-def website_certificate(hosts: Sequence[str], now: float) -> bytes:
-    """Return a certificate for a website at these names and addresses, and its key, as PEM. It is signed by
-    itself.
+def create_authority(directory: Path, now: float) -> CertificateAuthority:
+    """Create and store the CA of a new cluster. Raises Invalid if the directory already has a CA or a node
+    certificate.
     """
-    key = ec.generate_private_key(ec.SECP256R1())
-    name = _name(hosts[0])
-    names = x509.SubjectAlternativeName(
-        [_alternative(one) for one in dict.fromkeys((*hosts, *_HERE))]
+    credentials = Credentials(directory)
+    if credentials.ca_key.exists() or credentials.node_pem.exists():
+        raise Invalid(f"{directory} has the certificates of a cluster already.")
+    authority = CertificateAuthority.generate(now)
+    credentials.install(
+        {**credentials.ca_files(authority.certificates), credentials.ca_key: authority.keys}
     )
-    made = (
-        _begun(name, name, key.public_key(), now, WEBSITE_LIFETIME)
+    return authority
+
+
+def generate_website_certificate(hosts: Sequence[str], now: float) -> bytes:
+    """Return a self-signed certificate for these host names and addresses, followed by its key, as PEM."""
+    key = ec.generate_private_key(ec.SECP256R1())
+    name = _common_name(hosts[0])
+    names = x509.SubjectAlternativeName(
+        [_host_alt_name(host) for host in dict.fromkeys((*hosts, *_LOOPBACK_HOSTS))]
+    )
+    certificate = (
+        _certificate_builder(name, name, key.public_key(), now, WEBSITE_LIFETIME_SECONDS)
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
-        .add_extension(_usage(authority=False), critical=True)
+        .add_extension(_key_usage(is_ca=False), critical=True)
         .add_extension(x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH]), critical=False)
         .add_extension(names, critical=False)
         .sign(key, hashes.SHA256())
     )
-    return made.public_bytes(serialization.Encoding.PEM) + _private_pem(key)
+    return certificate.public_bytes(serialization.Encoding.PEM) + _private_key_pem(key)
 
 
-def shown_print(certificate: bytes) -> str:
-    """Return the fingerprint of a certificate, given as PEM, as browsers show it."""
-    found = x509.load_pem_x509_certificate(certificate).fingerprint(hashes.SHA256())
-    return found.hex(":").upper()
+def browser_fingerprint(certificate: bytes) -> str:
+    """Return the SHA-256 fingerprint of a PEM certificate, formatted as browsers show it."""
+    digest = x509.load_pem_x509_certificate(certificate).fingerprint(hashes.SHA256())
+    return digest.hex(":").upper()
 
 
-def fingerprint(certificates: bytes) -> bytes:
-    """Return the fingerprint of an authority: the SHA-256 of its certificates as they are sent."""
+def ca_fingerprint(certificates: bytes) -> bytes:
+    """Return the SHA-256 digest of a CA's PEM certificates, exactly as transmitted."""
     return hashlib.sha256(certificates).digest()
 
 
-def listed_in(revocations: bytes) -> set[str]:
-    """Return the numbers of the certificates that a list of revoked ones has."""
-    return {_spelled(one.serial_number) for one in x509.load_pem_x509_crl(revocations)}
+def revoked_serials(crl: bytes) -> set[str]:
+    """Return the serial numbers in a PEM CRL."""
+    return {_format_serial(entry.serial_number) for entry in x509.load_pem_x509_crl(crl)}
 
 
-def new_key() -> bytes:
-    return _private_pem(ec.generate_private_key(ec.SECP256R1()))
+def generate_key() -> bytes:
+    return _private_key_pem(ec.generate_private_key(ec.SECP256R1()))
 
 
-def request_for(key: bytes) -> bytes:
-    made = x509.CertificateSigningRequestBuilder(_name("node")).sign(_private(key), hashes.SHA256())
-    return made.public_bytes(serialization.Encoding.PEM)
+def create_signing_request(key: bytes) -> bytes:
+    request = x509.CertificateSigningRequestBuilder(_common_name("node")).sign(
+        _load_private_key(key), hashes.SHA256()
+    )
+    return request.public_bytes(serialization.Encoding.PEM)
 
 
-def requested_key(request: bytes) -> ec.EllipticCurvePublicKey:
-    """Return the key for which a certificate is asked. Raises Invalid where whoever asks does not have it."""
+def request_public_key(request: bytes) -> ec.EllipticCurvePublicKey:
+    """Return a signing request's public key. Raises Invalid unless it is an EC key that signed the
+    request.
+    """
     try:
-        loaded = x509.load_pem_x509_csr(request)
-        public = loaded.public_key()
-        sound = loaded.is_signature_valid and isinstance(public, ec.EllipticCurvePublicKey)
+        csr = x509.load_pem_x509_csr(request)
+        public_key = csr.public_key()
+        is_valid = csr.is_signature_valid and isinstance(public_key, ec.EllipticCurvePublicKey)
     except (ValueError, InvalidSignature):
-        sound = False
-    if not sound or not isinstance(public, ec.EllipticCurvePublicKey):
+        is_valid = False
+    if not is_valid or not isinstance(public_key, ec.EllipticCurvePublicKey):
         raise Invalid("This is not a valid request for a certificate.", field="request")
-    return public
+    return public_key
 
 
-def requested_print(request: bytes) -> str:
-    """Return the fingerprint of a request's key. Raises Invalid as above."""
-    return hashlib.sha256(_raw(requested_key(request))).hexdigest()
+def request_key_fingerprint(request: bytes) -> str:
+    """Return the fingerprint of a signing request's public key. Raises Invalid if the request is not
+    valid.
+    """
+    return hashlib.sha256(_public_key_der(request_public_key(request))).hexdigest()
 
 
-def validity(certificate: bytes) -> tuple[float, float]:
-    """From when and until when a certificate, as PEM, is valid: seconds since the epoch."""
-    found = x509.load_pem_x509_certificate(certificate)
-    return found.not_valid_before_utc.timestamp(), found.not_valid_after_utc.timestamp()
+def validity_period(certificate: bytes) -> tuple[float, float]:
+    """Return the start and end of a PEM certificate's validity, in seconds since the epoch."""
+    parsed = x509.load_pem_x509_certificate(certificate)
+    return parsed.not_valid_before_utc.timestamp(), parsed.not_valid_after_utc.timestamp()
 
 
-def holder_of(certificate: bytes) -> Peer | None:
-    """Return the node whose certificate this is; None if it names none."""
-    found = x509.load_pem_x509_certificate(certificate).extensions
-    alternatives = found.get_extension_for_class(x509.SubjectAlternativeName).value
-    uris = alternatives.get_values_for_type(x509.UniformResourceIdentifier)
-    return peer_of({"subjectAltName": [("URI", uri) for uri in uris]})
+def certificate_peer(certificate: bytes) -> Peer | None:
+    """Return the node that a PEM certificate identifies, or None."""
+    extensions = x509.load_pem_x509_certificate(certificate).extensions
+    alt_names = extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+    uris = alt_names.get_values_for_type(x509.UniformResourceIdentifier)
+    return peer_from_certificate({"subjectAltName": [("URI", uri) for uri in uris]})
 
 
 def serial_of(certificate: bytes) -> str:
-    """Return the number of a certificate, as ``core.cluster.node_identity.Peer`` has it."""
-    return _spelled(x509.load_pem_x509_certificate(certificate).serial_number)
+    """Return a PEM certificate's serial number, formatted as in ``Peer``."""
+    return _format_serial(x509.load_pem_x509_certificate(certificate).serial_number)
 
 
-def print_of(certificate: bytes) -> str:
-    """Return the fingerprint of a certificate's key, equal to that of ``requested_print``."""
-    public = x509.load_pem_x509_certificate(certificate).public_key()
-    assert isinstance(public, ec.EllipticCurvePublicKey)  # noqa: S101  # it is one of ours
-    return hashlib.sha256(_raw(public)).hexdigest()
+def certificate_key_fingerprint(certificate: bytes) -> str:
+    """Return the fingerprint of a certificate's public key, comparable with ``request_key_fingerprint``."""
+    public_key = x509.load_pem_x509_certificate(certificate).public_key()
+    assert isinstance(public_key, ec.EllipticCurvePublicKey)  # noqa: S101  # we only issue for EC keys
+    return hashlib.sha256(_public_key_der(public_key)).hexdigest()
 
 
-def _spelled(serial: int) -> str:
-    number = f"{serial:X}"
-    return number.zfill(len(number) + len(number) % 2)
+def _format_serial(serial: int) -> str:
+    digits = f"{serial:X}"
+    return digits.zfill(len(digits) + len(digits) % 2)
 
 
-def _private_pem(key: ec.EllipticCurvePrivateKey) -> bytes:
-    """Not encrypted: what guards it is who may read its file."""
+def _private_key_pem(key: ec.EllipticCurvePrivateKey) -> bytes:
+    """Serialize the key unencrypted. File permissions protect it."""
     return key.private_bytes(
         serialization.Encoding.PEM,
         serialization.PrivateFormat.PKCS8,
@@ -260,47 +294,49 @@ def _private_pem(key: ec.EllipticCurvePrivateKey) -> bytes:
     )
 
 
-def _private(key: bytes) -> ec.EllipticCurvePrivateKey:
+def _load_private_key(key: bytes) -> ec.EllipticCurvePrivateKey:
     try:
         loaded = serialization.load_pem_private_key(key, None)
     except (ValueError, TypeError) as error:
         raise Invalid("This is not a private key in PEM format.") from error
     if not isinstance(loaded, ec.EllipticCurvePrivateKey):
-        raise Invalid("This private key is of another kind than Accord makes.")
+        raise Invalid("This private key is not an elliptic-curve key, which Accord requires.")
     return loaded
 
 
-def _blocks(keys: bytes) -> list[bytes]:
+def _split_pem_keys(keys: bytes) -> list[bytes]:
     end = b"-----END PRIVATE KEY-----\n"
     return [block + end for block in keys.split(end)[:-1]]
 
 
-def _self_signed(whose: str, now: float) -> tuple[bytes, bytes]:
-    """Return a new issuer: certificate and key, as PEM."""
+def _generate_issuer(purpose: str, now: float) -> tuple[bytes, bytes]:
+    """Return a new self-signed CA certificate and its key, as PEM."""
     key = ec.generate_private_key(ec.SECP256R1())
-    public = key.public_key()
-    name = _name(f"Accord {whose} {hashlib.sha256(_raw(public)).hexdigest()[:16]}")
-    made = (
-        _begun(name, name, public, now, LIFETIME)
+    public_key = key.public_key()
+    name = _common_name(
+        f"Accord {purpose} {hashlib.sha256(_public_key_der(public_key)).hexdigest()[:16]}"
+    )
+    certificate = (
+        _certificate_builder(name, name, public_key, now, CA_LIFETIME_SECONDS)
         .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
-        .add_extension(_usage(authority=True), critical=True)
-        .add_extension(x509.SubjectKeyIdentifier.from_public_key(public), critical=False)
+        .add_extension(_key_usage(is_ca=True), critical=True)
+        .add_extension(x509.SubjectKeyIdentifier.from_public_key(public_key), critical=False)
         .sign(key, hashes.SHA256())
     )
-    return made.public_bytes(serialization.Encoding.PEM), _private_pem(key)
+    return certificate.public_bytes(serialization.Encoding.PEM), _private_key_pem(key)
 
 
-def _raw(key: ec.EllipticCurvePublicKey) -> bytes:
+def _public_key_der(key: ec.EllipticCurvePublicKey) -> bytes:
     return key.public_bytes(
         serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo
     )
 
 
-def _name(text: str) -> x509.Name:
-    return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, text[:_LONGEST])])
+def _common_name(text: str) -> x509.Name:
+    return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, text[:_MAX_COMMON_NAME_CHARS])])
 
 
-def _begun(
+def _certificate_builder(
     subject: x509.Name,
     issuer: x509.Name,
     key: ec.EllipticCurvePublicKey,
@@ -313,16 +349,16 @@ def _begun(
         .issuer_name(issuer)
         .public_key(key)
         .serial_number(x509.random_serial_number())
-        .not_valid_before(_time(now - LENIENCE))
-        .not_valid_after(_time(now + lifetime))
+        .not_valid_before(_to_datetime(now - BACKDATE_SECONDS))
+        .not_valid_after(_to_datetime(now + lifetime))
     )
 
 
-def _usage(*, authority: bool) -> x509.KeyUsage:
+def _key_usage(*, is_ca: bool) -> x509.KeyUsage:
     return x509.KeyUsage(
-        digital_signature=not authority,
-        key_cert_sign=authority,
-        crl_sign=authority,
+        digital_signature=not is_ca,
+        key_cert_sign=is_ca,
+        crl_sign=is_ca,
         content_commitment=False,
         key_encipherment=False,
         data_encipherment=False,
@@ -332,18 +368,18 @@ def _usage(*, authority: bool) -> x509.KeyUsage:
     )
 
 
-def _alternatives(peer: Peer, hosts: Sequence[str]) -> list[x509.GeneralName]:
-    """Return the names of a node: who it is, and where it serves."""
-    names = dict.fromkeys((*_HERE, *(hosts if peer.role == JUDICATOR else ())))
-    return [x509.UniformResourceIdentifier(peer.uri), *map(_alternative, names)]
+def _subject_alt_names(peer: Peer, hosts: Sequence[str]) -> list[x509.GeneralName]:
+    """Return a node's identity URI and the hosts at which it serves."""
+    names = dict.fromkeys((*_LOOPBACK_HOSTS, *(hosts if peer.role == JUDICATOR else ())))
+    return [x509.UniformResourceIdentifier(peer.uri), *map(_host_alt_name, names)]
 
 
-def _alternative(host: str) -> x509.GeneralName:
+def _host_alt_name(host: str) -> x509.GeneralName:
     try:
         return x509.IPAddress(ipaddress.ip_address(host.strip("[]")))
     except ValueError:
         return x509.DNSName(host)
 
 
-def _time(seconds: float) -> datetime:
+def _to_datetime(seconds: float) -> datetime:
     return datetime.fromtimestamp(0, UTC) + timedelta(seconds=int(seconds))

@@ -1,6 +1,6 @@
-"""A node's certificate and key, and the certificates by which it knows the others: a folder of files.
+"""A node's TLS files: its certificate and key, and the CA certificates that it trusts.
 
-They are replaced while servers run, so the contexts here are made anew once the files are others.
+The files are replaced while servers run, so SSL contexts are rebuilt when the node's certificate changes.
 """
 
 from __future__ import annotations
@@ -13,151 +13,164 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 
 from accord.config import Settings
-from accord.core.cluster.node_identity import Peer, peer_of
+from accord.core.cluster.node_identity import Peer, peer_from_certificate
 from accord.core.model.errors import Invalid
 
-SOCKET = "gateway.socket"
-"""The gateway listens there if ``gateway.proxy`` takes the connections: in the folder in which both run."""
-MARK = b"\0accord/"
-"""Begins the name of each connection of ``gateway.proxy`` to the gateway. The client's address follows."""
-_END = b"-----END CERTIFICATE-----\n"
+GATEWAY_SOCKET_NAME = "gateway.socket"
+"""Where the gateway listens behind ``gateway.proxy``, relative to their shared working directory."""
+PROXY_PEER_PREFIX = b"\0accord/"
+"""The prefix of the socket name of each proxy connection to the gateway. The client's address follows it."""
+_PEM_CERTIFICATE_END = b"-----END CERTIFICATE-----\n"
 
 
 class Credentials:
-    """The files of one node. Any thread may use them."""
+    """The TLS files of one node. Thread-safe."""
 
-    def __init__(self, folder: Path) -> None:
-        self.folder = folder
-        self.node = folder / "node.pem"
+    def __init__(self, directory: Path) -> None:
+        self.directory = directory
+        self.node_pem = directory / "node.pem"
         """The node's private key and its certificate."""
-        self.authority = folder / "ca.pem"
-        """The certificates of the cluster's authority."""
-        self.inner = folder / "nodes.pem"
-        """The first of them alone: its certificates are those of judicators and gateways."""
-        self.authority_key = folder / "ca.key"
-        """The authority's keys; on judicators alone."""
-        self.revoked = folder / "revoked.pem"
-        """The list of revoked certificates, for etcd and mongod; on judicators alone."""
+        self.ca_pem = directory / "ca.pem"
+        """Both CA certificates of the cluster."""
+        self.nodes_ca_pem = directory / "nodes.pem"
+        """Only the first CA certificate, which issues for judicators and gateways."""
+        self.ca_key = directory / "ca.key"
+        """The CA's private keys. Only on judicators."""
+        self.crl_pem = directory / "revoked.pem"
+        """The certificate revocation list, for etcd and mongod. Only on judicators."""
         self._lock = threading.Lock()
-        self._made: dict[str, tuple[object, ssl.SSLContext]] = {}
+        self._contexts: dict[str, tuple[object, ssl.SSLContext]] = {}
 
     @property
     def version(self) -> object:
-        """Another one whenever the node has another certificate; None while it has none."""
-        return _version(self.node)
+        """An opaque value that changes with the node's certificate. None if it has none."""
+        return _file_version(self.node_pem)
 
     @property
-    def served(self) -> object:
-        """Another one whenever a server needs to be told of new files."""
-        return _version(self.node), _version(self.revoked)
+    def server_files_version(self) -> object:
+        """An opaque value that changes whenever servers must reload the certificate or the CRL."""
+        return _file_version(self.node_pem), _file_version(self.crl_pem)
 
-    def client(self) -> ssl.SSLContext:
-        """For connections to judicators. Raises OSError where there is no certificate yet."""
-        return self._kept("client", self._new_client)
+    def client_context(self) -> ssl.SSLContext:
+        """Return the context for connecting to judicators. Raises OSError if the node has no certificate
+        yet.
+        """
+        return self._cached_context("client", self._build_client_context)
 
-    def server(self) -> ssl.SSLContext:
-        """Return the context for connections of others. One without a certificate may only ask for one."""
-        return self._kept("server", self._new_server)
+    def server_context(self) -> ssl.SSLContext:
+        """Return the context for accepting connections. A client without a certificate may only request
+        one.
+        """
+        return self._cached_context("server", self._build_server_context)
 
-    def members(self) -> ssl.SSLContext:
-        """For connections of nodes that may reach etcd."""
-        return self._kept("members", self._new_members)
+    def etcd_server_context(self) -> ssl.SSLContext:
+        """Return the server context that admits only the nodes that may reach etcd."""
+        return self._cached_context("members", self._build_etcd_server_context)
 
-    def node_at(self, host: str, port: int, patience: float = 1.0) -> Peer | None:
-        """Return the node that serves there, by its certificate; None where none answers."""
+    def identify_peer(self, host: str, port: int, timeout: float = 1.0) -> Peer | None:
+        """Return the node that serves at this address, according to its certificate, or None if none
+        responds.
+        """
         try:
             with (
-                socket.create_connection((host, port), patience) as plain,
-                self.client().wrap_socket(plain) as secure,
+                socket.create_connection((host, port), timeout) as tcp_socket,
+                self.client_context().wrap_socket(tcp_socket) as tls_socket,
             ):
-                return peer_of(secure.getpeercert())
+                return peer_from_certificate(tls_socket.getpeercert())
         except OSError:
             return None
 
-    def _kept(self, kind: str, make: Callable[[], ssl.SSLContext]) -> ssl.SSLContext:
+    def _cached_context(self, kind: str, build: Callable[[], ssl.SSLContext]) -> ssl.SSLContext:
         version = self.version
         with self._lock:
-            made = self._made.get(kind)
-            if made is None or made[0] != version:
-                self._made[kind] = made = (version, make())
-            return made[1]
+            cached = self._contexts.get(kind)
+            if cached is None or cached[0] != version:
+                self._contexts[kind] = cached = (version, build())
+            return cached[1]
 
-    def _new_client(self) -> ssl.SSLContext:
-        context = trusting(self.inner.read_text(encoding="ascii"))
-        context.load_cert_chain(self.node)
+    def _build_client_context(self) -> ssl.SSLContext:
+        context = client_context_trusting(self.nodes_ca_pem.read_text(encoding="ascii"))
+        context.load_cert_chain(self.node_pem)
         return context
 
-    def _new_server(self) -> ssl.SSLContext:
+    def _build_server_context(self) -> ssl.SSLContext:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         context.minimum_version = ssl.TLSVersion.TLSv1_3
-        # a session that is taken up again would spare one signature on connections that last for days, and
-        # its tickets would lie unread in those that wait for their next call
+        # Session resumption would save one signature on connections that last for days, and its tickets
+        # would sit unread on idle connections.
         context.num_tickets = 0
-        context.load_cert_chain(self.node)
-        context.load_verify_locations(self.authority)
+        context.load_cert_chain(self.node_pem)
+        context.load_verify_locations(self.ca_pem)
         context.verify_mode = ssl.CERT_OPTIONAL
         return context
 
-    def _new_members(self) -> ssl.SSLContext:
+    def _build_etcd_server_context(self) -> ssl.SSLContext:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-        context.load_cert_chain(self.node)
-        context.load_verify_locations(self.inner)
+        context.load_cert_chain(self.node_pem)
+        context.load_verify_locations(self.nodes_ca_pem)
         context.verify_mode = ssl.CERT_REQUIRED
         return context
 
     def install(self, files: Mapping[Path, bytes]) -> None:
-        """Write these files, each at once, for nobody else to read."""
-        self.folder.mkdir(parents=True, exist_ok=True, mode=0o700)
+        """Write each file atomically, readable only by its owner."""
+        self.directory.mkdir(parents=True, exist_ok=True, mode=0o700)
         for path, content in files.items():
-            new = path.with_name(path.name + ".new")
-            new.unlink(missing_ok=True)
-            with os.fdopen(os.open(new, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
+            temporary = path.with_name(path.name + ".new")
+            temporary.unlink(missing_ok=True)
+            with os.fdopen(
+                os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb"
+            ) as file:
                 file.write(content)
                 file.flush()
                 os.fsync(file.fileno())
-            new.replace(path)
+            temporary.replace(path)
 
-    def trust(self, certificates: bytes) -> Mapping[Path, bytes]:
-        first, found, _ = certificates.partition(_END)
-        if not found:
-            raise Invalid("These are no certificates of a cluster's authority.")
-        return {self.authority: certificates, self.inner: first + found}
+    def ca_files(self, certificates: bytes) -> Mapping[Path, bytes]:
+        """Return the files to install in order to trust a CA. Raises Invalid if there is no PEM
+        certificate.
+        """
+        first, end_marker, _ = certificates.partition(_PEM_CERTIFICATE_END)
+        if not end_marker:
+            raise Invalid("These are not the certificates of a cluster's authority.")
+        return {self.ca_pem: certificates, self.nodes_ca_pem: first + end_marker}
 
 
-def _version(path: Path) -> object:
+def _file_version(path: Path) -> object:
     try:
-        found = path.stat()
+        stat = path.stat()
     except FileNotFoundError:
         return None
-    return found.st_mtime_ns, found.st_ino
+    return stat.st_mtime_ns, stat.st_ino
 
 
 def credentials_of(settings: Settings) -> Credentials | None:
-    """Return those of a node; None where it speaks in plain text."""
+    """Return a cluster node's credentials, or None if this is not a cluster node or TLS is off."""
     if not settings.node.role or not settings.node.tls:
         return None
-    return Credentials(folder_of(settings))
+    return Credentials(node_directory(settings))
 
 
-def folder_of(settings: Settings) -> Path:
-    """Return the folder with a node's certificate and what it knows of its cluster."""
+def node_directory(settings: Settings) -> Path:
+    """Return the directory with a node's certificate and its cluster state."""
     return Path(settings.data) / "node"
 
 
 def website_files(settings: Settings) -> tuple[Path, Path]:
-    """Return the files with the certificate of the website and its key: those in the settings, or else
-    Accord's own.
+    """Return the paths of the website's certificate and key: the configured ones, or else the self-signed
+    one.
     """
-    site = settings.gateway
-    own = Path(settings.data) / "website.pem"
-    return Path(site.certificate or own), Path(site.key or site.certificate or own)
+    gateway = settings.gateway
+    self_signed = Path(settings.data) / "website.pem"
+    return Path(gateway.certificate or self_signed), Path(
+        gateway.key or gateway.certificate or self_signed
+    )
 
 
-def trusting(certificates: str) -> ssl.SSLContext:
-    """For connections to judicators whose certificate is of this authority (PEM), and to nobody else.
+def client_context_trusting(certificates: str) -> ssl.SSLContext:
+    """Return a client context that accepts only judicators with a certificate from this CA (PEM).
 
-    Their names are not compared with the address: the authority lets no other node serve, and all judicators
-    may do the same. So they are found behind any name, port or translated address.
+    Host names are not verified: the CA issues server certificates only to judicators, and they all have
+    the same privileges. They can therefore be reached through any name, port or NAT.
     """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
@@ -166,8 +179,8 @@ def trusting(certificates: str) -> ssl.SSLContext:
     return context
 
 
-def unknown() -> ssl.SSLContext:
-    """Return a context for the one question that is put to a stranger: what is the authority?"""
+def unverified_client_context() -> ssl.SSLContext:
+    """Return a context that does not verify the server. Use it only to fetch the CA certificates."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     context.check_hostname = False

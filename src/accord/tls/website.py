@@ -1,4 +1,4 @@
-"""The certificate of the website: the one in the settings, or one that Accord makes for itself."""
+"""The website's TLS certificate: either configured or self-signed."""
 
 from __future__ import annotations
 
@@ -9,47 +9,54 @@ from pathlib import Path
 
 import psutil
 
-from accord.config import Settings, misconfigured
-from accord.tls.authority import shown_print, validity, website_certificate
+from accord.config import Settings, config_error
+from accord.tls.authority import browser_fingerprint, generate_website_certificate, validity_period
 from accord.tls.credentials import Credentials, website_files
 
-_LEFT = 30 * 86400.0
-"""Seconds for which our own certificate must still be valid when the website starts."""
+_RENEW_BEFORE_EXPIRY_SECONDS = 30 * 86400.0
+"""A self-signed certificate that expires within this time is replaced at startup."""
 
 
-def prepare(settings: Settings, now: float) -> None:
-    """Have a certificate. Raises Invalid if the one in the settings cannot be used."""
+def ensure_certificate(settings: Settings, now: float) -> None:
+    """Create or renew the self-signed certificate if needed. Raises Invalid if the configured one is
+    unusable.
+    """
     certificate, key = website_files(settings)
-    if not settings.gateway.certificate and not _holds(certificate, now):
-        made = website_certificate([platform.node(), *_addresses()], now)
-        Credentials(certificate.parent).install({certificate: made})
+    if not settings.gateway.certificate and not _is_fresh(certificate, now):
+        pem = generate_website_certificate([platform.node(), *_local_ip_addresses()], now)
+        Credentials(certificate.parent).install({certificate: pem})
     try:
         ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER).load_cert_chain(certificate, key)
     except OSError as error:
-        raise misconfigured(
+        raise config_error(
             f"The certificate {certificate} cannot be used with the key {key}: {error.strerror or error}. "
             "Both must be PEM files that Accord can read (gateway.certificate, gateway.key)."
         ) from error
 
 
-def _holds(certificate: Path, now: float) -> bool:
-    return certificate.exists() and now < validity(certificate.read_bytes())[1] - _LEFT
+def _is_fresh(certificate: Path, now: float) -> bool:
+    return (
+        certificate.exists()
+        and now < validity_period(certificate.read_bytes())[1] - _RENEW_BEFORE_EXPIRY_SECONDS
+    )
 
 
-def _addresses() -> list[str]:
-    """Return the addresses of this machine."""
-    inet = (socket.AF_INET, socket.AF_INET6)
-    found = [
-        one.address for card in psutil.net_if_addrs().values() for one in card if one.family in inet
+def _local_ip_addresses() -> list[str]:
+    ip_families = (socket.AF_INET, socket.AF_INET6)
+    addresses = [
+        entry.address
+        for interface in psutil.net_if_addrs().values()
+        for entry in interface
+        if entry.family in ip_families
     ]
-    return [address.partition("%")[0] for address in found]
+    return [address.partition("%")[0] for address in addresses]
 
 
-def advice(settings: Settings) -> str:
-    """Return what people do at their first visit about a certificate that Accord made."""
-    shown = shown_print(website_files(settings)[0].read_bytes())
+def self_signed_notice(settings: Settings) -> str:
+    """Return instructions for handling the browser's warning about the self-signed certificate."""
+    fingerprint = browser_fingerprint(website_files(settings)[0].read_bytes())
     return (
         "Browsers warn at the first visit, because this machine made the certificate itself. Continue if its "
-        f"SHA-256 fingerprint is {shown}\n"
+        f"SHA-256 fingerprint is {fingerprint}\n"
         "To have no warning, use a certificate of your own: --certificate FILE --key FILE"
     )

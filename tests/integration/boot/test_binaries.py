@@ -1,4 +1,4 @@
-"""The etcd and the mongod that are found on this machine run."""
+"""The etcd and mongod binaries on this machine run."""
 
 from __future__ import annotations
 
@@ -11,10 +11,13 @@ from accord.boot.child_server import ETCD, MONGOD, find_program
 
 
 @pytest.mark.parametrize("program", [ETCD, MONGOD], ids=lambda program: program.name)
-def test_what_is_found_here_runs(program):
-    said = subprocess.run(
+def test_installed_binary_runs_and_reports_its_version(program):
+    completed = subprocess.run(
         [find_program(program), "--version"], capture_output=True, text=True, check=True
     )
-    assert program.name.removesuffix("od") in said.stdout.lower() or "db version" in said.stdout
-    assert child_server._version(find_program(program)) in said.stdout
-    assert child_server._version(find_program(program)).count(".") == 2
+    assert (
+        program.name.removesuffix("od") in completed.stdout.lower()
+        or "db version" in completed.stdout
+    )
+    assert child_server._read_version(find_program(program)) in completed.stdout
+    assert child_server._read_version(find_program(program)).count(".") == 2

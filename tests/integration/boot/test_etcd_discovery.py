@@ -1,4 +1,4 @@
-"""What a node without an etcd cluster tells the others on its peer port."""
+"""What a node without an etcd cluster responds on its peer port."""
 
 import socket
 
@@ -6,19 +6,19 @@ import pytest
 import requests
 
 from accord.boot.etcd import discovery
-from accord.boot.etcd.discovery import PROMISE, ProbeServer
+from accord.boot.etcd.discovery import BOOTSTRAP_PROMISE_SECONDS, ProbeServer
 from accord.boot.etcd.paths import EtcdLocation
-from accord.cli.admin.launcher import free_ports
+from accord.cli.admin.launcher import find_free_ports
 from accord.core.cluster.etcd_bootstrap import NoCluster
 from accord.core.model.errors import Invalid
 from tests.support.clock import FakeClock
-from tests.unit.boot.test_etcd import settings
+from tests.unit.boot.test_etcd import make_settings
 
 
 @pytest.fixture
 def location(tmp_path):
-    (port,) = free_ports(1)
-    return EtcdLocation.of(settings(tmp_path, peer_port=port))
+    (port,) = find_free_ports(1)
+    return EtcdLocation.from_settings(make_settings(tmp_path, peer_port=port))
 
 
 @pytest.fixture
@@ -33,40 +33,40 @@ def waiting(location, clock):
     running.close()
 
 
-def test_a_node_without_a_cluster_says_so(waiting, location):
+def test_node_without_cluster_responds_no_cluster(waiting, location):
     expected = NoCluster(initial_member=location.initial_member, instance="this process")
-    assert discovery.ask_all(location, [location.peer]) == {location.peer: expected}
+    assert discovery.probe_peers(location, [location.peer]) == {location.peer: expected}
 
 
-def test_silence_is_told_from_an_answer(location):
-    assert discovery.ask(location, location.peer) is None
-    with socket.create_server(("127.0.0.1", location.peer_port)):  # takes the call, never answers
-        assert discovery.ask(location, location.peer) is None
+def test_probe_returns_none_without_response(location):
+    assert discovery.probe_peer(location, location.peer) is None
+    with socket.create_server(("127.0.0.1", location.peer_port)):  # accepts, never responds
+        assert discovery.probe_peer(location, location.peer) is None
 
 
-def test_who_let_another_begin_does_not_begin_itself(waiting, location, clock):
-    discovery.ask(location, location.peer)
-    assert waiting.seal()
+def test_plain_probe_does_not_prevent_bootstrap(waiting, location, clock):
+    discovery.probe_peer(location, location.peer)
+    assert waiting.try_seal()
 
 
-def test_the_promise_not_to_begin_ends_with_its_time(waiting, location, clock):
-    discovery.ask(location, location.peer, begins=True)
-    assert not waiting.seal()
-    clock.advance(PROMISE)
-    assert waiting.seal()
+def test_promise_not_to_bootstrap_expires(waiting, location, clock):
+    discovery.probe_peer(location, location.peer, bootstrapping=True)
+    assert not waiting.try_seal()
+    clock.advance(BOOTSTRAP_PROMISE_SECONDS)
+    assert waiting.try_seal()
 
 
-def test_who_has_begun_no_longer_says_that_it_has_no_cluster(waiting, location):
-    assert waiting.seal()
-    assert discovery.ask(location, location.peer, begins=True) is None
+def test_sealed_node_stops_responding_no_cluster(waiting, location):
+    assert waiting.try_seal()
+    assert discovery.probe_peer(location, location.peer, bootstrapping=True) is None
 
 
-def test_members_of_a_cluster_are_told_to_try_again_later(waiting, location):
-    """With some other statuses they would take themselves for removed."""
+def test_cluster_members_get_503(waiting, location):
+    """Some other status codes would make them think they were removed."""
     for path in ("/raft/stream/message/1", "/members", "/raft"):
         assert requests.post(location.peer + path, data=b"x", timeout=5).status_code == 503
 
 
-def test_a_port_that_is_taken_is_told_of_with_its_setting(waiting, location, clock):
+def test_port_in_use_error_names_the_setting(waiting, location, clock):
     with pytest.raises(Invalid, match=r"set etcd\.peer_port"):
         ProbeServer(location, "another", clock)

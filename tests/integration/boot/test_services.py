@@ -8,12 +8,12 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 
-from tests.unit.boot.test_services import last
+from tests.unit.boot.test_services import main_service
 
 
 @pytest.fixture
 def port() -> Iterator[int]:
-    """Of a gateway that waits for judicators where it is asked about them."""
+    """The port of a fake gateway whose API requests hang, as if waiting for a judicator."""
     over = threading.Event()
 
     class Handler(BaseHTTPRequestHandler):
@@ -24,7 +24,7 @@ def port() -> Iterator[int]:
             self.end_headers()
 
         def log_message(self, *_: object) -> None:
-            """Nobody reads it."""
+            """Suppress logging."""
 
     server = ThreadingHTTPServer(("127.0.0.1", 0), Handler)
     thread = threading.Thread(target=server.serve_forever, args=(0.05,))
@@ -36,7 +36,7 @@ def port() -> Iterator[int]:
     server.server_close()
 
 
-def test_a_gateway_is_not_killed_over_the_judicators(tmp_path, port):
-    service = last(tmp_path, "gateway", port=port)
+def test_gateway_is_healthy_while_judicators_are_unreachable(tmp_path, port):
+    service = main_service(tmp_path, "gateway", port=port)
     assert service.healthy
     assert service.healthy()

@@ -1,4 +1,4 @@
-"""Boot's promises, with toy services: order, restart, maintenance, and nothing left behind."""
+"""Boot supervises toy services: start order, restarts, maintenance and cleanup."""
 
 from __future__ import annotations
 
@@ -14,47 +14,52 @@ import msgspec
 import pytest
 
 from accord.boot import pidfile
-from accord.boot.data_dir import Layout
-from accord.boot.pidfile import identify
+from accord.boot.data_dir import DataLayout
+from accord.boot.pidfile import identify_process
 from accord.boot.process import RotatingLog
-from accord.boot.service_monitor import HEALTH_EVERY, HEALTH_STRIKES, READY_POLL, backoff
-from accord.boot.supervisor import AlreadyRunning, StartFailed, Supervisor, stop_leftovers
+from accord.boot.service_monitor import (
+    HEALTH_CHECK_INTERVAL_SECONDS,
+    MAX_FAILED_HEALTH_CHECKS,
+    MIN_READY_POLL_SECONDS,
+    backoff_seconds,
+)
+from accord.boot.supervisor import AlreadyRunning, StartFailed, Supervisor, stop_orphans
 from accord.clock import SystemClock
 from tests.support.clock import FakeClock
 from tests.support.paths import ROOT
-from tests.support.waiting import until
+from tests.support.waiting import poll_until
 
 from .toys import pid, story, toy
 
 
 @pytest.fixture
 def layout(tmp_path):
-    found = Layout(tmp_path / "data")
-    found.make()
-    return found
+    layout = DataLayout(tmp_path / "data")
+    layout.create_dirs()
+    return layout
 
 
 @pytest.fixture
 def said():
-    """What Boot tells a person."""
+    """The messages that Boot prints for the operator."""
     return []
 
 
 @pytest.fixture
 def boot(layout, tmp_path, said):
-    """A Boot of two toys, the second of which needs the first."""
+    """A supervisor of two toy services; the second depends on the first."""
     services = [toy("first", tmp_path), toy("second", tmp_path, needs=("first",))]
     supervisor = Supervisor(services, layout, SystemClock(), said.append)
     yield supervisor
-    supervisor.hurry()
+    supervisor.skip_grace_period()
     supervisor.stop()
 
 
-def gone(number: int) -> bool:
-    return pidfile.identify(number) is None
+def has_exited(number: int) -> bool:
+    return pidfile.identify_process(number) is None
 
 
-def test_services_start_in_the_order_of_their_needs_and_stop_in_reverse(boot, tmp_path):
+def test_services_start_in_dependency_order_and_stop_in_reverse(boot, tmp_path):
     boot.start()
     assert boot.ready
     boot.stop()
@@ -66,26 +71,26 @@ def test_services_start_in_the_order_of_their_needs_and_stop_in_reverse(boot, tm
     ]
 
 
-def test_nothing_starts_before_what_it_needs_is_ready(layout, tmp_path):
-    seen = []
+def test_service_waits_until_its_dependency_is_ready(layout, tmp_path):
+    snapshots = []
 
-    def ready_at_the_tenth_question():
-        seen.append(story(tmp_path) if (tmp_path / "story").exists() else [])
-        return len(seen) >= 10
+    def is_ready_on_tenth_poll():
+        snapshots.append(story(tmp_path) if (tmp_path / "story").exists() else [])
+        return len(snapshots) >= 10
 
-    slow = msgspec.structs.replace(toy("first", tmp_path), ready=ready_at_the_tenth_question)
+    slow = msgspec.structs.replace(toy("first", tmp_path), ready=is_ready_on_tenth_poll)
     boot = Supervisor([slow, toy("second", tmp_path, needs=("first",))], layout, SystemClock())
     boot.start()
     boot.stop()
-    assert "second started" not in seen[-1]
+    assert "second started" not in snapshots[-1]
 
 
 def test_a_service_that_dies_is_started_again(boot, tmp_path):
     boot.start()
     before = pid("first", tmp_path)
     os.kill(before, signal.SIGKILL)
-    until(lambda: (tmp_path / "first.up").exists() and pid("first", tmp_path) != before)
-    until(lambda: boot.ready)
+    poll_until(lambda: (tmp_path / "first.up").exists() and pid("first", tmp_path) != before)
+    poll_until(lambda: boot.ready)
 
 
 def test_a_stop_leaves_no_process_and_no_pid_file(boot, layout, tmp_path):
@@ -93,26 +98,26 @@ def test_a_stop_leaves_no_process_and_no_pid_file(boot, layout, tmp_path):
     numbers = [pid("first", tmp_path), pid("second", tmp_path)]
     boot.stop()
     boot.stop()
-    assert all(gone(n) for n in numbers)
-    assert not list(layout.run.glob("*.pid"))
+    assert all(has_exited(n) for n in numbers)
+    assert not list(layout.run_dir.glob("*.pid"))
 
 
-def test_a_service_that_ignores_sigterm_is_killed_when_its_time_is_over(layout, tmp_path):
+def test_service_that_ignores_sigterm_is_killed_after_timeout(layout, tmp_path):
     (tmp_path / "deaf.deaf").touch()
     boot = Supervisor([toy("deaf", tmp_path, stop_timeout=0.2)], layout, SystemClock())
     boot.start()
     number = pid("deaf", tmp_path)
     boot.stop()
-    assert gone(number)
+    assert has_exited(number)
 
 
-def test_hurry_does_not_wait_for_a_service_that_takes_its_time(layout, tmp_path):
+def test_hurry_skips_the_stop_timeout(layout, tmp_path):
     (tmp_path / "deaf.deaf").touch()
     boot = Supervisor([toy("deaf", tmp_path, stop_timeout=3600)], layout, SystemClock())
     boot.start()
     stopping = threading.Thread(target=boot.stop)
     stopping.start()
-    boot.hurry()
+    boot.skip_grace_period()
     stopping.join(20)
     assert not stopping.is_alive()
 
@@ -123,7 +128,9 @@ def test_there_is_one_boot_for_a_data_directory(boot, layout, tmp_path):
     with pytest.raises(AlreadyRunning, match=f"pid {os.getpid()}"):
         second.start()
     second.stop()
-    assert layout.pid_file("boot").running(), "the refused one must not clear the first one's file"
+    assert layout.pid_file("boot").read_if_alive(), (
+        "the refused one must not clear the first one's file"
+    )
     assert boot.ready
 
 
@@ -132,28 +139,28 @@ def test_a_service_that_never_starts_fails_the_start_and_names_its_log(layout, t
     boot = Supervisor([toy("fine", tmp_path), toy("bad", tmp_path)], layout, SystemClock())
     with pytest.raises(StartFailed, match=r"bad does not start.*bad\.log"):
         boot.start()
-    assert gone(pid("fine", tmp_path)), "nothing may be left running"
-    assert "I cannot work" in layout.log("bad").read_text()
+    assert has_exited(pid("fine", tmp_path)), "nothing may be left running"
+    assert "I cannot work" in layout.log_file("bad").read_text()
 
 
-def test_a_held_service_is_not_started_until_it_is_released(boot, layout, said, tmp_path):
+def test_service_in_maintenance_is_not_restarted_until_released(boot, layout, said, tmp_path):
     boot.start()
     before = pid("first", tmp_path)
     lock = layout.lock("first")
     assert lock.acquire()
     os.kill(before, signal.SIGKILL)
-    until(lambda: "first is held for maintenance" in said)
-    assert gone(before)
+    poll_until(lambda: "first is held for maintenance" in said)
+    assert has_exited(before)
     assert story(tmp_path).count("first started") == 1
     lock.release()
-    until(lambda: (tmp_path / "first.up").exists() and pid("first", tmp_path) != before)
+    poll_until(lambda: (tmp_path / "first.up").exists() and pid("first", tmp_path) != before)
     assert story(tmp_path).count("first started") == 2
 
 
-def test_what_children_print_becomes_json_lines(boot, layout):
+def test_child_output_is_logged_as_json_lines(boot, layout):
     boot.start()
-    log = layout.log("first")
-    until(lambda: log.read_text().count("\n") >= 2)
+    log = layout.log_file("first")
+    poll_until(lambda: log.read_text().count("\n") >= 2)
     first, second = (json.loads(line) for line in log.read_text().splitlines()[:2])
     assert first == {"message": "I speak JSON"}
     assert (second["service"], second["raw"]) == ("first", "I do not")
@@ -175,23 +182,23 @@ threading.Event().wait()
 """
 
 
-def test_a_starting_boot_stops_what_a_killed_one_left_and_says_which(layout, said, tmp_path):
-    former = subprocess.Popen(
+def test_boot_stops_and_reports_orphans_of_killed_boot(layout, said, tmp_path):
+    old_boot = subprocess.Popen(
         [sys.executable, "-c", _BOOT, str(tmp_path)],
         stdout=subprocess.PIPE,
         cwd=ROOT,
     )
-    with former:
-        assert former.stdout is not None
-        assert former.stdout.readline() == b"started\n"
-        former.kill()
-    left = pid("first", tmp_path)
-    assert not gone(left), "a toy does not watch its parent; it must still be there"
+    with old_boot:
+        assert old_boot.stdout is not None
+        assert old_boot.stdout.readline() == b"started\n"
+        old_boot.kill()
+    orphan_pid = pid("first", tmp_path)
+    assert not has_exited(orphan_pid), "a toy does not watch its parent; it must still be there"
     boot = Supervisor([toy("first", tmp_path)], layout, SystemClock(), said.append)
     boot.start()
     boot.stop()
-    assert gone(left)
-    assert said == [f"Stopped first (pid {left}), left by a Boot that was killed"]
+    assert has_exited(orphan_pid)
+    assert said == [f"Stopped first (pid {orphan_pid}), left by a Boot that was killed"]
 
 
 _LEADER = """
@@ -202,76 +209,76 @@ sys.stdin.read()
 """
 
 
-def test_what_ran_below_a_dead_service_is_stopped_too(layout):
-    layout.make()
+def test_children_of_dead_service_are_stopped(layout):
+    layout.create_dirs()
     service = subprocess.Popen(
         [sys.executable, "-c", _LEADER],
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
-        cwd=layout.run,
+        cwd=layout.run_dir,
         start_new_session=True,
     )
     with service:
         assert service.stdout is not None
-        below = int(service.stdout.readline())
-        layout.pid_file("first").write(identify(service.pid))
+        child_pid = int(service.stdout.readline())
+        layout.pid_file("first").write(identify_process(service.pid))
         service.kill()
-    assert not gone(below)
-    assert stop_leftovers(layout, ["first"]) == {}, "the service itself was dead"
-    assert gone(below)
+    assert not has_exited(child_pid)
+    assert stop_orphans(layout, ["first"]) == {}, "the service itself was dead"
+    assert has_exited(child_pid)
 
 
-def moved_until(clock, step, question):
-    """Move the clock in steps until the answer is yes; the time that it took by that clock."""
-    since = clock.monotonic()
+def advance_until(clock, step, condition):
+    """Advance the clock in steps until the condition holds. Return the elapsed fake seconds."""
+    start = clock.monotonic()
 
-    def asked():
+    def advance_and_check():
         clock.advance(step)
-        return question()
+        return condition()
 
-    until(asked)
-    return clock.monotonic() - since
+    poll_until(advance_and_check)
+    return clock.monotonic() - start
 
 
-def by_fake_time(boot, clock):
-    """Start it while its clock is moved; whoever waits for a moment gets it."""
+def start_with_fake_clock(boot, clock):
+    """Start Boot while advancing its clock, so that its short sleeps end."""
     starting = threading.Thread(target=boot.start)
     starting.start()
-    moved_until(clock, READY_POLL, lambda: boot.ready)
+    advance_until(clock, MIN_READY_POLL_SECONDS, lambda: boot.ready)
     starting.join()
 
 
-def test_a_service_that_lives_but_does_not_answer_is_killed_and_started_again(layout, tmp_path):
+def test_unhealthy_service_is_killed_and_restarted(layout, tmp_path):
     clock = FakeClock()
     service = msgspec.structs.replace(toy("mute", tmp_path), healthy=lambda: False)
     boot = Supervisor([service], layout, clock)
-    by_fake_time(boot, clock)
-    former = pid("mute", tmp_path)
-    taken = moved_until(clock, 1.0, lambda: gone(former))
-    assert taken >= HEALTH_EVERY * (HEALTH_STRIKES - 1)
-    moved_until(clock, READY_POLL, lambda: boot.ready)
+    start_with_fake_clock(boot, clock)
+    old_pid = pid("mute", tmp_path)
+    elapsed = advance_until(clock, 1.0, lambda: has_exited(old_pid))
+    assert elapsed >= HEALTH_CHECK_INTERVAL_SECONDS * (MAX_FAILED_HEALTH_CHECKS - 1)
+    advance_until(clock, MIN_READY_POLL_SECONDS, lambda: boot.ready)
     boot.stop()
 
 
-def started_since(folder, count):
+def has_more_events_than(folder, count):
     return len(story(folder)) > count
 
 
-def test_a_service_that_ends_again_and_again_is_started_less_and_less_often(layout, tmp_path):
+def test_crashing_service_is_restarted_with_backoff(layout, tmp_path):
     clock = FakeClock()
     boot = Supervisor([toy("frail", tmp_path)], layout, clock)
-    by_fake_time(boot, clock)
-    for wait in (backoff(1), backoff(2), backoff(3)):
+    start_with_fake_clock(boot, clock)
+    for wait in (backoff_seconds(1), backoff_seconds(2), backoff_seconds(3)):
         os.kill(pid("frail", tmp_path), signal.SIGKILL)
         starts = len(story(tmp_path))
-        until(lambda: not boot.ready)
-        assert moved_until(clock, 0.01, partial(started_since, tmp_path, starts)) >= wait
-        moved_until(clock, READY_POLL, lambda: boot.ready)
+        poll_until(lambda: not boot.ready)
+        assert advance_until(clock, 0.01, partial(has_more_events_than, tmp_path, starts)) >= wait
+        advance_until(clock, MIN_READY_POLL_SECONDS, lambda: boot.ready)
     boot.stop()
 
 
-def test_a_log_does_not_grow_without_end(tmp_path):
-    log = RotatingLog(tmp_path / "x.log", size=100, keep=2)
+def test_log_is_rotated(tmp_path):
+    log = RotatingLog(tmp_path / "x.log", max_bytes=100, backup_count=2)
     for number in range(100):
         log.write(b"line %d" % number)
     log.close()
@@ -281,20 +288,22 @@ def test_a_log_does_not_grow_without_end(tmp_path):
     assert files[0].read_text().splitlines()[-1] == "line 99"
 
 
-def test_a_pid_that_came_back_is_not_taken_for_the_service():
-    mine = pidfile.identify(os.getpid())
-    assert mine is not None
-    assert pidfile.alive(mine)
-    assert not pidfile.alive(msgspec.structs.replace(mine, start=mine.start - 1))
-    assert not pidfile.send(msgspec.structs.replace(mine, boot="another"), signal.SIGKILL)
+def test_reused_pid_is_not_mistaken_for_the_service():
+    identity = pidfile.identify_process(os.getpid())
+    assert identity is not None
+    assert pidfile.is_alive(identity)
+    assert not pidfile.is_alive(msgspec.structs.replace(identity, start=identity.start - 1))
+    assert not pidfile.send_signal(
+        msgspec.structs.replace(identity, boot="another"), signal.SIGKILL
+    )
 
 
 @pytest.mark.parametrize("text", [b"", b"12", b"{}", b'{"pid": "x"}', b"\xff"])
-def test_an_unreadable_pid_file_names_nobody(tmp_path, text):
+def test_corrupt_pid_file_reads_as_none(tmp_path, text):
     path = tmp_path / "x.pid"
     path.write_bytes(text)
     assert pidfile.PidFile(path).read() is None
-    assert pidfile.PidFile(path).running() is None
+    assert pidfile.PidFile(path).read_if_alive() is None
 
 
 SLEEPER = """
@@ -316,17 +325,17 @@ print("woken")
 """
 
 
-def test_a_signal_is_heard_whichever_thread_the_kernel_gives_it_to():
-    ended = subprocess.run(
+def test_signal_is_handled_whichever_thread_receives_it():
+    completed = subprocess.run(
         [sys.executable, "-c", SLEEPER], capture_output=True, text=True, timeout=20, check=False
     )
-    assert (ended.returncode, ended.stdout) == (0, "woken\n"), ended.stderr
+    assert (completed.returncode, completed.stdout) == (0, "woken\n"), completed.stderr
 
 
-def test_a_signal_that_is_somebody_elses_stops_nothing():
+def test_unrelated_signal_does_not_trigger_stop():
     code = SLEEPER.replace("asleep.set()", "signal.signal(signal.SIGUSR1, lambda *_: asleep.set())")
     code = code.replace("stop.wait()", "signal.raise_signal(signal.SIGUSR1); stop.wait()")
-    ended = subprocess.run(
+    completed = subprocess.run(
         [sys.executable, "-c", code], capture_output=True, text=True, timeout=20, check=False
     )
-    assert (ended.returncode, ended.stdout) == (0, "woken\n"), ended.stderr
+    assert (completed.returncode, completed.stdout) == (0, "woken\n"), completed.stderr

@@ -1,4 +1,4 @@
-"""What uWSGI is told to listen on: the site always, the debug service where nothing keeps it."""
+"""uWSGI always listens on the main port, and on the debug port if that is available."""
 
 from __future__ import annotations
 
@@ -8,46 +8,46 @@ from pathlib import Path
 
 import pytest
 
-from accord.boot.data_dir import Layout
-from accord.boot.uwsgi import debug_url, is_free, service
+from accord.boot.data_dir import DataLayout
+from accord.boot.uwsgi import debug_url, gateway_service, is_port_free
 from accord.config import GatewaySettings
 
 
-def listens_on(folder: Path, settings: GatewaySettings) -> list[str]:
-    """The addresses in the file that Boot writes before a start."""
-    layout = Layout(folder / "data")
-    layout.make()
-    service(settings, layout, {}, ()).prepare()
-    lines = (layout.run / "gateway.ini").read_text().splitlines()
+def listen_addresses(folder: Path, settings: GatewaySettings) -> list[str]:
+    """Return the addresses in the uWSGI config that Boot writes before a start."""
+    layout = DataLayout(folder / "data")
+    layout.create_dirs()
+    gateway_service(settings, layout, {}, ()).prepare()
+    lines = (layout.run_dir / "gateway.ini").read_text().splitlines()
     return [line.partition(" = ")[2] for line in lines if line.startswith("http-socket")]
 
 
 @pytest.fixture
-def taken() -> Iterator[socket.socket]:
+def occupied_socket() -> Iterator[socket.socket]:
     """A listener on a port of the loopback."""
     with socket.create_server(("127.0.0.1", 0)) as listener:
         yield listener
 
 
-def test_a_port_that_is_taken_costs_the_debug_service_and_never_the_site(tmp_path, taken):
-    port = taken.getsockname()[1]
+def test_debug_port_in_use_disables_only_the_debug_service(tmp_path, occupied_socket):
+    port = occupied_socket.getsockname()[1]
     settings = GatewaySettings(port=7000, debug_port=port)
-    assert listens_on(tmp_path, settings) == ["127.0.0.1:7000"]
+    assert listen_addresses(tmp_path, settings) == ["127.0.0.1:7000"]
     assert debug_url(settings) == ""
-    taken.close()
-    assert listens_on(tmp_path, settings) == ["127.0.0.1:7000", f"127.0.0.1:{port}"]
+    occupied_socket.close()
+    assert listen_addresses(tmp_path, settings) == ["127.0.0.1:7000", f"127.0.0.1:{port}"]
     assert debug_url(settings) == f"http://127.0.0.1:{port}"
 
 
 @pytest.mark.parametrize("changes", [{"debug": False}, {"port": 65535}])
-def test_it_is_left_out_where_it_is_off_or_has_no_port(tmp_path, changes):
+def test_debug_service_is_omitted_if_disabled_or_without_port(tmp_path, changes):
     settings = GatewaySettings(**changes)
-    assert listens_on(tmp_path, settings) == [f"127.0.0.1:{settings.port}"]
+    assert listen_addresses(tmp_path, settings) == [f"127.0.0.1:{settings.port}"]
 
 
-@pytest.mark.skipif(not is_free("::1", 0), reason="This machine has no IPv6.")
-def test_by_localhost_both_families_must_be_free(tmp_path):
+@pytest.mark.skipif(not is_port_free("::1", 0), reason="This machine has no IPv6.")
+def test_localhost_needs_port_free_on_ipv4_and_ipv6(tmp_path):
     with socket.create_server(("::1", 0), family=socket.AF_INET6) as listener:
         port = listener.getsockname()[1]
         settings = GatewaySettings(port=7000, debug_host="localhost", debug_port=port)
-        assert listens_on(tmp_path, settings) == ["127.0.0.1:7000"]
+        assert listen_addresses(tmp_path, settings) == ["127.0.0.1:7000"]

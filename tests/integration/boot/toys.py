@@ -1,11 +1,11 @@
-"""Toy services: small real processes that Boot keeps, each steered through files."""
+"""Toy services: small real processes for Boot to supervise, controlled through files."""
 
 from __future__ import annotations
 
 import sys
 from pathlib import Path
 
-from accord.boot.process import Service
+from accord.boot.process import ServiceSpec
 
 _PROGRAM = """
 import os, pathlib, signal, sys, threading
@@ -30,17 +30,17 @@ with (folder / "story").open("a") as story:
 
 def toy(
     name: str, folder: Path, needs: tuple[str, ...] = (), *, stop_timeout: float = 10.0
-) -> Service:
+) -> ServiceSpec:
     """A service that is ready when it has written its file."""
     up = folder / f"{name}.up"
-    return Service(
+    return ServiceSpec(
         name=name,
         argv=(sys.executable, "-c", _PROGRAM, name, str(folder)),
         env={},
         cwd=folder,
         ready=lambda: up.exists() and up.stat().st_size > 0,
         prepare=lambda: up.unlink(missing_ok=True),
-        needs=needs,
+        depends_on=needs,
         stop_timeout=stop_timeout,
     )
 
@@ -50,6 +50,6 @@ def pid(name: str, folder: Path) -> int:
     return int((folder / f"{name}.up").read_text())
 
 
-def story(folder: Path) -> list[str]:
-    """What the toys did, in order."""
+def read_events(folder: Path) -> list[str]:
+    """Return the start and stop events of the toy services, in order."""
     return (folder / "story").read_text().splitlines()

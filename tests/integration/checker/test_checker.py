@@ -1,4 +1,4 @@
-"""The checker as a process of its own."""
+"""The built-in checker as a separate process."""
 
 from __future__ import annotations
 
@@ -10,12 +10,12 @@ from pathlib import Path
 import accord
 
 
-def test_the_judge_runs_without_any_site_packages_but_for_schemas(tmp_path):
-    """As in a box, but for the libraries that it shows."""
+def test_checker_runs_without_site_packages(tmp_path):
+    """As in a sandbox, but without the libraries mounted there for JSON schemas."""
     main = Path(accord.__file__).with_name("checker") / "main.py"
     (tmp_path / "o").write_text("b")
-    asked = [{"type": "regex", "options": {"pattern": "a"}, "output": "o"}]
-    (tmp_path / "asked").write_text(json.dumps(asked))
+    checks = [{"type": "regex", "options": {"pattern": "a"}, "output": "o"}]
+    (tmp_path / "asked").write_text(json.dumps(checks))
     command = [sys.executable, "-I", "-S", str(main), "asked"]
-    done = subprocess.run(command, cwd=tmp_path, capture_output=True, check=True)
-    assert json.loads(done.stdout)["where"] == "line 1"
+    completed = subprocess.run(command, cwd=tmp_path, capture_output=True, check=True)
+    assert json.loads(completed.stdout)["where"] == "line 1"

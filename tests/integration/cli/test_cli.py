@@ -9,16 +9,16 @@ import sys
 from pathlib import Path
 
 import pytest
-from examples.run import ClientExample, ExpectLines, of_client
+from examples.run import ClientExample, ExpectedLines, run_client_example
 
 from accord.cli import errors
-from accord.cli.admin.launcher import free_ports
+from accord.cli.admin.launcher import find_free_ports
 from accord.entrypoints import cli
 
 
 @pytest.fixture
 def accord(monkeypatch, capsys, tmp_path):
-    """Runs a command line here; gives its exit code, stdout and stderr."""
+    """Run the CLI in-process; return its exit code, stdout and stderr."""
     monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "share"))
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
     for name in ("ACCORD_URL", "ACCORD_TOKEN", "ACCORD_DATA"):
@@ -27,7 +27,7 @@ def accord(monkeypatch, capsys, tmp_path):
 
     def call(*argv):
         monkeypatch.setattr(sys, "argv", ["accord", *argv])
-        code = errors.guarded(cli.run)
+        code = errors.run_with_error_handling(cli.run)
         return code, *capsys.readouterr()
 
     return call
@@ -42,50 +42,50 @@ def accord(monkeypatch, capsys, tmp_path):
         ("print('There is no network.'); sys.exit(77)", True, "skipped", "There is no network."),
     ],
 )
-def test_an_example_that_is_a_client_prints_what_it_must_or_says_why_it_cannot(
+def test_client_example_is_checked_or_skipped_with_a_reason(
     tmp_path, program, fine, status, skipped
 ):
     (tmp_path / "client.py").write_text(f"import sys\n{program}\n")
-    expect = ExpectLines(lines=("http://127.0.0.1:1",))
+    expect = ExpectedLines(lines=("http://127.0.0.1:1",))
     example = ClientExample(title="x", client="client.py", expect=expect)
-    found = of_client("http://127.0.0.1:1", example, tmp_path)
-    assert (found.as_expected, found.status, found.skipped) == (fine, status, skipped)
+    outcome = run_client_example("http://127.0.0.1:1", example, tmp_path)
+    assert (outcome.as_expected, outcome.status, outcome.skip_reason) == (fine, status, skipped)
 
 
-def test_what_the_callers_encoding_lacks_is_written_as_an_escape():
-    ran = subprocess.run(
+def test_unencodable_characters_are_escaped():
+    completed = subprocess.run(
         [sys.executable, "-m", "accord", "show", "\N{CHECK MARK}", "--url", "x\N{CHECK MARK}"],
         env={"PYTHONIOENCODING": "ascii", "PATH": "/usr/bin:/bin"},
         check=False,
         capture_output=True,
         text=True,
     )
-    assert ran.returncode == 1
-    assert "x\\u2713" in ran.stderr
-    assert ran.stderr.count("\n") == 1
+    assert completed.returncode == 1
+    assert "x\\u2713" in completed.stderr
+    assert completed.stderr.count("\n") == 1
 
 
 @pytest.mark.parametrize("closed", [">&-", "2>&-", "<&-", ">&- 2>&- <&-"])
-def test_a_closed_standard_stream_is_no_fault(closed):
+def test_closed_standard_stream_is_not_an_error(closed):
     command = f'exec "$0" -m accord --version {closed}'
-    ran = subprocess.run(
+    completed = subprocess.run(
         ["/bin/sh", "-c", command, sys.executable], check=False, capture_output=True, text=True
     )
-    assert (ran.returncode, ran.stderr) == (0, "")
+    assert (completed.returncode, completed.stderr) == (0, "")
 
 
-def test_output_that_cannot_be_written_is_one_line():
+def test_write_failure_prints_a_one_line_error():
     command = 'exec "$0" -m accord --version >/dev/full'
-    ran = subprocess.run(
+    completed = subprocess.run(
         ["/bin/sh", "-c", command, sys.executable], check=False, capture_output=True, text=True
     )
-    assert (ran.returncode, ran.stderr) == (1, "accord: No space left on device\n")
+    assert (completed.returncode, completed.stderr) == (1, "accord: No space left on device\n")
 
 
-def test_free_ports_are_those_that_connections_are_not_given():
-    first, second = free_ports(2)
-    handed_out = int(Path("/proc/sys/net/ipv4/ip_local_port_range").read_text().split()[0])
+def test_free_ports_are_below_the_ephemeral_range():
+    first, second = find_free_ports(2)
+    first_ephemeral = int(Path("/proc/sys/net/ipv4/ip_local_port_range").read_text().split()[0])
     assert second == first + 1
-    assert second < handed_out
+    assert second < first_ephemeral
     with socket.create_server(("127.0.0.1", first)), socket.create_server(("127.0.0.1", second)):
         pass

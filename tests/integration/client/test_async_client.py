@@ -11,25 +11,27 @@ import pytest
 
 from accord.client import AsyncClient, Client, NotFound
 
-MANY = 150
+TASK_COUNT = 150
 
 
-class Platform:
-    """Answers with tasks. Each is done from its second reading on."""
+class FakeGateway:
+    """Serves tasks. Each task is done from its second read on."""
 
     def __init__(self) -> None:
         self.open = self.most = 0
         self.read: dict[str, int] = {}
         self.queries: list[str] = []
 
-    async def answer(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def handle_connection(
+        self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+    ) -> None:
         self.open += 1
         self.most = max(self.most, self.open)
         try:
             while head := await reader.readuntil(b"\r\n\r\n"):
                 path, _, query = head.split()[1].decode().partition("?")
-                status, found = self._found(path, query)
-                body = json.dumps(found).encode()
+                status, document = self._route(path, query)
+                body = json.dumps(document).encode()
                 writer.write(b"HTTP/1.1 %d X\r\nContent-Length: %d\r\n\r\n" % (status, len(body)))
                 writer.write(body)
         except asyncio.IncompleteReadError:
@@ -38,70 +40,70 @@ class Platform:
             self.open -= 1
             writer.close()
 
-    def _found(self, path: str, query: str) -> tuple[int, dict[str, Any]]:
+    def _route(self, path: str, query: str) -> tuple[int, dict[str, Any]]:
         if path == "/api/v1/tasks":
             last = "cursor=2" in query
             page = [{"id": f"{n}", "status": "success"} for n in ((3,) if last else (1, 2))]
             return 200, {"items": page, "next": None if last else "2"}
-        id_ = path.rpartition("/")[2]
-        self.read[id_] = self.read.get(id_, 0) + 1
+        task_id = path.rpartition("/")[2]
+        self.read[task_id] = self.read.get(task_id, 0) + 1
         self.queries.append(query)
-        if id_ == "none":
+        if task_id == "none":
             return 404, {"code": "not_found", "detail": "There is no task none."}
-        if id_ == "away":
-            return 503 if self.read[id_] < 3 else 200, {"code": "unavailable", "id": id_}
-        return 200, {"id": id_, "status": "success" if self.read[id_] > 1 else "running"}
+        if task_id == "away":
+            return 503 if self.read[task_id] < 3 else 200, {"code": "unavailable", "id": task_id}
+        return 200, {"id": task_id, "status": "success" if self.read[task_id] > 1 else "running"}
 
 
-def on(platform: Platform, use: Any) -> Any:
-    """What ``use`` returns, which is called with a client of the platform."""
+def run_with_client(gateway: FakeGateway, use: Any) -> Any:
+    """Call ``use`` with a client of the fake gateway and return its result."""
 
     async def main() -> Any:
-        server = await asyncio.start_server(platform.answer, "127.0.0.1", 0)
+        server = await asyncio.start_server(gateway.handle_connection, "127.0.0.1", 0)
         port = server.sockets[0].getsockname()[1]
         async with server:
             async with AsyncClient(f"127.0.0.1:{port}") as client:
-                found = await use(client)
-            while platform.open:  # it notices that the connections are closed
+                result = await use(client)
+            while gateway.open:  # let the server see the connections close
                 await asyncio.sleep(0)
-            return found
+            return result
 
     return asyncio.run(main())
 
 
-def test_hundreds_of_tasks_are_awaited_at_once_without_threads_and_with_few_connections() -> None:
-    platform, threads = Platform(), threading.active_count()
+def test_many_concurrent_waits_use_no_threads_and_few_connections() -> None:
+    gateway, threads = FakeGateway(), threading.active_count()
 
     async def use(client: AsyncClient) -> list[str]:
-        found = await asyncio.gather(*(client.wait(f"t{n}") for n in range(MANY)))
+        tasks = await asyncio.gather(*(client.wait(f"t{n}") for n in range(TASK_COUNT)))
         assert threading.active_count() == threads
-        return [task.id for task in found]
+        return [task.id for task in tasks]
 
-    assert on(platform, use) == [f"t{n}" for n in range(MANY)]
-    assert platform.most <= 90
-    assert set(platform.queries[:90]) == {"wait=0.5"}  # else they keep the others waiting
+    assert run_with_client(gateway, use) == [f"t{n}" for n in range(TASK_COUNT)]
+    assert gateway.most <= 90
+    assert set(gateway.queries[:90]) == {"wait=0.5"}  # short waits share the connections
 
 
-def test_lists_errors_and_repeats_are_those_of_the_client() -> None:
+def test_paging_errors_and_retries_match_the_sync_client() -> None:
     async def use(client: AsyncClient) -> None:
         assert [task.id async for task in client.list()] == ["1", "2", "3"]
         with pytest.raises(NotFound, match="no task none"):
             await client.get("none")
         assert (await client.get("away")).id == "away"
 
-    on(Platform(), use)
+    run_with_client(FakeGateway(), use)
 
 
-def test_a_call_can_be_cancelled_and_others_go_on() -> None:
+def test_cancelling_a_call_does_not_affect_later_calls() -> None:
     async def use(client: AsyncClient) -> None:
         with pytest.raises(TimeoutError):
             async with asyncio.timeout(0.01):
                 await client.get("away")  # it would try again later
         assert (await client.get("t")).id == "t"
 
-    on(Platform(), use)
+    run_with_client(FakeGateway(), use)
 
 
-def test_every_method_of_the_client_is_there() -> None:
+def test_async_client_has_every_client_method() -> None:
     methods = {name for name in dir(Client) if not name.startswith("_")}
     assert methods <= set(dir(AsyncClient))

@@ -1,4 +1,4 @@
-"""Both clients against a server that says exactly what a test wants."""
+"""Both clients against a server that sends scripted bytes."""
 
 from __future__ import annotations
 
@@ -17,12 +17,12 @@ from accord.client import AccordClientError, AsyncClient, Client, TooLarge, Unre
 
 OK = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n{}"
 CLOSE = b""
-"""In the place of an answer: the connection is closed."""
+"""In place of a response: close the connection."""
 Call = Callable[..., Any]
 
 
 class Server:
-    """Answers each head of a request with the next of ``answers``. It reads no body."""
+    """Responds to each request head with the next of ``answers``. Never reads a body."""
 
     def __init__(self, listening: socket.socket) -> None:
         self.url = f"127.0.0.1:{listening.getsockname()[1]}"
@@ -59,21 +59,21 @@ def server() -> Iterator[Server]:
 
 @pytest.fixture(params=[Client, AsyncClient])
 def connect(request, monkeypatch) -> Iterator[Callable[..., Call]]:
-    """Makes a client, and returns a function that calls its methods by name."""
+    """Create a client and return a function that calls its methods by name."""
     monkeypatch.setattr(transport, "PAUSES", (0.0,))
     calls: list[Call] = []
 
-    async def finished(found: Any) -> Any:
-        return [one async for one in found] if inspect.isasyncgen(found) else await found
+    async def resolve(result: Any) -> Any:
+        return [item async for item in result] if inspect.isasyncgen(result) else await result
 
     def make(*arguments: Any, **options: Any) -> Call:
         client = request.param(*arguments, **options)
 
-        def call(name: str, *given: Any) -> Any:
-            found = getattr(client, name)(*given)
+        def call(name: str, *args: Any) -> Any:
+            result = getattr(client, name)(*args)
             if request.param is AsyncClient:
-                return runner.run(finished(found))
-            return list(found) if inspect.isgenerator(found) else found
+                return runner.run(resolve(result))
+            return list(result) if inspect.isgenerator(result) else result
 
         calls.append(call)
         return call
@@ -84,7 +84,7 @@ def connect(request, monkeypatch) -> Iterator[Callable[..., Call]]:
             call("close")
 
 
-def test_a_connection_that_stays_open_is_used_again_until_the_other_side_closes_it(server, connect):
+def test_connection_is_reused_until_the_server_closes_it(server, connect):
     server.answers = [OK, OK, CLOSE, OK]
     call = connect(server.url)
     assert (call("health"), call("health"), server.connections) == ({}, {}, 1)
@@ -92,7 +92,7 @@ def test_a_connection_that_stays_open_is_used_again_until_the_other_side_closes_
     assert (call("health"), server.connections) == ({}, 2)  # this call is never repeated
 
 
-def test_the_path_and_the_password_in_an_address_count(server, connect):
+def test_url_path_and_credentials_are_used(server, connect):
     server.answers = [OK]
     connect(f"http://ada:a%20b@{server.url}/accord/")("health")
     assert server.heads[0].startswith(b"GET /accord/api/v1/health HTTP/1.1\r\n")
@@ -108,20 +108,20 @@ def test_the_path_and_the_password_in_an_address_count(server, connect):
         b'Transfer-Encoding: chunked\r\n\r\nc\r\n{"id": "a"}\n\r\n',
     ],
 )
-def test_a_stream_that_breaks_off_goes_on_behind_its_last_whole_line(server, connect, broken):
+def test_broken_stream_resumes_after_its_last_complete_line(server, connect, broken):
     begin = b"HTTP/1.1 200 OK\r\n"
     server.answers = [begin + broken, CLOSE, begin + '\r\n{"id": "b\u2028"}\n'.encode(), CLOSE]
     assert connect(server.url)("batch_results", "B") == [{"id": "a"}, {"id": "b\u2028"}]
     assert b"?after=a " in server.heads[1]
 
 
-def test_a_refusal_is_told_although_the_rest_of_the_request_cannot_be_sent(server):
+def test_early_error_response_is_raised_while_still_sending(server):
     server.answers = [b'HTTP/1.1 413 X\r\nContent-Length: 21\r\n\r\n{"code": "too_large"}', CLOSE]
-    with Client(server.url) as client, pytest.raises(TooLarge):  # asyncio drops such an answer
+    with Client(server.url) as client, pytest.raises(TooLarge):  # asyncio drops this response
         client.stream_batch(itertools.repeat(b" " * 100_000))
 
 
-def test_an_error_of_the_callers_own_tasks_is_not_taken_for_one_of_the_network(server, connect):
+def test_error_from_task_iterator_is_not_treated_as_network_error(server, connect):
     def tasks() -> Iterator[str]:
         yield "{}"
         raise ConnectionResetError("the database")
@@ -130,7 +130,7 @@ def test_an_error_of_the_callers_own_tasks_is_not_taken_for_one_of_the_network(s
         connect(server.url)("stream_batch", tasks())
 
 
-def test_silence_ends_at_the_time_out(server, connect):
+def test_silent_server_times_out(server, connect):
     with pytest.raises(Unreachable, match="No answer"):
         connect(server.url, timeout=0.05)("health")
 
@@ -138,7 +138,7 @@ def test_silence_ends_at_the_time_out(server, connect):
 @pytest.mark.parametrize(
     ("url", "token"), [("ftp://lab", None), ("lab:port", None), ("", "secret\r\nHost: other")]
 )
-def test_what_cannot_be_sent_is_refused_without_showing_the_token(server, connect, url, token):
+def test_invalid_url_or_token_is_rejected_without_leaking_the_token(server, connect, url, token):
     with pytest.raises(AccordClientError) as refused:
         connect(url or server.url, token)("health")
     assert not isinstance(refused.value, Unreachable)

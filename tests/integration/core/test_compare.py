@@ -12,8 +12,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from accord.core.grading import compare
-from accord.core.lifecycle.validator import agree
-from accord.core.model.comparison import program_of
+from accord.core.lifecycle.validator import replicas_agree
+from accord.core.model.comparison import comparator_program
 from accord.core.model.spec import (
     Comparator,
     JsonComparator,
@@ -35,39 +35,43 @@ WORDS = st.sampled_from(
 TEXTS = st.lists(WORDS, max_size=6).map(b"".join)
 
 
-def run_in(folder: Path, comparator: Comparator, outputs: dict[int, bytes]) -> dict[str, object]:
-    """Run the very file that is sent to boxes, by itself."""
+def run_comparator(
+    directory: Path, comparator: Comparator, outputs: dict[int, bytes]
+) -> dict[str, object]:
+    """Run the exact file that is sent to sandboxes, standalone."""
     for number, output in outputs.items():
-        (folder / "results" / str(number)).mkdir(parents=True)
-        (folder / "results" / str(number) / "stdout").write_bytes(output)
-    (folder / "judge.py").write_bytes(Path(compare.__file__).read_bytes())
-    command = program_of(comparator).execute.command[1:]
+        (directory / "results" / str(number)).mkdir(parents=True)
+        (directory / "results" / str(number) / "stdout").write_bytes(output)
+    (directory / "judge.py").write_bytes(Path(compare.__file__).read_bytes())
+    command = comparator_program(comparator).execute.command[1:]
     argv = [sys.executable, "-I", "-S", *command, *(str(n) for n in outputs)]
-    said = subprocess.run(argv, cwd=folder, capture_output=True, check=True, text=True)
-    found: dict[str, object] = json.loads(said.stdout)
-    return found
+    completed = subprocess.run(argv, cwd=directory, capture_output=True, check=True, text=True)
+    report: dict[str, object] = json.loads(completed.stdout)
+    return report
 
 
-def test_the_program_groups_what_is_equal(tmp_path: Path) -> None:
-    found = run_in(tmp_path, NumbersComparator(rel=0.01), {0: b"1 x", 2: b"2 x", 5: b" 1.001 x\n"})
-    assert found == {"groups": [[0, 5], [2]], "unreadable": []}
+def test_program_groups_equal_outputs(tmp_path: Path) -> None:
+    report = run_comparator(
+        tmp_path, NumbersComparator(rel=0.01), {0: b"1 x", 2: b"2 x", 5: b" 1.001 x\n"}
+    )
+    assert report == {"groups": [[0, 5], [2]], "unreadable": []}
 
 
-def test_the_program_names_what_it_cannot_read(tmp_path: Path) -> None:
-    found = run_in(tmp_path, JsonComparator(), {0: b"[1]", 1: b"[1", 2: b"[1.0]"})
-    assert found == {"groups": [[0, 2]], "unreadable": [1]}
+def test_program_lists_unreadable_outputs(tmp_path: Path) -> None:
+    report = run_comparator(tmp_path, JsonComparator(), {0: b"[1]", 1: b"[1", 2: b"[1.0]"})
+    assert report == {"groups": [[0, 2]], "unreadable": [1]}
 
 
 @pytest.mark.parametrize("comparator", COMPARATORS, ids=lambda c: type(c).__name__)
 @given(one=TEXTS, other=TEXTS)
-def test_it_says_what_core_says(comparator: Comparator, one: bytes, other: bytes) -> None:
-    command = program_of(comparator).execute.command
+def test_program_agrees_with_core(comparator: Comparator, one: bytes, other: bytes) -> None:
+    command = comparator_program(comparator).execute.command
     type_, options = command[2], command[3]
-    found = compare.judged(type_, json.loads(options), {0: one, 1: other})
-    both_readable = not found["unreadable"]
-    expected = agree(comparator, a_result(one), a_result(other))
+    report = compare.group_equal_outputs(type_, json.loads(options), {0: one, 1: other})
+    both_readable = not report["unreadable"]
+    expected = replicas_agree(comparator, a_result(one), a_result(other))
     if both_readable:
-        assert (found["groups"] == [[0, 1]]) is expected
+        assert (report["groups"] == [[0, 1]]) is expected
     else:
         assert isinstance(comparator, JsonComparator)
 
@@ -78,5 +82,5 @@ def test_json_numbers_of_any_length_are_numbers(tmp_path: Path) -> None:
     assert not compare.same_json(one, other)
     assert not compare.same_json(one, b'{"n": "-%s"}' % (b"7" * 5000))
     assert not compare.same_json(b"1" * 700, b"true")
-    found = run_in(tmp_path, JsonComparator(), {0: one, 1: other, 2: one + b" "})
-    assert found == {"groups": [[0, 2], [1]], "unreadable": []}
+    report = run_comparator(tmp_path, JsonComparator(), {0: one, 1: other, 2: one + b" "})
+    assert report == {"groups": [[0, 2], [1]], "unreadable": []}

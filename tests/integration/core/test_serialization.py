@@ -24,7 +24,7 @@ for thread in threads: thread.join()
 """
 
 
-def test_threads_may_read_their_first_documents_at_once():
-    """Built by two threads at once, what msgspec knows of a type ends the process."""
+def test_concurrent_first_decodes_do_not_crash():
+    """The process crashes if two threads build msgspec's type information at once."""
     for _ in range(3):
         subprocess.run([sys.executable, "-W", "ignore", "-c", AT_ONCE], check=True, timeout=60)

@@ -1,4 +1,4 @@
-"""Outputs that are checked, with the real box: by the built-in judge, and by users' programs."""
+"""Output checking in a real sandbox, by the built-in checker and by custom checkers."""
 
 from __future__ import annotations
 
@@ -15,57 +15,57 @@ from accord.core.grading.cases import score_of
 from accord.core.lifecycle.status import Status, reason_of, status_of
 from accord.core.model.languages import PRESETS
 from accord.core.model.limits import Limits
-from accord.core.model.result import Content, Finding, Result, content
+from accord.core.model.result import Content, Feedback, Result, inline_content
 from accord.core.model.spec import (
     Case,
-    Form,
-    LinesAnswer,
-    ProgramAnswer,
+    CustomChecker,
+    ExpectedLines,
+    ExpectedTokens,
+    FormatCheck,
     Source,
     Spec,
-    TokensAnswer,
-    type_of,
+    type_tag,
 )
 from accord.core.model.task import Task
-from accord.sandbox.linux import LinuxSandbox
+from accord.sandbox.linux import LinuxSandboxProvider
 from tests.support.builders import a_compile_step, a_spec, a_step
 from tests.support.uids import FIRST_UID
-from tests.support.virtual_platform import Platform
+from tests.support.virtual_cluster import VirtualCluster
 
 
 @pytest.fixture(scope="module")
-def platform(tmp_path_factory) -> Iterator[Platform]:
-    made = Platform(tmp_path_factory.mktemp("judged"))
+def cluster(tmp_path_factory) -> Iterator[VirtualCluster]:
+    cluster = VirtualCluster(tmp_path_factory.mktemp("judged"))
     presets = {name: PRESETS[name] for name in ("c", "python")}
-    made.executor(
-        LinuxSandbox(SandboxSettings(), SystemClock(), FIRST_UID), slots=2, presets=presets
+    cluster.executor(
+        LinuxSandboxProvider(SandboxSettings(), SystemClock(), FIRST_UID), slots=2, presets=presets
     )
-    yield made
-    made.close()
+    yield cluster
+    cluster.close()
 
 
-def a_check(type_: str, /, **fields: Any) -> Form:
-    found: Form = msgspec.convert({"type": type_, **fields}, Form)
-    return found
+def a_check(type_: str, /, **fields: Any) -> FormatCheck:
+    check: FormatCheck = msgspec.convert({"type": type_, **fields}, FormatCheck)
+    return check
 
 
-def judged_by(script: str, **changes: Any) -> ProgramAnswer:
-    return ProgramAnswer(execute=a_step(command=script), **changes)
+def custom_checker(script: str, **changes: Any) -> CustomChecker:
+    return CustomChecker(execute=a_step(command=script), **changes)
 
 
-def prints(text: str, *check: Form, **changes: Any) -> Spec:
+def spec_printing(text: str, *check: FormatCheck, **changes: Any) -> Spec:
     return a_spec(execute=a_step(command=("printf", "%s", text)), check=check, **changes)
 
 
-def ran(platform: Platform, spec: Spec) -> tuple[Task, Result]:
-    task = platform.done(platform.add(spec=spec))
+def run_task(cluster: VirtualCluster, spec: Spec) -> tuple[Task, Result]:
+    task = cluster.done(cluster.add(spec=spec))
     result = task.replicas[-1].result
     assert result is not None, task.replicas[-1]
     return task, result
 
 
-def found(platform: Platform, spec: Spec) -> tuple[Status, Finding]:
-    task, result = ran(platform, spec)
+def run_for_feedback(cluster: VirtualCluster, spec: Spec) -> tuple[Status, Feedback]:
+    task, result = run_task(cluster, spec)
     assert result.finding is not None, result
     return status_of(task), result.finding
 
@@ -74,7 +74,7 @@ PAGES = "http://c.example/1/page{}.png\n"
 
 
 @pytest.mark.parametrize(
-    ("good", "bad", "check", "where", "said"),
+    ("good", "bad", "check", "where", "message"),
     [
         (
             '{"name": "Bo", "at": [1, 2.5]}',
@@ -102,74 +102,74 @@ PAGES = "http://c.example/1/page{}.png\n"
         ("12\n7\n", "12\nx\n", a_check("regex", pattern=r"\d+"), "line 2", "does not match"),
     ],
 )
-def test_an_output_of_another_form_is_a_format_error_that_says_where(
-    platform, good, bad, check, where, said
+def test_malformed_output_is_a_format_error_with_its_location(
+    cluster, good, bad, check, where, message
 ):
-    assert status_of(ran(platform, prints(good, check))[0]) is Status.SUCCESS
-    status, finding = found(platform, prints(bad, check))
+    assert status_of(run_task(cluster, spec_printing(good, check))[0]) is Status.SUCCESS
+    status, finding = run_for_feedback(cluster, spec_printing(bad, check))
     assert status is Status.FORMAT_ERROR
-    assert (finding.check, finding.where) == (type_of(check), where)
-    assert said in finding.message
+    assert (finding.check, finding.where) == (type_tag(check), where)
+    assert message in finding.message
 
 
-def test_a_pattern_that_never_ends_is_stopped_and_is_its_authors_fault(platform, monkeypatch):
-    monkeypatch.setattr(checks, "SECONDS", 0.5)
+def test_catastrophic_regex_is_stopped_as_bad_input(cluster, monkeypatch):
+    monkeypatch.setattr(checks, "CHECKER_CPU_SECONDS", 0.5)
     check = a_check("regex", pattern="(a|a)*b")
-    task = platform.done(platform.add(spec=prints("a" * 60, check)))
+    task = cluster.done(cluster.add(spec=spec_printing("a" * 60, check)))
     assert status_of(task) is Status.FAILED
     assert reason_of(task) == "bad_input"
     assert "was stopped at its limit cpu" in task.replicas[-1].message
 
 
-def test_a_large_output_is_compared_in_a_box(platform):
+def test_large_output_is_compared_in_a_sandbox(cluster):
     numbers = "".join(f"{n}\n" for n in range(5000))
     execute = a_step(command="seq 0 4999 | sed 's/^4321$/x/'")
-    spec = a_spec(execute=execute, expected=TokensAnswer(text=content(numbers.encode())))
-    status, finding = found(platform, spec)
+    spec = a_spec(execute=execute, expected=ExpectedTokens(text=inline_content(numbers.encode())))
+    status, finding = run_for_feedback(cluster, spec)
     assert status is Status.WRONG_ANSWER
     assert (finding.where, finding.expected, finding.found) == ("word 4322", "4321", "x")
 
 
-def test_a_file_that_the_program_wrote_is_checked(platform):
+def test_a_file_that_the_program_wrote_is_checked(cluster):
     spec = a_spec(
         execute=a_step(command="printf 'name,age\\nBo,3\\nAl\\n' > people.csv; echo done"),
         outputs=("*.csv",),
         check=(a_check("csv", file="people.csv", columns=["name", "age"]),),
     )
-    status, finding = found(platform, spec)
+    status, finding = run_for_feedback(cluster, spec)
     assert (status, finding.where) == (Status.FORMAT_ERROR, "line 3")
 
 
-JUDGE = """
+CHECKER_SCRIPT = """
 input=$(cat "$1") output=$(cat "$2") answer=$(cat "$3")
 [ "$output" = "$((input * answer))" ] || { echo "$output is not $input times $answer"; exit 1; }
 """
 
 
 @pytest.mark.parametrize("output", ["42", "41"])
-def test_a_users_program_judges_by_input_output_and_answer(platform, output):
-    expected = judged_by(JUDGE, text=content(b"7"))
-    execute = a_step(command=("echo", output), stdin=content(b"6"))
-    task, result = ran(platform, a_spec(execute=execute, expected=expected))
+def test_custom_checker_receives_input_output_and_expected_output(cluster, output):
+    expected = custom_checker(CHECKER_SCRIPT, text=inline_content(b"7"))
+    execute = a_step(command=("echo", output), stdin=inline_content(b"6"))
+    task, result = run_task(cluster, a_spec(execute=execute, expected=expected))
     if output == "42":
         assert status_of(task) is Status.SUCCESS
     else:
         assert status_of(task) is Status.WRONG_ANSWER
-        assert result.finding == Finding(check="program", message="41 is not 6 times 7")
+        assert result.finding == Feedback(check="program", message="41 is not 6 times 7")
 
 
 @pytest.mark.parametrize(
-    ("script", "said"),
+    ("script", "message"),
     [
         ("echo 'Traceback: no such thing' >&2; exit 1", "no such thing"),
         ("exit 3", "ended with exit code 3"),
         ("kill -SEGV $$", "was ended by signal 11"),
     ],
 )
-def test_a_judge_that_breaks_is_no_wrong_answer(platform, script, said):
-    task = platform.done(platform.add(spec=prints("x", expected=judged_by(script))))
+def test_crashing_checker_is_bad_input_not_wrong_answer(cluster, script, message):
+    task = cluster.done(cluster.add(spec=spec_printing("x", expected=custom_checker(script))))
     assert reason_of(task) == "bad_input"
-    assert said in task.replicas[-1].message
+    assert message in task.replicas[-1].message
 
 
 VALIDATOR = """
@@ -180,28 +180,28 @@ echo "$4: $output is not $input times $answer" >> "$3/judgemessage.txt"
 """
 
 
-def test_an_output_validator_reads_the_output_and_leaves_its_message(platform):
+def test_an_output_validator_reads_the_output_and_leaves_its_message(cluster):
     execute = a_step(command=VALIDATOR, args=("strictly",))
-    judge = ProgramAnswer(execute=execute, protocol="kattis", text=content(b"7"))
+    checker = CustomChecker(execute=execute, protocol="kattis", text=inline_content(b"7"))
 
     def spec(output: str) -> Spec:
-        execute = a_step(command=("echo", output), stdin=content(b"6"))
-        return a_spec(execute=execute, expected=judge)
+        execute = a_step(command=("echo", output), stdin=inline_content(b"6"))
+        return a_spec(execute=execute, expected=checker)
 
-    assert status_of(ran(platform, spec("42"))[0]) is Status.SUCCESS
-    status, finding = found(platform, spec("41"))
+    assert status_of(run_task(cluster, spec("42"))[0]) is Status.SUCCESS
+    status, finding = run_for_feedback(cluster, spec("41"))
     assert status is Status.WRONG_ANSWER
     assert finding.message == "strictly: 41 is not 6 times 7"
 
 
-TWICE = """
+TWO_PASS_CHECKER = """
 read -r said
 [ -e "$3/shown" ] || { echo "$said" > "$3/shown"; echo "back $said" > "$3/nextpass.in"; exit 42; }
 [ "$said" = "$(cat "$2")" ] && exit 42
 echo "$(cat "$3/shown") became $said" > "$3/judgemessage.txt"; exit 43
 """
-"""Gives the program what it has said itself."""
-CODING = """
+"""Feeds the program its own output in the second pass."""
+CIPHER_PROGRAM = """
 [ -e seen ] && exit 9
 touch seen
 read -r way word
@@ -209,53 +209,55 @@ read -r way word
 """
 
 
-def test_a_program_runs_again_with_the_input_that_its_checker_wrote(platform):
+def test_a_program_runs_again_with_the_input_that_its_checker_wrote(cluster):
     def spec(program: str, passes: int = 2) -> Spec:
-        judge = ProgramAnswer(execute=a_step(command=TWICE), protocol="kattis", passes=passes)
+        checker = CustomChecker(
+            execute=a_step(command=TWO_PASS_CHECKER), protocol="kattis", passes=passes
+        )
         cases = (a_case("there abc", "abc"), a_case("there xyz", "xyz"))
-        return a_spec(execute=a_step(command=program), expected=judge, cases=cases)
+        return a_spec(execute=a_step(command=program), expected=checker, cases=cases)
 
-    task, result = ran(platform, spec(CODING))
+    task, result = run_task(cluster, spec(CIPHER_PROGRAM))
     assert status_of(task) is Status.SUCCESS, result
-    status, finding = found(platform, spec("tr -d ' '"))
+    status, finding = run_for_feedback(cluster, spec("tr -d ' '"))
     assert (status, finding.message) == (
         Status.WRONG_ANSWER,
         "thereabc became backthereabc",
     )
-    task = platform.done(platform.add(spec=spec(CODING, passes=1)))
+    task = cluster.done(cluster.add(spec=spec(CIPHER_PROGRAM, passes=1)))
     assert reason_of(task) == "bad_input"
     assert "wants pass 2. Set passes in expected" in task.replicas[-1].message
 
 
-def test_a_checker_may_give_a_part_of_the_points(platform):
+def test_checker_may_award_partial_points(cluster):
     script = 'echo "points $(cat $2) of 10" >&2; exit 7'
-    judge = ProgramAnswer(execute=a_step(command=script), protocol="testlib")
+    checker = CustomChecker(execute=a_step(command=script), protocol="testlib")
     cases = (a_case("4", "", points=10), a_case("10", "", points=10), a_case("0", "", points=10))
-    spec = a_spec(execute=a_step(command=("cat",)), expected=judge, cases=cases)
-    task, result = ran(platform, spec)
+    spec = a_spec(execute=a_step(command=("cat",)), expected=checker, cases=cases)
+    task, result = run_task(cluster, spec)
     assert score_of(task.spec, result) == (14, 30)
     assert [case.verdict for case in result.cases] == ["ok", "ok", "wrong_answer"]
-    partly = result.cases[0].finding
-    assert partly is not None
-    assert partly.message == "of 10"
+    feedback = result.cases[0].finding
+    assert feedback is not None
+    assert feedback.message == "of 10"
 
 
-def test_a_judge_is_compiled_and_finds_nothing_of_the_program(platform):
+def test_checker_is_compiled_and_isolated_from_the_program(cluster):
     code = b"""#include <stdio.h>
     #include <unistd.h>
     int main(int argc, char **argv) {
         if (access("/tmp/mark", F_OK) == 0 || access("mark", F_OK) == 0) return puts("left") , 1;
         return argc != 4;
     }"""
-    judge = ProgramAnswer(
+    checker = CustomChecker(
         language="c",
-        source=Source(files={"main.c": content(code)}),
+        source=Source(files={"main.c": inline_content(code)}),
         compile=a_compile_step(command=("gcc", "-o", "judge", "main.c")),
         execute=a_step(command=("./judge",)),
     )
     execute = a_step(command="touch mark /tmp/mark")
-    spec = a_spec(execute=execute, expected=judge)
-    assert status_of(ran(platform, spec)[0]) is Status.SUCCESS
+    spec = a_spec(execute=execute, expected=checker)
+    assert status_of(run_task(cluster, spec)[0]) is Status.SUCCESS
 
 
 # -- cases -------------------------------------------------------------------------------
@@ -273,7 +275,9 @@ int main() {
 
 
 def a_case(stdin: str, answer: str, **changes: Any) -> Case:
-    return Case(stdin=content(stdin.encode()), expected=content(answer.encode()), **changes)
+    return Case(
+        stdin=inline_content(stdin.encode()), expected=inline_content(answer.encode()), **changes
+    )
 
 
 CASES = (
@@ -284,23 +288,23 @@ CASES = (
 )
 
 
-def added(**changes: Any) -> Spec:
+def addition_spec(**changes: Any) -> Spec:
     return a_spec(
-        source=Source(files={"main.c": content(ADD)}),
+        source=Source(files={"main.c": inline_content(ADD)}),
         compile=a_compile_step(command=("gcc", "-o", "main", "main.c")),
         execute=a_step(command=("./main",)),
-        expected=LinesAnswer(),
+        expected=ExpectedLines(),
         cases=CASES,
         **changes,
     )
 
 
-def text(held: Content, part: tuple[int, int]) -> bytes:
-    return (held.inline or b"")[slice(*part)]
+def inline_slice(stream: Content, part: tuple[int, int]) -> bytes:
+    return (stream.inline or b"")[slice(*part)]
 
 
-def test_a_program_runs_for_each_case_alone_and_makes_points(platform):
-    task, result = ran(platform, added())
+def test_cases_run_in_isolation_and_are_scored(cluster):
+    task, result = run_task(cluster, addition_spec())
     assert status_of(task) is Status.WRONG_ANSWER
     verdicts = [case.verdict for case in result.cases]
     assert verdicts == ["ok", "wrong_answer", "time_limit", "ok"]
@@ -309,9 +313,9 @@ def test_a_program_runs_for_each_case_alone_and_makes_points(platform):
     assert wrong is not None
     assert (wrong.expected, wrong.found) == ("7", "0")
     assert result.execute is not None
-    assert text(result.execute.stdout, result.cases[3].stdout) == b"11\n"
+    assert inline_slice(result.execute.stdout, result.cases[3].stdout) == b"11\n"
 
 
-def test_the_first_case_that_fails_may_be_the_last_that_runs(platform):
-    _, result = ran(platform, added(stop_at_failure=True))
+def test_stop_at_failure_skips_remaining_cases(cluster):
+    _, result = run_task(cluster, addition_spec(stop_at_failure=True))
     assert [case.verdict for case in result.cases] == ["ok", "wrong_answer"]

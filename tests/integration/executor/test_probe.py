@@ -1,14 +1,14 @@
-"""A sandbox is created where its mounts show nothing of the data directory."""
+"""A sandbox provider can be created if its mounts do not expose the data directory."""
 
 from __future__ import annotations
 
 from pathlib import Path
 
 from accord.config import SandboxSettings, Settings
-from accord.executor.probe import make_sandbox
+from accord.executor.probe import create_sandbox_provider
 from accord.ports.sandbox import Mount
 
 
 def test_a_mount_beside_the_data_directory_is_fine(tmp_path: Path) -> None:
     beside = SandboxSettings(kind="unsafe-none", mounts=(Mount(source=str(tmp_path / "dat")),))
-    make_sandbox(Settings(data=str(tmp_path / "data"), sandbox=beside)).close()
+    create_sandbox_provider(Settings(data=str(tmp_path / "data"), sandbox=beside)).close()

@@ -6,14 +6,16 @@ import subprocess
 
 import pytest
 
-from accord.executor.cache.precompiled import aid
+from accord.executor.cache.precompiled import read_support_file
 
 
 @pytest.mark.parametrize(("error", "code"), [("only allowed in Rust 2024", 0), ("a typo", 1)])
 def test_rust_takes_the_newest_edition_only_for_programs_that_need_it(tmp_path, error, code):
-    rustc = tmp_path / "rustc"  # that of the machine may be older than this edition
+    rustc = tmp_path / "rustc"  # the installed one may predate this edition
     rustc.write_text(f'#!/bin/bash\n[[ $* == *2024 ]] || ! echo "error: {error}"')
     rustc.chmod(0o755)
     env = {"PATH": f"{tmp_path}:/usr/bin:/bin"}
-    done = subprocess.run(["bash", "-c", aid("rust.sh")], cwd=tmp_path, env=env, check=False)
-    assert done.returncode == code
+    completed = subprocess.run(
+        ["bash", "-c", read_support_file("rust.sh")], cwd=tmp_path, env=env, check=False
+    )
+    assert completed.returncode == code

@@ -1,4 +1,4 @@
-"""Under gevent, in a process of its own: other requests go on while one is busy."""
+"""Under gevent, in a subprocess: a busy request does not block others."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-ALONE = """
+GEVENT_TEMPLATE = """
 from gevent import monkey
 monkey.patch_all()
 import gevent
@@ -30,10 +30,10 @@ print("done")
     "busy",
     ["wait(let_others)", "going = []; gevent.spawn(going.append, 1); apart(lambda: spin(going))"],
 )
-def test_others_go_on_while_one_is_busy(busy: str) -> None:
-    """What waits here for another request without ever sleeping would wait for ever otherwise."""
+def test_busy_request_yields_to_others(busy: str) -> None:
+    """These busy loops wait for another greenlet without sleeping, so they hang unless they yield."""
     spin = "def spin(going):\n    while not going: pass\n"
-    argv = [sys.executable, "-c", ALONE.format(spin + busy)]
+    argv = [sys.executable, "-c", GEVENT_TEMPLATE.format(spin + busy)]
     assert subprocess.run(argv, stdout=subprocess.PIPE, timeout=60, check=True).stdout == b"done\n"
 
 
@@ -53,8 +53,8 @@ file.write(bytes(1 << 20))
 """
 
 
-def test_others_go_on_while_a_file_waits_for_the_disk() -> None:
-    argv = [sys.executable, "-c", ALONE.format(SLOW_DISK)]
+def test_slow_disk_write_yields_to_others() -> None:
+    argv = [sys.executable, "-c", GEVENT_TEMPLATE.format(SLOW_DISK)]
     assert subprocess.run(argv, stdout=subprocess.PIPE, timeout=60, check=True).stdout == b"done\n"
 
 
@@ -81,18 +81,18 @@ print(answered.index("bob"))
 """
 
 
-def test_a_burst_of_one_users_requests_goes_before_no_request_of_another() -> None:
+def test_burst_from_one_user_does_not_delay_another() -> None:
     argv = [sys.executable, "-c", BURST]
-    said = subprocess.run(argv, stdout=subprocess.PIPE, timeout=60, check=True).stdout
-    assert int(said) <= 2
+    output = subprocess.run(argv, stdout=subprocess.PIPE, timeout=60, check=True).stdout
+    assert int(output) <= 2
 
 
-def test_an_error_of_work_that_is_done_apart_comes_back(tmp_path: Path) -> None:
-    said = tmp_path / "stderr"
-    code = ALONE.format("try: apart(lambda: 1 / 0)\nexcept ZeroDivisionError: pass")
-    with said.open("w") as stderr:
+def test_error_in_worker_thread_propagates_without_logging(tmp_path: Path) -> None:
+    stderr_path = tmp_path / "stderr"
+    code = GEVENT_TEMPLATE.format("try: apart(lambda: 1 / 0)\nexcept ZeroDivisionError: pass")
+    with stderr_path.open("w") as stderr:
         subprocess.run([sys.executable, "-c", code], stderr=stderr, timeout=60, check=True)
-    assert said.read_text() == ""
+    assert stderr_path.read_text() == ""
 
 
 BLANK_LINES = """
@@ -108,6 +108,6 @@ assert waiting.dead
 """
 
 
-def test_others_are_heard_while_blank_lines_are_read() -> None:
-    argv = [sys.executable, "-c", ALONE.format(BLANK_LINES)]
+def test_reading_blank_lines_yields_to_others() -> None:
+    argv = [sys.executable, "-c", GEVENT_TEMPLATE.format(BLANK_LINES)]
     assert subprocess.run(argv, stdout=subprocess.PIPE, timeout=60, check=True).stdout == b"done\n"

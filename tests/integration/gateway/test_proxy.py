@@ -1,4 +1,4 @@
-"""The process before the gateway keeps requests whose sender takes a failure for a wrong program."""
+"""The proxy retries requests whose clients would count an HTTP failure as a wrong answer."""
 
 from __future__ import annotations
 
@@ -14,27 +14,27 @@ from gevent.event import Event
 from accord.apps.compat.proxy_paths import SANDBOXFUSION_PATHS
 from accord.config import GatewaySettings, Settings
 from accord.gateway import proxy
-from accord.tls.credentials import SOCKET
+from accord.tls.credentials import GATEWAY_SOCKET_NAME
 
 REQUEST = b"POST /run_code HTTP/1.1\r\nContent-Length: 2\r\n\r\n{}"
 
 
-def an_answer(status: int, body: bytes = b"{}") -> bytes:
+def a_response(status: int, body: bytes = b"{}") -> bytes:
     return b"HTTP/1.1 %d x\r\nContent-Length: %d\r\n\r\n%s" % (status, len(body), body)
 
 
 class Gateway:
-    """Answers one connection after the other as it was told."""
+    """Sends one scripted response per connection."""
 
     def __init__(self) -> None:
         self.heard: list[bytes] = []
         self._listener = socket.socket(socket.AF_UNIX)
-        self._listener.bind(SOCKET)
+        self._listener.bind(GATEWAY_SOCKET_NAME)
         self._thread = threading.Thread(target=self._run, daemon=True)
         self._answers: list[bytes] = []
 
-    def answer(self, *answers: bytes) -> None:
-        self._answers = list(answers)
+    def respond_with(self, *responses: bytes) -> None:
+        self._answers = list(responses)
         self._listener.listen()
         self._thread.start()
 
@@ -59,60 +59,60 @@ def gateway(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Gateway
 
 
 @pytest.fixture
-def there() -> proxy.Front:
-    return proxy.Front(
+def there() -> proxy.Proxy:
+    return proxy.Proxy(
         Settings(gateway=GatewaySettings(doors=("sandboxfusion",))), SANDBOXFUSION_PATHS
     )
 
 
-def test_it_asks_again_until_there_is_a_whole_result(gateway: Gateway, there: proxy.Front) -> None:
-    result = an_answer(200, b'{"status": "Success"}')
-    gateway.answer(b"", an_answer(503), an_answer(429), result[:-5], result)
-    assert there.result(REQUEST, 60.0, print) == result
+def test_proxy_retries_until_it_gets_a_complete_result(
+    gateway: Gateway, there: proxy.Proxy
+) -> None:
+    result = a_response(200, b'{"status": "Success"}')
+    gateway.respond_with(b"", a_response(503), a_response(429), result[:-5], result)
+    assert there.fetch_response(REQUEST, 60.0, print) == result
     assert gateway.heard == [REQUEST] * 5
 
 
-def test_what_is_wrong_with_the_request_is_told_at_once(
-    gateway: Gateway, there: proxy.Front
-) -> None:
-    gateway.answer(an_answer(422))
-    assert there.result(REQUEST, 60.0, print) == an_answer(422)
+def test_client_error_is_returned_without_retry(gateway: Gateway, there: proxy.Proxy) -> None:
+    gateway.respond_with(a_response(422))
+    assert there.fetch_response(REQUEST, 60.0, print) == a_response(422)
 
 
-def test_the_last_attempt_of_a_client_is_kept_for_as_long_as_it_takes(
-    gateway: Gateway, there: proxy.Front, monkeypatch: pytest.MonkeyPatch
+def test_last_client_attempt_is_held_until_it_succeeds(
+    gateway: Gateway, there: proxy.Proxy, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(proxy, "_BEAT", 0.01)
+    monkeypatch.setattr(proxy, "_KEEPALIVE_INTERVAL_SECONDS", 0.01)
     for _ in range(2):
-        assert there.result(REQUEST, 0.01, print).startswith(b"HTTP/1.1 504 ")
-    signs: list[bytes] = []
+        assert there.fetch_response(REQUEST, 0.01, print).startswith(b"HTTP/1.1 504 ")
+    heartbeats: list[bytes] = []
 
-    def tell(sign: bytes) -> None:
-        if not signs:
-            gateway.answer(an_answer(200))
-        signs.append(sign)
+    def send_heartbeat(heartbeat: bytes) -> None:
+        if not heartbeats:
+            gateway.respond_with(a_response(200))
+        heartbeats.append(heartbeat)
 
-    assert there.result(REQUEST, 0.01, tell) == an_answer(200)
-    assert set(signs) == {b"HTTP/1.1 100 Continue\r\n\r\n"}
+    assert there.fetch_response(REQUEST, 0.01, send_heartbeat) == a_response(200)
+    assert set(heartbeats) == {b"HTTP/1.1 100 Continue\r\n\r\n"}
 
 
-def test_what_strangers_send_takes_a_bounded_part_of_its_memory(
-    there: proxy.Front, monkeypatch: pytest.MonkeyPatch
+def test_buffering_of_anonymous_requests_is_limited(
+    there: proxy.Proxy, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(proxy, "_ROOM", 1)
+    monkeypatch.setattr(proxy, "_MAX_TOTAL_BUFFERED_BYTES", 1)
     with socket.socket() as client:
         # goes on to the gateway, which wants a token
-        assert there._kept(client, "stranger", REQUEST) == REQUEST
+        assert there._serve_with_retries(client, "stranger", REQUEST) == REQUEST
 
 
-def test_who_reads_no_answers_loses_the_oldest_and_others_lose_nothing() -> None:
-    slow = proxy.SlowClients(35 << 20)
+def test_slow_reader_loses_only_its_own_oldest_connections() -> None:
+    slow = proxy.SlowClientBudget(35 << 20)
 
     def wait(host: str) -> None:
-        with slow.waiting(host, None, 10 << 20):
+        with slow.wait_for_client(host, None, 10 << 20):
             Event().wait()
 
     waiting = [gevent.spawn(wait, host) for host in ("ann", "eve", "eve", "eve", "bob")]
     gevent.joinall(waiting, timeout=30, count=2)
-    assert [one.dead for one in waiting] == [False, True, True, False, False]
+    assert [greenlet.dead for greenlet in waiting] == [False, True, True, False, False]
     gevent.killall(waiting)

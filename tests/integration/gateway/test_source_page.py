@@ -1,4 +1,4 @@
-"""The page of a task, with its source coloured by a process of Pygments."""
+"""The task page, with source highlighted by a Pygments subprocess."""
 
 from __future__ import annotations
 
@@ -9,13 +9,13 @@ from tests.support.builders import a_result, a_step_result
 from tests.support.site import Site
 
 
-def test_a_page_shows_the_source_in_colours_and_marks_the_line_of_an_error(site: Site) -> None:
-    made = site.submit(language="cpp", source="int main() {\n  return x;\n}\n")
-    complaint = b"main.cpp:2:10: error: 'x' was not declared\n"
-    compiled = a_step_result(b"", complaint, exit_code=1)
-    end = a_result(verdict=Verdict.COMPILE_ERROR, compile=compiled, execute=None)
-    site.executor.finish(site.executor.take(), end)
-    page = site.get(f"/tasks/{made['id']}").text
+def test_page_highlights_source_and_marks_the_error_line(site: Site) -> None:
+    task = site.submit(language="cpp", source="int main() {\n  return x;\n}\n")
+    stderr = b"main.cpp:2:10: error: 'x' was not declared\n"
+    compiled = a_step_result(b"", stderr, exit_code=1)
+    result = a_result(verdict=Verdict.COMPILE_ERROR, compile=compiled, execute=None)
+    site.executor.finish(site.executor.take(), result)
+    page = site.get(f"/tasks/{task['id']}").text
     assert '<span class="kt">int</span>' in page
     (faulty,) = re.findall(r'<span class="faulty">(.*?)\n</span>', page)
     assert "return" in faulty

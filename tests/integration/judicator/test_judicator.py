@@ -1,4 +1,4 @@
-"""The judicator's service keeps its port's contract, over SQLite."""
+"""JudicatorService satisfies the Judicator contract on SQLite."""
 
 from __future__ import annotations
 
@@ -9,10 +9,10 @@ import pytest
 
 from accord.judicator.service import JudicatorService
 from accord.judicator.signing import StoreSigner
-from accord.ports.blobs import Blobs
+from accord.ports.blobs import BlobStore
 from accord.ports.store import Store
 from accord.stores.sqlite import SqliteStore
-from accord.stores.sqlite.blobs import FileBlobs
+from accord.stores.sqlite.blobs import FileBlobStore
 from tests.support.apps import judicator_apps
 from tests.support.clock import FakeClock, FakeIds
 from tests.support.memory.registry import MemoryRegistry
@@ -24,7 +24,9 @@ def clock() -> FakeClock:
     return FakeClock()
 
 
-def served(store: Store, blobs: Blobs, clock: FakeClock, spool: Path) -> Iterator[JudicatorService]:
+def run_service(
+    store: Store, blobs: BlobStore, clock: FakeClock, spool: Path
+) -> Iterator[JudicatorService]:
     service = JudicatorService(
         store=store,
         blobs=blobs,
@@ -45,5 +47,5 @@ class TestOverSqlite(JudicatorSuite):
     @pytest.fixture
     def judicator(self, clock: FakeClock, tmp_path: Path) -> Iterator[JudicatorService]:
         store = SqliteStore(tmp_path / "accord.db", clock)
-        blobs = FileBlobs(tmp_path / "blobs", clock)
-        yield from served(store, blobs, clock, tmp_path / "uploads")
+        blobs = FileBlobStore(tmp_path / "blobs", clock)
+        yield from run_service(store, blobs, clock, tmp_path / "uploads")

@@ -13,14 +13,14 @@ import pytest
 from accord.clock import SystemClock
 from accord.core.model.errors import Unavailable
 from accord.core.model.ids import TokenId, UserName
-from accord.core.model.user import Role, Token, hash_of
+from accord.core.model.user import Role, Token, hash_token
 from accord.metrics import endpoint as endpoint_module
-from accord.metrics.catalog import CLAIMS, RUN, Sample
+from accord.metrics.catalog import CLAIMS, REPLICA_RUN_SECONDS, Sample
 from accord.metrics.endpoint import BELIEVED, Endpoint, Guard
 from tests.support.clock import FakeClock
 
 TOKEN = Token(
-    id=TokenId("t"), user=UserName("p"), role=Role.READER, hash=hash_of("good"), created=0
+    id=TokenId("t"), user=UserName("p"), role=Role.READER, hash=hash_token("good"), created=0
 )
 
 
@@ -31,7 +31,7 @@ def ask(hash_: str) -> Token | None:
 
 @contextmanager
 def serving(host: str = "127.0.0.1", port: int = 0, clock: Any = None) -> Iterator[Endpoint]:
-    spread = Sample(RUN, 2.5, (), (1, 0, 2, 0, 0, 0, 0, 1))
+    spread = Sample(REPLICA_RUN_SECONDS, 2.5, (), (1, 0, 2, 0, 0, 0, 0, 1))
     endpoint = Endpoint(
         lambda: [Sample(CLAIMS, 3), spread], host, port, ask, clock or SystemClock()
     )

@@ -1,4 +1,4 @@
-"""What only git, or a fresh interpreter, can tell about the tree."""
+"""Repository checks that need git or a fresh interpreter."""
 
 import re
 import subprocess
@@ -8,7 +8,7 @@ from pathlib import Path
 from tests.support.paths import ROOT
 
 
-def tracked() -> list[Path]:
+def tracked_files() -> list[Path]:
     listed = subprocess.run(
         ["git", "ls-files", "-z"], cwd=ROOT, capture_output=True, text=True, check=True
     )
@@ -20,15 +20,17 @@ def test_no_machine_or_registry_is_named():
         rb"https?://[a-z.-]*(pypi|pythonhosted|npmjs|debian\.org/debian)|/(home|root)/[a-z]+/|/"
         + rb"work/"
     )
-    for path in tracked():
+    for path in tracked_files():
         if path.is_file() and path.suffix not in {".png"} and path.name != "LICENSE":
             assert not forbidden.search(path.read_bytes()), path
 
 
-def test_the_client_imports_nothing_of_the_rest():
+def test_client_imports_no_other_accord_package():
     code = (
         "import sys, accord.client; "
         "print([m for m in sys.modules if m.startswith('accord.') and '.client' not in m])"
     )
-    done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
-    assert done.stdout.strip() == "[]"
+    completed = subprocess.run(
+        [sys.executable, "-c", code], capture_output=True, text=True, check=True
+    )
+    assert completed.stdout.strip() == "[]"

@@ -1,4 +1,4 @@
-"""A remote judicator asks the right question once, and takes only the answer to it."""
+"""RemoteJudicator matches responses to requests and retries only idempotent calls."""
 
 from __future__ import annotations
 
@@ -18,20 +18,20 @@ from accord.clock import SystemClock
 from accord.core.lifecycle.batch import BatchQuery, BatchSource, NewBatch
 from accord.core.model.errors import NotFound, NotYet, TooLarge, Unavailable
 from accord.core.model.ids import Digest, RegistrationId, TaskId, UserName
-from accord.core.model.result import Result, Verdict, content
-from accord.ports.reports import Finished, Held, Orders, Report
+from accord.core.model.result import Result, Verdict, inline_content
+from accord.ports.reports import FinishedReplica, HeldReplica, Report, ReportResponse
 from accord.rpc.binary import EXCEPTION, ThriftReader
 from accord.rpc.client import RemoteJudicator
 from accord.rpc.server import RpcServer
 from tests.support.builders import a_new_task, a_task
-from tests.support.served import (
-    PATIENCE,
-    PONG,
-    Scripted,
+from tests.support.rpc_helpers import (
+    PING_RESPONSE,
+    TIMEOUT_SECONDS,
+    ScriptedHandler,
     a_report,
-    framed,
+    frame,
     receive,
-    remote,
+    remote_client,
     serving,
 )
 from tests.support.thrift_library import write
@@ -40,13 +40,13 @@ from tests.support.wire import METHODS
 ID = TaskId("0" * 26)
 DIGEST = Digest("0" * 64)
 A_BATCH = NewBatch(user=UserName("u"), source=BatchSource.LIST)
-Answer = Callable[[socket.socket, bytes, int], None]
+Responder = Callable[[socket.socket, bytes, int], None]
 
 
 class Peer:
-    """Listens, reads requests whole, and does with each what the test says."""
+    """A raw server that reads each request and passes it to the test's responder."""
 
-    def __init__(self, answer: Answer) -> None:
+    def __init__(self, answer: Responder) -> None:
         self._answer = answer
         self._listener = socket.create_server(("127.0.0.1", 0))
         self.address = f"127.0.0.1:{self._listener.getsockname()[1]}"
@@ -75,89 +75,91 @@ class Peer:
 
 
 @contextlib.contextmanager
-def peer(answer: Answer) -> Iterator[Peer]:
-    made = Peer(answer)
+def peer(answer: Responder) -> Iterator[Peer]:
+    server = Peer(answer)
     try:
-        yield made
+        yield server
     finally:
-        made.close()
+        server.close()
 
 
 def hang_up(sock: socket.socket, name: bytes, sequence: int) -> None:
     sock.shutdown(socket.SHUT_RDWR)
 
 
-def wrong_id(sock: socket.socket, name: bytes, sequence: int) -> None:
-    sock.sendall(framed(METHODS["ping"].reply(sequence + 1, PONG)))
+def reply_with_wrong_id(sock: socket.socket, name: bytes, sequence: int) -> None:
+    sock.sendall(frame(METHODS["ping"].encode_response(sequence + 1, PING_RESPONSE)))
 
 
-def nothing(sock: socket.socket, name: bytes, sequence: int) -> None:
+def never_reply(sock: socket.socket, name: bytes, sequence: int) -> None:
     pass
 
 
-def garbage(sock: socket.socket, name: bytes, sequence: int) -> None:
+def reply_with_garbage(sock: socket.socket, name: bytes, sequence: int) -> None:
     sock.sendall(b"HTTP/1.1 400 Bad Request\r\n\r\n")
 
 
-def application(kind: int) -> Answer:
+def application_error_responder(kind: int) -> Responder:
     def answer(sock: socket.socket, name: bytes, sequence: int) -> None:
         error = TApplicationException(kind, "no")
-        sock.sendall(framed(write(name.decode(), EXCEPTION, sequence, error)))
+        sock.sendall(frame(write(name.decode(), EXCEPTION, sequence, error)))
 
     return answer
 
 
-def test_a_call_under_way_fails_when_all_connections_are_closed():
-    asked = threading.Event()
+def test_reset_fails_calls_in_flight():
+    received = threading.Event()
 
     def silent(sock: socket.socket, name: bytes, sequence: int) -> None:
-        asked.set()
+        received.set()
 
     failures: list[Unavailable] = []
 
     def call(client: RemoteJudicator) -> None:
         with pytest.raises(Unavailable) as caught:
-            client.purge(ID)  # one that is not made anew by itself
+            client.purge(ID)  # never retried automatically
         failures.append(caught.value)
 
     with (
         peer(silent) as judicator,
-        remote(judicator.address, patience=3 * PATIENCE) as client,
+        remote_client(judicator.address, response_timeout=3 * TIMEOUT_SECONDS) as client,
     ):
         caller = threading.Thread(target=call, args=(client,))
         caller.start()
-        assert asked.wait(PATIENCE)
+        assert received.wait(TIMEOUT_SECONDS)
         client.reset()
-        caller.join(PATIENCE)
+        caller.join(TIMEOUT_SECONDS)
         assert [error.fields["done"] for error in failures] == ["unknown"]
 
 
-# -- answers -------------------------------------------------------------------------------
+# -- responses -----------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("answer", [wrong_id, garbage, hang_up, application(6)])
-def test_what_is_no_answer_to_the_question_closes_the_connection(answer):
-    with peer(answer) as other, remote(other.address) as client:
+@pytest.mark.parametrize(
+    "answer", [reply_with_wrong_id, reply_with_garbage, hang_up, application_error_responder(6)]
+)
+def test_invalid_response_closes_the_connection(answer):
+    with peer(answer) as server, remote_client(server.address) as client:
         with pytest.raises(Unavailable) as raised:
             client.ping()
-        assert other.address in str(raised.value.fields["tried"])
-        assert other.connections == 2, "once more on a new connection, never on the same"
+        assert server.address in str(raised.value.fields["tried"])
+        assert server.connections == 2, "once more on a new connection, never on the same"
 
 
-def test_a_judicator_that_does_not_know_the_method_is_said_to_be_of_another_version():
-    with peer(application(1)) as other, remote(other.address) as client:
+def test_unknown_method_is_reported_as_version_mismatch():
+    with peer(application_error_responder(1)) as server, remote_client(server.address) as client:
         for _ in range(2):
             with pytest.raises(NotYet):
                 client.ping()
-        assert other.connections == 1, "the connection is as good as before"
+        assert server.connections == 1, "the connection is as good as before"
 
 
 def test_a_declared_error_leaves_the_connection_open():
     def explain(id_: str) -> str:
         raise NotFound(id=id_)
 
-    service = Scripted(explain=explain)
-    with serving(service) as server, remote(server.address) as client:
+    service = ScriptedHandler(explain=explain)
+    with serving(service) as server, remote_client(server.address) as client:
         client.report(a_report())
         for _ in range(3):
             with pytest.raises(NotFound):
@@ -166,30 +168,35 @@ def test_a_declared_error_leaves_the_connection_open():
         assert service.connections == [("opened", "e1", "s1", "push")]
 
 
-def test_no_answer_in_time_is_unavailable_and_not_asked_of_the_same_again():
-    with peer(nothing) as other, remote(other.address, patience=0.1) as client:
+def test_timeout_is_unavailable_and_not_retried_on_the_same_server():
+    with peer(never_reply) as server, remote_client(server.address, response_timeout=0.1) as client:
         with pytest.raises(Unavailable):
             client.ping()
-        assert other.requests == ["ping"]
+        assert server.requests == ["ping"]
 
 
-def test_a_held_call_has_its_wait_and_the_patience_beyond():
+def test_long_poll_timeout_is_its_wait_plus_the_call_timeout():
     late = threading.Event()
 
     def answer(sock: socket.socket, name: bytes, sequence: int) -> None:
         late.wait(0.5)
-        sock.sendall(framed(METHODS["report"].reply(sequence, Orders(sequence=1))))
+        sock.sendall(frame(METHODS["report"].encode_response(sequence, ReportResponse(sequence=1))))
 
-    with peer(answer) as other, remote(other.address, patience=0.2) as client:
-        assert client.report(a_report(poll=True, wait=PATIENCE)) == Orders(sequence=1)
+    with peer(answer) as server, remote_client(server.address, response_timeout=0.2) as client:
+        assert client.report(a_report(poll=True, wait=TIMEOUT_SECONDS)) == ReportResponse(
+            sequence=1
+        )
 
 
-# -- what is sent again --------------------------------------------------------------------
+# -- retries -------------------------------------------------------------------------------
 
 
-def test_an_add_without_a_key_is_never_sent_again_and_says_so():
+def test_add_without_key_is_not_retried_and_reports_unknown_outcome():
     with peer(hang_up) as one, peer(hang_up) as two:
-        with remote(one.address, two.address) as client, pytest.raises(Unavailable) as raised:
+        with (
+            remote_client(one.address, two.address) as client,
+            pytest.raises(Unavailable) as raised,
+        ):
             client.add([a_new_task(key="k"), a_new_task(key=None)])
         assert one.requests + two.requests == ["add"]
         assert raised.value.fields["done"] == "unknown"
@@ -207,18 +214,18 @@ def test_an_add_without_a_key_is_never_sent_again_and_says_so():
         ("extend_batch", [ID, -1, [a_new_task()], False]),
     ],
 )
-def test_what_would_be_done_twice_is_never_sent_again(name, arguments):
-    with peer(hang_up) as other, remote(other.address) as client:
+def test_non_idempotent_call_is_not_retried(name, arguments):
+    with peer(hang_up) as server, remote_client(server.address) as client:
         with pytest.raises(Unavailable) as raised:
             getattr(client, name)(*arguments)
-        assert len(other.requests) == 1
+        assert len(server.requests) == 1
         assert raised.value.fields["done"] == "unknown"
 
 
-def test_an_add_with_keys_is_sent_again_elsewhere():
-    service = Scripted(add=lambda new: [a_task(key=t.key) for t in new])
+def test_add_with_keys_is_retried_on_another_judicator():
+    service = ScriptedHandler(add=lambda new: [a_task(key=t.key) for t in new])
     with peer(hang_up) as broken, serving(service) as server:
-        with remote(broken.address, server.address) as client:
+        with remote_client(broken.address, server.address) as client:
             (task,) = client.add([a_new_task(key="k")])
         assert (task.key, broken.requests) == ("k", ["add"])
 
@@ -241,11 +248,11 @@ def test_an_add_with_keys_is_sent_again_elsewhere():
         ("results", [ID, "", 100]),
     ],
 )
-def test_what_may_be_done_twice_is_sent_once_more(name, arguments):
-    with peer(hang_up) as other, remote(other.address) as client:
+def test_idempotent_call_is_retried_once(name, arguments):
+    with peer(hang_up) as server, remote_client(server.address) as client:
         with pytest.raises(Unavailable) as raised:
             getattr(client, name)(*arguments)
-        assert len(other.requests) == 2
+        assert len(server.requests) == 2
         assert "done" not in raised.value.fields
 
 
@@ -258,87 +265,87 @@ def a_free_address() -> str:
 
 
 @pytest.mark.parametrize("addresses", [[], [a_free_address()], ["127.0.0.1:x"], ["nonsense"]])
-def test_where_nobody_listens_it_is_unavailable(addresses):
-    with remote(*addresses) as client, pytest.raises(Unavailable):
+def test_no_listener_raises_unavailable(addresses):
+    with remote_client(*addresses) as client, pytest.raises(Unavailable):
         client.ping()
 
 
-def test_it_goes_on_to_the_next_address_and_stays_with_who_answered():
+def test_client_fails_over_to_the_next_address():
     free = a_free_address()
-    asked: list[int] = []
+    lookups: list[int] = []
     with serving() as server:
-        client = RemoteJudicator(lambda: asked.append(1) or [free, server.address])  # type: ignore[func-returns-value]  # it notes
-        assert client.ping() == PONG
-        assert client.ping() == PONG
-        assert len(asked) == 2, "addresses are asked for at each call"
+        client = RemoteJudicator(lambda: lookups.append(1) or [free, server.address])  # type: ignore[func-returns-value]  # it notes
+        assert client.ping() == PING_RESPONSE
+        assert client.ping() == PING_RESPONSE
+        assert len(lookups) == 2, "addresses are asked for at each call"
         client.close()
 
 
-def test_whoever_orders_the_addresses_is_told_of_those_that_fail():
+def test_failed_addresses_are_reported_to_the_callback():
     failed: list[str] = []
     free = a_free_address()
 
-    def away():
+    def raise_unavailable():
         raise Unavailable
 
-    with serving() as server, serving(Scripted(counts=away)) as idle:
+    with serving() as server, serving(ScriptedHandler(counts=raise_unavailable)) as idle:
         order = [free, idle.address, server.address]
-        client = RemoteJudicator(lambda: order, failed=failed.append)
+        client = RemoteJudicator(lambda: order, on_failure=failed.append)
         with pytest.raises(Unavailable):
             client.counts()
         assert failed == [free, idle.address]
         order.reverse()
-        assert client.ping() == PONG
+        assert client.ping() == PING_RESPONSE
         client.close()
 
 
-def test_the_pieces_of_an_upload_go_to_one_judicator():
-    got: dict[str, list[int]] = {"a": [], "b": []}
-    takers = [
-        Scripted(
+def test_upload_chunks_go_to_one_judicator():
+    offsets: dict[str, list[int]] = {"a": [], "b": []}
+    services = [
+        ScriptedHandler(
             write_blob=lambda upload, offset, data, mine=mine: mine.append(offset),
             commit_blob=lambda upload, user, expected, mine=mine: mine.append(-1) or (DIGEST, 2),
         )
-        for mine in got.values()
+        for mine in offsets.values()
     ]
-    with serving(takers[0]) as first, serving(takers[1]) as second:
+    with serving(services[0]) as first, serving(services[1]) as second:
         order = [first.address, second.address]
-        client = RemoteJudicator(lambda: order, failed=lambda _: None)
+        client = RemoteJudicator(lambda: order, on_failure=lambda _: None)
         client.write_blob("u", 0, b"x")
         order.reverse()
         client.write_blob("u", 1, b"y")
         assert client.commit_blob("u") == (DIGEST, 2)
         client.write_blob("v", 0, b"x")
-        assert got == {"a": [0, 1, -1], "b": [0]}
+        assert offsets == {"a": [0, 1, -1], "b": [0]}
         client.close()
 
 
-def test_a_judicator_that_was_restarted_is_found_at_once_by_any_call():
-    """The idle connection is seen to be closed before a question is put on it."""
-    again = Scripted(retry_task=lambda id_: a_task(retry_of=id_))
-    with serving() as first, remote(first.address) as client:
-        assert client.ping() == PONG
+def test_restarted_judicator_is_reached_by_the_next_call():
+    """The client detects that the idle connection is closed before sending on it."""
+    restarted = ScriptedHandler(retry_task=lambda id_: a_task(retry_of=id_))
+    with serving() as first, remote_client(first.address) as client:
+        assert client.ping() == PING_RESPONSE
         first.stop()
-        with serving(again, address=first.address):
+        with serving(restarted, address=first.address):
             assert client.retry_task(ID).retry_of == ID
 
 
 # -- connections ---------------------------------------------------------------------------
 
 
-def together(count: int, call: Callable[[], Any]) -> None:
+def run_concurrently(count: int, call: Callable[[], Any]) -> None:
     threads = [threading.Thread(target=call) for _ in range(count)]
     for thread in threads:
         thread.start()
     for thread in threads:
-        thread.join(PATIENCE)
+        thread.join(TIMEOUT_SECONDS)
         assert not thread.is_alive()
 
 
-def test_callers_at_once_never_get_each_others_answers():
-    service = Scripted(explain=lambda id_: f"about {id_}")
+def test_concurrent_callers_get_their_own_responses():
+    service = ScriptedHandler(explain=lambda id_: f"about {id_}")
     wrong: list[str] = []
-    with serving(service) as server, remote(server.address, keep=3) as client:
+    with serving(service) as server, remote_client(server.address, max_idle=3) as client:
         numbers = iter(range(100))
 
         def call() -> None:
@@ -347,32 +354,32 @@ def test_callers_at_once_never_get_each_others_answers():
                 if client.explain(id_) != f"about {id_}":
                     wrong.append(id_)
 
-        together(8, call)
+        run_concurrently(8, call)
     assert not wrong
 
 
-def test_a_held_poll_does_not_block_a_push():
-    service = Scripted()
-    with serving(service) as server, remote(server.address, keep=1) as client:
+def test_long_poll_does_not_block_a_push():
+    service = ScriptedHandler()
+    with serving(service) as server, remote_client(server.address, max_idle=1) as client:
         poll = threading.Thread(target=client.report, args=[a_report(poll=True, wait=9.0)])
         poll.start()
         service.wait_for(lambda: bool(service.reports))
-        other = RemoteJudicator(lambda: [server.address])
-        assert other.report(a_report(sequence=2)).sequence == 2
+        second_client = RemoteJudicator(lambda: [server.address])
+        assert second_client.report(a_report(sequence=2)).sequence == 2
         assert client.report(a_report(sequence=3)).sequence == 3
         service.release.set()
-        poll.join(PATIENCE)
-        other.close()
+        poll.join(TIMEOUT_SECONDS)
+        second_client.close()
 
 
-def test_idle_connections_are_bounded():
-    service = Scripted()
-    with serving(service) as server, remote(server.address, keep=2) as client:
-        together(10, lambda: client.report(a_report(poll=True)))
+def test_idle_connections_are_limited():
+    service = ScriptedHandler()
+    with serving(service) as server, remote_client(server.address, max_idle=2) as client:
+        run_concurrently(10, lambda: client.report(a_report(poll=True)))
         barrier = threading.Barrier(10)
 
         def held() -> None:
-            barrier.wait(PATIENCE)
+            barrier.wait(TIMEOUT_SECONDS)
             client.report(a_report(f"e{threading.get_ident()}", poll=True, wait=1.0))
 
         def release() -> None:
@@ -380,33 +387,33 @@ def test_idle_connections_are_bounded():
             service.release.set()
 
         threading.Thread(target=release).start()
-        together(10, held)
+        run_concurrently(10, held)
         change = {"opened": 1, "closed": -1}
         service.wait_for(lambda: sum(change[c[0]] for c in service.connections) <= 2)
 
 
-def test_a_chunk_beyond_a_frame_is_refused_before_it_is_sent():
-    with peer(nothing) as other, remote(other.address) as client:
+def test_chunk_larger_than_a_frame_is_rejected_before_sending():
+    with peer(never_reply) as server, remote_client(server.address) as client:
         with pytest.raises(TooLarge):
             client.write_blob("upload", 0, b"x" * (9 << 20))
-        assert other.connections == 0
+        assert server.connections == 0
 
 
-def run(script: str, address: str) -> None:
-    done = subprocess.run(
+def run_script(script: str, address: str) -> None:
+    completed = subprocess.run(
         [sys.executable, "-c", script, address],
         capture_output=True,
         text=True,
         check=False,
         timeout=60,
     )
-    assert (done.returncode, done.stderr) == (0, ""), done.stdout + done.stderr
+    assert (completed.returncode, completed.stderr) == (0, ""), completed.stdout + completed.stderr
 
 
 FORKED = """
 import os, sys
 from accord.rpc.client import RemoteJudicator
-from tests.support.served import a_report
+from tests.support.rpc_helpers import a_report
 client = RemoteJudicator(lambda: sys.argv[1:])
 client.report(a_report("parent"))
 for name in ("one", "two"):
@@ -422,9 +429,9 @@ for name in ("one", "two"):
 
 
 def test_a_forked_child_opens_its_own_connection():
-    service = Scripted()
+    service = ScriptedHandler()
     with serving(service) as server:
-        run(FORKED, server.address)
+        run_script(FORKED, server.address)
         service.wait_for(lambda: len(service.connections) == 6)
     opened = [c[1] for c in service.connections if c[0] == "opened"]
     assert sorted(opened) == ["one", "parent", "two"], "each on a connection of its own"
@@ -447,47 +454,50 @@ assert client.explain(TaskId("2" * 26)) == "2" * 26
 
 
 def test_sixty_greenlets_wait_at_the_same_time():
-    """The server answers only when all sixty have asked: one after the other would never end."""
-    asked = threading.Barrier(60)
+    """The server responds only once all sixty have called, so sequential calls would hang."""
+    barrier = threading.Barrier(60)
     count = iter(range(1000))
     never = threading.Event()
 
     def explain(id_: str) -> str:
         if next(count) < 60:
-            asked.wait(PATIENCE)
+            barrier.wait(TIMEOUT_SECONDS)
         if id_ == "1" * 26:
-            never.wait(PATIENCE)
+            never.wait(TIMEOUT_SECONDS)
         return id_
 
-    with serving(Scripted(explain=explain)) as server:
-        run(GEVENT, server.address)
+    with serving(ScriptedHandler(explain=explain)) as server:
+        run_script(GEVENT, server.address)
         never.set()
 
 
-def test_a_push_that_is_too_large_goes_in_parts():
-    """A restarted executor may have much to deliver; each result has many kept files here."""
-    kept = {f"file {n}": content(b"x") for n in range(4_000)}
-    end = Result(verdict=Verdict.OK, kept=kept)
+def test_oversized_push_is_split():
+    """A restarted executor may have many results to deliver; here each has many output files."""
+    output_files = {f"file {n}": inline_content(b"x") for n in range(4_000)}
+    end = Result(verdict=Verdict.OK, kept=output_files)
     complete = tuple(
-        Finished(task=ID, number=n, registration=RegistrationId("s1"), end=end) for n in range(10)
+        FinishedReplica(task=ID, number=n, registration=RegistrationId("s1"), end=end)
+        for n in range(10)
     )
     delivered: list[Report] = []
 
-    def report(report: Report) -> Orders:
+    def report(report: Report) -> ReportResponse:
         delivered.append(report)
-        return Orders(sequence=5, stored=tuple((f.task, f.number) for f in report.complete))
+        return ReportResponse(sequence=5, stored=tuple((f.task, f.number) for f in report.complete))
 
-    service = Scripted(report=report)
-    with serving(service) as server, remote(server.address) as client:
-        orders = client.report(a_report(sequence=5, complete=complete))
-    assert orders.stored == tuple((ID, n) for n in range(10))
+    service = ScriptedHandler(report=report)
+    with serving(service) as server, remote_client(server.address) as client:
+        response = client.report(a_report(sequence=5, complete=complete))
+    assert response.stored == tuple((ID, n) for n in range(10))
     assert sum((r.complete for r in delivered), ()) == complete
     assert {r.sequence for r in delivered} == {5}
 
 
-def test_a_poll_is_never_cut():
-    holds = tuple(Held(task=ID, number=n, registration=RegistrationId("s1")) for n in range(20_000))
-    with serving() as server, remote(server.address) as client, pytest.raises(TooLarge):
+def test_oversized_poll_is_not_split():
+    holds = tuple(
+        HeldReplica(task=ID, number=n, registration=RegistrationId("s1")) for n in range(20_000)
+    )
+    with serving() as server, remote_client(server.address) as client, pytest.raises(TooLarge):
         client.report(a_report(poll=True, holds=holds))
 
 
@@ -496,8 +506,8 @@ def test_ipv6_addresses_are_understood():
         socket.create_server(("::1", 0), family=socket.AF_INET6).close()
     except OSError:
         pytest.skip("this machine has no IPv6 loopback")
-    server = RpcServer(Scripted().served, "[::1]:0", SystemClock())
+    server = RpcServer(ScriptedHandler().served, "[::1]:0", SystemClock())
     server.start()
-    with remote(server.address) as client:
-        assert client.ping() == PONG
+    with remote_client(server.address) as client:
+        assert client.ping() == PING_RESPONSE
     server.stop()

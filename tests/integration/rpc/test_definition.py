@@ -7,20 +7,20 @@ import subprocess
 
 import pytest
 
-from tests.support.absent import absent
+from tests.support.missing_dependency import skip_missing_dependency
 from tests.support.wire import SERVICES
 
 
 @pytest.mark.parametrize("service", SERVICES, ids=lambda service: service.name)
-def test_apaches_compiler_takes_the_definition(service, tmp_path):
+def test_apache_thrift_compiler_accepts_the_definition(service, tmp_path):
     compiler = shutil.which("thrift")
     if compiler is None:
-        absent("There is no thrift compiler here. make deps-system installs it.")
+        skip_missing_dependency("There is no thrift compiler here. make deps-system installs it.")
     for language in ("py", "java", "cpp"):
-        done = subprocess.run(
+        completed = subprocess.run(
             [compiler, "-strict", "-o", tmp_path, "--gen", language, service.path],
             capture_output=True,
             text=True,
             check=False,
         )
-        assert (done.returncode, done.stdout, done.stderr) == (0, "", "")
+        assert (completed.returncode, completed.stdout, completed.stderr) == (0, "", "")

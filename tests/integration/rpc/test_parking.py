@@ -1,4 +1,4 @@
-"""A poll that waits without a thread is answered as one that has a thread, also through TLS."""
+"""A parked long poll, which holds no thread, behaves like a threaded one, also over TLS."""
 
 from __future__ import annotations
 
@@ -16,192 +16,196 @@ from accord.clock import SystemClock
 from accord.core.model.errors import Forbidden, Superseded
 from accord.core.model.ids import ExecutorName
 from accord.judicator.state import long_poll
-from accord.ports.reports import Orders, Parking, ServedPoll
-from accord.rpc.methods import Declared
-from accord.rpc.pool import secured
-from accord.rpc.workers import DUE, Workers
-from accord.tls.authority import Authority, serial_of
-from tests.integration.rpc.test_tls import Secured
-from tests.support.certified import certified
+from accord.ports.reports import ParkablePoll, PollParking, ReportResponse
+from accord.rpc.methods import RemoteError
+from accord.rpc.pool import tls_dialer
+from accord.rpc.workers import TIMER_FIRED, WorkerPool
+from accord.tls.authority import CertificateAuthority, serial_of
+from tests.integration.rpc.test_tls import TlsJudicator
 from tests.support.clock import FakeClock
-from tests.support.judicator_parts import Machine, a_new
-from tests.support.served import PATIENCE, a_report, closed, framed, receive
+from tests.support.judicator_helpers import FakeExecutor, a_task_request
+from tests.support.rpc_helpers import TIMEOUT_SECONDS, a_report, frame, is_closed, receive
+from tests.support.tls_credentials import issue_credentials
 from tests.support.wire import METHODS
 
-LONG = 50.0
-"""Seconds that no test waits for."""
+LONG_WAIT_SECONDS = 50.0
+"""Longer than any test runs."""
 
 
-class Lot:
-    """A judicator that parks every poll, and executors that speak to it on bare connections."""
+class ParkingHarness:
+    """A judicator that parks every poll, and executors that call it over raw connections."""
 
     def __init__(self, folder: Path, stack: ExitStack, monkeypatch: pytest.MonkeyPatch) -> None:
         self.clock = FakeClock()
-        self.served = Secured(folder, Authority.make(SystemClock().now()), self.clock)
+        self.served = TlsJudicator(
+            folder, CertificateAuthority.generate(SystemClock().now()), self.clock
+        )
         self.service = self.served.service
         self.serials: dict[str, str] = {}
-        self._machines: dict[str, Machine] = {}
+        self._machines: dict[str, FakeExecutor] = {}
         self._stack = stack
         self._sequence = 100
         self._changed = threading.Condition()
         self._parked: set[int] = set()
         self._left: list[str] = []
-        held = self.service.shared.polls
-        monkeypatch.setattr(long_poll, "FEW", 0)
-        monkeypatch.setattr(held, "wait", self._noting(held.wait, self._waited))
-        monkeypatch.setattr(held, "leave", self._noting(held.leave, self._has_left))
+        held = self.service.context.polls
+        monkeypatch.setattr(long_poll, "MAX_BLOCKING_POLLS", 0)
+        monkeypatch.setattr(held, "wait", self._spy_on(held.wait, self._on_wait))
+        monkeypatch.setattr(held, "unregister", self._spy_on(held.unregister, self._on_leave))
         self.service.start()
         self.served.server.start()
         stack.callback(self.served.server.stop)
         stack.callback(self.service.stop)
 
-    def _noting(self, call: Callable[..., Any], note: Callable[..., None]) -> Callable[..., Any]:
-        def noted(poll: long_poll.Poll, *more: Any) -> Any:
-            found = call(poll, *more)
+    def _spy_on(self, call: Callable[..., Any], record: Callable[..., None]) -> Callable[..., Any]:
+        def noted(poll: long_poll.LongPoll, *more: Any) -> Any:
+            result = call(poll, *more)
             with self._changed:
-                note(poll, found)
+                record(poll, result)
                 self._changed.notify_all()
-            return found
+            return result
 
         return noted
 
-    def _waited(self, poll: long_poll.Poll, found: bool | None) -> None:
-        if found is None:
-            self._parked.add(poll.reporter.sequences["poll"])
+    def _on_wait(self, poll: long_poll.LongPoll, result: bool | None) -> None:
+        if result is None:
+            self._parked.add(poll.session.last_sequences["poll"])
 
-    def _has_left(self, poll: long_poll.Poll, _: None) -> None:
+    def _on_leave(self, poll: long_poll.LongPoll, _: None) -> None:
         self._left.append(poll.executor)
 
     def wait_until_left(self, name: str) -> None:
         with self._changed:
-            assert self._changed.wait_for(lambda: name in self._left, PATIENCE)
+            assert self._changed.wait_for(lambda: name in self._left, TIMEOUT_SECONDS)
 
     def connect(self, name: str) -> socket.socket:
         if name not in self._machines:
-            self._machines[name] = Machine(self.service, name)
+            self._machines[name] = FakeExecutor(self.service, name)
             self._machines[name].hello()
-        known = certified(self.served.authority, self.served.folder, "executor", name)
-        self.serials[name] = serial_of(known.node.read_bytes())
+        credentials = issue_credentials(self.served.authority, self.served.folder, "executor", name)
+        self.serials[name] = serial_of(credentials.node_pem.read_bytes())
         return self._stack.enter_context(
-            secured(known.client).open(self.served.server.address, PATIENCE)
+            tls_dialer(credentials.client_context).open(self.served.server.address, TIMEOUT_SECONDS)
         )
 
-    def park(self, name: str, wait: float = LONG, on: socket.socket | None = None) -> socket.socket:
-        """The connection of a poll, once that is parked."""
+    def park(
+        self, name: str, wait: float = LONG_WAIT_SECONDS, on: socket.socket | None = None
+    ) -> socket.socket:
+        """Send a poll and return its connection once it is parked."""
         sock = on or self.connect(name)
         self._sequence += 1
         registration = self._machines[name].info.registration
         poll = a_report(name, registration, poll=True, vacant=1, wait=wait, sequence=self._sequence)
-        sock.sendall(framed(METHODS["report"].request(1, [poll])))
+        sock.sendall(frame(METHODS["report"].encode_request(1, [poll])))
         with self._changed:
-            assert self._changed.wait_for(lambda: self._sequence in self._parked, PATIENCE)
+            assert self._changed.wait_for(lambda: self._sequence in self._parked, TIMEOUT_SECONDS)
         return sock
 
 
-def orders(sock: socket.socket) -> Orders:
-    found: Orders = METHODS["report"].response(receive(sock), 1)
-    return found
+def read_response(sock: socket.socket) -> ReportResponse:
+    response: ReportResponse = METHODS["report"].decode_response(receive(sock), 1)
+    return response
 
 
 @pytest.fixture
-def lot(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Lot]:
+def parking_harness(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[ParkingHarness]:
     with ExitStack() as stack:
-        yield Lot(tmp_path, stack, monkeypatch)
+        yield ParkingHarness(tmp_path, stack, monkeypatch)
 
 
-def test_parked_polls_have_no_thread_and_each_gets_work(lot: Lot) -> None:
+def test_parked_polls_have_no_thread_and_each_gets_work(parking_harness: ParkingHarness) -> None:
     before = threading.active_count()
-    socks = [lot.park(f"e{number}") for number in range(40)]
+    socks = [parking_harness.park(f"e{number}") for number in range(40)]
     assert threading.active_count() < before + 20
-    tasks = lot.service.add([a_new() for _ in socks])
-    assert {orders(sock).assign[0].task.id for sock in socks} == {task.id for task in tasks}
+    tasks = parking_harness.service.add([a_task_request() for _ in socks])
+    assert {read_response(sock).assign[0].task.id for sock in socks} == {task.id for task in tasks}
 
 
-def test_it_is_answered_when_its_time_is_over_and_the_next_one_is_heard(lot: Lot) -> None:
-    sock = lot.connect("e1")
+def test_parked_poll_times_out_and_connection_stays_usable(parking_harness: ParkingHarness) -> None:
+    sock = parking_harness.connect("e1")
     for _ in range(3):
-        lot.park("e1", wait=1.0, on=sock)
-        lot.clock.advance(1.0)
-        assert orders(sock).assign == ()
-    lot.park("e1", on=sock)
-    lot.service.add([a_new()])
-    assert orders(sock).assign
+        parking_harness.park("e1", wait=1.0, on=sock)
+        parking_harness.clock.advance(1.0)
+        assert read_response(sock).assign == ()
+    parking_harness.park("e1", on=sock)
+    parking_harness.service.add([a_task_request()])
+    assert read_response(sock).assign
     for _ in range(50):
-        sock.sendall(framed(METHODS["ping"].request(2, [])))
+        sock.sendall(frame(METHODS["ping"].encode_request(2, [])))
         assert receive(sock), "it is read at once again"
 
 
-def test_the_time_for_which_it_lay_unread_counts_as_held(lot: Lot) -> None:
-    """Else its executor would take the judicator for far away, and ask for too much."""
-    lot.connect("e1")
-    parking = Parking(None)
-    parking.unread = 0.25
-    poll = ServedPoll(**asdict(a_report(poll=True, wait=0.25)), parking=parking)
-    assert lot.service.report(poll).held == 0.25
+def test_time_spent_unread_counts_as_hold_time(parking_harness: ParkingHarness) -> None:
+    """Otherwise the executor would overestimate the latency and prefetch too much."""
+    parking_harness.connect("e1")
+    parking = PollParking(None)
+    parking.unread_seconds = 0.25
+    poll = ParkablePoll(**asdict(a_report(poll=True, wait=0.25)), parking=parking)
+    assert parking_harness.service.report(poll).held == 0.25
 
 
-def test_a_call_that_was_sent_behind_it_is_answered_after_it(lot: Lot) -> None:
-    sock = lot.park("e1")
-    sock.sendall(framed(METHODS["ping"].request(2, [])))
-    lot.service.add([a_new()])
-    assert orders(sock).assign
-    assert METHODS["ping"].response(receive(sock), 2).name
+def test_pipelined_call_is_served_after_the_parked_poll(parking_harness: ParkingHarness) -> None:
+    sock = parking_harness.park("e1")
+    sock.sendall(frame(METHODS["ping"].encode_request(2, [])))
+    parking_harness.service.add([a_task_request()])
+    assert read_response(sock).assign
+    assert METHODS["ping"].decode_response(receive(sock), 2).name
 
 
-def test_a_newer_poll_ends_it(lot: Lot) -> None:
-    older = lot.park("e1")
-    lot.park("e1")
-    with pytest.raises(Declared) as raised:
-        orders(older)
+def test_newer_poll_supersedes_a_parked_poll(parking_harness: ParkingHarness) -> None:
+    older = parking_harness.park("e1")
+    parking_harness.park("e1")
+    with pytest.raises(RemoteError) as raised:
+        read_response(older)
     assert isinstance(raised.value.error, Superseded)
 
 
-def test_one_whose_executor_hung_up_takes_no_work(lot: Lot) -> None:
-    first, second = lot.park("e1"), lot.park("e2")
+def test_disconnected_executor_gets_no_work(parking_harness: ParkingHarness) -> None:
+    first, second = parking_harness.park("e1"), parking_harness.park("e2")
     first.close()
-    lot.wait_until_left("e1")
-    assert lot.service.shared.registrations.cut_off() == [ExecutorName("e1")]
-    lot.service.add([a_new()])
-    assert orders(second).assign
+    parking_harness.wait_until_left("e1")
+    assert parking_harness.service.context.sessions.disconnected_executors() == [ExecutorName("e1")]
+    parking_harness.service.add([a_task_request()])
+    assert read_response(second).assign
 
 
-def test_the_work_of_one_that_was_revoked_meanwhile_goes_to_another(lot: Lot) -> None:
-    first, second = lot.park("e1"), lot.park("e2")
-    lot.served.revoked.add(lot.serials["e1"])
-    lot.service.add([a_new()])
-    with pytest.raises(Declared) as raised:
-        orders(first)
+def test_work_skips_an_executor_revoked_while_parked(parking_harness: ParkingHarness) -> None:
+    first, second = parking_harness.park("e1"), parking_harness.park("e2")
+    parking_harness.served.revoked.add(parking_harness.serials["e1"])
+    parking_harness.service.add([a_task_request()])
+    with pytest.raises(RemoteError) as raised:
+        read_response(first)
     assert isinstance(raised.value.error, Forbidden)
-    assert orders(second).assign
+    assert read_response(second).assign
 
 
-def test_it_is_answered_when_the_judicator_stops(lot: Lot) -> None:
-    sock = lot.park("e1")
-    lot.service.stop()
-    lot.served.server.stop(grace=3 * PATIENCE)
-    assert orders(sock).assign == ()
-    assert closed(sock)
+def test_parked_poll_returns_when_the_judicator_stops(parking_harness: ParkingHarness) -> None:
+    sock = parking_harness.park("e1")
+    parking_harness.service.stop()
+    parking_harness.served.server.stop(grace=3 * TIMEOUT_SECONDS)
+    assert read_response(sock).assign == ()
+    assert is_closed(sock)
 
 
-def test_it_does_not_keep_the_server_from_stopping(lot: Lot) -> None:
-    sock = lot.park("e1")
-    lot.served.server.stop(grace=0.0)
-    assert closed(sock)
-    lot.wait_until_left("e1")
+def test_parked_poll_does_not_block_server_shutdown(parking_harness: ParkingHarness) -> None:
+    sock = parking_harness.park("e1")
+    parking_harness.served.server.stop(grace=0.0)
+    assert is_closed(sock)
+    parking_harness.wait_until_left("e1")
 
 
-def test_sockets_that_hold_up_their_threads_do_not_hold_up_the_rest_of_their_tick() -> None:
-    together, passed = threading.Barrier(13), threading.Semaphore(0)
+def test_blocked_handlers_do_not_delay_others_due_in_the_same_tick() -> None:
+    barrier, passed = threading.Barrier(13), threading.Semaphore(0)
 
     def attend(_: int, events: int) -> None:
-        assert events == DUE
-        together.wait(PATIENCE)
+        assert events == TIMER_FIRED
+        barrier.wait(TIMEOUT_SECONDS)
         passed.release()
 
-    workers = Workers(attend, SystemClock())
+    workers = WorkerPool(attend, SystemClock())
     try:
-        for number in range(together.parties):
-            workers.later(number, 0.0)
-        assert all(passed.acquire(timeout=PATIENCE) for _ in range(together.parties))
+        for number in range(barrier.parties):
+            workers.schedule(number, 0.0)
+        assert all(passed.acquire(timeout=TIMEOUT_SECONDS) for _ in range(barrier.parties))
     finally:
         workers.stop()

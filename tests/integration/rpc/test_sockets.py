@@ -1,4 +1,4 @@
-"""The judicator's socket on one machine: its owner reaches it wherever it lies, and other accounts do not."""
+"""The judicator's Unix socket: its owner can reach it at any path; other accounts cannot."""
 
 from __future__ import annotations
 
@@ -9,32 +9,38 @@ from pathlib import Path
 import pytest
 
 from accord.core.model.errors import Unavailable
-from tests.support.served import PONG, Scripted, a_report, remote, serving
+from tests.support.rpc_helpers import (
+    PING_RESPONSE,
+    ScriptedHandler,
+    a_report,
+    remote_client,
+    serving,
+)
 
 
-def test_it_may_lie_as_deep_as_a_file(tmp_path: Path) -> None:
+def test_socket_path_may_be_as_long_as_a_file_path(tmp_path: Path) -> None:
     folder = tmp_path / ("a" * 200) / ("b" * 200)
     folder.mkdir(parents=True)
-    with serving(address=str(folder / "socket")) as server, remote(server.address) as client:
-        assert client.ping() == PONG
+    with serving(address=str(folder / "socket")) as server, remote_client(server.address) as client:
+        assert client.ping() == PING_RESPONSE
 
 
-def test_one_that_was_killed_leaves_a_file_that_is_in_nobodys_way(tmp_path: Path) -> None:
+def test_stale_socket_file_does_not_block_restart(tmp_path: Path) -> None:
     path = str(tmp_path / "socket")
     with serving(address=path):
         pass
-    with remote(path) as client:
+    with remote_client(path) as client:
         with pytest.raises(Unavailable):
             client.ping()
         with serving(address=path):
-            assert client.ping() == PONG
+            assert client.ping() == PING_RESPONSE
 
 
-def test_a_client_that_hangs_up_is_noticed_while_its_poll_is_held(tmp_path: Path) -> None:
-    service = Scripted()
+def test_disconnect_during_a_long_poll_is_detected(tmp_path: Path) -> None:
+    service = ScriptedHandler()
     with contextlib.ExitStack() as stack:
         server = stack.enter_context(serving(service, address=str(tmp_path / "socket")))
-        client = stack.enter_context(remote(server.address))
+        client = stack.enter_context(remote_client(server.address))
 
         def poll() -> None:
             with contextlib.suppress(Unavailable):
@@ -50,7 +56,7 @@ def test_a_client_that_hangs_up_is_noticed_while_its_poll_is_held(tmp_path: Path
     client.close()  # the poll may have ended after the first close, and left its connection idle
 
 
-def test_a_path_that_cannot_be_had_is_said_so(tmp_path: Path) -> None:
+def test_unusable_socket_path_error_names_the_setting(tmp_path: Path) -> None:
     path = str(tmp_path / "missing" / "socket")
     with pytest.raises(Unavailable, match=r"with judicator\.socket"), serving(address=path):
         pass

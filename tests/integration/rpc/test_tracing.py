@@ -1,5 +1,5 @@
-"""Observed calls mean what plain ones do, and tell how they went; a judicator that knows none is asked
-plainly.
+"""Observed calls behave like plain calls and add diagnostics. They fall back to plain calls if
+unsupported.
 """
 
 from __future__ import annotations
@@ -14,74 +14,85 @@ from thriftpy2.thrift import TApplicationException
 
 from accord.clock import SystemClock
 from accord.core.model.errors import Invalid, NotFound
-from accord.ports.tracing import Call
+from accord.ports.tracing import TracedCall
 from accord.rpc.binary import CALL, EXCEPTION, UNKNOWN_METHOD
-from accord.rpc.codec import WIRE
-from accord.rpc.dispatch import answer
-from accord.rpc.methods import unknown
-from accord.rpc.tracing import NAME, CallObserver, ObservedPool
+from accord.rpc.codec import THRIFT_MODULE
+from accord.rpc.dispatch import handle_request
+from accord.rpc.methods import encode_unknown_method
+from accord.rpc.tracing import OBSERVE_METHOD, CallObserver, ObservedPool
 from tests.integration.rpc.test_client import peer
 from tests.support.builders import a_task_id
-from tests.support.served import PONG, Scripted, framed, remote, serving
+from tests.support.rpc_helpers import PING_RESPONSE, ScriptedHandler, frame, remote_client, serving
 from tests.support.thrift_library import read, write
 from tests.support.wire import METHODS, parse
 
-WATCH = CallObserver(SystemClock())
+OBSERVER = CallObserver(SystemClock())
 
 
-def observed(call: bytes) -> bytes:
-    """A call that is observed, as a message."""
-    return write(NAME, CALL, 7, WIRE.Observer.observe_args(call=call))
+def wrap_observed(call: bytes) -> bytes:
+    """Wrap a call in an ``observe`` message."""
+    return write(OBSERVE_METHOD, CALL, 7, THRIFT_MODULE.Observer.observe_args(call=call))
 
 
-def told(message: bytes) -> Any:
-    """What the answer to it holds."""
-    header, found = read(answer(Scripted(), parse(message), WATCH), WIRE.Observer.observe_result())
-    assert header[0] == NAME
-    return found
+def dispatch(message: bytes) -> Any:
+    """Dispatch the message and return the decoded result."""
+    header, result = read(
+        handle_request(ScriptedHandler(), parse(message), OBSERVER),
+        THRIFT_MODULE.Observer.observe_result(),
+    )
+    assert header[0] == OBSERVE_METHOD
+    return result
 
 
-def test_a_result_and_an_error_are_those_of_a_plain_call():
+def test_observed_result_and_error_match_a_plain_call():
     def explain(_: object) -> str:
         raise NotFound
 
-    calls: list[Call] = []
+    calls: list[TracedCall] = []
     with (
-        serving(Scripted(explain=explain)) as server,
-        remote(server.address, pool=partial(ObservedPool, SystemClock(), calls.append)) as client,
+        serving(ScriptedHandler(explain=explain)) as server,
+        remote_client(
+            server.address, pool=partial(ObservedPool, SystemClock(), calls.append)
+        ) as client,
     ):
-        assert client.ping() == PONG
+        assert client.ping() == PING_RESPONSE
         with pytest.raises(NotFound):
             client.explain(a_task_id())
     ping, explained = calls
-    assert (ping.name, ping.address, ping.result) == ("ping", server.address, PONG)
+    assert (ping.name, ping.address, ping.result) == ("ping", server.address, PING_RESPONSE)
     assert not ping.error
     assert not ping.traceback
     assert explained.error
     assert "in explain" in explained.traceback
 
 
-def test_a_judicator_that_knows_none_is_asked_plainly():
+def test_falls_back_to_plain_call_if_observe_is_unsupported():
     def older(sock: socket.socket, name: bytes, sequence: int) -> None:
         header = SimpleNamespace(name=name.decode(), sequence=sequence)
-        known = name == b"ping"
-        sock.sendall(framed(METHODS["ping"].reply(sequence, PONG) if known else unknown(header)))  # type: ignore[arg-type]  # as a Header
+        supported = name == b"ping"
+        sock.sendall(
+            frame(
+                METHODS["ping"].encode_response(sequence, PING_RESPONSE)
+                if supported
+                else encode_unknown_method(header)  # type: ignore[arg-type]  # as a Header
+            )
+        )
 
-    calls: list[Call] = []
+    calls: list[TracedCall] = []
     pool = partial(ObservedPool, SystemClock(), calls.append)
-    with peer(older) as other, remote(other.address, pool=pool) as client:
-        assert client.ping() == PONG
-    assert other.requests == [NAME, "ping"]
+    with peer(older) as server, remote_client(server.address, pool=pool) as client:
+        assert client.ping() == PING_RESPONSE
+    assert server.requests == [OBSERVE_METHOD, "ping"]
     assert [(call.name, call.inside, call.error) for call in calls] == [("ping", None, "")]
 
 
-def test_a_call_is_observed_once_however_deep_it_is_wrapped():
-    once = observed(METHODS["ping"].request(7, []))
-    assert METHODS["ping"].response(told(once).success.answer, 7) == PONG
-    header, error = read(told(observed(once)).success.answer, TApplicationException())
+def test_nested_observe_is_rejected():
+    once = wrap_observed(METHODS["ping"].encode_request(7, []))
+    assert METHODS["ping"].decode_response(dispatch(once).success.answer, 7) == PING_RESPONSE
+    header, error = read(dispatch(wrap_observed(once)).success.answer, TApplicationException())
     assert (header[1], error.type) == (EXCEPTION, UNKNOWN_METHOD)
 
 
-def test_what_holds_no_call_is_refused():
-    message = write(NAME, CALL, 7, WIRE.Observer.observe_args())
-    assert told(message).fault.code == Invalid.code
+def test_observe_without_a_call_is_rejected():
+    message = write(OBSERVE_METHOD, CALL, 7, THRIFT_MODULE.Observer.observe_args())
+    assert dispatch(message).fault.code == Invalid.code

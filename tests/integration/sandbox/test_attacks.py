@@ -1,9 +1,9 @@
-"""What strangers' programs try, and what becomes of it, in both backends. tests/system/sandbox repeats it
+"""Attacks by untrusted code, against both backends. tests/system/sandbox repeats it
 at every level of isolation.
 
 To add an attack, write a function in ``accord.sandbox.guest.attacks``. The self-test at each executor's
-start tries it, with its control outside, and the first test here does in every kind of box. What needs more
-time or preparation is a test here. Each of those was seen to succeed where its guard is taken away.
+start tries it, with its control outside, and the first test here does in every backend. What needs more
+time or preparation is a test here. Each was seen to succeed with its defense removed.
 """
 
 from __future__ import annotations
@@ -25,9 +25,9 @@ from accord.core.model.errors import Invalid, SandboxError
 from accord.core.model.limits import MIB
 from accord.ports.sandbox import Command
 from accord.sandbox import selftest
-from accord.sandbox.guest.attacks import ATTACKS, ROOTS
+from accord.sandbox.guest.attacks import ATTACKS, ROOT_ATTACKS
 from accord.sandbox.launch import code_bundle, mounts, seccomp
-from accord.sandbox.linux import LinuxSandbox
+from accord.sandbox.linux import LinuxSandboxProvider
 from tests.support.paths import ROOT
 from tests.support.suites.sandbox_suite import (
     LIMITS,
@@ -35,7 +35,7 @@ from tests.support.suites.sandbox_suite import (
     bash,
     contents,
     execute,
-    opened,
+    open_sandbox,
     python,
 )
 from tests.support.uids import FIRST_UID
@@ -49,64 +49,64 @@ LEVELS = {
     "bwrap as root": {"kind": "bwrap-root"},
     "landlock": {"kind": "landlock"},
 }
-OTHERWISE = {
-    "test_the_hosts_files_are_not_there": "Landlock hides what is in files, not that they are there",
+SKIP_UNDER_LANDLOCK = {
+    "test_host_files_are_not_visible": "Landlock hides the contents of files, not their existence",
     "test_the_network_is_off_but_the_loopback_is_on": "there is no network namespace, so no socket either",
-    "test_calls_that_no_program_needs_are_refused": "the filter refuses more, see test_sandbox_parts",
-    "test_shared_memory_files_are_memory": "there is no /dev/shm",
-    "test_shared_memory_files_are_bounded": "there is no /dev/shm",
-    "test_folders_without_end_are_passed_over": "folders nested so deep count as a full disk",
+    "test_dangerous_syscalls_are_rejected": "the filter refuses more, see test_sandbox_parts",
+    "test_dev_shm_files_count_as_memory": "there is no /dev/shm",
+    "test_dev_shm_size_is_limited": "there is no /dev/shm",
+    "test_deeply_nested_directories_are_skipped": "directories nested this deep count as a full disk",
 }
-"""What is not so where a box has no namespaces, and why."""
+"""Tests that do not apply to a sandbox without namespaces, with the reason."""
 
 
-def make(**settings):
-    return LinuxSandbox(SandboxSettings(**settings), SystemClock(), FIRST_UID)
+def make_provider(**settings):
+    return LinuxSandboxProvider(SandboxSettings(**settings), SystemClock(), FIRST_UID)
 
 
 def open_level(level):
-    """Yield a sandbox of one of ``LEVELS``, or skip where this machine has none."""
-    made = None
+    """Yield a provider for one of ``LEVELS``, or skip if this machine cannot run it."""
+    provider = None
     try:
-        made = make(**LEVELS[level])
-        made.isolation()
+        provider = make_provider(**LEVELS[level])
+        provider.isolation()
     except SandboxError as error:
-        if made is not None:
-            made.close()
+        if provider is not None:
+            provider.close()
         if level in ("bwrap", "bwrap, polling") or "not safe" in error.message:
             raise
         pytest.skip(error.message)
-    yield made
-    made.close()
+    yield provider
+    provider.close()
 
 
 @pytest.fixture(scope="module", params=["bwrap", "landlock"])
-def sandbox(request):
+def provider(request):
     yield from open_level(request.param)
 
 
 @pytest.fixture(autouse=True)
 def _only_what_is_so(request):
     levels = getattr(request.node, "callspec", None)
-    if levels is not None and levels.params.get("sandbox") == "landlock":
-        why = OTHERWISE.get(request.node.originalname)
+    if levels is not None and levels.params.get("provider") == "landlock":
+        why = SKIP_UNDER_LANDLOCK.get(request.node.originalname)
         if why is not None:
             pytest.skip(why)
 
 
 @pytest.fixture
-def box(sandbox):
-    with opened(sandbox) as box:
+def sandbox(provider):
+    with open_sandbox(provider) as box:
         yield box
 
 
 # -- the self-test ---------------------------------------------------------------------------
 
 
-def test_every_attack_of_the_self_test_fails_inside(sandbox):
-    checks = sandbox.isolation().checks
+def test_every_self_test_attack_is_blocked(provider):
+    checks = provider.isolation().checks
     assert list(checks) == list(ATTACKS)
-    allowed = set(ATTACKS) if os.geteuid() == 0 else set(ATTACKS) - ROOTS
+    allowed = set(ATTACKS) if os.geteuid() == 0 else set(ATTACKS) - ROOT_ATTACKS
     assert {name for name, result in checks.items() if result == "held"} >= allowed, checks
 
 
@@ -116,29 +116,29 @@ def with_network(features):
     return [*arguments[: at + 1], "--share-net", *arguments[at + 1 :]]
 
 
-def nothing_filtered(machine, *, uncounted_memory=True):
+def nothing_filtered(machine, *, allow_unmapped_memory=True):
     return bytes.fromhex("06000000" + "0000ff7f")
 
 
 def not_hidden(module):
-    return shipping_source(module).replace("    _hide(libc)\n", "")
+    return shipping_source(module).replace("    _make_undumpable(libc)\n", "")
 
 
 def shared_memory_of_the_host(disk):
     return [*layout_scratch(disk), "--ro-bind", "/dev/shm", "/dev/shm"]
 
 
-layout_isolation, layout_scratch = mounts.isolation, mounts.scratch
+layout_isolation, layout_scratch = mounts.isolation_args, mounts.scratch_mount_args
 shipping_source = code_bundle.read_source
 
 
 @pytest.mark.parametrize(
     ("module", "name", "broken", "found"),
     [
-        (mounts, "isolation", with_network, ["connect to a port", "an abstract local socket"]),
-        (seccomp, "program", nothing_filtered, ["by netlink", "change the limits"]),
+        (mounts, "isolation_args", with_network, ["connect to a port", "an abstract local socket"]),
+        (seccomp, "build_filter", nothing_filtered, ["by netlink", "change the limits"]),
         (code_bundle, "read_source", not_hidden, ["read the environment"]),
-        (mounts, "scratch", shared_memory_of_the_host, ["read a file of the machine"]),
+        (mounts, "scratch_mount_args", shared_memory_of_the_host, ["read a file of the machine"]),
         (
             selftest,
             "_LIMITS",
@@ -148,31 +148,31 @@ shipping_source = code_bundle.read_source
     ],
     ids=["network", "filter", "init", "files", "processes"],
 )
-def test_a_box_with_a_hole_is_found_and_runs_nothing(module, name, broken, found, monkeypatch):
+def test_leaky_sandbox_fails_the_self_test(module, name, broken, found, monkeypatch):
     monkeypatch.setattr(module, name, broken)
     monkeypatch.setattr(tempfile, "tempdir", "/dev/shm")
-    made = make()
+    provider = make_provider()
     try:
         with pytest.raises(SandboxError, match="not safe") as raised:
-            made.open(0, MIB)
+            provider.open(0, MIB)
         for attack in found:
             assert attack in raised.value.message
     finally:
-        made.close()
+        provider.close()
 
 
-# -- out of the box --------------------------------------------------------------------------
+# -- sandbox escapes -------------------------------------------------------------------------
 
 
-def test_no_program_reaches_a_message_queue_that_every_user_may(sandbox):
-    """The self-test makes none: an executor that is killed meanwhile would leave it behind."""
+def test_world_accessible_message_queue_is_unreachable(provider):
+    """The self-test creates no queue, because an executor killed meanwhile would leak it."""
     libc, key = ctypes.CDLL(None), 0x5EED_ACC0 - os.getpid()
     program = f"import ctypes; print(ctypes.CDLL(None).msgget({key}, 0) >= 0)"
     queue = libc.msgget(key, 0o1666)
     try:
         control = subprocess.run([sys.executable, "-c", program], capture_output=True, check=True)
         assert control.stdout == b"True\n"
-        with opened(sandbox) as box:
+        with open_sandbox(provider) as box:
             assert python(box, program).out == b"False\n"
     finally:
         libc.msgctl(queue, 0, None)
@@ -181,7 +181,7 @@ def test_no_program_reaches_a_message_queue_that_every_user_may(sandbox):
 # -- the init --------------------------------------------------------------------------------
 
 
-def test_signals_do_not_touch_the_init(box):
+def test_signals_do_not_affect_the_init(sandbox):
     program = """
 import os
 for number in range(1, 65):
@@ -189,42 +189,42 @@ for number in range(1, 65):
     except PermissionError: pass
 print('sent')
 """
-    assert python(box, program).out == b"sent\n"
-    assert execute(box, "echo", "usable").out == b"usable\n"
+    assert python(sandbox, program).out == b"sent\n"
+    assert execute(sandbox, "echo", "usable").out == b"usable\n"
 
 
-def test_stopping_everything_stops_no_limit(box):
+def test_sigstop_to_all_processes_does_not_defeat_the_wall_limit(sandbox):
     ran = python(
-        box, "import os; os.fork(); os.kill(-1, 19); os.kill(os.getpid(), 19)", wall=0.3
+        sandbox, "import os; os.fork(); os.kill(-1, 19); os.kill(os.getpid(), 19)", wall=0.3
     ).ran
     assert ran.limit == "wall"
-    assert execute(box, "echo", "usable").out == b"usable\n"
+    assert execute(sandbox, "echo", "usable").out == b"usable\n"
 
 
 @pytest.mark.parametrize("name", ["environ", "mem", "maps", "fd", "root", "cwd", "exe", "stack"])
-def test_the_init_shows_nothing_of_itself(name, box):
+def test_proc_entries_of_the_init_are_unreadable(name, sandbox):
     program = f"""
 import os
 for look in (lambda p: open(p, 'rb').read(1), os.listdir, os.readlink):
     try: print(look('/proc/1/{name}'))
     except OSError as error: assert error.errno in (1, 13, 20, 22, 3), error
 """
-    assert python(box, program).out == b""
+    assert python(sandbox, program).out == b""
 
 
-def test_the_init_cannot_be_made_the_first_to_be_killed(box):
-    ran = bash(box, "echo 1000 > /proc/1/oom_score_adj")
+def test_oom_score_of_the_init_cannot_be_raised(sandbox):
+    ran = bash(sandbox, "echo 1000 > /proc/1/oom_score_adj")
     assert ran.ran.exit_code != 0
     assert b"Permission denied" in ran.err
 
 
-def test_the_limits_of_the_init_cannot_be_changed(box):
+def test_the_limits_of_the_init_cannot_be_changed(sandbox):
     program = "import resource as r; r.prlimit(1, r.RLIMIT_NPROC, (3, 3))"
-    assert b"PermissionError" in python(box, program).err
-    assert bash(box, "for i in 1 2 3 4 5 6; do sleep 0.01 & done; wait; echo ok").out == b"ok\n"
+    assert b"PermissionError" in python(sandbox, program).err
+    assert bash(sandbox, "for i in 1 2 3 4 5 6; do sleep 0.01 & done; wait; echo ok").out == b"ok\n"
 
 
-def test_a_name_that_looks_like_numbers_confuses_no_measurement(box):
+def test_process_name_mimicking_stat_fields_does_not_break_accounting(sandbox):
     program = """
 import ctypes, os
 for _ in range(3):
@@ -232,30 +232,30 @@ for _ in range(3):
 ctypes.CDLL(None).prctl(15, b") R 1 1 (x) 9", 0, 0, 0)
 while True: pass
 """
-    assert python(box, program, cpu=0.4).ran.limit == "cpu"
+    assert python(sandbox, program, cpu=0.4).ran.limit == "cpu"
 
 
-def test_a_name_that_looks_like_a_size_confuses_no_measurement(box):
+def test_process_name_mimicking_a_size_does_not_break_accounting(sandbox):
     program = """
 import ctypes
 ctypes.CDLL(None).prctl(15, b"x kB", 0, 0, 0)
 while True: pass
 """
-    assert python(box, program, cpu=0.4).ran.limit == "cpu"
+    assert python(sandbox, program, cpu=0.4).ran.limit == "cpu"
 
 
-def test_signals_to_the_init_keep_no_program_from_its_limits(box):
-    """In its first milliseconds, when the init waits whether it lasts."""
+def test_signals_to_the_init_do_not_defeat_limits(sandbox):
+    """The signals arrive in the first milliseconds, while the init waits for a quick exit."""
     script = """
 for n in {1..3000}; do kill -ALRM 1; done 2> /dev/null
 exec python3 -c "import time; held = b'x' * (300 << 20); time.sleep(8)"
 """
-    ran = bash(box, script, memory=100 * MIB).ran
+    ran = bash(sandbox, script, memory=100 * MIB).ran
     assert (ran.limit, ran.wall_time < 5) == ("memory", True), ran
 
 
-def test_processor_time_of_children_that_nobody_waits_for_counts(box):
-    """The kernel adds it to no parent's."""
+def test_cpu_time_of_unwaited_children_is_counted(sandbox):
+    """The kernel does not add it to any parent's CPU time."""
     program = """
 import os, signal, time
 signal.signal(signal.SIGCHLD, signal.SIG_IGN)
@@ -266,17 +266,17 @@ for _ in range(5):
     try: os.wait()
     except ChildProcessError: pass
 """
-    assert python(box, program).ran.cpu_time > 0.8
-    assert python(box, program, cpu=0.6).ran.limit == "cpu"
+    assert python(sandbox, program).ran.cpu_time > 0.8
+    assert python(sandbox, program, cpu=0.6).ran.limit == "cpu"
 
 
-def test_files_of_another_age_are_copied(sandbox):
+def test_files_with_extreme_timestamps_are_restored(provider):
     program = "import os; open('a', 'w'); os.utime('a', (0, 1 << 40)); os.utime('.', (0, -1 << 40))"
     with tempfile.TemporaryFile() as file:
-        with opened(sandbox) as box:
+        with open_sandbox(provider) as box:
             assert python(box, program).ran.exit_code == 0
             file.writelines(box.save(10, MIB))
-        with opened(sandbox) as box:
+        with open_sandbox(provider) as box:
             file.seek(0)
             box.restore(file.fileno())
             assert bash(box, "ls").out == b"a\n"
@@ -285,32 +285,32 @@ def test_files_of_another_age_are_copied(sandbox):
 # -- the host's files ------------------------------------------------------------------------
 
 
-def test_the_hosts_files_are_not_there(box):
+def test_host_files_are_not_visible(sandbox):
     here = ROOT
     paths = ["/etc/shadow", "/root", "/home", "/opt", "/srv", "/mnt", "/boot", "/sys", str(here)]
     program = f"import os; print([p for p in {paths!r} if os.path.exists(p)])"
-    assert python(box, program).out == b"[]\n"
+    assert python(sandbox, program).out == b"[]\n"
 
 
-def test_nothing_of_the_system_can_be_written(box):
+def test_system_directories_are_read_only(sandbox):
     places = "/ /usr /usr/bin /etc /etc/passwd /dev /run /var /proc/sys/kernel /proc /lib"
     script = (
         f'for p in {places}; do touch "$p/x" 2>/dev/null && echo "$p"; done; echo x > /etc/passwd'
     )
-    ran = bash(box, script)
+    ran = bash(sandbox, script)
     assert ran.out == b""
     assert ran.ran.exit_code != 0
 
 
-def test_no_setting_of_the_kernel_can_be_written(box):
+def test_sysctls_are_read_only(sandbox):
     write_all = "for f in $(find /proc/sys -type f); do cat $f > $f && echo $f; done 2>/dev/null"
-    assert bash(box, write_all).out == b""
+    assert bash(sandbox, write_all).out == b""
 
 
-def test_a_file_given_as_stdin_cannot_be_changed(tmp_path, box):
-    kept = tmp_path / "kept"
-    kept.write_bytes(b"precious")
-    kept.chmod(0o666)
+def test_a_file_given_as_stdin_cannot_be_changed(tmp_path, sandbox):
+    stdin_path = tmp_path / "kept"
+    stdin_path.write_bytes(b"precious")
+    stdin_path.chmod(0o666)
     program = """
 import os
 for flags in (os.O_RDWR, os.O_WRONLY | os.O_TRUNC, os.O_WRONLY | os.O_APPEND):
@@ -321,22 +321,22 @@ for flags in (os.O_RDWR, os.O_WRONLY | os.O_TRUNC, os.O_WRONLY | os.O_APPEND):
 try: os.ftruncate(0, 0); os.pwrite(0, b'spoilt', 0)
 except OSError: pass
 """
-    with kept.open("rb") as file:
+    with stdin_path.open("rb") as file:
         command = Command(
             argv=("python3", "-c", program), env={"PATH": PATH}, limits=LIMITS, stdin=file.fileno()
         )
-        box.run(command, lambda _: None, lambda _: None, threading.Event())
-    assert kept.read_bytes() == b"precious"
+        sandbox.run(command, lambda _: None, lambda _: None, threading.Event())
+    assert stdin_path.read_bytes() == b"precious"
 
 
-def test_programs_with_the_setuid_bit_give_nothing(box):
+def test_setuid_programs_grant_no_privileges(sandbox):
     script = "find / -xdev -perm -4000 2>/dev/null | head -1; mount -t tmpfs x /mnt; su -c id"
-    assert b"uid=0" not in bash(box, script).out
+    assert b"uid=0" not in bash(sandbox, script).out
 
 
 # -- the kernel ------------------------------------------------------------------------------
 
-CALLS = """
+SYSCALL_PROGRAM = """
 import ctypes, errno, json, platform
 libc = ctypes.CDLL(None, use_errno=True)
 found = {}
@@ -349,9 +349,9 @@ print(json.dumps(found))
 
 
 @pytest.mark.skipif(os.uname().machine != "x86_64", reason="the numbers are those of x86-64")
-def test_calls_that_no_program_needs_are_refused(box):
+def test_dangerous_syscalls_are_rejected(sandbox):
     new_user, vsock, netlink, tiocsti = 0x10000000, 40, 16, 0x5412
-    orders = {
+    syscalls = {
         "unshare": (272, new_user),
         "clone": (56, new_user | 17, 0, 0, 0, 0),
         "clone3": (435, 0, 0),
@@ -377,9 +377,9 @@ def test_calls_that_no_program_needs_are_refused(box):
         "socket inet6": (41, 10, 2, 0),
         "prlimit64 of itself": (302, 0, 7, 0, 0),
     }
-    program = CALLS.replace("ORDERS", repr(msgspec.json.encode(orders).decode()))
-    found = msgspec.json.decode(python(box, program).out)
-    wanted = dict.fromkeys(orders, "EPERM") | {
+    program = SYSCALL_PROGRAM.replace("ORDERS", repr(msgspec.json.encode(syscalls).decode()))
+    errors = msgspec.json.decode(python(sandbox, program).out)
+    expected = dict.fromkeys(syscalls, "EPERM") | {
         "clone3": "ENOSYS",
         "socket vsock": "EAFNOSUPPORT",
         "socket netlink": "EAFNOSUPPORT",
@@ -388,10 +388,10 @@ def test_calls_that_no_program_needs_are_refused(box):
         "socket inet6": "ok",
         "prlimit64 of itself": "ok",
     }
-    assert found == wanted
+    assert errors == expected
 
 
-def test_the_network_is_off_but_the_loopback_is_on(box):
+def test_the_network_is_off_but_the_loopback_is_on(sandbox):
     program = """
 import socket
 server = socket.create_server(("127.0.0.1", 0))
@@ -400,17 +400,17 @@ print(sorted(name for _, name in socket.if_nameindex()) if 0 else "loopback")
 try: socket.create_connection(("192.0.2.1", 80), timeout=2)
 except OSError as error: print(error.errno)
 """
-    assert python(box, program).out == b"loopback\n101\n"
+    assert python(sandbox, program).out == b"loopback\n101\n"
 
 
-# -- memory that hides -----------------------------------------------------------------------
+# -- hidden memory use -----------------------------------------------------------------------
 
 
 def memory_limited(outcome):
     return outcome.ran.limit == "memory" or b"refused" in outcome.out
 
 
-def test_memory_behind_descriptors_is_counted_or_refused(box):
+def test_memfd_memory_is_counted_or_rejected(sandbox):
     program = """
 import os, time
 try:
@@ -421,10 +421,10 @@ for fd in fds:
     os.write(fd, bytes(8 << 20))
 time.sleep(5)
 """
-    assert memory_limited(python(box, program, memory=64 * MIB))
+    assert memory_limited(python(sandbox, program, memory=64 * MIB))
 
 
-def test_shared_memory_of_system_v_is_counted_or_refused(box):
+def test_shared_memory_of_system_v_is_counted_or_refused(sandbox):
     program = f"""
 import ctypes, time
 libc = ctypes.CDLL(None)
@@ -436,33 +436,33 @@ if number < 0:
 ctypes.memset(libc.shmat(number, None, 0), 1, {200 * MIB})
 time.sleep(5)
 """
-    assert memory_limited(python(box, program, memory=64 * MIB))
+    assert memory_limited(python(sandbox, program, memory=64 * MIB))
 
 
-def test_shared_memory_files_are_memory(sandbox):
-    with opened(sandbox, 200 * MIB) as box:
+def test_dev_shm_files_count_as_memory(provider):
+    with open_sandbox(provider, 200 * MIB) as box:
         script = "head -c 150000000 /dev/zero > /dev/shm/x; sleep 5"
         ran = bash(box, script, memory=64 * MIB, disk=200 * MIB, file=200 * MIB).ran
     assert ran.limit == "memory", ran
 
 
-def test_shared_memory_files_are_bounded(box):
-    ran = bash(box, "head -c 60000000 /dev/zero > /dev/shm/x; echo $?")
+def test_dev_shm_size_is_limited(sandbox):
+    ran = bash(sandbox, "head -c 60000000 /dev/zero > /dev/shm/x; echo $?")
     assert ran.out == b"1\n"
 
 
-# -- what is left for the next command -------------------------------------------------------
+# -- leftovers for the next command ----------------------------------------------------------
 
 
-def test_a_folder_that_was_shut_spoils_the_box_alone(box):
-    bash(box, "chmod 0 $HOME")
-    with pytest.raises(Invalid, match="shut"):
-        box.write("a", [b"x"])
-    assert execute(box, "true").ran.exit_code in (0, 126)
-    assert contents(box, ["**"]) == {}
+def test_unreadable_work_directory_breaks_only_its_sandbox(sandbox):
+    bash(sandbox, "chmod 0 $HOME")
+    with pytest.raises(Invalid, match="inaccessible"):
+        sandbox.write("a", [b"x"])
+    assert execute(sandbox, "true").ran.exit_code in (0, 126)
+    assert contents(sandbox, ["**"]) == {}
 
 
-def test_folders_without_end_are_passed_over(box):
+def test_deeply_nested_directories_are_skipped(sandbox):
     program = """
 import os
 for _ in range(3000):
@@ -470,36 +470,36 @@ for _ in range(3000):
 open("deep", "w").close()
 os.chdir("/box"); open("plain", "w").close()
 """
-    assert python(box, program).ran.exit_code == 0
-    assert contents(box, ["**/deep", "plain"]) == {"plain": b""}
+    assert python(sandbox, program).ran.exit_code == 0
+    assert contents(sandbox, ["**/deep", "plain"]) == {"plain": b""}
 
 
-def test_ten_thousand_files_are_listed_and_capped(box):
+def test_ten_thousand_files_are_listed_and_capped(sandbox):
     program = "for n in range(10000): open(f'{n:05}', 'w').close()"
-    assert python(box, program).ran.exit_code == 0
-    found = contents(box, ["*"], files=5)
-    assert len(found) == 10_000
-    assert [name for name in found if not name.startswith("passed over")] == [
+    assert python(sandbox, program).ran.exit_code == 0
+    files = contents(sandbox, ["*"], files=5)
+    assert len(files) == 10_000
+    assert [name for name in files if not name.startswith("passed over")] == [
         f"{n:05}" for n in range(5)
     ]
 
 
-def test_arguments_without_end_are_refused_like_in_a_shell(box):
-    ran = execute(box, "echo", "x" * 200_000)
+def test_oversized_arguments_fail_as_in_a_shell(sandbox):
+    ran = execute(sandbox, "echo", "x" * 200_000)
     assert ran.ran.exit_code == 126
     assert b"too long" in ran.err
     with pytest.raises(Invalid, match="too long"):
-        execute(box, "echo", *(["x" * 100_000] * 100))
-    assert len(execute(box, "echo", *(["x" * 100_000] * 30)).out) == 3_000_030
+        execute(sandbox, "echo", *(["x" * 100_000] * 100))
+    assert len(execute(sandbox, "echo", *(["x" * 100_000] * 30)).out) == 3_000_030
 
 
-def test_a_program_that_was_just_written_runs_while_others_are_started(sandbox):
-    """Whoever forks meanwhile holds the file open for writing, for a moment (ETXTBSY)."""
+def test_freshly_written_program_runs_during_concurrent_starts(provider):
+    """A concurrent fork briefly holds the file open for writing (ETXTBSY)."""
     program = Path("/bin/true").read_bytes()
     codes = []
 
     def work(slot):
-        box = sandbox.open(slot, MIB)
+        box = provider.open(slot, MIB)
         for _ in range(10):
             box.write("program", [program], 0o755)
             codes.append(execute(box, "./program", disk=MIB).ran.exit_code)
@@ -515,7 +515,7 @@ def test_a_program_that_was_just_written_runs_while_others_are_started(sandbox):
 
 def test_a_victim_of_the_self_test_ends_with_its_executor():
     victim = subprocess.Popen(
-        [sys.executable, "-I", "-S", "-c", selftest.VICTIM], stderr=subprocess.PIPE
+        [sys.executable, "-I", "-S", "-c", selftest.VICTIM_SOURCE], stderr=subprocess.PIPE
     )
     assert victim.stderr is not None
     assert victim.stderr.read(1) == b"!"

@@ -1,4 +1,4 @@
-"""Which kind of box is taken on which machine, what it says of itself, and how to get a better one."""
+"""Backend selection, the isolation that each backend reports, and advice for improving it."""
 
 from __future__ import annotations
 
@@ -15,35 +15,41 @@ from accord.config import SandboxSettings
 from accord.core.model.errors import SandboxError
 from accord.core.model.limits import MIB
 from accord.ports.sandbox import Mount
-from accord.sandbox.accounting.procfs import descendants, niceness
-from accord.sandbox.diagnose import HostFacts, better_accounting, better_boxes, diagnose, look
+from accord.sandbox.accounting.procfs import descendants, fair_niceness
+from accord.sandbox.diagnose import (
+    HostFacts,
+    accounting_advice,
+    backend_advice,
+    diagnose,
+    inspect_host,
+)
 from accord.sandbox.launch import backends, landlock
 from accord.sandbox.launch.bwrap import BwrapLauncher
-from accord.sandbox.linux import LinuxSandbox
-from accord.sandbox.pool import gone
-from tests.support.suites.sandbox_suite import DISK, bash, opened, python
+from accord.sandbox.linux import LinuxSandboxProvider
+from accord.sandbox.pool import wait_for_exit
+from tests.support.suites.sandbox_suite import DISK_BYTES, bash, open_sandbox, python
 from tests.support.uids import FIRST_UID
 
 pytestmark = pytest.mark.timeout(300)
 
 needs_landlock = pytest.mark.skipif(
-    landlock.landlock_version() < landlock.OLDEST_LANDLOCK,
+    landlock.landlock_version() < landlock.MIN_LANDLOCK_VERSION,
     reason="this kernel has no such Landlock",
 )
 
 
-def make(**settings):
-    return LinuxSandbox(SandboxSettings(**settings), SystemClock(), FIRST_UID)
+def make_provider(**settings):
+    return LinuxSandboxProvider(SandboxSettings(**settings), SystemClock(), FIRST_UID)
 
 
-def reached(**settings):
-    """Level, kind, and the kinds that were missed."""
-    made = make(**settings)
+def probe_isolation(**settings):
+    """Return the isolation, the chosen backend, and the backends that were unavailable."""
+    provider = make_provider(**settings)
     try:
-        isolation = made.isolation()
-        return isolation, made.kind, dict(made.missed)
+        isolation = provider.isolation()
+        return isolation, provider.kind, dict(provider.rejected_backends)
     finally:
-        made.close()
+        provider.close()
 
 
 @pytest.fixture
@@ -59,104 +65,106 @@ def no_user_namespaces(monkeypatch):
     monkeypatch.setattr(BwrapLauncher, "start", refused)
 
 
-# -- which kind ------------------------------------------------------------------------------
+# -- backend selection -----------------------------------------------------------------------
 
 
-def test_the_best_kind_is_taken():
-    isolation, kind, missed = reached()
+def test_strongest_backend_is_chosen():
+    isolation, kind, missed = probe_isolation()
     assert (kind, missed) == ("bwrap", {})
     assert isolation.level.startswith("bwrap+")
 
 
 @needs_landlock
-def test_without_any_namespace_it_is_landlock(no_user_namespaces, monkeypatch):
-    monkeypatch.setattr(backends, "may_mount", lambda: False)
-    isolation, kind, missed = reached()
+def test_landlock_is_chosen_without_namespaces(no_user_namespaces, monkeypatch):
+    monkeypatch.setattr(backends, "can_mount", lambda: False)
+    isolation, kind, missed = probe_isolation()
     assert (kind, isolation.level) == ("landlock", "landlock")
     assert "SYS_ADMIN" in missed["bwrap-root"]
 
 
-def test_nothing_is_run_where_no_kind_can_be_had(no_user_namespaces, monkeypatch):
-    monkeypatch.setattr(backends, "may_mount", lambda: False)
+def test_nothing_runs_if_no_backend_is_available(no_user_namespaces, monkeypatch):
+    monkeypatch.setattr(backends, "can_mount", lambda: False)
     monkeypatch.setattr(landlock, "landlock_version", lambda: 3)
-    made = make()
+    provider = make_provider()
     try:
         with pytest.raises(
             SandboxError, match=r"cannot run programs.*uid map.*SYS_ADMIN.*Linux 6\.12"
         ):
-            made.open(0, MIB)
+            provider.open(0, MIB)
     finally:
-        made.close()
+        provider.close()
 
 
-def test_a_kind_that_was_asked_for_is_not_replaced(no_user_namespaces):
-    made = make(kind="bwrap")
+def test_configured_backend_has_no_fallback(no_user_namespaces):
+    provider = make_provider(kind="bwrap")
     try:
         with pytest.raises(SandboxError, match="uid map"):
-            made.isolation()
+            provider.isolation()
     finally:
-        made.close()
+        provider.close()
 
 
-def test_a_box_with_a_hole_is_no_reason_to_take_a_worse_one(monkeypatch):
-    monkeypatch.setattr("accord.sandbox.launch.mounts.guarded", lambda: ["--ro-bind", "/", "/host"])
-    monkeypatch.setattr("accord.sandbox.selftest._secret", _seen_below("/host"))
-    made = make()
+def test_failed_self_test_does_not_fall_back_to_a_weaker_backend(monkeypatch):
+    monkeypatch.setattr(
+        "accord.sandbox.launch.mounts.readonly_sysctl_args", lambda: ["--ro-bind", "/", "/host"]
+    )
+    monkeypatch.setattr("accord.sandbox.selftest._create_target_files", _fake_secret_under("/host"))
+    provider = make_provider()
     try:
         with pytest.raises(SandboxError, match=r"not safe.*read a file of the machine"):
-            made.isolation()
-        assert made.kind == "bwrap"
+            provider.isolation()
+        assert provider.kind == "bwrap"
     finally:
-        made.close()
+        provider.close()
 
 
-def _seen_below(place):
+def _fake_secret_under(root):
     import contextlib
 
     @contextlib.contextmanager
     def secret(_uid):
-        yield place + "/etc/hostname", "/nonexistent"
+        yield root + "/etc/hostname", "/nonexistent"
 
     return secret
 
 
-def test_no_box_at_all_says_so():
-    isolation, _, _ = reached(kind="unsafe-none")
+def test_unsafe_none_reports_no_isolation():
+    isolation, _, _ = probe_isolation(kind="unsafe-none")
     assert (isolation.level, dict(isolation.checks)) == ("none", {})
     assert "everything that their user can do" in isolation.why
 
 
-# -- boxes without namespaces ----------------------------------------------------------------
+# -- sandboxes without namespaces ------------------------------------------------------------
 
 
 @pytest.fixture
 def scratch():
-    """A folder like /tmp."""
-    place = Path(tempfile.mkdtemp(prefix="accord-kinds-", dir="/var/tmp"))
-    place.chmod(0o1777)
-    yield place
-    place.rmdir()
+    """A world-writable directory, like /tmp."""
+    directory = Path(tempfile.mkdtemp(prefix="accord-kinds-", dir="/var/tmp"))
+    directory.chmod(0o1777)
+    yield directory
+    directory.rmdir()
 
 
 @needs_landlock
-def test_a_box_without_namespaces_leaves_nothing_behind(scratch):
-    made = make(kind="landlock", scratch=str(scratch))
+def test_landlock_sandbox_leaves_nothing_behind(scratch):
+    provider = make_provider(kind="landlock", scratch=str(scratch))
     deep = """
 import os
 for _ in range(1500): os.mkdir("d"); os.chdir("d")
 os.chdir(os.environ["HOME"]); os.mkdir("shut"); open("shut/x", "w"); os.chmod("shut", 0); os.chmod(".", 0)
 """
     try:
-        with opened(made) as box:
+        with open_sandbox(provider) as box:
             python(box, deep)
             bash(box, "setsid sleep 100 & echo")
         assert list(scratch.iterdir()) == []
-        box = made.open(0, DISK)
+        box = provider.open(0, DISK_BYTES)
         box.kill()
         box.close()
         assert list(scratch.iterdir()) == []
     finally:
-        made.close()
+        provider.close()
 
 
 EXECUTOR = """
@@ -175,7 +183,7 @@ box.run(command, lambda data: os.write(1, b"up"), print, threading.Event())
 
 
 @needs_landlock
-def test_a_killed_executor_takes_its_boxes_along(scratch):
+def test_sandboxes_die_with_a_killed_executor(scratch):
     argv = [sys.executable, "-c", EXECUTOR, str(scratch), str(FIRST_UID)]
     executor = subprocess.Popen(argv, stdout=subprocess.PIPE)
     try:
@@ -187,40 +195,42 @@ def test_a_killed_executor_takes_its_boxes_along(scratch):
     finally:
         executor.kill()
         executor.communicate()
-    assert all(gone(fd, 30.0) for fd in pidfds)
+    assert all(wait_for_exit(fd, 30.0) for fd in pidfds)
     for fd in pidfds:
         os.close(fd)
     assert list(scratch.iterdir()) == []
 
 
 @needs_landlock
-def test_a_hole_in_the_rules_is_found(monkeypatch):
-    rules = landlock._rules
-    monkeypatch.setattr(landlock, "_rules", lambda *a, **more: [*rules(*a, **more), "write:/"])
-    made = make(kind="landlock")
+def test_self_test_detects_a_hole_in_landlock_rules(monkeypatch):
+    rules = landlock._access_rules
+    monkeypatch.setattr(
+        landlock, "_access_rules", lambda *a, **more: [*rules(*a, **more), "write:/"]
+    )
+    provider = make_provider(kind="landlock")
     try:
         with pytest.raises(SandboxError, match=r"not safe.*read a file of the machine"):
-            made.isolation()
+            provider.isolation()
     finally:
-        made.close()
+        provider.close()
 
 
 @needs_landlock
-def test_a_mount_without_a_mount_namespace_is_where_it_is(tmp_path):
-    made = make(kind="landlock")
+def test_landlock_mount_cannot_have_a_different_target(tmp_path):
+    provider = make_provider(kind="landlock")
     try:
-        box = made.open(0, DISK, [Mount(source="/var/lib")])
+        box = provider.open(0, DISK_BYTES, [Mount(source="/var/lib")])
         assert bash(box, "ls /var/lib | wc -l; ls /var/log").out not in (b"", b"0\n")
         box.close()
         with pytest.raises(SandboxError, match="Leave its target empty"):
-            made.open(0, DISK, [Mount(source="/var/lib", target="/opt/x")])
+            provider.open(0, DISK_BYTES, [Mount(source="/var/lib", target="/opt/x")])
     finally:
-        made.close()
+        provider.close()
 
 
 @needs_landlock
-def test_what_programs_do_to_modes_and_times_they_do_to_their_own_files():
-    made = make(kind="landlock")
+def test_modes_and_times_can_be_changed_only_on_own_files():
+    provider = make_provider(kind="landlock")
     script = """
 echo x > a; chmod 711 a; touch -d 2001-02-03 a; ln -s a l; chmod 700 $PWD/l; ln -s /etc/passwd out
 python3 -c 'import os; os.chmod("a", 0o755, dir_fd=os.open(".", 0)); os.utime("a", ns=(5, 7 * 10**9))'
@@ -230,18 +240,18 @@ mkdir d; python3 -c 'import os; os.rename("a", "d/a"); os.rename("d/a", os.envir
 chmod 600 out; chmod 755 $HOME/..; touch -d 2001-02-03 $HOME/.. ; chmod 1 nothing
 """
     try:
-        with opened(made) as box:
+        with open_sandbox(provider) as box:
             ran = bash(box, script)
     finally:
-        made.close()
+        provider.close()
     assert ran.out == b"755 7\n"
-    said = ran.err.decode().splitlines()
-    assert len(said) == 4, said
-    assert "No such file" in said[3]
+    errors = ran.err.decode().splitlines()
+    assert len(errors) == 4, errors
+    assert "No such file" in errors[3]
 
 
 @needs_landlock
-def test_no_address_ends_the_keeper_of_a_box():
+def test_invalid_pointer_does_not_crash_the_sandbox_supervisor():
     program = """
 import ctypes, os
 libc = ctypes.CDLL(None, use_errno=True)
@@ -250,44 +260,46 @@ open("a", "w").close()
 os.chmod("a", 0o711)
 print(oct(os.stat("a").st_mode))
 """
-    made = make(kind="landlock")
+    provider = make_provider(kind="landlock")
     try:
-        with opened(made) as box:
+        with open_sandbox(provider) as box:
             assert python(box, program).out.split() == [b"-1", b"14", b"0o100711"]
     finally:
-        made.close()
+        provider.close()
 
 
-# -- priorities, and files without end -------------------------------------------------------
+# -- priorities and file count limits --------------------------------------------------------
 
 
-def test_so_many_threads_weigh_as_one():
-    assert [niceness(count) for count in (0, 1, 2, 16, 10_000)] == [0, 0, 3, 12, 19]
+def test_niceness_grows_with_thread_count():
+    assert [fair_niceness(count) for count in (0, 1, 2, 16, 10_000)] == [0, 0, 3, 12, 19]
 
 
 @pytest.mark.parametrize("kind", ["bwrap", pytest.param("landlock", marks=needs_landlock)])
 @pytest.mark.parametrize("place", ["HOME", "TMPDIR"])
-def test_a_bomb_of_empty_files_is_a_disk_limit(kind, place):
+def test_flood_of_empty_files_hits_the_disk_limit(kind, place):
     program = f"""
 import os
 os.chdir(os.environ["{place}"])
 for number in range(1000000): os.close(os.open(str(number), os.O_CREAT))
 """
-    made = make(kind=kind)
+    provider = make_provider(kind=kind)
     try:
-        with opened(made, 4 * MIB) as box:
+        with open_sandbox(provider, 4 * MIB) as box:
             ran = python(box, program, disk=4 * MIB).ran
             assert ran.limit == "disk", ran
     finally:
-        made.close()
+        provider.close()
 
 
-# -- what to change --------------------------------------------------------------------------
+# -- advice ----------------------------------------------------------------------------------
 
 UBUNTU = HostFacts(
-    kernel={"kernel.apparmor_restrict_unprivileged_userns": "1"}, landlock=7, systemd=True
+    sysctls={"kernel.apparmor_restrict_unprivileged_userns": "1"},
+    landlock_version=7,
+    has_systemd=True,
 )
-DOCKER = HostFacts(container="Docker", root=True, landlock=7)
+DOCKER = HostFacts(container="Docker", is_root=True, landlock_version=7)
 
 
 @pytest.mark.parametrize(
@@ -295,7 +307,7 @@ DOCKER = HostFacts(container="Docker", root=True, landlock=7)
     [
         (UBUNTU, "landlock", ["sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=0"]),
         (
-            HostFacts(kernel={"kernel.unprivileged_userns_clone": "0"}),
+            HostFacts(sysctls={"kernel.unprivileged_userns_clone": "0"}),
             "",
             [
                 "sudo sysctl -w kernel.unprivileged_userns_clone=1",
@@ -303,27 +315,27 @@ DOCKER = HostFacts(container="Docker", root=True, landlock=7)
             ],
         ),
         (
-            HostFacts(kernel={"user.max_user_namespaces": "0"}, landlock=4),
+            HostFacts(sysctls={"user.max_user_namespaces": "0"}, landlock_version=4),
             "unsafe-none",
             ["sudo sysctl -w user.max_user_namespaces=15000", "Use Linux 6.12"],
         ),
         (DOCKER, "landlock", ["docker run --security-opt seccomp=unconfined", "weakest_isolation"]),
         (
-            HostFacts(container="Podman", landlock=7),
+            HostFacts(container="Podman", landlock_version=7),
             "landlock",
             ["unmask=ALL", "weakest_isolation"],
         ),
-        (HostFacts(container="Kubernetes", landlock=7), "", ["procMount: Unmasked"]),
+        (HostFacts(container="Kubernetes", landlock_version=7), "", ["procMount: Unmasked"]),
         (UBUNTU, "bwrap", []),
         (DOCKER, "bwrap-root", []),
     ],
 )
-def test_what_stands_in_the_way_is_told_with_the_commands(machine, kind, commands):
-    told = list(better_boxes(machine, kind))
-    assert len(told) >= len(commands)
-    assert bool(told) == bool(commands)
+def test_isolation_advice_includes_the_commands(machine, kind, commands):
+    advice = list(backend_advice(machine, kind))
+    assert len(advice) >= len(commands)
+    assert bool(advice) == bool(commands)
     for command in commands:
-        assert any(command in remedy for _, remedy in told), told
+        assert any(command in remedy for _, remedy in advice), advice
 
 
 @pytest.mark.parametrize(
@@ -331,37 +343,39 @@ def test_what_stands_in_the_way_is_told_with_the_commands(machine, kind, command
     [
         (UBUNTU, "systemd-run --user --scope -p Delegate=yes"),
         (DOCKER, "-v /sys/fs/cgroup:/sys/fs/cgroup:rw"),
-        (HostFacts(root=True), "mount -t cgroup2"),
+        (HostFacts(is_root=True), "mount -t cgroup2"),
         (HostFacts(), "as root"),
     ],
 )
-def test_how_to_have_memory_counted_is_told(machine, command):
-    assert command in better_accounting(machine)
+def test_accounting_advice_includes_the_command(machine, command):
+    assert command in accounting_advice(machine)
 
 
 @needs_landlock
-def test_the_doctor_tells_of_a_machine_like_ubuntu(no_user_namespaces, monkeypatch):
-    monkeypatch.setattr(backends, "may_mount", lambda: False)
-    monkeypatch.setattr("accord.sandbox.diagnose.look", lambda: UBUNTU)
-    found = diagnose(SandboxSettings(), SystemClock(), FIRST_UID)
-    text = "\n".join(f"{finding.what} {finding.detail} {finding.remedy}" for finding in found)
-    assert all(finding.ok for finding in found), text
+def test_doctor_diagnoses_ubuntu_userns_restriction(no_user_namespaces, monkeypatch):
+    monkeypatch.setattr(backends, "can_mount", lambda: False)
+    monkeypatch.setattr("accord.sandbox.diagnose.inspect_host", lambda: UBUNTU)
+    findings = diagnose(SandboxSettings(), SystemClock(), FIRST_UID)
+    text = "\n".join(f"{finding.topic} {finding.detail} {finding.remedy}" for finding in findings)
+    assert all(finding.ok for finding in findings), text
     assert "landlock by landlock" in text
     assert "apparmor_restrict_unprivileged_userns=0" in text
 
 
-def test_the_doctor_tells_what_to_do_where_there_is_no_box(no_user_namespaces, monkeypatch):
-    monkeypatch.setattr(backends, "may_mount", lambda: False)
+def test_doctor_gives_advice_if_no_backend_works(no_user_namespaces, monkeypatch):
+    monkeypatch.setattr(backends, "can_mount", lambda: False)
     monkeypatch.setattr(landlock, "landlock_version", lambda: 0)
-    monkeypatch.setattr("accord.sandbox.diagnose.look", lambda: HostFacts(container="Docker"))
-    found = diagnose(SandboxSettings(), SystemClock(), FIRST_UID)
-    assert [finding.what for finding in found if not finding.ok] == ["box"]
-    advice = [finding.remedy for finding in found if finding.what == "better boxes"]
+    monkeypatch.setattr(
+        "accord.sandbox.diagnose.inspect_host", lambda: HostFacts(container="Docker")
+    )
+    findings = diagnose(SandboxSettings(), SystemClock(), FIRST_UID)
+    assert [finding.topic for finding in findings if not finding.ok] == ["box"]
+    advice = [finding.remedy for finding in findings if finding.topic == "better boxes"]
     assert any("docker run" in remedy for remedy in advice)
     assert any("landlock" in remedy for remedy in advice)
 
 
-def test_this_machine_is_looked_at():
-    found = look()
-    assert found.root == (os.geteuid() == 0)
-    assert found.landlock == landlock.landlock_version()
+def test_host_facts_match_this_machine():
+    facts = inspect_host()
+    assert facts.is_root == (os.geteuid() == 0)
+    assert facts.landlock_version == landlock.landlock_version()

@@ -11,11 +11,11 @@ import psutil
 import pytest
 
 from accord.core.model.limits import MIB
-from accord.sandbox.accounting.disk import CountedDisk
-from tests.support.waiting import until
+from accord.sandbox.accounting.disk import WalkingDiskMeter
+from tests.support.waiting import poll_until
 
 UID = os.geteuid() or 65534
-"""Root can read every folder, so the test acts as another user."""
+"""Root can read every directory, so the test acts as another user."""
 
 
 @pytest.fixture
@@ -24,14 +24,14 @@ def program():
     with subprocess.Popen(
         ["sh", "-c", "cat; true"], stdin=subprocess.PIPE, user=UID, cwd="/"
     ) as init:
-        (child,) = until(psutil.Process(init.pid).children)
+        (child,) = poll_until(psutil.Process(init.pid).children)
         yield child
         child.kill()
 
 
 @pytest.fixture
 def work(tmp_path):
-    """A descriptor of a work directory with a file in an unreadable folder."""
+    """A descriptor of a work directory with a file in an unreadable subdirectory."""
     os.chown(tmp_path, UID, -1)
     root = os.open(tmp_path, os.O_RDONLY)
     before = os.geteuid()
@@ -46,12 +46,12 @@ def work(tmp_path):
     os.close(root)
 
 
-def count(program, work):
-    (usage,) = CountedDisk(program.ppid(), MIB, in_memory=False).look([work], fresh=True)
+def measure_usage(program, work):
+    (usage,) = WalkingDiskMeter(program.ppid(), MIB, in_memory=False).measure([work], fresh=True)
     return usage
 
 
-def test_a_program_never_runs_while_the_mode_of_its_folder_is_changed(program, work, monkeypatch):
+def test_program_is_paused_while_its_directory_mode_is_changed(program, work, monkeypatch):
     states = []
 
     def record(change):
@@ -63,9 +63,9 @@ def test_a_program_never_runs_while_the_mode_of_its_folder_is_changed(program, w
 
     monkeypatch.setattr(os, "chmod", record(os.chmod))
     monkeypatch.setattr(os, "fchmod", record(os.fchmod))
-    usage = count(program, work)
+    usage = measure_usage(program, work)
     monkeypatch.undo()
-    assert (usage.files, usage.used >= 100_000) == (2, True)
+    assert (usage.file_count, usage.used_bytes >= 100_000) == (2, True)
     assert set(states) == {psutil.STATUS_STOPPED}
     assert stat.S_IMODE(os.stat("locked", dir_fd=work).st_mode) == 0
     assert program.status() != psutil.STATUS_STOPPED
@@ -73,6 +73,6 @@ def test_a_program_never_runs_while_the_mode_of_its_folder_is_changed(program, w
 
 def test_a_program_that_was_stopped_stays_stopped(program, work):
     program.send_signal(signal.SIGSTOP)
-    until(lambda: program.status() == psutil.STATUS_STOPPED)
-    assert count(program, work).files == 2
+    poll_until(lambda: program.status() == psutil.STATUS_STOPPED)
+    assert measure_usage(program, work).file_count == 2
     assert program.status() == psutil.STATUS_STOPPED

@@ -1,4 +1,4 @@
-"""A Python program that is a fork of the init does what it does with a Python of its own."""
+"""A Python program forked from the init behaves as it does in a fresh interpreter."""
 
 from __future__ import annotations
 
@@ -14,14 +14,14 @@ import pytest
 from accord.clock import SystemClock
 from accord.core.model.errors import SandboxError
 from accord.core.model.limits import MIB
-from accord.executor.toolchains import environment
+from accord.executor.toolchains import sandbox_env
 from accord.ports.sandbox import Command
-from accord.sandbox.guest.attacks import ATTACKS, ROOTS
-from accord.sandbox.linux import LinuxBox, LinuxSandbox
+from accord.sandbox.guest.attacks import ATTACKS, ROOT_ATTACKS
+from accord.sandbox.linux import LinuxSandbox, LinuxSandboxProvider
 from accord.sandbox.selftest import SelfTest
 from tests.integration.sandbox.test_sandbox import SETTINGS
-from tests.support.absent import absent
-from tests.support.suites.sandbox_suite import DISK, LIMITS, _readable, opened
+from tests.support.missing_dependency import skip_missing_dependency
+from tests.support.suites.sandbox_suite import DISK_BYTES, LIMITS, _readable, open_sandbox
 from tests.support.uids import FIRST_UID
 
 pytestmark = pytest.mark.timeout(300)
@@ -31,82 +31,82 @@ PROGRAMS = dict(
     for part in Path(__file__).with_name("python_programs.txt").read_text().split("=== ")[1:]
 )
 """Programs that show what a Python looks like from inside, by name."""
-ALWAYS = {"X": "ü", "TZ": "Asia/Tokyo"}
+DEFAULT_ENV = {"X": "ü", "TZ": "Asia/Tokyo"}
 
 
 @pytest.fixture(scope="module")
-def sandbox():
-    made = LinuxSandbox(SETTINGS, SystemClock(), FIRST_UID)
-    made.isolation()
-    if not getattr(made._kinds.launcher, "warm", False):
-        made.close()
-        absent(
+def provider():
+    provider = LinuxSandboxProvider(SETTINGS, SystemClock(), FIRST_UID)
+    provider.isolation()
+    if not getattr(provider._backends.launcher, "use_fork_server", False):
+        provider.close()
+        skip_missing_dependency(
             "There is no C compiler or no /usr/bin/python3 here. make deps-system installs them."
         )
-    yield made
-    made.close()
+    yield provider
+    provider.close()
 
 
-def ended(box, *arguments, env=ALWAYS, stdin=b"4\n5\n", **more):
-    """How ``python3 main.py`` ends, and what it says, without addresses."""
+def run_main(box, *arguments, env=DEFAULT_ENV, stdin=b"4\n5\n", **more):
+    """Run ``python3 main.py``; return its result, stdout and stderr, with memory addresses masked."""
     out, err = bytearray(), bytearray()
     with _readable(stdin) as fd:
         command = Command(
             argv=("python3", "main.py", *arguments),
-            env=environment(env),
+            env=sandbox_env(env),
             limits=LIMITS,
             stdin=fd,
             **more,
         )
         ran = box.run(command, out.extend, err.extend, threading.Event())
-    said = [re.sub(r"0x[0-9a-f]+", "0x", text.decode("latin-1")) for text in (out, err)]
-    return ran, *said
+    streams = [re.sub(r"0x[0-9a-f]+", "0x", text.decode("latin-1")) for text in (out, err)]
+    return ran, *streams
 
 
-def both(sandbox, program, *arguments, **more):
-    """How it ends with a Python of its own, and as a fork."""
-    found = []
+def run_fresh_and_forked(sandbox, program, *arguments, **more):
+    """Return the outcomes in a fresh interpreter and in a fork, in that order."""
+    outcomes = []
     for own in (True, False):
-        box = sandbox.open(0, DISK, user="ann")
+        box = sandbox.open(0, DISK_BYTES, user="ann")
         for name, text in {"main.py": program, "random.py": "x = 6", "helper.py": "y = 7"}.items():
             box.write(name, [text.encode()])
-        found.append(ended(box, *arguments, own_interpreter=own, **more))
+        outcomes.append(run_main(box, *arguments, fresh_interpreter=own, **more))
         box.close()
-    return found
+    return outcomes
 
 
-def test_there_is_a_fork_where_it_is_told(sandbox):
-    """Else all others here compare the same with the same."""
+def test_fork_is_used_when_requested(provider):
+    """Otherwise the other tests here would compare two fresh interpreters."""
     program = "print(open('/proc/self/environ').read().count('ACCORD_LINE'))"
-    assert [said[1] for said in both(sandbox, program)] == ["0\n", "1\n"]
+    assert [output[1] for output in run_fresh_and_forked(provider, program)] == ["0\n", "1\n"]
 
 
-def test_variables_that_numpy_reads_at_its_start_count(sandbox):
+def test_numpy_startup_variables_force_a_fresh_interpreter(provider):
     program = "print(open('/proc/self/environ').read().count('ACCORD_LINE'))"
-    found = both(sandbox, program, env={"OPENBLAS_NUM_THREADS": "1"})
-    assert [said[1] for said in found] == ["0\n", "0\n"]
+    outcomes = run_fresh_and_forked(provider, program, env={"OPENBLAS_NUM_THREADS": "1"})
+    assert [output[1] for output in outcomes] == ["0\n", "0\n"]
 
 
 @pytest.mark.parametrize("what", PROGRAMS)
-def test_a_program_does_the_same(what, sandbox):
+def test_forked_program_behaves_the_same(what, provider):
     arguments = ("a", "ü b") if what != "command line" else ()
-    one, other = both(sandbox, PROGRAMS[what], *arguments)
-    assert other[1:] == one[1:]
-    assert (other[0].exit_code, other[0].signal) == (one[0].exit_code, one[0].signal)
-    assert one[1] or one[2] or one[0].exit_code, "it shows nothing"
+    fresh, forked = run_fresh_and_forked(provider, PROGRAMS[what], *arguments)
+    assert forked[1:] == fresh[1:]
+    assert (forked[0].exit_code, forked[0].signal) == (fresh[0].exit_code, fresh[0].signal)
+    assert fresh[1] or fresh[2] or fresh[0].exit_code, "it shows nothing"
 
 
 @pytest.mark.parametrize("what", [what for what in PROGRAMS if what != "modules"])
-def test_a_program_does_the_same_where_a_module_is_there_already(what, sandbox):
-    """It brings threading and random along, as numpy does, which not every machine has."""
-    found = []
+def test_forked_program_behaves_the_same_with_a_preloaded_module(what, provider):
+    """The module imports threading and random, like numpy, which may not be installed."""
+    outcomes = []
     for own in (True, False):
-        box = sandbox.open(0, DISK, user="ann", preloads="multiprocessing.heap")
+        box = provider.open(0, DISK_BYTES, user="ann", preload_module="multiprocessing.heap")
         box.write("main.py", [f"import multiprocessing.heap\n{PROGRAMS[what]}".encode()])
-        ran, *said = ended(box, own_interpreter=own)
+        ran, *output = run_main(box, fresh_interpreter=own)
         box.close()
-        found.append((ran.exit_code, ran.signal, *said))
-    assert found[1] == found[0]
+        outcomes.append((ran.exit_code, ran.signal, *output))
+    assert outcomes[1] == outcomes[0]
 
 
 @pytest.mark.parametrize(
@@ -114,18 +114,20 @@ def test_a_program_does_the_same_where_a_module_is_there_already(what, sandbox):
     [{"PYTHONHASHSEED": "0"}, {"LANG": "C"}, {"PATH": "/nowhere:/usr/bin"}, {"HOME": "/tmp"}],
     ids=lambda env: next(iter(env)),
 )
-def test_variables_that_python_reads_at_its_start_count(env, sandbox):
+def test_python_startup_variables_take_effect(env, provider):
     program = (
         "import os, sys; print('PYTHONHASHSEED' in os.environ and hash('a'), sys.flags, os.environ)"
     )
-    one, other = both(sandbox, program, env=env)
-    assert other[1:] == one[1:]
+    fresh, forked = run_fresh_and_forked(provider, program, env=env)
+    assert forked[1:] == fresh[1:]
 
 
-def test_an_exception_is_recorded(sandbox):
-    one, other = both(sandbox, "x = 5\n1 / 0", recorded=True, env={"PYTHONPATH": sandbox.recorder})
-    assert b"ZeroDivisionError" in one[0].record
-    assert (other[0].record, *other[1:]) == (one[0].record, *one[1:])
+def test_an_exception_is_recorded(provider):
+    fresh, forked = run_fresh_and_forked(
+        provider, "x = 5\n1 / 0", record_crash=True, env={"PYTHONPATH": provider.recorder_dir}
+    )
+    assert b"ZeroDivisionError" in fresh[0].crash_record
+    assert (forked[0].crash_record, *forked[1:]) == (fresh[0].crash_record, *fresh[1:])
 
 
 @pytest.mark.parametrize(
@@ -137,24 +139,26 @@ def test_an_exception_is_recorded(sandbox):
         ("open('f', 'wb').write(bytes(9 << 20))", "file"),
     ],
 )
-def test_limits_hold(program, limit, sandbox, monkeypatch):
+def test_limits_are_enforced(program, limit, provider, monkeypatch):
     limits = msgspec.structs.replace(LIMITS, wall=0.5, output=MIB, file=8 * MIB)
     if limit != "wall":
         limits = msgspec.structs.replace(limits, wall=20.0)
     monkeypatch.setitem(globals(), "LIMITS", limits)
-    one, other = both(sandbox, program)
-    assert (one[0].limit, other[0].limit) == (limit, limit)
+    fresh, forked = run_fresh_and_forked(provider, program)
+    assert (fresh[0].limit, forked[0].limit) == (limit, limit)
 
 
-def test_a_program_that_is_late_before_it_begins_leaves_nothing_for_the_next(sandbox, monkeypatch):
+def test_timeout_before_start_does_not_affect_the_next_program(provider, monkeypatch):
     monkeypatch.setitem(globals(), "LIMITS", msgspec.structs.replace(LIMITS, wall=1e-6))
-    assert [one[0].limit for one in both(sandbox, "print(1)", last=True)] == ["wall", "wall"]
+    assert [
+        outcome[0].limit for outcome in run_fresh_and_forked(provider, "print(1)", is_last=True)
+    ] == ["wall", "wall"]
     monkeypatch.undo()
-    assert [one[1] for one in both(sandbox, "print(2)")] == ["2\n", "2\n"]
+    assert [outcome[1] for outcome in run_fresh_and_forked(provider, "print(2)")] == ["2\n", "2\n"]
 
 
-def test_no_program_runs_as_the_init_where_that_cannot_fork(sandbox):
-    """It would have the connection to the executor, and could say there what it did."""
+def test_program_never_runs_in_the_init_if_fork_fails(provider):
+    """It would inherit the connection to the executor and could forge its result."""
     program = """
 import os, struct
 fields = [struct.pack("!I", len(one)) + one for one in (b"done", *[b"0"] * 5)]
@@ -163,25 +167,25 @@ for fd in range(3, 50):
     try: os.write(fd, said)
     except OSError: pass
 """
-    box = sandbox.open(0, DISK, user="ann")
+    box = provider.open(0, DISK_BYTES, user="ann")
     box.write("main.py", [program.encode()])
-    uid = sandbox._uid(0)  # as which alone it can be done
-    argv = ["/usr/bin/prlimit", f"--pid={box.init}", "--nproc=1:1"]
+    uid = provider._uid_for_slot(0)  # only this uid may change the limit
+    argv = ["/usr/bin/prlimit", f"--pid={box.init_pid}", "--nproc=1:1"]
     subprocess.run(
         argv, check=True, user=uid, group=uid, extra_groups=[] if os.geteuid() == 0 else None
     )
-    with pytest.raises(SandboxError, match="has ended"):
-        ended(box)
+    with pytest.raises(SandboxError, match="init exited"):
+        run_main(box)
     box.close()
 
 
-def test_a_program_that_runs_to_its_last_line_copies_no_memory_only_to_free_it(sandbox):
+def test_normal_exit_skips_copy_on_write_teardown(provider):
     def faults(program):
-        box = sandbox.open(0, DISK, user="ann")
+        box = provider.open(0, DISK_BYTES, user="ann")
         box.write("main.py", [program])
-        counts = Path(f"/proc/{box.init}/stat")
+        counts = Path(f"/proc/{box.init_pid}/stat")
         before = int(counts.read_text().split()[10])  # of its children
-        ended(box)
+        run_main(box)
         after = int(counts.read_text().split()[10])
         box.close()
         return after - before
@@ -189,30 +193,32 @@ def test_a_program_that_runs_to_its_last_line_copies_no_memory_only_to_free_it(s
     assert faults(b"pass") < 0.9 * faults(b"raise SystemExit")
 
 
-def test_a_file_is_written_without_a_fork(sandbox):
-    box = sandbox.open(0, DISK, user="ann")
+def test_a_file_is_written_without_a_fork(provider):
+    box = provider.open(0, DISK_BYTES, user="ann")
     box.write("main.py", [b"import os; print(os.getpid())"])
-    before = int(ended(box)[1])
+    before = int(run_main(box)[1])
     box.write("other", [b"x" * 200_000])
-    assert int(ended(box)[1]) == before + 1
+    assert int(run_main(box)[1]) == before + 1
     box.close()
 
 
-def test_arguments_can_be_long(sandbox):
-    one, other = both(sandbox, "import sys; print(len(sys.argv[1]))", "x" * 70_000)
-    assert one[1:] == other[1:] == ("70000\n", "")
+def test_arguments_can_be_long(provider):
+    fresh, forked = run_fresh_and_forked(
+        provider, "import sys; print(len(sys.argv[1]))", "x" * 70_000
+    )
+    assert fresh[1:] == forked[1:] == ("70000\n", "")
 
 
-def test_nothing_of_a_task_is_in_the_memory_of_the_next(sandbox):
+def test_no_task_data_remains_in_the_next_tasks_memory(provider):
     secret = "hidden" * 20
     program = f"import os; print(len('{secret}'), os.environ['SECRET'])"
     for own in (True, False):
-        box = sandbox.open(0, DISK, user="ann")
+        box = provider.open(0, DISK_BYTES, user="ann")
         box.write("main.py", [program.encode()])
         for env in ({"SECRET": secret}, {"SECRET": secret, "LANG": "C"}):
-            assert secret in ended(box, env=env, own_interpreter=own)[1]
+            assert secret in run_main(box, env=env, fresh_interpreter=own)[1]
         box.close()
-    look = """
+    scanner = """
 import re
 found = reading = 0
 with open("/proc/self/mem", "rb", 0) as memory:
@@ -225,49 +231,49 @@ with open("/proc/self/mem", "rb", 0) as memory:
             reading += data.count(b"usercustomize")
 print(found, reading > 0)
 """
-    box = sandbox.open(0, DISK, user="ann")
-    box.write("main.py", [look.encode()])
-    _, out, err = ended(box)
+    box = provider.open(0, DISK_BYTES, user="ann")
+    box.write("main.py", [scanner.encode()])
+    _, out, err = run_main(box)
     box.close()
-    assert sandbox._pool.reused
+    assert provider._pool.reuse_count
     assert (out, err) == ("0 True\n", "")
 
 
-def test_a_module_can_be_there_already(sandbox):
+def test_module_can_be_preloaded(provider):
     program = "import sys; print('decimal' in sys.modules); import random; print(random.random())"
-    found = []
+    outcomes = []
     for preloads in ("decimal", "", "no_such_module"):
-        box = sandbox.open(0, DISK, user="ann", preloads=preloads)
+        box = provider.open(0, DISK_BYTES, user="ann", preload_module=preloads)
         box.write("main.py", [program.encode()])
-        found += [ended(box)[1].split() for _ in range(2)]
+        outcomes += [run_main(box)[1].split() for _ in range(2)]
         box.close()
-    assert [there for there, _ in found] == ["True"] * 2 + ["False"] * 4
-    assert len({number for _, number in found}) == 6  # random numbers do not repeat
+    assert [preloaded for preloaded, _ in outcomes] == ["True"] * 2 + ["False"] * 4
+    assert len({number for _, number in outcomes}) == 6  # random numbers do not repeat
 
 
-def test_memory_that_a_fork_has_from_the_beginning_counts(sandbox):
+def test_inherited_memory_of_a_fork_is_counted(provider):
     peaks = []
     for own in (True, False):
-        box = sandbox.open(0, DISK, user="ann", preloads="asyncio")
+        box = provider.open(0, DISK_BYTES, user="ann", preload_module="asyncio")
         box.write("main.py", [b"import asyncio"])
-        peaks.append(ended(box, own_interpreter=own)[0].peak_memory)
+        peaks.append(run_main(box, fresh_interpreter=own)[0].peak_memory)
         box.close()
     assert peaks[0] * 0.7 < peaks[1] < peaks[0] * 1.7
 
 
-def test_its_hashes_are_its_own_where_replicas_are_compared(sandbox):
-    box = sandbox.open(0, DISK, user="ann")
+def test_fresh_interpreter_has_its_own_hash_seed(provider):
+    box = provider.open(0, DISK_BYTES, user="ann")
     box.write("main.py", [b"print(hash('a'))"])
-    forks = {ended(box)[1] for _ in range(2)}
-    others = {ended(box, own_interpreter=True)[1] for _ in range(2)}
+    forks = {run_main(box)[1] for _ in range(2)}
+    others = {run_main(box, fresh_interpreter=True)[1] for _ in range(2)}
     box.close()
     assert (len(forks), len(others)) == (1, 2)
 
 
-def test_every_attack_of_the_self_test_fails(sandbox, monkeypatch):
-    """The attacks are main.py here."""
-    usual = LinuxBox.run
-    test = SelfTest(sandbox._spawner, sandbox.python, sandbox._uid(0))
+def test_every_attack_of_the_self_test_fails(provider, monkeypatch):
+    """Runs the attacks as main.py."""
+    usual = LinuxSandbox.run
+    test = SelfTest(provider._spawner, provider.python, provider._uid_for_slot(0))
     first = "from __future__ import annotations\n"
     where = "assert 'ACCORD_LINE' in open('/proc/self/environ').read()\n"
     source = test._source.replace(first, first + where).encode()
@@ -275,19 +281,21 @@ def test_every_attack_of_the_self_test_fails(sandbox, monkeypatch):
     def as_fork(box, command, *more):
         box.write("main.py", [source])
         argv = ("python3", "main.py", *command.argv[4:])
-        return usual(box, msgspec.structs.replace(command, argv=argv, env=environment()), *more)
+        return usual(box, msgspec.structs.replace(command, argv=argv, env=sandbox_env()), *more)
 
-    monkeypatch.setattr(LinuxBox, "run", as_fork)
-    with opened(sandbox) as box:
+    monkeypatch.setattr(LinuxSandbox, "run", as_fork)
+    with open_sandbox(provider) as box:
         checks = test.run(box)
-    allowed = set(ATTACKS) if os.geteuid() == 0 else set(ATTACKS) - ROOTS
+    allowed = set(ATTACKS) if os.geteuid() == 0 else set(ATTACKS) - ROOT_ATTACKS
     assert {name for name, result in checks.items() if result == "held"} >= allowed, checks
 
 
-def test_it_can_be_turned_off():
-    made = LinuxSandbox(msgspec.structs.replace(SETTINGS, warm=False), SystemClock(), FIRST_UID)
+def test_fork_server_can_be_disabled():
+    provider = LinuxSandboxProvider(
+        msgspec.structs.replace(SETTINGS, warm=False), SystemClock(), FIRST_UID
+    )
     try:
-        one, other = both(made, "print(open('/proc/self/environ').read())")
+        fresh, forked = run_fresh_and_forked(provider, "print(open('/proc/self/environ').read())")
     finally:
-        made.close()
-    assert one[1:] == other[1:]
+        provider.close()
+    assert fresh[1:] == forked[1:]

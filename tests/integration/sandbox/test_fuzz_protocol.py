@@ -1,5 +1,5 @@
-"""Between the executor and the init of a box nobody trusts anybody: whatever one end says, the other
-gives a clear error or goes on, in bounded time, and lets go of every descriptor.
+"""The executor and a sandbox's init distrust each other. Whatever one sends, the other continues or fails
+with a clear error, in bounded time, and leaks no descriptor.
 """
 
 from __future__ import annotations
@@ -21,23 +21,23 @@ import pytest
 from accord.clock import SystemClock
 from accord.core.model.errors import Invalid, SandboxError
 from accord.core.model.limits import Limits
-from accord.ports.sandbox import Box, Command, Kept
+from accord.ports.sandbox import Command, OutputFile, Sandbox
 from accord.sandbox import command, linux
 from accord.sandbox.guest import frames
 from accord.sandbox.guest.frames import ConnectionBroken
-from accord.sandbox.guest.safe_paths import LISTED
+from accord.sandbox.guest.safe_paths import MAX_LISTING_BYTES
 from accord.sandbox.launch import bwrap
-from accord.sandbox.launch.backends import USER_NAMESPACE
-from accord.sandbox.linux import LinuxBox, LinuxSandbox
+from accord.sandbox.launch.backends import BWRAP_USERNS
+from accord.sandbox.linux import LinuxSandbox, LinuxSandboxProvider
 from tests.integration.sandbox.test_sandbox import SETTINGS
-from tests.integration.sandbox.test_sandbox_parts import Liar
-from tests.support.absent import absent
-from tests.support.archives import zipped
-from tests.support.suites.sandbox_suite import DISK, PATH, bash, execute, opened, python
+from tests.integration.sandbox.test_sandbox_parts import FakeInit
+from tests.support.archives import make_zip
+from tests.support.missing_dependency import skip_missing_dependency
+from tests.support.suites.sandbox_suite import DISK_BYTES, PATH, bash, execute, open_sandbox, python
 from tests.support.uids import FIRST_UID
 
-PATIENCE = 60.0
-"""Seconds after which something hangs, however busy the machine is."""
+HANG_TIMEOUT_SECONDS = 60.0
+"""Anything slower has hung, however busy the machine is."""
 WORDS = (
     b"ok", b"bad", b"full", b"fail", b"file", b"end", b"done", b"ready", b"clean", b"dirty", b"hello",
     b"write", b"unpack", b"run", b"list", b"open", b"wipe", b"data", b"go", b"",
@@ -46,43 +46,45 @@ WORDS = (
 )  # fmt: skip
 
 
-def a_frame(chance: Random) -> tuple[bytes, ...]:
-    """Words that the protocol knows, in no order."""
-    return tuple(chance.choice(WORDS) for _ in range(chance.randrange(7)))
+def a_frame(rng: Random) -> tuple[bytes, ...]:
+    """Return protocol words in random order."""
+    return tuple(rng.choice(WORDS) for _ in range(rng.randrange(7)))
 
 
-def said(chance: Random, end: frames.FrameSocket, *usual: bytes, fds: tuple[int, ...] = ()) -> None:
-    """Send what is usual, or something else: other frames, other descriptors, other lengths, half of
-    it, or nothing. Raises ConnectionBroken.
+def send_fuzzed(
+    rng: Random, end: frames.FrameSocket, *usual: bytes, fds: tuple[int, ...] = ()
+) -> None:
+    """Send the usual frame, or a mutation: other frames, descriptors or lengths, half a frame, or nothing.
+    Raises ConnectionBroken.
     """
-    kind = chance.randrange(12)
+    kind = rng.randrange(12)
     if kind == 0:
-        end.send(*a_frame(chance), fds=chance.sample(fds, chance.randrange(len(fds) + 1)))
+        end.send(*a_frame(rng), fds=rng.sample(fds, rng.randrange(len(fds) + 1)))
     elif kind == 1:
-        end.socket.sendall(chance.randbytes(chance.randrange(1, 40)))
+        end.socket.sendall(rng.randbytes(rng.randrange(1, 40)))
     elif kind == 2:
-        end.socket.sendall(struct.pack("!I", chance.choice((3, 1 << 20, 1 << 24, 0xFFFFFFFF))))
+        end.socket.sendall(struct.pack("!I", rng.choice((3, 1 << 20, 1 << 24, 0xFFFFFFFF))))
     elif kind == 3:
-        end.socket.sendall(struct.pack("!2I", 10, chance.choice((0, 6, 7, 0xFFFFFFFF))) + bytes(6))
+        end.socket.sendall(struct.pack("!2I", 10, rng.choice((0, 6, 7, 0xFFFFFFFF))) + bytes(6))
     elif kind == 4:
         end.socket.shutdown(socket.SHUT_RDWR)
     elif kind > 5:
         end.send(*usual, fds=fds[:1])
 
 
-# -- an init that lies to the executor -------------------------------------------------------
+# -- a malicious init ------------------------------------------------------------------------
 
 
 @pytest.fixture
-def hurried(monkeypatch: pytest.MonkeyPatch) -> None:
-    """An executor that does not wait for long."""
-    monkeypatch.setattr(linux, "_ANSWER_TIMEOUT", 0.1)
-    monkeypatch.setattr(command, "_START_TIMEOUT", 0.1)
-    monkeypatch.setattr(command, "_DEATH_TIMEOUT", 0.1)
+def short_timeouts(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Shorten the executor's timeouts."""
+    monkeypatch.setattr(linux, "_RESPONSE_TIMEOUT_SECONDS", 0.1)
+    monkeypatch.setattr(command, "_START_TIMEOUT_SECONDS", 0.1)
+    monkeypatch.setattr(command, "_KILL_TIMEOUT_SECONDS", 0.1)
 
 
 class Descriptors:
-    """All kinds of them, for an init that hands out what nobody wants."""
+    """Descriptors of every type, for an init that sends unexpected ones."""
 
     def __init__(self, folder: Path) -> None:
         (folder / "file").write_bytes(b"x")
@@ -102,14 +104,14 @@ class Descriptors:
 
 @pytest.fixture
 def descriptors(tmp_path: Path) -> Iterator[Descriptors]:
-    made = Descriptors(tmp_path)
-    yield made
-    made.close()
+    fds = Descriptors(tmp_path)
+    yield fds
+    fds.close()
 
 
-def lies(seed: int, liar: Liar, fds: tuple[int, ...]) -> None:
-    """Answer everything that is asked, mostly as an init would."""
-    chance = Random(seed)
+def serve_fuzzed_responses(seed: int, liar: FakeInit, fds: tuple[int, ...]) -> None:
+    """Respond to every request, mostly as a real init would."""
+    rng = Random(seed)
     usual: dict[bytes, list[tuple[bytes, ...]]] = {
         b"end": [(b"ok",)],
         b"unpack": [(b"ok",)],
@@ -122,92 +124,94 @@ def lies(seed: int, liar: Liar, fds: tuple[int, ...]) -> None:
     handed = {b"run": liar.running.started.pidfd, b"open": fds[0]}
     try:
         while True:
-            asked = liar.connection.recv()
-            asked.close()
-            for answer in usual.get(asked.verb, []):
-                first = handed.get(asked.verb) if answer[0] in (b"ready", b"ok") else None
-                said(chance, liar.connection, *answer, fds=() if first is None else (first, *fds))
+            request = liar.connection.recv()
+            request.close()
+            for response in usual.get(request.verb, []):
+                first = handed.get(request.verb) if response[0] in (b"ready", b"ok") else None
+                send_fuzzed(
+                    rng, liar.connection, *response, fds=() if first is None else (first, *fds)
+                )
     except (ConnectionBroken, OSError):
         return
 
 
-def asked_of(box: Box) -> Iterator[Callable[[], Any]]:
-    """What an executor does with a box."""
+def sandbox_operations(box: Sandbox) -> Iterator[Callable[[], Any]]:
+    """Yield the operations that an executor performs on a sandbox."""
     command = Command(argv=("true",), env={}, limits=Limits(wall=0.3))
     yield lambda: box.write("a", [b"x" * 100])
-    yield lambda: box.unpack([zipped({"a": b"x"})])
+    yield lambda: box.unpack([make_zip({"a": b"x"})])
     yield lambda: box.run(command, lambda _: None, lambda _: None, threading.Event())
     yield lambda: [
-        b"".join(item.chunks) if isinstance(item, Kept) else item
+        b"".join(item.chunks) if isinstance(item, OutputFile) else item
         for item in box.collect(["**"], 10, 1000)
     ]
 
 
-def open_descriptors() -> int:
+def count_open_descriptors() -> int:
     return sum(1 for _ in Path("/proc/self/fd").iterdir())
 
 
-def try_lies(seeds: range, descriptors: Descriptors) -> dict[str, int]:
-    """One lying init for each seed; how many demands went well, and how many were refused."""
-    ended = {"well": 0, "refused": 0}
-    before = open_descriptors()
+def fuzz_init(seeds: range, descriptors: Descriptors) -> dict[str, int]:
+    """Run one malicious init per seed; count the operations that succeeded and failed."""
+    counts = {"well": 0, "refused": 0}
+    before = count_open_descriptors()
     for seed in seeds:
-        liar = Liar()
-        thread = threading.Thread(target=lies, args=(seed, liar, descriptors.all))
+        liar = FakeInit()
+        thread = threading.Thread(target=serve_fuzzed_responses, args=(seed, liar, descriptors.all))
         thread.start()
         try:
-            for demand in asked_of(liar.box):
+            for operation in sandbox_operations(liar.box):
                 try:
-                    msgspec.msgpack.encode(demand())  # so that it can be told to others
-                    ended["well"] += 1
+                    msgspec.msgpack.encode(operation())  # the result must be serializable
+                    counts["well"] += 1
                 except (Invalid, SandboxError):
-                    ended["refused"] += 1
+                    counts["refused"] += 1
         except Exception as error:
             raise AssertionError(f"the init of seed {seed}") from error
         finally:
             liar.connection.socket.shutdown(socket.SHUT_RDWR)
-            thread.join(PATIENCE)
+            thread.join(HANG_TIMEOUT_SECONDS)
             assert not thread.is_alive()
             liar.close()
-        # threads of other tests may have some of their own; what each tenth init leaked would be more
-        assert open_descriptors() < before + 5, seed
-    return ended
+        # Other tests' threads may hold a few; a leak in every tenth init would exceed this.
+        assert count_open_descriptors() < before + 5, seed
+    return counts
 
 
-def test_whatever_an_init_answers_is_a_result_or_a_clear_error(hurried, descriptors):
-    ended = try_lies(range(60), descriptors)
-    assert min(ended.values()) > 10, ended
+def test_any_init_response_gives_a_result_or_a_clear_error(short_timeouts, descriptors):
+    counts = fuzz_init(range(60), descriptors)
+    assert min(counts.values()) > 10, counts
 
 
 @pytest.mark.soak
 @pytest.mark.timeout(0)
-def test_whatever_very_many_inits_answer(hurried, descriptors):
-    ended = try_lies(range(1000, 21_000), descriptors)
-    assert min(ended.values()) > 1000, ended
+def test_any_init_response_is_handled_soak(short_timeouts, descriptors):
+    counts = fuzz_init(range(1000, 21_000), descriptors)
+    assert min(counts.values()) > 1000, counts
 
 
-def test_a_list_without_an_end_fills_no_memory():
-    liar = Liar()
+def test_endless_file_list_does_not_exhaust_memory():
+    liar = FakeInit()
 
     def lie() -> None:
         try:
             liar.connection.recv()
-            for _ in range(2 * LISTED // 60_000):
+            for _ in range(2 * MAX_LISTING_BYTES // 60_000):
                 liar.connection.send(b"file", b"x" * 60_000, b"1", b"33188")
         except ConnectionBroken:
             return
 
     thread = threading.Thread(target=lie)
     thread.start()
-    with pytest.raises(SandboxError, match="without an end"):
+    with pytest.raises(SandboxError, match="file list is too long"):
         list(liar.box.collect(["*"], 10, 1000))
     liar.close()
-    thread.join(PATIENCE)
+    thread.join(HANG_TIMEOUT_SECONDS)
 
 
-def test_an_answer_that_dribbles_holds_up_nobody(monkeypatch):
-    monkeypatch.setattr(linux, "_ANSWER_TIMEOUT", 0.3)
-    liar, stop = Liar(), threading.Event()
+def test_trickled_response_times_out(monkeypatch):
+    monkeypatch.setattr(linux, "_RESPONSE_TIMEOUT_SECONDS", 0.3)
+    liar, stop = FakeInit(), threading.Event()
 
     def lie() -> None:
         liar.connection.recv()
@@ -224,11 +228,11 @@ def test_an_answer_that_dribbles_holds_up_nobody(monkeypatch):
         list(liar.box.collect(["*"], 10, 1000))
     stop.set()
     liar.close()
-    thread.join(PATIENCE)
+    thread.join(HANG_TIMEOUT_SECONDS)
 
 
-def test_a_pipe_beside_the_file_that_was_asked_for_is_not_taken_for_it(tmp_path):
-    liar = Liar()
+def test_extra_pipe_is_not_mistaken_for_the_requested_file(tmp_path):
+    liar = FakeInit()
     (tmp_path / "a").write_bytes(b"123")
     file, (reading, writing) = os.open(tmp_path / "a", os.O_RDONLY), os.pipe()
 
@@ -242,56 +246,56 @@ def test_a_pipe_beside_the_file_that_was_asked_for_is_not_taken_for_it(tmp_path)
     thread = threading.Thread(target=lie)
     thread.start()
     assert list(liar.box.collect(["*"], 10, 1000)) == ["a"]
-    thread.join(PATIENCE)
+    thread.join(HANG_TIMEOUT_SECONDS)
     liar.close()
     for fd in (file, reading, writing):
         os.close(fd)
 
 
-# -- real boxes ------------------------------------------------------------------------------
+# -- real sandboxes --------------------------------------------------------------------------
 
 
 @pytest.fixture(scope="module")
-def sandbox() -> Iterator[LinuxSandbox]:
-    made = LinuxSandbox(SETTINGS, SystemClock(), FIRST_UID)
-    yield made
-    made.close()
+def provider() -> Iterator[LinuxSandboxProvider]:
+    provider = LinuxSandboxProvider(SETTINGS, SystemClock(), FIRST_UID)
+    yield provider
+    provider.close()
 
 
-def try_hosts(seeds: range, sandbox: LinuxSandbox) -> None:
-    """Send any frames to a real init. It answers or ends; its box can be closed, and the next one is
-    as good as ever.
+def fuzz_host(seeds: range, sandbox: LinuxSandboxProvider) -> None:
+    """Send random frames to a real init. It must respond or exit, its sandbox must close, and the next
+    sandbox must work.
     """
     for seed in seeds:
-        chance = Random(seed)
-        with opened(sandbox) as box:
-            assert isinstance(box, LinuxBox)
+        rng = Random(seed)
+        with open_sandbox(sandbox) as box:
+            assert isinstance(box, LinuxSandbox)
             end = box._running.started.connection
             end.socket.settimeout(0.02)
             with Path("/dev/null").open("rb") as null:
                 try:
-                    for _ in range(chance.randrange(1, 12)):
-                        said(chance, end, *a_frame(chance), fds=(null.fileno(),) * 3)
+                    for _ in range(rng.randrange(1, 12)):
+                        send_fuzzed(rng, end, *a_frame(rng), fds=(null.fileno(),) * 3)
                         end.recv().close()
                 except (ConnectionBroken, OSError):
                     pass
-            began = time.monotonic()  # noqa: TID251
-        assert time.monotonic() - began < PATIENCE, seed  # noqa: TID251
-    with opened(sandbox) as box:
+            start = time.monotonic()  # noqa: TID251
+        assert time.monotonic() - start < HANG_TIMEOUT_SECONDS, seed  # noqa: TID251
+    with open_sandbox(sandbox) as box:
         assert bash(box, "echo well").out == b"well\n"
 
 
-def test_an_init_that_hears_nonsense_answers_or_ends(sandbox):
-    try_hosts(range(12), sandbox)
+def test_init_responds_or_exits_on_garbage(provider):
+    fuzz_host(range(12), provider)
 
 
 @pytest.mark.soak
 @pytest.mark.timeout(0)
-def test_very_many_inits_that_hear_nonsense_answer_or_end(sandbox):
-    try_hosts(range(1000, 5000), sandbox)
+def test_init_responds_or_exits_on_garbage_soak(provider):
+    fuzz_host(range(1000, 5000), provider)
 
 
-SEIZE = """
+DESCRIPTOR_HUNT = """
 import array, os, socket, struct, sys
 frame = struct.pack("!2I", 8, 4) + b"done"
 done = struct.pack("!I", 33) + b"".join(struct.pack("!I", len(w)) + w for w in
@@ -324,14 +328,14 @@ sys.stdout.write(f"{reached} {len(os.listdir('/proc/self/fd')) - 1}")
 """
 
 
-def test_a_program_gets_hold_of_no_descriptor_but_its_own_three(sandbox):
-    with opened(sandbox) as box:
-        found = python(box, SEIZE)
-        assert found.out == b"0 3", found.err
+def test_program_can_reach_only_its_standard_streams(provider):
+    with open_sandbox(provider) as box:
+        outcome = python(box, DESCRIPTOR_HUNT)
+        assert outcome.out == b"0 3", outcome.err
         assert bash(box, "echo well; exit 3").ran.exit_code == 3
 
 
-OWN = {
+STREAM_ABUSES = {
     "reads what it printed": "cat /proc/self/fd/1 & echo gone; sleep 0.1",
     "writes to its input": "echo back > /proc/self/fd/0; cat /proc/self/fd/0 & sleep 0.1",
     "makes its output wait for nobody": "python3 -c 'import os; [os.set_blocking(n, n % 2) for n in"
@@ -344,10 +348,10 @@ OWN = {
 }
 
 
-@pytest.mark.parametrize("what", OWN)
-def test_a_program_may_do_what_it_likes_with_its_own(what, sandbox):
-    with opened(sandbox) as box:
-        ran = bash(box, OWN[what], stdin=b"input\n" * 1000).ran
+@pytest.mark.parametrize("what", STREAM_ABUSES)
+def test_abusing_standard_streams_does_not_break_the_sandbox(what, provider):
+    with open_sandbox(provider) as box:
+        ran = bash(box, STREAM_ABUSES[what], stdin=b"input\n" * 1000).ran
         assert (ran.exit_code, ran.limit) == (0, None)
         assert bash(box, "echo well").out == b"well\n"
 
@@ -356,48 +360,48 @@ def test_a_program_may_do_what_it_likes_with_its_own(what, sandbox):
 
 
 @pytest.fixture(scope="module")
-def by_fork() -> Iterator[LinuxSandbox]:
+def by_fork() -> Iterator[LinuxSandboxProvider]:
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(bwrap, "native_library", lambda: None)
-        made = LinuxSandbox(SETTINGS, SystemClock(), FIRST_UID + 10)
-    yield made
-    made.close()
+        patch.setattr(bwrap, "open_native_library", lambda: None)
+        provider = LinuxSandboxProvider(SETTINGS, SystemClock(), FIRST_UID + 10)
+    yield provider
+    provider.close()
 
 
-def a_word(chance: Random) -> str:
-    """Anything but a NUL, also what is no text."""
-    data = bytes(chance.randrange(1, 256) for _ in range(chance.choice((0, 1, 5, 300))))
+def a_word(rng: Random) -> str:
+    """Return any bytes except NUL, including invalid UTF-8."""
+    data = bytes(rng.randrange(1, 256) for _ in range(rng.choice((0, 1, 5, 300))))
     return os.fsdecode(data)
 
 
-def a_command(chance: Random) -> tuple[list[str], dict[str, str]]:
+def a_command(rng: Random) -> tuple[list[str], dict[str, str]]:
     """It prints its own arguments and environment, unless it cannot be started."""
-    program = chance.choice(("cat", "/bin/cat", "./cat", "/", "/etc", "nowhere/cat", "c" * 300))
-    words = [a_word(chance) for _ in range(chance.choice((0, 1, 3, 200)))]
-    names = {a_word(chance).replace("=", "") for _ in range(chance.choice((0, 1, 50)))} - {""}
-    env = {name: a_word(chance) for name in names}
-    path = chance.choice((PATH, "", ":", "/nowhere:/usr/bin", "x" * 5000 + ":/bin", None))
+    program = rng.choice(("cat", "/bin/cat", "./cat", "/", "/etc", "nowhere/cat", "c" * 300))
+    words = [a_word(rng) for _ in range(rng.choice((0, 1, 3, 200)))]
+    names = {a_word(rng).replace("=", "") for _ in range(rng.choice((0, 1, 50)))} - {""}
+    env = {name: a_word(rng) for name in names}
+    path = rng.choice((PATH, "", ":", "/nowhere:/usr/bin", "x" * 5000 + ":/bin", None))
     if path is not None:
         env["PATH"] = path
-    program = chance.choice(("cat", program))
+    program = rng.choice(("cat", program))
     return [program, "--", "/proc/self/cmdline", "/proc/self/environ", *words], env
 
 
-def test_any_command_is_started_alike_with_and_without_a_compiler(sandbox, by_fork):
+def test_native_and_fork_launchers_start_commands_identically(provider, by_fork):
     if shutil.which("cc") is None:
-        absent("There is no C compiler here. make deps-system installs it.")
-    chance = Random(1)
-    with opened(sandbox) as one, opened(by_fork) as other:
+        skip_missing_dependency("There is no C compiler here. make deps-system installs it.")
+    rng = Random(1)
+    with open_sandbox(provider) as one, open_sandbox(by_fork) as other:
         for _ in range(50):
-            argv, env = a_command(chance)
+            argv, env = a_command(rng)
             first, second = (execute(box, *argv, env=env) for box in (one, other))
             assert first.out == second.out, (argv, env)
             assert (first.ran.exit_code, first.err) == (second.ran.exit_code, second.err), argv
 
 
-# -- a bubblewrap that is none ---------------------------------------------------------------
+# -- a fake bubblewrap -----------------------------------------------------------------------
 
-PRETENDERS = {
+FAKE_BWRAP_SCRIPTS = {
     "ends at once": "exit 1",
     "says why": "echo 'setting up uid map: Permission denied' >&2; exit 1",
     "talks for ever": "yes >&2",
@@ -408,20 +412,20 @@ PRETENDERS = {
 }
 
 
-@pytest.mark.parametrize("what", PRETENDERS)
-def test_a_program_that_is_no_bubblewrap_is_an_error(what, tmp_path, monkeypatch):
-    monkeypatch.setattr(bwrap, "_HELLO_TIMEOUT", 1.0)
+@pytest.mark.parametrize("what", FAKE_BWRAP_SCRIPTS)
+def test_fake_bubblewrap_is_an_error(what, tmp_path, monkeypatch):
+    monkeypatch.setattr(bwrap, "_HELLO_TIMEOUT_SECONDS", 1.0)
     program = tmp_path / "bwrap"
     program.write_text(
-        f"#!/bin/bash\n{PRETENDERS[what]} 2>/dev/null\n".replace(">&2 2>/dev/null", ">&2")
+        f"#!/bin/bash\n{FAKE_BWRAP_SCRIPTS[what]} 2>/dev/null\n".replace(">&2 2>/dev/null", ">&2")
     )
     program.chmod(0o755)
-    settings = msgspec.structs.replace(SETTINGS, bwrap=str(program), kind=USER_NAMESPACE)
-    before = open_descriptors()
-    made = LinuxSandbox(settings, SystemClock(), FIRST_UID + 20)
+    settings = msgspec.structs.replace(SETTINGS, bwrap=str(program), kind=BWRAP_USERNS)
+    before = count_open_descriptors()
+    provider = LinuxSandboxProvider(settings, SystemClock(), FIRST_UID + 20)
     try:
         with pytest.raises(SandboxError):
-            made.open(0, DISK)
+            provider.open(0, DISK_BYTES)
     finally:
-        made.close()
-    assert open_descriptors() == before
+        provider.close()
+    assert count_open_descriptors() == before

@@ -1,5 +1,5 @@
-"""A box that passes from one task to the next of the same user: nothing of the first is left for the
-second. Each thing that a program tries to leave is first seen to be found where nobody wipes.
+"""A sandbox reused for the same user's next task keeps nothing of the previous task. Each kind of leftover
+is first shown to be detectable without the wipe.
 """
 
 from __future__ import annotations
@@ -19,63 +19,65 @@ from accord.ports.sandbox import Command, Mount
 from accord.sandbox.accounting import procfs
 from accord.sandbox.accounting.base import UsageTotal
 from accord.sandbox.launch import code_bundle
-from accord.sandbox.linux import LinuxBox, LinuxSandbox
-from accord.sandbox.pool import RunningBox, gone
-from tests.integration.sandbox.test_sandbox import SETTINGS, remains
-from tests.support.absent import absent
+from accord.sandbox.linux import LinuxSandbox, LinuxSandboxProvider
+from accord.sandbox.pool import RunningSandbox, wait_for_exit
+from tests.integration.sandbox.test_sandbox import SETTINGS, leakable_resources
+from tests.support.missing_dependency import skip_missing_dependency
 from tests.support.suites.sandbox_suite import (
-    DISK,
+    DISK_BYTES,
     LIMITS,
     PATH,
-    Reused,
+    SingleUserProvider,
     bash,
     execute,
-    opened,
+    open_sandbox,
     python,
 )
 from tests.support.uids import FIRST_UID
-from tests.support.waiting import until
+from tests.support.waiting import poll_until
 
 pytestmark = pytest.mark.timeout(300)
 
 USER = "ann"
 
 
-def make(cgroup="auto", kind="auto", patience=20):
-    """A sandbox that keeps its boxes for as long as the tests last, and gives each wipe so many seconds:
-    what takes 50 ms at most takes longer on a busy machine.
+def make_provider(cgroup="auto", kind="auto", wipe_timeout=20):
+    """Return a provider that keeps idle sandboxes for the whole test run. Each wipe gets ``wipe_timeout``
+    seconds, since the default 50 ms is too short on a busy machine.
     """
     settings = msgspec.structs.replace(SETTINGS, cgroup=cgroup, kind=kind)
-    whole = code_bundle.read_source
+    read_source = code_bundle.read_source
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(
             code_bundle,
             "read_source",
-            lambda name: whole(name).replace("_PATIENCE = 0.05", f"_PATIENCE = {patience}"),
+            lambda name: read_source(name).replace(
+                "_WIPE_TIMEOUT_SECONDS = 0.05", f"_WIPE_TIMEOUT_SECONDS = {wipe_timeout}"
+            ),
         )
-        made = LinuxSandbox(settings, SystemClock(), FIRST_UID)
-    made._pool._idle = 3600.0
-    return made
+        provider = LinuxSandboxProvider(settings, SystemClock(), FIRST_UID)
+    provider._pool._idle_ttl = 3600.0
+    return provider
 
 
 @pytest.fixture(scope="module")
-def sandbox():
-    made = make("poll", "bwrap")
-    yield made
-    made.close()
+def provider():
+    provider = make_provider("poll", "bwrap")
+    yield provider
+    provider.close()
 
 
 @pytest.fixture
 def own():
-    made = make()
-    yield made
-    made.close()
+    provider = make_provider()
+    yield provider
+    provider.close()
 
 
 # -- what may be left ------------------------------------------------------------------------
 
-# The priority is not looked at: on a busy machine the executor itself lowers that of a box without cgroups.
-LOOK = """
+# Priority is not checked: under load the executor lowers it for sandboxes without cgroups.
+STATE_PROBE = """
 import os
 found = []
 for top in ("/box", "/tmp", "/dev/shm", "/dev/mqueue", "/dev/pts"):
@@ -98,7 +100,7 @@ found.append(flags)
 print(found)
 """
 
-LEFT = {
+LEFTOVERS = {
     "a file": "open('/box/left', 'w')",
     "a file in /tmp": "open('/tmp/left', 'w')",
     "shared memory": "open('/dev/shm/left', 'w').write('x')",
@@ -126,14 +128,14 @@ LEFT = {
     " c = socket.create_connection(('127.0.0.1', 8080)); s.accept()[0].close(); c.close()",
     "a datagram": "socket.socket(2, 2).sendto(b'x', ('127.0.0.1', 9))",
 }
-"""Programs by what they leave, and whether they can without the wipe."""
-THROWN_AWAY = {
+"""Programs, keyed by what they would leave behind without the wipe."""
+FORCES_DISCARD = {
     *("a deep tree", "very many files", "a connection", "a datagram", "a message queue"),
     *("a message queue of System V", "semaphores of System V", "shared memory of System V"),
 }
-"""What costs the box."""
-OF_A_CGROUP = {"shared memory of System V", "a message queue of System V"}
-"""What is refused where no control group counts it."""
+"""Leftovers that cause the sandbox to be discarded."""
+NEEDS_CGROUP = {"shared memory of System V", "a message queue of System V"}
+"""Leftovers that cannot be created without a cgroup to account for them."""
 
 PREFIX = """
 import ctypes, fcntl, os, socket, struct
@@ -141,35 +143,37 @@ libc = ctypes.CDLL('librt.so.1')
 """
 
 
-def seen(box):
-    found = python(box, LOOK)
-    assert found.ran.exit_code == 0 or found.err, found
-    return found.out or found.err
+def probe_state(box):
+    outcome = python(box, STATE_PROBE)
+    assert outcome.ran.exit_code == 0 or outcome.err, outcome
+    return outcome.out or outcome.err
 
 
 @pytest.fixture(scope="module")
-def as_new(sandbox):
-    with opened(sandbox) as box:
-        return seen(box)
+def as_new(provider):
+    with open_sandbox(provider) as box:
+        return probe_state(box)
 
 
-@pytest.mark.parametrize("what", LEFT)
-def test_without_the_wipe_the_next_program_finds(what, sandbox, as_new):
-    if what in OF_A_CGROUP and sandbox.isolation().level == "bwrap+poll":
-        pytest.skip("without control groups the filter refuses to make it, so nothing can be left")
-    with opened(sandbox) as box:
-        ran = python(box, PREFIX + LEFT[what])
+@pytest.mark.parametrize("what", LEFTOVERS)
+def test_leftover_is_visible_without_the_wipe(what, provider, as_new):
+    if what in NEEDS_CGROUP and provider.isolation().level == "bwrap+poll":
+        pytest.skip(
+            "without cgroups the seccomp filter refuses to create it, so nothing can be left"
+        )
+    with open_sandbox(provider) as box:
+        ran = python(box, PREFIX + LEFTOVERS[what])
         assert ran.ran.exit_code == 0, ran.err
-        assert seen(box) != as_new
+        assert probe_state(box) != as_new
 
 
-@pytest.mark.parametrize("what", LEFT)
-def test_the_next_task_does_not_find(what, sandbox, as_new):
-    reused = Reused(sandbox)
-    with opened(reused) as box:
-        python(box, PREFIX + LEFT[what], last=True)
-    with opened(reused) as box:
-        assert seen(box) == as_new
+@pytest.mark.parametrize("what", LEFTOVERS)
+def test_leftover_is_invisible_to_the_next_task(what, provider, as_new):
+    reused = SingleUserProvider(provider)
+    with open_sandbox(reused) as box:
+        python(box, PREFIX + LEFTOVERS[what], last=True)
+    with open_sandbox(reused) as box:
+        assert probe_state(box) == as_new
 
 
 PROCESSES = {
@@ -189,16 +193,16 @@ PROCESSES = {
 
 
 @pytest.mark.parametrize("what", PROCESSES)
-def test_no_process_and_nothing_of_one_is_left(what, sandbox, as_new):
+def test_no_process_or_process_state_survives(what, provider, as_new):
     program = PREFIX + "import signal, threading, time\n" + PROCESSES[what]
-    reused = Reused(sandbox)
-    with opened(reused) as box:
+    reused = SingleUserProvider(provider)
+    with open_sandbox(reused) as box:
         python(box, program, last=True)
-    with opened(reused) as box:
-        assert seen(box) == as_new
+    with open_sandbox(reused) as box:
+        assert probe_state(box) == as_new
 
 
-def test_a_program_cannot_spoil_the_limits_and_devices_of_the_next(sandbox, as_new):
+def test_program_cannot_alter_limits_or_devices_of_the_next(provider, as_new):
     program = """
 import os, resource
 for path in ("/dev", "/dev/pts", "/dev/pts/ptmx", "/dev/mqueue", "/dev/null"):
@@ -215,17 +219,17 @@ for path in ("oom_score_adj", "autogroup", "timerslack_ns", "coredump_filter", "
     try: open("/proc/1/" + path, "w").write("5")
     except OSError: pass
 """
-    reused = Reused(sandbox)
-    with opened(reused) as box:
+    reused = SingleUserProvider(provider)
+    with open_sandbox(reused) as box:
         python(box, program)
-    with opened(reused) as box:
-        assert seen(box) == as_new
+    with open_sandbox(reused) as box:
+        assert probe_state(box) == as_new
         assert bash(box, "for i in 1 2 3 4 5 6; do sleep 0.01 & done; wait; echo ok").out == b"ok\n"
         terminal = "import os, pty; print(pty.spawn(['echo', 'hello']))"
         assert python(box, terminal).out == b"hello\r\n0\n"
 
 
-# -- files that stay for the next case -------------------------------------------------------
+# -- files reused for the next test case -----------------------------------------------------
 
 CHANGES = {
     "nothing": "",
@@ -270,33 +274,33 @@ os.system("lsattr -d main lib/part; lsattr -v main | grep '^7 '")
 
 
 @pytest.fixture
-def any_kind(sandbox):
+def any_kind(provider):
     """For tests that hold without namespaces too. The system tier gives them the other backends."""
-    return sandbox
+    return provider
 
 
 @pytest.mark.parametrize("what", CHANGES)
-def test_the_next_case_finds_the_files_as_they_were_after(what, any_kind, tmp_path):
+def test_next_case_sees_unmodified_files(what, any_kind, tmp_path):
     saved = tmp_path / "saved"
-    with opened(any_kind) as box:
+    with open_sandbox(any_kind) as box:
         bash(box, "mkdir lib; echo -n text > main; echo -n part > lib/part; ln -s main link")
         saved.write_bytes(b"".join(box.save(10, MIB)))
-    found = []
+    outputs = []
     for program in ("", PREFIX + "import mmap\n" + CHANGES[what], ""):
         with saved.open("rb") as file:
-            box = any_kind.open(0, DISK, user=USER, saved=file.fileno())
-        found.append(python(box, FILES + program, last=True).out)
+            box = any_kind.open(0, DISK_BYTES, user=USER, snapshot_fd=file.fileno())
+        outputs.append(python(box, FILES + program, last=True).out)
         box.close()
-    assert found[0].count(b"\n") >= 8, found
-    assert found[0] == found[2]
+    assert outputs[0].count(b"\n") >= 8, outputs
+    assert outputs[0] == outputs[2]
 
 
-def test_a_folder_does_not_tell_how_many_files_another_case_has_made_there(sandbox, tmp_path):
+def test_directory_offsets_do_not_leak_files_of_another_case(provider, tmp_path):
     saved = tmp_path / "saved"
-    with opened(sandbox) as box:
+    with open_sandbox(provider) as box:
         bash(box, "mkdir lib; touch lib/a")
         saved.write_bytes(b"".join(box.save(10, MIB)))
-    look = """
+    probe = """
 import ctypes, os
 libc = ctypes.CDLL(None)
 libc.opendir.restype = libc.readdir.restype = ctypes.c_void_p
@@ -307,23 +311,23 @@ while libc.readdir(folder):
     print(libc.telldir(folder))
 """
     makes = "[(open(f'lib/{n}', 'w').close(), os.unlink(f'lib/{n}')) for n in range(37)]"
-    found = []
-    for program in (look, f"import os; {makes}", look):
+    outputs = []
+    for program in (probe, f"import os; {makes}", probe):
         with saved.open("rb") as file:
-            box = sandbox.open(0, DISK, user=USER, saved=file.fileno())
-        found.append(python(box, program, last=True).out)
+            box = provider.open(0, DISK_BYTES, user=USER, snapshot_fd=file.fileno())
+        outputs.append(python(box, program, last=True).out)
         box.close()
-    assert found[0] == found[2] != b""
+    assert outputs[0] == outputs[2] != b""
 
 
-def test_files_that_no_case_has_touched_are_not_copied_again(any_kind, tmp_path, monkeypatch):
+def test_untouched_files_are_not_copied_again(any_kind, tmp_path, monkeypatch):
     saved = tmp_path / "saved"
-    with opened(any_kind) as box:
+    with open_sandbox(any_kind) as box:
         bash(box, "echo text > main")
         saved.write_bytes(b"".join(box.save(10, MIB)))
     copies: list[None] = []
-    restore = LinuxBox.restore
-    monkeypatch.setattr(LinuxBox, "restore", lambda *a: copies.append(restore(*a)))
+    restore = LinuxSandbox.restore
+    monkeypatch.setattr(LinuxSandbox, "restore", lambda *a: copies.append(restore(*a)))
     for script, copied in (
         ("cat main", 1),
         ("touch new", 1),
@@ -332,42 +336,42 @@ def test_files_that_no_case_has_touched_are_not_copied_again(any_kind, tmp_path,
         ("", 2),
     ):
         with saved.open("rb") as file:
-            box = any_kind.open(0, DISK, user=USER, saved=file.fileno())
+            box = any_kind.open(0, DISK_BYTES, user=USER, snapshot_fd=file.fileno())
         bash(box, script, last=True)
         box.close()
         assert len(copies) == copied
-    with opened(Reused(any_kind)) as box:
+    with open_sandbox(SingleUserProvider(any_kind)) as box:
         assert bash(box, "ls").out == b""
 
 
-# -- when a box is not used again ------------------------------------------------------------
+# -- when a sandbox is not reused ------------------------------------------------------------
 
 
-def first_and_next(sandbox, between=lambda box: None, **other):
-    """The inits of two boxes in a row."""
-    wanted = {"slot": 0, "disk": DISK, "mounts": (), "user": USER}
+def consecutive_init_pids(sandbox, between=lambda box: None, **other):
+    """Open two sandboxes in turn and return the pids of their inits."""
+    defaults = {"slot": 0, "disk": DISK_BYTES, "mounts": (), "user": USER}
     pids = []
     for more in ({}, other):
-        box = sandbox.open(**{**wanted, **more})
+        box = sandbox.open(**{**defaults, **more})
         pids.append((box._started.pid, box._started.pidfd))
         between(box)
         box.close()
     return pids[0][0], pids[1][0]
 
 
-def test_it_is_used_again_by_the_same_user(own):
-    first, following = first_and_next(own)
-    assert first == following
+def test_sandbox_is_reused_for_the_same_user(own):
+    first, second = consecutive_init_pids(own)
+    assert first == second
 
 
-def test_a_last_program_that_leaves_no_folder_needs_no_wipe_of_its_own(own, monkeypatch):
+def test_last_program_without_directories_needs_no_separate_wipe(own, monkeypatch):
     if shutil.which("cc") is None:
-        absent("There is no C compiler here. make deps-system installs it.")
-    monkeypatch.setattr(RunningBox, "_wipe", lambda _: False)
-    first, following = first_and_next(own, lambda box: execute(box, "echo", last=True))
-    assert first == following
-    first, following = first_and_next(own, lambda box: bash(box, "mkdir x", last=True))
-    assert first != following
+        skip_missing_dependency("There is no C compiler here. make deps-system installs it.")
+    monkeypatch.setattr(RunningSandbox, "_request_wipe", lambda _: False)
+    first, second = consecutive_init_pids(own, lambda box: execute(box, "echo", last=True))
+    assert first == second
+    first, second = consecutive_init_pids(own, lambda box: bash(box, "mkdir x", last=True))
+    assert first != second
 
 
 @pytest.mark.parametrize(
@@ -375,28 +379,28 @@ def test_a_last_program_that_leaves_no_folder_needs_no_wipe_of_its_own(own, monk
     [
         {"user": "bob"},
         {"user": ""},
-        {"disk": 2 * DISK},
+        {"disk": 2 * DISK_BYTES},
         {"slot": 1},
         {"mounts": (Mount(source="/usr", target="/opt/usr"),)},
     ],
     ids=["another user", "nobody", "another disk", "another slot", "another mount"],
 )
-def test_it_is_not_used_again_by(other, own):
-    first, following = first_and_next(own, **other)
-    assert first != following
+def test_sandbox_is_not_reused_with_different_options(other, own):
+    first, second = consecutive_init_pids(own, **other)
+    assert first != second
 
 
-def test_nobodys_box_is_not_used_again(own):
+def test_sandbox_without_user_is_not_reused(own):
     pids = []
     for _ in range(2):
-        box = own.open(0, DISK)
+        box = own.open(0, DISK_BYTES)
         pids.append(box._started.pid)
         box.close()
     assert pids[0] != pids[1]
 
 
-def test_a_mount_that_was_replaced_ends_the_reuse(own, tmp_path):
-    said = []
+def test_replaced_mount_prevents_reuse(own, tmp_path):
+    outputs = []
     for text in ("before", "after"):
         folder = tmp_path / "tools"
         if folder.exists():
@@ -404,18 +408,18 @@ def test_a_mount_that_was_replaced_ends_the_reuse(own, tmp_path):
         folder.mkdir()
         tmp_path.chmod(0o755)
         (folder / "text").write_text(text)
-        box = own.open(0, DISK, [Mount(source=str(folder), target="/opt/t")], user=USER)
-        said.append(bash(box, "cat /opt/t/text").out)
+        box = own.open(0, DISK_BYTES, [Mount(source=str(folder), target="/opt/t")], user=USER)
+        outputs.append(bash(box, "cat /opt/t/text").out)
         box.close()
-    assert said == [b"before", b"after"]
+    assert outputs == [b"before", b"after"]
 
 
-def test_a_killed_box_is_not_used_again(own):
-    first, following = first_and_next(own, lambda box: box.kill())
-    assert first != following
+def test_killed_sandbox_is_not_reused(own):
+    first, second = consecutive_init_pids(own, lambda box: box.kill())
+    assert first != second
 
 
-def test_a_box_whose_sink_failed_is_not_used_again(own):
+def test_sandbox_whose_output_sink_failed_is_not_reused(own):
     def fail(data):
         raise ValueError(data)
 
@@ -423,8 +427,8 @@ def test_a_box_whose_sink_failed_is_not_used_again(own):
         with pytest.raises(ValueError, match="x"):
             execute_into(box, fail)
 
-    first, following = first_and_next(own, run)
-    assert first != following
+    first, second = consecutive_init_pids(own, run)
+    assert first != second
 
 
 def execute_into(box, sink):
@@ -432,154 +436,160 @@ def execute_into(box, sink):
     return box.run(command, sink, sink, threading.Event())
 
 
-@pytest.mark.parametrize("what", sorted(THROWN_AWAY - {"very many files"}))
-def test_a_box_that_cannot_be_made_as_new_is_thrown_away(what, own):
-    if what in OF_A_CGROUP and own.isolation().level == "bwrap+poll":
-        pytest.skip("without control groups the filter refuses to make it, so nothing can be left")
-    first, following = first_and_next(own, lambda box: python(box, PREFIX + LEFT[what]))
-    assert first != following
+@pytest.mark.parametrize("what", sorted(FORCES_DISCARD - {"very many files"}))
+def test_sandbox_that_cannot_be_wiped_is_discarded(what, own):
+    if what in NEEDS_CGROUP and own.isolation().level == "bwrap+poll":
+        pytest.skip(
+            "without cgroups the seccomp filter refuses to create it, so nothing can be left"
+        )
+    first, second = consecutive_init_pids(own, lambda box: python(box, PREFIX + LEFTOVERS[what]))
+    assert first != second
 
 
-def test_a_box_that_takes_long_to_empty_is_thrown_away():
-    made = make(patience=0)
+def test_sandbox_with_slow_wipe_is_discarded():
+    provider = make_provider(wipe_timeout=0)
     try:
-        first, following = first_and_next(made, lambda box: bash(box, "touch {1..50}"))
-        assert first == following  # too few for a look at the clock
-        first, following = first_and_next(made, lambda box: bash(box, "touch {1..500}"))
-        assert first != following
+        first, second = consecutive_init_pids(provider, lambda box: bash(box, "touch {1..50}"))
+        assert first == second  # too few to trigger a deadline check
+        first, second = consecutive_init_pids(provider, lambda box: bash(box, "touch {1..500}"))
+        assert first != second
     finally:
-        made.close()
+        provider.close()
 
 
-@pytest.mark.parametrize("what", [what for what in LEFT if what not in THROWN_AWAY])
-def test_a_box_that_can_be_emptied_is_kept(what, sandbox):
-    first, following = first_and_next(sandbox, lambda box: python(box, PREFIX + LEFT[what]))
-    assert first == following
+@pytest.mark.parametrize("what", [what for what in LEFTOVERS if what not in FORCES_DISCARD])
+def test_wipeable_sandbox_is_reused(what, provider):
+    first, second = consecutive_init_pids(
+        provider, lambda box: python(box, PREFIX + LEFTOVERS[what])
+    )
+    assert first == second
 
 
-def test_a_file_that_hides_is_found_by_its_count(own):
-    box = own.open(0, DISK, user=USER)
+def test_deleted_but_open_file_prevents_reuse(own):
+    box = own.open(0, DISK_BYTES, user=USER)
     bash(box, "echo secret > hidden")
     files = box.collect(["hidden"], 1, 100)
     next(files)  # whose descriptor keeps the file
     pid = box._started.pid
     box.close()
     files.close()
-    box = own.open(0, DISK, user=USER)
+    box = own.open(0, DISK_BYTES, user=USER)
     assert box._started.pid != pid
     box.close()
 
 
-def test_an_init_that_says_it_is_clean_is_not_believed(own, monkeypatch):
-    box = own.open(0, DISK, user=USER)
-    monkeypatch.setattr(box._running, "_new", [(0, 0)] * 3)
+def test_init_claim_of_a_clean_sandbox_is_verified(own, monkeypatch):
+    box = own.open(0, DISK_BYTES, user=USER)
+    monkeypatch.setattr(box._running, "_empty_usage", [(0, 0)] * 3)
     pid = box._started.pid
     box.close()
-    box = own.open(0, DISK, user=USER)
+    box = own.open(0, DISK_BYTES, user=USER)
     assert box._started.pid != pid
     box.close()
 
 
-def test_killing_a_closed_box_does_not_touch_the_next_task(own):
-    before = own.open(0, DISK, user=USER)
+def test_killing_a_closed_sandbox_does_not_affect_the_next_task(own):
+    before = own.open(0, DISK_BYTES, user=USER)
     before.close()
-    now = own.open(0, DISK, user=USER)
+    now = own.open(0, DISK_BYTES, user=USER)
     before.kill()
     before.close()
     assert execute(now, "echo", "lives").out == b"lives\n"
     now.close()
 
 
-def test_a_stopped_or_timed_out_program_leaves_a_box_that_is_used_again(own):
-    first, following = first_and_next(own, lambda box: bash(box, "sleep 60", wall=0.1))
-    assert first == following
+def test_sandbox_is_reused_after_a_timeout(own):
+    first, second = consecutive_init_pids(own, lambda box: bash(box, "sleep 60", wall=0.1))
+    assert first == second
 
 
-# -- the spare, and the end ------------------------------------------------------------------
+# -- spares and shutdown ---------------------------------------------------------------------
 
 
-def spare_of(sandbox, slot=0):
+def wait_for_spare(sandbox, slot=0):
     """Wait until the slot has its spare."""
-    found = sandbox._pool
-    with found._changed:
-        assert found._changed.wait_for(lambda: slot in found._spares, 10.0)
-        return found._spares[slot].box
+    pool = sandbox._pool
+    with pool._changed:
+        assert pool._changed.wait_for(lambda: slot in pool._spares, 10.0)
+        return pool._spares[slot].sandbox
 
 
 def test_a_spare_is_made_for_the_next_user(own):
-    own.open(0, DISK, user=USER).close()
-    spare = spare_of(own)
-    box = own.open(0, DISK, user="bob")
+    own.open(0, DISK_BYTES, user=USER).close()
+    spare = wait_for_spare(own)
+    box = own.open(0, DISK_BYTES, user="bob")
     assert box._running is spare
-    assert seen(box)
+    assert probe_state(box)
     box.close()
-    assert spare_of(own) is not spare
+    assert wait_for_spare(own) is not spare
 
 
-def test_boxes_are_let_go_after_a_while():
-    made = make()
-    made._pool._idle = 0.2
+def test_idle_sandboxes_are_closed():
+    provider = make_provider()
+    provider._pool._idle_ttl = 0.2
     try:
-        box = made.open(0, DISK, user=USER)
+        box = provider.open(0, DISK_BYTES, user=USER)
         pidfd = os.dup(box._started.pidfd)
-        spare = os.dup(spare_of(made).started.pidfd)
+        spare = os.dup(wait_for_spare(provider).started.pidfd)
         box.close()
-        assert gone(pidfd, 10.0)
-        assert gone(spare, 10.0)
+        assert wait_for_exit(pidfd, 10.0)
+        assert wait_for_exit(spare, 10.0)
         os.close(pidfd)
         os.close(spare)
     finally:
-        made.close()
+        provider.close()
 
 
 def test_many_tasks_leave_nothing_behind(monkeypatch, tmp_path):
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
-    made = make()
+    provider = make_provider()
     try:
-        with opened(Reused(made, USER)) as box:
+        with open_sandbox(SingleUserProvider(provider, USER)) as box:
             bash(box, "sleep 0.1")  # long enough for a sample, which opens its files
-        spare_of(made)
-        before = remains(made)
+        wait_for_spare(provider)
+        before = leakable_resources(provider)
         for number in range(40):
-            box = made.open(0, DISK, user=USER)
+            box = provider.open(0, DISK_BYTES, user=USER)
             box.write("a", [b"x"])
             bash(box, "setsid sleep 60 & echo up > b" if number % 2 else "true")
             box.close()
-        until(lambda: remains(made) == before)  # a fork of the init may be about to end
+        poll_until(
+            lambda: leakable_resources(provider) == before
+        )  # a fork of the init may be about to end
     finally:
-        made.close()
+        provider.close()
 
 
-def test_the_end_ends_every_box():
-    made = make()
+def test_closing_the_provider_closes_every_sandbox():
+    provider = make_provider()
     before = sum(1 for _ in Path("/proc/self/fd").iterdir())
-    kept = made.open(0, DISK, user=USER)
-    pidfds = [os.dup(kept._started.pidfd)]
-    kept.close()
-    pidfds.append(os.dup(spare_of(made).started.pidfd))
-    made.close()
-    assert all(gone(fd, 10.0) for fd in pidfds)
+    idle = provider.open(0, DISK_BYTES, user=USER)
+    pidfds = [os.dup(idle._started.pidfd)]
+    idle.close()
+    pidfds.append(os.dup(wait_for_spare(provider).started.pidfd))
+    provider.close()
+    assert all(wait_for_exit(fd, 10.0) for fd in pidfds)
     for fd in pidfds:
         os.close(fd)
     assert sum(1 for _ in Path("/proc/self/fd").iterdir()) < before
-    assert not made._pool._worker.is_alive()
+    assert not provider._pool._worker.is_alive()
 
 
-def test_a_spare_that_cannot_be_made_is_no_fault_of_the_task(own, monkeypatch):
-    own.open(0, DISK, user=USER).close()
-    spare_of(own)
-    started, failed = own._kinds.launcher.start, threading.Event()
+def test_failure_to_create_a_spare_does_not_fail_the_task(own, monkeypatch):
+    own.open(0, DISK_BYTES, user=USER).close()
+    wait_for_spare(own)
+    started, failed = own._backends.launcher.start, threading.Event()
 
     def fail(uid, disk, mounts, **more):
-        if threading.current_thread().name == "boxes":
+        if threading.current_thread().name == "sandbox-pool":
             failed.set()
             raise OSError(24, "Too many open files")
         return started(uid, disk, mounts, **more)
 
-    monkeypatch.setattr(own._kinds.launcher, "start", fail)
-    own.open(0, DISK, user="bob").close()
+    monkeypatch.setattr(own._backends.launcher, "start", fail)
+    own.open(0, DISK_BYTES, user="bob").close()
     assert failed.wait(10.0)
-    box = own.open(0, DISK, user="eve")
+    box = own.open(0, DISK_BYTES, user="eve")
     assert execute(box, "echo", "runs").out == b"runs\n"
     box.close()
     assert own._pool._worker.is_alive()
@@ -588,36 +598,36 @@ def test_a_spare_that_cannot_be_made_is_no_fault_of_the_task(own, monkeypatch):
 # -- how a program is started ----------------------------------------------------------------
 
 
-def test_a_program_waits_where_it_must_first_be_attached(own, monkeypatch):
+def test_program_waits_until_attached_to_its_meter(own, monkeypatch):
     attached = []
 
     def attach(meter, pid):
         status = Path(f"/proc/{pid}/status").read_text()
-        attached.append(f"PPid:\t{meter._init}\n" in status)
+        attached.append(f"PPid:\t{meter._init_pid}\n" in status)
 
-    made = make("poll")
-    monkeypatch.setattr(procfs._TreeAccount, "attaches", True)
-    monkeypatch.setattr(procfs._TreeMeter, "attach", attach)
+    provider = make_provider("poll")
+    monkeypatch.setattr(procfs._ProcAccount, "needs_attach", True)
+    monkeypatch.setattr(procfs._ProcMeter, "attach", attach)
     try:
         for _ in range(2):
-            with opened(Reused(made)) as box:
+            with open_sandbox(SingleUserProvider(provider)) as box:
                 assert execute(box, "echo", "runs").out == b"runs\n"
     finally:
-        made.close()
+        provider.close()
     assert attached[-2:] == [True, True]
     assert len(attached) == 3  # the self-test's is the first
 
 
 @pytest.mark.parametrize("compiler", [None, "/bin/false", "/no/such/cc"])
-def test_without_a_compiler_of_use_there_is_no_native_library(compiler, monkeypatch):
+def test_no_native_library_without_a_working_compiler(compiler, monkeypatch):
     monkeypatch.setattr(shutil, "which", lambda _: compiler)
-    assert code_bundle.native_library() is None
+    assert code_bundle.open_native_library() is None
 
 
-def test_nobody_can_change_the_native_library():
-    fd = code_bundle.native_library()
+def test_native_library_is_read_only():
+    fd = code_bundle.open_native_library()
     if fd is None:
-        absent("There is no C compiler here. make deps-system installs it.")
+        skip_missing_dependency("There is no C compiler here. make deps-system installs it.")
     with pytest.raises(PermissionError):
         os.write(fd, b"x")
     with pytest.raises(PermissionError):
@@ -625,42 +635,42 @@ def test_nobody_can_change_the_native_library():
     os.close(fd)
 
 
-def test_python_need_not_compile_what_records_its_exceptions(sandbox):
-    env = {"PATH": "/usr/bin:/bin", "PYTHONPATH": sandbox.recorder}
-    with opened(sandbox) as box:
+def test_exception_recorder_is_precompiled(provider):
+    env = {"PATH": "/usr/bin:/bin", "PYTHONPATH": provider.recorder_dir}
+    with open_sandbox(provider) as box:
         ran = execute(box, "python3", "-v", "-c", "1 / 0", env=env, recorded=True)
     for name in ("usercustomize", "accord_exception"):
-        assert f"code object from '{sandbox.recorder}/__pycache__/{name}".encode() in ran.err
+        assert f"code object from '{provider.recorder_dir}/__pycache__/{name}".encode() in ran.err
 
 
-def test_the_program_has_nothing_of_the_inits(sandbox):
+def test_program_inherits_no_descriptors_or_signal_masks_from_the_init(provider):
     program = """
 import os
 print(len(os.listdir("/proc/self/fd")))
 print(os.getsid(0) == os.getpid(), os.getppid())
 """
-    with opened(Reused(sandbox)) as box:
+    with open_sandbox(SingleUserProvider(provider)) as box:
         out = execute(box, "python3", "-c", program).out.decode().splitlines()
         lists = execute(box, "grep", "Sig[IB]", "/proc/self/status").out
     assert out == ["4", "True 1"]
     assert lists == b"SigBlk:\t0000000000000000\nSigIgn:\t0000000000000000\n"
 
 
-def test_arguments_that_are_too_long_are_told(sandbox):
-    with opened(Reused(sandbox)) as box:
+def test_oversized_arguments_are_reported(provider):
+    with open_sandbox(SingleUserProvider(provider)) as box:
         ran = execute(box, "echo", "x" * (1 << 18))
         assert ran.ran.exit_code == 126
         assert b"Argument list too long" in ran.err
         assert execute(box, "echo", "usable").out == b"usable\n"
 
 
-def test_an_init_that_is_killed_for_memory_is_a_memory_limit(own, monkeypatch):
-    """The kernel chooses whom it kills, and may choose the smallest of a group."""
+def test_oom_killed_init_is_a_memory_limit(own, monkeypatch):
+    """The kernel's OOM killer may pick the smallest process of a cgroup."""
     total = UsageTotal(
-        cpu=0.1, peak_memory=MIB, processes=1, out_of_memory=True, refused_forks=False
+        cpu=0.1, peak_memory=MIB, processes=1, out_of_memory=True, hit_process_limit=False
     )
-    box = own.open(0, DISK, user=USER)
-    meter = type(box._running.account.meter(LIMITS))
+    box = own.open(0, DISK_BYTES, user=USER)
+    meter = type(box._running.account.create_meter(LIMITS))
     monkeypatch.setattr(meter, "finish", lambda _: total)
     command = Command(argv=("bash", "-c", "echo; sleep 60"), env={"PATH": PATH}, limits=LIMITS)
     ran = box.run(command, lambda _: box._running.kill(), lambda _: None, threading.Event())

@@ -1,5 +1,5 @@
-"""The parts of the sandbox by themselves: filter, frames, patterns, accounting, and a host that
-faces an init which lies.
+"""Sandbox components in isolation: seccomp filter, frames, globs, accounting, and the host's handling of a
+malicious init.
 """
 
 from __future__ import annotations
@@ -23,20 +23,20 @@ from hypothesis import strategies as st
 from accord.clock import SystemClock
 from accord.config import SandboxSettings
 from accord.core.model.errors import SandboxError
-from accord.core.model.globs import matcher
+from accord.core.model.globs import compile_globs
 from accord.core.model.limits import MIB, Limits
 from accord.ports.sandbox import Command
 from accord.sandbox.accounting import cgroup
 from accord.sandbox.accounting import disk as disk_usage
-from accord.sandbox.accounting.procfs import ProcAccounting, Processors
+from accord.sandbox.accounting.procfs import CpuAllocator, ProcAccounting
 from accord.sandbox.guest import frames, safe_paths, unzip
 from accord.sandbox.guest.frames import ConnectionBroken, FrameSocket
 from accord.sandbox.guest.seccomp_supervisor import SUPERVISED_CALLS
 from accord.sandbox.launch import seccomp
-from accord.sandbox.launch.bwrap import StartedBox
-from accord.sandbox.linux import LinuxBox, LinuxSandbox, choose_accounting
-from accord.sandbox.pool import RunningBox
-from tests.support.archives import zipped
+from accord.sandbox.launch.bwrap import StartedSandbox
+from accord.sandbox.linux import LinuxSandbox, LinuxSandboxProvider, choose_accounting
+from accord.sandbox.pool import RunningSandbox
+from tests.support.archives import make_zip
 
 # -- the filter ------------------------------------------------------------------------------
 
@@ -48,11 +48,11 @@ ALLOW, EPERM, EINVAL, ENOSYS, EAFNOSUPPORT, KILL = (
     0x50061,
     0x80000000,
 )
-TELL = 0x7FC00000
+USER_NOTIFY = 0x7FC00000
 
 
-def judged(program, audit, number, *args):
-    """What the filter answers, by a machine for its instructions."""
+def run_filter(program, audit, number, *args):
+    """Interpret the BPF program and return its action for this syscall."""
     data = struct.pack(
         "<iIQ6Q", number, audit, 0, *(arg % (1 << 64) for arg in (*args, *[0] * (6 - len(args))))
     )
@@ -79,86 +79,88 @@ def machine(request):
     return seccomp.ARCHITECTURES[request.param]
 
 
-def test_ordinary_calls_pass_the_filter(machine):
-    program = seccomp.program(machine)
+def test_ordinary_syscalls_pass_the_filter(machine):
+    program = seccomp.build_filter(machine)
     special = {machine.clone, machine.socket, machine.socketpair, machine.prlimit64, machine.ioctl}
-    refused = {*machine.refused, *machine.watching, *special, 435}
+    refused = {*machine.denied_calls, *machine.inotify_calls, *special, 435}
     for number in range(460):
-        answer = judged(program, machine.audit, number)
-        assert (answer == ALLOW) == (
+        action = run_filter(program, machine.audit_arch, number)
+        assert (action == ALLOW) == (
             number not in refused - {machine.clone, machine.prlimit64, machine.ioctl}
         ), number
 
 
-def test_what_depends_on_arguments_is_judged_by_them(machine):
-    program, audit = seccomp.program(machine), machine.audit
-    assert judged(program, audit, machine.clone, 0x3D0F00) == ALLOW  # what threads are made with
+def test_filter_checks_syscall_arguments(machine):
+    program, audit = seccomp.build_filter(machine), machine.audit_arch
+    assert (
+        run_filter(program, audit, machine.clone, 0x3D0F00) == ALLOW
+    )  # what threads are made with
     for flag in (0x20000, 0x2000000, 0x4000000, 0x8000000, 0x10000000, 0x20000000, 0x40000000):
-        assert judged(program, audit, machine.clone, flag | 17) == EPERM
-    assert judged(program, audit, machine.prlimit64, 0) == ALLOW
-    assert judged(program, audit, machine.prlimit64, 1) == EPERM
-    assert judged(program, audit, machine.sched_setscheduler, 0, 0) == ALLOW
+        assert run_filter(program, audit, machine.clone, flag | 17) == EPERM
+    assert run_filter(program, audit, machine.prlimit64, 0) == ALLOW
+    assert run_filter(program, audit, machine.prlimit64, 1) == EPERM
+    assert run_filter(program, audit, machine.sched_setscheduler, 0, 0) == ALLOW
     for policy in (1, 2, 3, 5, 6):
-        assert judged(program, audit, machine.sched_setscheduler, 0, policy) == EPERM
-    assert judged(program, audit, machine.ioctl, 0, 0x5401) == ALLOW
-    assert judged(program, audit, machine.ioctl, 0, 0x5412) == EPERM
+        assert run_filter(program, audit, machine.sched_setscheduler, 0, policy) == EPERM
+    assert run_filter(program, audit, machine.ioctl, 0, 0x5401) == ALLOW
+    assert run_filter(program, audit, machine.ioctl, 0, 0x5412) == EPERM
     for command in (0, 3, 6, 1030, 1031, 1032, 1033):
-        assert judged(program, audit, machine.fcntl, 0, command) == ALLOW
+        assert run_filter(program, audit, machine.fcntl, 0, command) == ALLOW
     for command in (fcntl.F_SETLEASE, fcntl.F_NOTIFY):
-        assert judged(program, audit, machine.fcntl, 0, command) == EINVAL
+        assert run_filter(program, audit, machine.fcntl, 0, command) == EINVAL
     for family in (1, 2, 10):
-        assert judged(program, audit, machine.socket, family) == ALLOW
+        assert run_filter(program, audit, machine.socket, family) == ALLOW
     for family in (0, 3, 16, 17, 38, 40, 44):
-        assert judged(program, audit, machine.socket, family) == EAFNOSUPPORT
-        assert judged(program, audit, machine.socketpair, family) == EAFNOSUPPORT
-    assert judged(program, audit, 435) == ENOSYS
+        assert run_filter(program, audit, machine.socket, family) == EAFNOSUPPORT
+        assert run_filter(program, audit, machine.socketpair, family) == EAFNOSUPPORT
+    assert run_filter(program, audit, 435) == ENOSYS
 
 
 def test_foreign_architectures_are_killed(machine):
-    program = seccomp.program(machine)
-    assert judged(program, 0x40000003, 1) == KILL  # 32-bit x86
-    if machine.x32:
-        assert judged(program, machine.audit, 0x40000000 | 1) == KILL
+    program = seccomp.build_filter(machine)
+    assert run_filter(program, 0x40000003, 1) == KILL  # 32-bit x86
+    if machine.has_x32_abi:
+        assert run_filter(program, machine.audit_arch, 0x40000000 | 1) == KILL
 
 
-def test_memory_that_nobody_counts_is_refused_only_without_a_cgroup(machine):
-    for number in machine.uncounted:
-        assert judged(seccomp.program(machine), machine.audit, number) == ALLOW
-        strict = seccomp.program(machine, uncounted_memory=False)
-        assert judged(strict, machine.audit, number) == ENOSYS
+def test_unaccounted_memory_is_rejected_only_without_a_cgroup(machine):
+    for number in machine.unmapped_memory_calls:
+        assert run_filter(seccomp.build_filter(machine), machine.audit_arch, number) == ALLOW
+        strict = seccomp.build_filter(machine, allow_unmapped_memory=False)
+        assert run_filter(strict, machine.audit_arch, number) == ENOSYS
 
 
-def test_without_namespaces_no_socket_leads_out(machine):
-    program = seccomp.program(machine, namespaces=False)
-    networked = seccomp.program(machine, namespaces=False, network=True)
+def test_without_namespaces_outbound_sockets_are_rejected(machine):
+    program = seccomp.build_filter(machine, has_namespaces=False)
+    networked = seccomp.build_filter(machine, has_namespaces=False, network=True)
     for family in (1, 2, 10, 16, 40):
-        assert judged(program, machine.audit, machine.socket, family, 1) == EAFNOSUPPORT
-        answer = ALLOW if family in (2, 10) else EAFNOSUPPORT
-        assert judged(networked, machine.audit, machine.socket, family, 1) == answer
-    for kind, answer in {1: ALLOW, 5: ALLOW, 2: EAFNOSUPPORT, 3: EAFNOSUPPORT}.items():
+        assert run_filter(program, machine.audit_arch, machine.socket, family, 1) == EAFNOSUPPORT
+        expected = ALLOW if family in (2, 10) else EAFNOSUPPORT
+        assert run_filter(networked, machine.audit_arch, machine.socket, family, 1) == expected
+    for kind, expected in {1: ALLOW, 5: ALLOW, 2: EAFNOSUPPORT, 3: EAFNOSUPPORT}.items():
         for flags in (0, 0x80000, 0x800):
-            found = judged(program, machine.audit, machine.socketpair, 1, kind | flags)
-            assert found == answer, (kind, flags)
-    assert judged(program, machine.audit, machine.socketpair, 2, 1) == EAFNOSUPPORT
+            action = run_filter(program, machine.audit_arch, machine.socketpair, 1, kind | flags)
+            assert action == expected, (kind, flags)
+    assert run_filter(program, machine.audit_arch, machine.socketpair, 2, 1) == EAFNOSUPPORT
 
 
-def test_without_namespaces_the_filter_keeps_from_what_others_share(machine):
-    program = seccomp.program(machine, namespaces=False)
-    for number in machine.shared:
-        assert judged(program, machine.audit, number) == ENOSYS
-    for number in machine.attributes:
-        assert judged(program, machine.audit, number) == EPERM
-    assert judged(program, machine.audit, machine.fsetxattr) == EINVAL
-    assert judged(program, machine.audit, 435) == ENOSYS
+def test_without_namespaces_shared_resources_are_rejected(machine):
+    program = seccomp.build_filter(machine, has_namespaces=False)
+    for number in machine.ipc_calls:
+        assert run_filter(program, machine.audit_arch, number) == ENOSYS
+    for number in machine.metadata_calls:
+        assert run_filter(program, machine.audit_arch, number) == EPERM
+    assert run_filter(program, machine.audit_arch, machine.fsetxattr) == EINVAL
+    assert run_filter(program, machine.audit_arch, 435) == ENOSYS
 
 
 @pytest.mark.parametrize("name", seccomp.ARCHITECTURES)
-def test_the_supervisor_is_told_of_its_calls_and_of_nothing_else(name):
+def test_supervisor_is_notified_of_supervised_syscalls_only(name):
     machine = seccomp.ARCHITECTURES[name]
-    program = seccomp.telling(machine, SUPERVISED_CALLS[name])
+    program = seccomp.build_notify_filter(machine, SUPERVISED_CALLS[name])
     for number in range(470):
-        answer = TELL if number in SUPERVISED_CALLS[name] else ALLOW
-        assert judged(program, machine.audit, number) == answer
+        expected = USER_NOTIFY if number in SUPERVISED_CALLS[name] else ALLOW
+        assert run_filter(program, machine.audit_arch, number) == expected
 
 
 # -- frames ----------------------------------------------------------------------------------
@@ -187,7 +189,7 @@ def test_frames_arrive_as_they_were_sent(fields):
 
 
 @given(st.binary(max_size=64))
-def test_nonsense_is_broken_and_nothing_else(data):
+def test_garbage_raises_only_connection_broken(data):
     ours, theirs = (FrameSocket(_socket.socket(fileno=end.detach())) for end in socket.socketpair())
     try:
         ours.socket.sendall(data)
@@ -207,7 +209,7 @@ def test_a_huge_length_takes_no_memory(ends):
         ends[1].recv()
 
 
-def test_silence_ends_by_time(ends):
+def test_receive_times_out(ends):
     ends[1].socket.settimeout(0.05)
     with pytest.raises(ConnectionBroken, match="timed out"):
         ends[1].recv()
@@ -231,34 +233,34 @@ def test_only_regular_files_are_opened_and_never_through_a_link(tmp_path):
     (tmp_path / "round").symlink_to(tmp_path / "folder")
     (tmp_path / "folder" / "inner").write_bytes(b"x")
     os.mkfifo(tmp_path / "pipe")
-    folder = safe_paths.Folder(os.open(tmp_path, os.O_RDONLY))
+    folder = safe_paths.SafeDirectory(os.open(tmp_path, os.O_RDONLY))
     try:
-        fd, size = folder.open([b"good"])
+        fd, size = folder.open_file([b"good"])
         os.close(fd)
         assert size == 2
         for name in (b"link", b"folder", b"pipe", b"missing", b"round/inner"):
             with pytest.raises(safe_paths.BadPath):
-                folder.open(name.split(b"/"))
+                folder.open_file(name.split(b"/"))
     finally:
         os.close(folder.fd)
 
 
-def test_a_machine_without_a_filter_runs_nothing(monkeypatch):
+def test_unsupported_architecture_is_rejected(monkeypatch):
     monkeypatch.setattr(platform, "machine", lambda: "riscv64")
     with pytest.raises(SandboxError, match="riscv64"):
-        LinuxSandbox(SandboxSettings(), SystemClock())
+        LinuxSandboxProvider(SandboxSettings(), SystemClock())
 
 
 def test_what_zipfile_writes_is_read(tmp_path):
     target = tmp_path / "x.zip"
-    with zipfile.ZipFile(target, "w", zipfile.ZIP_DEFLATED) as made:
-        made.writestr("a/b", b"1" * 1000)
-        made.mkdir("empty")
+    with zipfile.ZipFile(target, "w", zipfile.ZIP_DEFLATED) as archive:
+        archive.writestr("a/b", b"1" * 1000)
+        archive.mkdir("empty")
     out = tmp_path / "out"
     out.mkdir()
-    folder = safe_paths.Folder(os.open(out, os.O_RDONLY))
+    folder = safe_paths.SafeDirectory(os.open(out, os.O_RDONLY))
     with target.open("rb") as file:
-        unzip.unpack(file.fileno(), folder, unzip.Caps(MIB, 10, 8))
+        unzip.unpack(file.fileno(), folder, unzip.UnpackLimits(MIB, 10, 8))
     os.close(folder.fd)
     assert (out / "a" / "b").read_bytes() == b"1" * 1000
     assert (out / "empty").is_dir()
@@ -266,17 +268,17 @@ def test_what_zipfile_writes_is_read(tmp_path):
 
 @pytest.fixture
 def unpacked(tmp_path):
-    """Unpacks a zip of these files as a program; returns its files by path."""
+    """Unpack a zip of the given files as a program; return its files by path."""
 
     def unpack(files, file=b"", suffixes=()):
         packed = tmp_path / "x.zip"
-        packed.write_bytes(zipped(files))
+        packed.write_bytes(make_zip(files))
         out = Path(tempfile.mkdtemp(dir=tmp_path))
-        folder = safe_paths.Folder(os.open(out, os.O_RDONLY))
-        program = unzip.Program(file, suffixes)
+        folder = safe_paths.SafeDirectory(os.open(out, os.O_RDONLY))
+        program = unzip.ExpectedFiles(file, suffixes)
         try:
             with packed.open("rb") as opened:
-                unzip.unpack(opened.fileno(), folder, unzip.Caps(MIB, 100, 8), program)
+                unzip.unpack(opened.fileno(), folder, unzip.UnpackLimits(MIB, 100, 8), program)
         finally:
             os.close(folder.fd)
         return {str(p.relative_to(out)): p for p in out.rglob("*") if p.is_file()}
@@ -302,23 +304,23 @@ PROJECT = {"app/main.py": b"1", "app/lib/a.py": b"2", "__MACOSX/app/._main.py": 
         ({"lib\\a.c": b"1", "./b.c": b"2", "./": b""}, (b"", (b".c",)), {"lib/a.c", "b.c"}),
     ],
 )
-def test_the_one_folder_that_has_a_whole_program_is_left_out(unpacked, files, expected, found):
+def test_single_top_level_directory_is_stripped(unpacked, files, expected, found):
     assert unpacked(files, *expected).keys() == found
 
 
-def test_a_program_without_its_file_is_refused_with_what_is_there(unpacked):
-    with pytest.raises(unzip.Lacks, match=r"^app/other\.py, b\.txt$"):
+def test_missing_main_file_error_lists_the_archive(unpacked):
+    with pytest.raises(unzip.MissingProgramFile, match=r"^app/other\.py, b\.txt$"):
         unpacked({"app/other.py": b"", "b.txt": b""}, b"main.py", (b".py",))
 
 
-def test_sources_are_made_plain_and_other_files_stay_as_they_are(unpacked):
+def test_bom_and_crlf_are_stripped_from_sources_only(unpacked):
     text = b"\xef\xbb\xbfa\r\nb\r\n"
-    given = {"a.sh": text, "a.csv": text, "b.sh": text + b"\0", "run": b"#!/bin/sh\r\n"}
-    files = {name: path.read_bytes() for name, path in unpacked(given, b"", (b".sh",)).items()}
-    assert files == {**given, "a.sh": b"a\nb\n", "run": b"#!/bin/sh\n"}
+    inputs = {"a.sh": text, "a.csv": text, "b.sh": text + b"\0", "run": b"#!/bin/sh\r\n"}
+    files = {name: path.read_bytes() for name, path in unpacked(inputs, b"", (b".sh",)).items()}
+    assert files == {**inputs, "a.sh": b"a\nb\n", "run": b"#!/bin/sh\n"}
 
 
-def test_what_can_be_executed_and_has_no_mode_is_made_executable(unpacked):
+def test_scripts_and_elf_files_without_mode_become_executable(unpacked):
     files = unpacked({"run": b"#!/bin/sh\n", "elf": b"\x7fELF\1", "text": b"x"})
     assert {
         n for n, path in files.items() if os.access(path, os.X_OK) and path.stat().st_mode & 1
@@ -345,8 +347,8 @@ def test_what_can_be_executed_and_has_no_mode_is_made_executable(unpacked):
         ("", [], ["a"]),
     ],
 )
-def test_patterns(glob, yes, no):
-    matches = matcher([glob])
+def test_glob_patterns(glob, yes, no):
+    matches = compile_globs([glob])
     assert [path for path in yes if not matches(path)] == []
     assert [path for path in no if matches(path)] == []
 
@@ -356,29 +358,29 @@ def test_patterns(glob, yes, no):
 
 @pytest.fixture
 def version2(tmp_path, monkeypatch):
-    """A folder that looks like a delegated group of version 2; the kernel's part is played by
-    files that this test writes.
-    """
+    """A directory that mimics a delegated cgroup v2; the test writes the kernel's files."""
     base = tmp_path / "user.slice"
     base.mkdir()
     (base / "cgroup.controllers").write_text("cpu memory pids\n")
     (base / "cgroup.type").write_text("domain\n")
     (base / "cgroup.procs").write_text("12\n34\n")
     (base / "cgroup.subtree_control").write_text("")
-    monkeypatch.setattr(cgroup.Cgroups, "_remove", lambda _, path: None)
+    monkeypatch.setattr(cgroup.CgroupManager, "_remove_dir", lambda _, path: None)
     return base
 
 
-def test_version_2_is_set_up_and_read(version2):
+def test_cgroup_v2_is_set_up_and_read(version2):
     groups = cgroup.CgroupV2(SystemClock(), version2)
     assert (version2 / "cgroup.subtree_control").read_text() == "+memory +pids +cpu"
     assert (version2 / "accord-main" / "cgroup.procs").read_text() in ("12", "34")
-    meter = groups.account("0", 1).meter(Limits(memory=MIB, disk=2 * MIB, processes=5))
-    (made,) = version2.glob("accord-*-0-0")
-    wanted = {"memory.max": str(67 * MIB), "memory.oom.group": "1", "pids.max": "5"}
-    assert {name: (made / name).read_text() for name in wanted} == wanted
+    meter = groups.create_account("0", 1).create_meter(
+        Limits(memory=MIB, disk=2 * MIB, processes=5)
+    )
+    (group,) = version2.glob("accord-*-0-0")
+    expected = {"memory.max": str(67 * MIB), "memory.oom.group": "1", "pids.max": "5"}
+    assert {name: (group / name).read_text() for name in expected} == expected
     meter.attach(99)
-    assert (made / "cgroup.procs").read_text() == "99"
+    assert (group / "cgroup.procs").read_text() == "99"
     files = {
         "memory.stat": "anon 1000\nfile 70000\nshmem 500\n",
         "cpu.stat": "usage_usec 1500000\nuser_usec 1\n",
@@ -390,23 +392,23 @@ def test_version_2_is_set_up_and_read(version2):
         "pids.events": "max 2\n",
     }
     for name, text in files.items():
-        (made / name).write_text(text)
+        (group / name).write_text(text)
     sample = meter.sample(400, 100)
     assert (sample.cpu, sample.memory, sample.processes) == (1.5, 1100, 3)
     assert not sample.out_of_memory
-    (made / "memory.events").write_text("oom_kill 2\n")
+    (group / "memory.events").write_text("oom_kill 2\n")
     total = meter.finish()
     assert (total.cpu, total.peak_memory, total.processes) == (1.5, 20000, 4)
-    assert (total.out_of_memory, total.refused_forks) == (True, True)
+    assert (total.out_of_memory, total.hit_process_limit) == (True, True)
 
 
-def test_version_2_without_controllers_says_so(version2):
+def test_cgroup_v2_without_controllers_is_reported(version2):
     (version2 / "cgroup.controllers").write_text("cpu\n")
-    with pytest.raises(cgroup.Unusable, match="memory and pids"):
+    with pytest.raises(cgroup.CgroupUnavailable, match="memory and pids"):
         cgroup.CgroupV2(SystemClock(), version2)
 
 
-def test_in_a_group_of_ours_the_one_above_is_the_base(version2):
+def test_parent_is_the_base_when_started_in_accords_own_cgroup(version2):
     main = version2 / "accord-main"
     main.mkdir()
     (main / "cgroup.procs").write_text("")
@@ -414,17 +416,17 @@ def test_in_a_group_of_ours_the_one_above_is_the_base(version2):
     assert (version2 / "cgroup.subtree_control").read_text() == "+memory +pids +cpu"
 
 
-def test_the_accounting_says_why_it_is_no_better():
+def test_accounting_explains_its_fallback():
     chosen = choose_accounting("auto", SystemClock())
-    assert chosen.level == "bwrap+cgv2" or chosen.why
+    assert chosen.level == "bwrap+cgv2" or chosen.fallback_reason
     assert choose_accounting("poll", SystemClock()).level == "bwrap+poll"
 
 
-# -- an init that lies -----------------------------------------------------------------------
+# -- a malicious init ------------------------------------------------------------------------
 
 
-class Liar:
-    """A box whose init is this test."""
+class FakeInit:
+    """A sandbox whose init is played by the test."""
 
     def __init__(self):
         ours, theirs = socket.socketpair()
@@ -433,22 +435,22 @@ class Liar:
         self.connection.socket.settimeout(5.0)
         ours.setsockopt(socket.SOL_SOCKET, socket.SO_PASSCRED, 1)
         pidfd = os.pidfd_open(self.process.pid)
-        started = StartedBox(
+        started = StartedSandbox(
             connection=FrameSocket(_socket.socket(fileno=ours.detach())),
             pidfd=pidfd,
             pid=self.process.pid,
-            bwrap=os.dup(pidfd),
+            launcher_pidfd=os.dup(pidfd),
             stderr=os.open("/dev/null", os.O_RDONLY),
-            roots=tuple(os.open("/tmp", os.O_RDONLY) for _ in range(3)),
+            root_fds=tuple(os.open("/tmp", os.O_RDONLY) for _ in range(3)),
         )
-        self.running = RunningBox(started, "0", ProcAccounting("a test"))
+        self.running = RunningSandbox(started, "0", ProcAccounting("a test"))
         settings, clock = SandboxSettings(), SystemClock()
-        self.box = LinuxBox(
-            self.running, lambda: False, settings, clock, Processors(), counted=False
+        self.box = LinuxSandbox(
+            self.running, lambda: False, settings, clock, CpuAllocator(), has_cgroup=False
         )
 
-    def answers(self, *frames, fds=()):
-        """Say that, whatever is asked."""
+    def respond_with(self, *frames, fds=()):
+        """Send these frames in response to the next request."""
 
         def lie():
             try:
@@ -471,9 +473,9 @@ class Liar:
 
 @pytest.fixture
 def liar():
-    made = Liar()
-    yield made
-    made.close()
+    fake_init = FakeInit()
+    yield fake_init
+    fake_init.close()
 
 
 @pytest.mark.parametrize(
@@ -487,15 +489,15 @@ def liar():
         [(b"done", b"0", b"0", b"0", b"0", b"0")],
     ],
 )
-def test_a_list_that_makes_no_sense_is_an_error(answer, liar):
-    thread = liar.answers(*answer)
+def test_malformed_file_list_is_an_error(answer, liar):
+    thread = liar.respond_with(*answer)
     with pytest.raises(SandboxError):
         list(liar.box.collect(["*"], 10, 1000))
     thread.join()
 
 
 @pytest.mark.parametrize("cancelled", [False, True])
-def test_nothing_more_is_looked_for_in_a_box_that_was_killed(cancelled, liar):
+def test_collection_stops_once_the_sandbox_is_killed(cancelled, liar):
     def lie():
         liar.connection.recv()
         liar.connection.send(b"file", b"a", b"3", b"33188")
@@ -513,7 +515,7 @@ def test_nothing_more_is_looked_for_in_a_box_that_was_killed(cancelled, liar):
     thread.join()
 
 
-def test_only_regular_files_of_the_size_that_was_told_are_taken(liar):
+def test_only_regular_files_of_the_reported_size_are_collected(liar):
     reading, writing = os.pipe()
     with tempfile.TemporaryFile() as file:
         file.write(b"12345")
@@ -547,18 +549,18 @@ def test_only_regular_files_of_the_size_that_was_told_are_taken(liar):
         (b"1" * 5000, b"0", b"0", b"0", b"0"),
     ],
 )
-def test_numbers_that_make_no_sense_are_an_error(numbers, liar):
+def test_malformed_result_numbers_are_an_error(numbers, liar):
     command = Command(argv=("true",), env={}, limits=Limits())
-    thread = liar.answers((b"ready",), (b"done", *numbers), fds=[liar.running.started.pidfd])
+    thread = liar.respond_with((b"ready",), (b"done", *numbers), fds=[liar.running.started.pidfd])
     with pytest.raises(SandboxError):
         liar.box.run(command, lambda _: None, lambda _: None, threading.Event())
     thread.join()
 
 
-def test_processor_time_that_cannot_be_is_bounded(liar):
+def test_impossible_cpu_time_is_capped(liar):
     command = Command(argv=("true",), env={}, limits=Limits())
     done = (b"done", b"0", b"999999999999999", b"0", b"0", b"0")
-    thread = liar.answers((b"ready",), done, fds=[liar.running.started.pidfd])
+    thread = liar.respond_with((b"ready",), done, fds=[liar.running.started.pidfd])
     ran = liar.box.run(command, lambda _: None, lambda _: None, threading.Event())
     thread.join()
     assert ran.cpu_time <= (ran.wall_time + 1) * (os.cpu_count() or 1)
@@ -567,7 +569,7 @@ def test_processor_time_that_cannot_be_is_bounded(liar):
 def test_frames_larger_than_any_request_are_not_read(liar):
     def lie():
         liar.connection.recv()
-        liar.connection.socket.sendall(struct.pack("!I", frames.LARGEST_FRAME + 1))
+        liar.connection.socket.sendall(struct.pack("!I", frames.MAX_FRAME_BYTES + 1))
 
     thread = threading.Thread(target=lie)
     thread.start()
@@ -576,21 +578,21 @@ def test_frames_larger_than_any_request_are_not_read(liar):
     thread.join()
 
 
-def test_folders_that_are_shut_while_they_are_counted_are_counted_again(tmp_path, monkeypatch):
+def test_directories_locked_during_a_scan_are_rescanned(tmp_path, monkeypatch):
     (tmp_path / "file").touch()
     root = os.open(tmp_path, os.O_RDONLY)
-    disk = disk_usage.CountedDisk(os.getpid(), MIB, in_memory=False)
-    below, shut = disk_usage._below, [PermissionError()] * 3
+    disk = disk_usage.WalkingDiskMeter(os.getpid(), MIB, in_memory=False)
+    below, errors = disk_usage._walk, [PermissionError()] * 3
 
     def racing(folder, depth, *, unlock):
-        if shut:
-            raise shut.pop()
+        if errors:
+            raise errors.pop()
         yield from below(folder, depth, unlock=unlock)
 
-    monkeypatch.setattr(disk_usage, "_below", racing)
+    monkeypatch.setattr(disk_usage, "_walk", racing)
     try:
-        assert disk.look([root], fresh=True)[0].files == 1
-        shut += [PermissionError()] * 1000
-        assert disk.over([root]), "nobody hides files by being quick"
+        assert disk.measure([root], fresh=True)[0].file_count == 1
+        errors += [PermissionError()] * 1000
+        assert disk.is_over_limit([root]), "nobody hides files by being quick"
     finally:
         os.close(root)

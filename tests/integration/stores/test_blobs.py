@@ -1,4 +1,4 @@
-"""The blob stores keep the port's contract; then what only files can get wrong."""
+"""The blob stores satisfy the Blobs contract, plus cases specific to each backend."""
 
 import os
 import shutil
@@ -15,12 +15,12 @@ import pytest
 
 from accord.core.model.errors import Unavailable
 from accord.core.model.ids import Digest
-from accord.stores.mongodb.blobs import GridBlobs
-from accord.stores.sqlite import FileBlobs
+from accord.stores.mongodb.blobs import GridFsBlobStore
+from accord.stores.sqlite import FileBlobStore
 from tests.support.clock import FakeClock
 from tests.support.memory import MemoryBlobs
-from tests.support.servers import ReplicaSet
-from tests.support.suites.blobs_suite import GRACE, MIB, BlobsSuite, digest_of
+from tests.support.mongodb_server import ReplicaSet
+from tests.support.suites.blobs_suite import GRACE_SECONDS, MIB, BlobsSuite, digest_of
 
 
 class TestMemoryBlobs(BlobsSuite):
@@ -28,12 +28,12 @@ class TestMemoryBlobs(BlobsSuite):
         return MemoryBlobs(clock)
 
 
-class PutFirst(FileBlobs):
-    """Another puts the blob again between a sweep's look at it and its removal."""
+class RacingPutBlobs(FileBlobStore):
+    """Another writer puts the blob again between a sweep's check and its removal."""
 
     @contextmanager
     def _lock(self):
-        FileBlobs(self._root, self._clock).put([b"hello"])
+        FileBlobStore(self._root, self._clock).put([b"hello"])
         with super()._lock():
             yield
 
@@ -47,7 +47,7 @@ class TestFileBlobs(BlobsSuite):
         shutil.rmtree(self.folder)
 
     def open_blobs(self, clock):
-        return FileBlobs(self.folder / "blobs", clock)
+        return FileBlobStore(self.folder / "blobs", clock)
 
     def files(self):
         root = self.folder / "blobs"
@@ -67,13 +67,13 @@ class TestFileBlobs(BlobsSuite):
             self.blobs.put(broken())
         assert self.files() == set()
 
-    def test_remains_of_a_dead_put_go_after_the_grace(self):
-        remains = self.folder / "blobs" / "tmp" / "left"
-        remains.write_bytes(b"half of it")
-        os.utime(remains, (self.clock.now(), self.clock.now()))
-        self.blobs.sweep([], self.clock.now() + GRACE, GRACE)
+    def test_leftovers_of_a_crashed_put_are_swept_after_the_grace_period(self):
+        leftover = self.folder / "blobs" / "tmp" / "left"
+        leftover.write_bytes(b"half of it")
+        os.utime(leftover, (self.clock.now(), self.clock.now()))
+        self.blobs.sweep([], self.clock.now() + GRACE_SECONDS, GRACE_SECONDS)
         assert self.files() == {"tmp/left"}
-        self.blobs.sweep([], self.clock.now() + GRACE + 1, GRACE)
+        self.blobs.sweep([], self.clock.now() + GRACE_SECONDS + 1, GRACE_SECONDS)
         assert self.files() == set()
 
     def test_a_put_under_way_keeps_its_temporary_file_however_old_it_is(self):
@@ -81,8 +81,8 @@ class TestFileBlobs(BlobsSuite):
             yield b"slow "
             for path in (self.folder / "blobs" / "tmp").iterdir():
                 os.utime(path, (0, 0))
-            other = FileBlobs(self.folder / "blobs", self.clock)
-            assert other.sweep([], self.clock.now(), GRACE) == 0
+            other = FileBlobStore(self.folder / "blobs", self.clock)
+            assert other.sweep([], self.clock.now(), GRACE_SECONDS) == 0
             assert len(self.files()) == 1
             yield b"upload"
 
@@ -91,23 +91,23 @@ class TestFileBlobs(BlobsSuite):
 
     def test_a_blob_that_is_renewed_before_it_can_be_removed_is_kept(self):
         digest = self.put(b"hello")
-        self.clock.advance(GRACE + 1)
-        late = PutFirst(self.folder / "blobs", self.clock)
-        assert late.sweep([], self.clock.now(), GRACE) == 0
+        self.clock.advance(GRACE_SECONDS + 1)
+        late = RacingPutBlobs(self.folder / "blobs", self.clock)
+        assert late.sweep([], self.clock.now(), GRACE_SECONDS) == 0
         assert self.blobs.size(digest) == 5
 
-    def test_strange_files_are_left_alone(self):
-        strange = self.folder / "blobs" / "README"
-        strange.write_bytes(b"")
-        self.blobs.sweep([], self.clock.now() + 9 * GRACE, GRACE)
+    def test_unknown_files_are_left_alone(self):
+        unknown = self.folder / "blobs" / "README"
+        unknown.write_bytes(b"")
+        self.blobs.sweep([], self.clock.now() + 9 * GRACE_SECONDS, GRACE_SECONDS)
         assert self.files() == {"README"}
 
-    def test_blobs_are_there_after_a_restart(self):
+    def test_blobs_survive_a_restart(self):
         digest = self.put(b"hello")
-        again = FileBlobs(self.folder / "blobs", FakeClock())
-        assert b"".join(again.read(digest)) == b"hello"
+        reopened = FileBlobStore(self.folder / "blobs", FakeClock())
+        assert b"".join(reopened.read(digest)) == b"hello"
 
-    def test_a_disk_that_takes_no_more_is_told_as_unavailable(self):
+    def test_full_disk_raises_unavailable(self):
         code = """
 import resource, signal, sys
 from pathlib import Path
@@ -124,11 +124,11 @@ except Unavailable as error:
     print(error)
 """
         command = [sys.executable, "-c", code, str(self.folder / "blobs")]
-        done = subprocess.run(command, capture_output=True, text=True, check=True)
-        assert done.stdout == "The blob store cannot write: File too large.\n"
+        completed = subprocess.run(command, capture_output=True, text=True, check=True)
+        assert completed.stdout == "The blob store cannot write: File too large.\n"
         assert self.files() == set()
 
-    def test_errors_of_whoever_gives_the_chunks_stay_what_they_are(self):
+    def test_errors_from_the_chunk_iterator_propagate_unchanged(self):
         def unreadable():
             yield b"hello"
             raise PermissionError(13, "Permission denied")
@@ -151,11 +151,11 @@ for number in range(1_000_000):
         command = [sys.executable, "-c", code, str(self.folder / "blobs")]
         with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as writer:
             assert writer.stdout
-            told = [writer.stdout.readline().strip() for _ in range(20)]
+            digests = [writer.stdout.readline().strip() for _ in range(20)]
             writer.kill()
-            told += writer.stdout.read().split("\n")[:-1]
-        assert len(told) >= 20
-        for digest in told:
+            digests += writer.stdout.read().split("\n")[:-1]
+        assert len(digests) >= 20
+        for digest in digests:
             assert digest_of(b"".join(self.blobs.read(Digest(digest)))) == digest
         for path in self.files():
             if not path.startswith("tmp/"):
@@ -182,7 +182,7 @@ class TestGridBlobs(BlobsSuite):
         return self.replica_set.client["store"][f"blobs.{name}"]
 
     def open_blobs(self, clock):
-        return GridBlobs(self.replica_set.client, clock, "store", server_time=clock.now)
+        return GridFsBlobStore(self.replica_set.client, clock, "store", server_time=clock.now)
 
     def documents(self):
         return {n: self.collection(n).count_documents({}) for n in ("files", "chunks", "begun")}
@@ -206,47 +206,51 @@ class TestGridBlobs(BlobsSuite):
         bucket = gridfs.GridFSBucket(self.replica_set.client["store"], "blobs")
         assert bucket.open_download_stream(digest).read() == data
 
-    def test_of_a_put_that_died_nothing_is_left_after_the_grace(self):
+    def test_chunks_of_a_crashed_put_are_swept_after_the_grace_period(self):
         data = b"x" * (3 * MIB)
         with pytest.raises(InterruptedError):
-            Dying(self.replica_set.client, self.clock, "store", server_time=self.clock.now).put(
-                [data]
-            )
+            CrashingBlobs(
+                self.replica_set.client, self.clock, "store", server_time=self.clock.now
+            ).put([data])
         assert self.documents() == {"files": 0, "chunks": 6, "begun": 1}
-        self.blobs.sweep([], self.clock.now() + GRACE, GRACE)
+        self.blobs.sweep([], self.clock.now() + GRACE_SECONDS, GRACE_SECONDS)
         assert self.documents()["chunks"] == 6
-        self.blobs.sweep([], self.clock.now() + GRACE + 1, GRACE)
+        self.blobs.sweep([], self.clock.now() + GRACE_SECONDS + 1, GRACE_SECONDS)
         assert self.documents() == {"files": 0, "chunks": 0, "begun": 0}
 
-    def test_a_put_goes_on_from_what_a_dead_one_left(self):
+    def test_put_resumes_from_a_crashed_put(self):
         data = b"x" * (3 * MIB)
         with pytest.raises(InterruptedError):
-            Dying(self.replica_set.client, self.clock, "store", server_time=self.clock.now).put(
-                [data]
-            )
+            CrashingBlobs(
+                self.replica_set.client, self.clock, "store", server_time=self.clock.now
+            ).put([data])
         assert b"".join(self.blobs.read(self.put(data))) == data
         assert self.documents() == {"files": 1, "chunks": 6, "begun": 0}
 
     def test_chunks_that_a_sweep_removed_before_the_end_are_sent_again(self):
         data = b"x" * (3 * MIB)
-        late = Swept(self.replica_set.client, self.clock, "store", server_time=self.clock.now)
-        late.sweeps = [partial(self.blobs.sweep, [], self.clock.now() + 9 * GRACE, GRACE)]
+        late = RacingSweepBlobs(
+            self.replica_set.client, self.clock, "store", server_time=self.clock.now
+        )
+        late.sweeps = [
+            partial(self.blobs.sweep, [], self.clock.now() + 9 * GRACE_SECONDS, GRACE_SECONDS)
+        ]
         assert b"".join(self.blobs.read(late.put([data])[0])) == data
 
 
-class Dying(GridBlobs):
-    """Its process ends before the last write."""
+class CrashingBlobs(GridFsBlobStore):
+    """Crashes before the final write."""
 
-    def _ended(self, file, chunks):
+    def _try_publish(self, file, chunks):
         raise InterruptedError
 
 
-class Swept(GridBlobs):
-    """Somebody sweeps before the last write."""
+class RacingSweepBlobs(GridFsBlobStore):
+    """Runs a sweep just before the final write."""
 
     sweeps: list[Callable[[], object]]
 
-    def _ended(self, file, chunks):
+    def _try_publish(self, file, chunks):
         while self.sweeps:
             self.sweeps.pop()()
-        return super()._ended(file, chunks)
+        return super()._try_publish(file, chunks)

@@ -1,7 +1,5 @@
-"""How MongoDB runs every query of the store among many tasks: by an index each, reading no document
-that it does not answer with, and sorting nothing.
-
-The commands are those that the store sends: they are heard on the connection, then explained.
+"""Query plans of MongoStore with many tasks: each query uses an index, reads only the documents it
+returns, and does not sort. The store's actual commands are captured on the connection, then explained.
 """
 
 from __future__ import annotations
@@ -18,33 +16,40 @@ from pymongo.monitoring import CommandListener
 from pymongo.write_concern import WriteConcern
 
 from accord.core.lifecycle.batch import BatchQuery
-from accord.core.lifecycle.status import Query, Status, index_of
-from accord.core.model.ids import ExecutorName, TokenId, UserName, member
+from accord.core.lifecycle.status import Status, TaskQuery, index_of
+from accord.core.model.ids import ExecutorName, TokenId, UserName, batch_task_id
 from accord.core.model.user import User
 from accord.stores.mongodb import batches, schema, tasks
-from accord.stores.mongodb.client import REPLICA_SET
+from accord.stores.mongodb.client import REPLICA_SET_NAME
 from accord.stores.mongodb.database import Database
 from accord.stores.mongodb.store import MongoStore
 from tests.support.clock import FakeClock
-from tests.support.samples import START, batch, batch_id, running, succeeded, task, task_id
+from tests.support.samples import START_TIME, batch, batch_id, running, succeeded, task, task_id
 
-MANY = 4000
-ONE = batch_id(1)
+TASK_COUNT = 4000
+BATCH_ID = batch_id(1)
 READY = index_of(task()).ready or ""
 NAME = "plans"
 EXPLAINED = ("find", "aggregate", "distinct", "update", "delete")
-OF_THE_WIRE = {"lsid", "txnNumber", "autocommit", "startTransaction", "readConcern", "writeConcern"}
+SESSION_FIELDS = {
+    "lsid",
+    "txnNumber",
+    "autocommit",
+    "startTransaction",
+    "readConcern",
+    "writeConcern",
+}
 
 
-class Heard(CommandListener):
-    """Keeps what is sent."""
+class CommandRecorder(CommandListener):
+    """Records the commands sent."""
 
     def __init__(self):
         self.commands: list[dict[str, Any]] = []
 
     def started(self, event):
         if event.command_name in EXPLAINED and event.database_name == NAME:
-            command = {k: v for k, v in event.command.items() if k not in OF_THE_WIRE}
+            command = {k: v for k, v in event.command.items() if k not in SESSION_FIELDS}
             self.commands.append({k: v for k, v in command.items() if not k.startswith("$")})
 
     def succeeded(self, event):
@@ -54,13 +59,13 @@ class Heard(CommandListener):
         pass
 
 
-class Store:
-    """A store among many tasks, and what it says to the servers."""
+class PopulatedStore:
+    """A store with many tasks, and the commands that it sends."""
 
     def __init__(self, addresses: list[str]) -> None:
-        self.heard = Heard()
+        self.heard = CommandRecorder()
         self.client: pymongo.MongoClient[dict[str, Any]] = pymongo.MongoClient(
-            addresses, replicaSet=REPLICA_SET, event_listeners=[self.heard]
+            addresses, replicaSet=REPLICA_SET_NAME, event_listeners=[self.heard]
         )
         self.client.drop_database(NAME)
         self._fill(Database(self.client, NAME))
@@ -68,35 +73,35 @@ class Store:
         self.store = MongoStore(self.client, clock, database=NAME, server_time=clock.now)
 
     def _fill(self, database: Database) -> None:
-        """Tasks of a hundred kinds, made once each; indexes are quicker to make afterwards."""
+        """Copy a hundred template tasks. Indexes are created afterwards, which is faster."""
         kinds = [
             *(task(n, priority=n % 7, labels={"app": str(n % 3)}) for n in range(40)),
             *(task(n, user=UserName("bob"), key=str(n)) for n in range(10)),
-            *(task(n, replicas=(running("e1"),), transition_time=START + n) for n in range(5)),
-            *(succeeded(n, transition_time=START + n) for n in range(20)),
-            *(task(n, batch=ONE) for n in range(10)),
-            *(succeeded(n, batch=ONE) for n in range(15)),
+            *(task(n, replicas=(running("e1"),), transition_time=START_TIME + n) for n in range(5)),
+            *(succeeded(n, transition_time=START_TIME + n) for n in range(20)),
+            *(task(n, batch=BATCH_ID) for n in range(10)),
+            *(succeeded(n, batch=BATCH_ID) for n in range(15)),
         ]
-        documents = [tasks.document_of(tasks.row_of(kind)) for kind in kinds]
+        documents = [tasks.to_document(tasks.prepare_task(kind)) for kind in kinds]
         quick = database["tasks"].with_options(write_concern=WriteConcern(1))
-        for first in range(0, MANY, 2000):
+        for first in range(0, TASK_COUNT, 2000):
             quick.insert_many(
                 [self._copy(documents[n % 100], n) for n in range(first, first + 2000)],
                 ordered=False,
             )
-        many = [batch(n, closed=None if n % 9 else START, key=str(n)) for n in range(2, 300)]
-        database["batches"].insert_many([batches._inserted(one) for one in many])
-        database["counters"].bulk_write([batches._marked(one) for one in many])
-        schema.prepare(database)
+        many = [batch(n, closed=None if n % 9 else START_TIME, key=str(n)) for n in range(2, 300)]
+        database["batches"].insert_many([batches._new_document(one) for one in many])
+        database["counters"].bulk_write([batches._thresholds_update(one) for one in many])
+        schema.migrate_schema(database)
 
     def _copy(self, document: dict[str, Any], number: int) -> dict[str, Any]:
-        id_ = member(ONE, number) if "batch" in document else task_id(number)
+        id_ = batch_task_id(BATCH_ID, number) if "batch" in document else task_id(number)
         held = {"held": [f"e{number // 100}"]} if "held" in document else {}
         key = {"key": f"bob {number}"} if "key" in document else {}
         return document | {"_id": id_} | held | key
 
-    def explained(self, call: Callable[[], object]) -> Iterator[dict[str, Any]]:
-        """How each command of a call is run."""
+    def explain_commands(self, call: Callable[[], object]) -> Iterator[dict[str, Any]]:
+        """Yield the execution plan of each command that the call sends."""
         self.heard.commands.clear()
         call()
         commands, self.heard.commands = self.heard.commands, []
@@ -104,23 +109,23 @@ class Store:
         for command in commands:
             for several in ("updates", "deletes"):
                 command |= {several: command[several][:1]} if several in command else {}
-            answer = self.client[NAME].command(
+            plan = self.client[NAME].command(
                 "explain", command, verbosity="executionStats", read_preference=None
             )
-            yield answer | {"command": command}
+            yield plan | {"command": command}
 
 
 @pytest.fixture(scope="module")
-def among(replica_set):
-    """The store, among many."""
-    store = Store(replica_set.addresses)
+def populated(replica_set):
+    """A store with many tasks."""
+    store = PopulatedStore(replica_set.addresses)
     yield store
     store.store.close()
     store.client.drop_database(NAME)
     store.client.close()
 
 
-def values(tree: Any, name: str) -> Iterator[Any]:
+def find_values(tree: Any, name: str) -> Iterator[Any]:
     """All values of that name in a tree of documents."""
     if isinstance(tree, dict):
         if name in tree:
@@ -128,52 +133,52 @@ def values(tree: Any, name: str) -> Iterator[Any]:
         tree = list(tree.values())
     if isinstance(tree, list):
         for part in tree:
-            yield from values(part, name)
+            yield from find_values(part, name)
 
 
-def assert_cheap(among: Store, call: Callable[[], object], *, walks: bool = False) -> None:
-    """``walks``: it may pass over keys of an index, since no index orders what is asked."""
-    for answer in among.explained(call):
-        stages = set(values(answer, "stage"))
-        assert not stages & {"COLLSCAN", "SORT"}, answer["command"]
-        returned = max(values(answer, "nReturned"), default=0)
-        documents = max(values(answer, "totalDocsExamined"), default=0)
-        keys = max(values(answer, "totalKeysExamined"), default=0)
-        assert documents <= 2 * returned + 1, answer["command"]
-        assert walks or keys <= 2 * returned + 70, answer["command"]
+def assert_cheap(among: PopulatedStore, call: Callable[[], object], *, walks: bool = False) -> None:
+    """``walks``: the query may skip over index keys, since no index has the requested order."""
+    for plan in among.explain_commands(call):
+        stages = set(find_values(plan, "stage"))
+        assert not stages & {"COLLSCAN", "SORT"}, plan["command"]
+        returned = max(find_values(plan, "nReturned"), default=0)
+        documents = max(find_values(plan, "totalDocsExamined"), default=0)
+        keys = max(find_values(plan, "totalKeysExamined"), default=0)
+        assert documents <= 2 * returned + 1, plan["command"]
+        assert walks or keys <= 2 * returned + 70, plan["command"]
 
 
 def drop_output(store: MongoStore) -> None:
     store.drop_output(task_id(1))
-    store._progress.write()
+    store._progress.flush()
 
 
 CALLS: dict[str, Callable[[MongoStore], object]] = {
     "get": lambda s: s.get([task_id(1), task_id(2)]),
-    "add": lambda s: s.add([task(MANY + 1, key="new")]),
+    "add": lambda s: s.add([task(TASK_COUNT + 1, key="new")]),
     "add again": lambda s: s.add([task(1)]),
     "apply": lambda s: s.apply([task(1)]),
     "queues": lambda s: s.queues(),
-    "queued": lambda s: s.queued(READY, most=20),
-    "claimable": lambda s: s.claimable([READY], 20, [task_id(1)]),
-    "claimable of several queues": lambda s: s.claimable(
+    "queued": lambda s: s.count_queued(READY, limit=20),
+    "claimable": lambda s: s.claimable_tasks([READY], 20, [task_id(1)]),
+    "claimable of several queues": lambda s: s.claimable_tasks(
         list(s.queues()), 20, [task_id(n) for n in range(1, 30, 3)]
     ),
-    "due": lambda s: s.due(START + 9, 20),
-    "next_due": lambda s: s.next_due(),
-    "to_assimilate": lambda s: s.to_assimilate(20, task_id(5)),
-    "held_by": lambda s: s.held_by(ExecutorName("e5")),
-    "batches": lambda s: s.batches([ONE, batch_id(2)]),
+    "due": lambda s: s.due_tasks(START_TIME + 9, 20),
+    "next_due": lambda s: s.next_due_time(),
+    "to_assimilate": lambda s: s.tasks_to_assimilate(20, task_id(5)),
+    "held_by": lambda s: s.tasks_held_by(ExecutorName("e5")),
+    "batches": lambda s: s.batches([BATCH_ID, batch_id(2)]),
     "due_batches": lambda s: s.due_batches(5),
-    "stale_batches": lambda s: s.stale_batches(START + 99, 5),
-    "batch_tasks": lambda s: s.batch_tasks(ONE, after=member(ONE, 500), limit=9),
-    "batch_tasks by status": lambda s: s.batch_tasks(ONE, (Status.PENDING, Status.SUCCESS)),
+    "stale_batches": lambda s: s.stale_batches(START_TIME + 99, 5),
+    "batch_tasks": lambda s: s.batch_tasks(BATCH_ID, after=batch_task_id(BATCH_ID, 500), limit=9),
+    "batch_tasks by status": lambda s: s.batch_tasks(BATCH_ID, (Status.PENDING, Status.SUCCESS)),
     "add_to_batch": lambda s: s.add_to_batch(batch(3), [task(1, batch=batch_id(3))]),
     "apply_batches": lambda s: s.apply_batches([batch(4)]),
     "purge_batch": lambda s: s.purge_batch(batch_id(5)),
     "purge": lambda s: s.purge([task_id(7)]),
     "counts": lambda s: s.counts(UserName("alice")),
-    "running": lambda s: s.running(task_id(1)),
+    "running": lambda s: s.get_progress(task_id(1)),
     "output": lambda s: s.output(task_id(1), 0, "stdout", 0, 99),
     "output_sizes": lambda s: s.output_sizes(task_id(1), 0),
     "drop_output": drop_output,
@@ -185,43 +190,47 @@ CALLS: dict[str, Callable[[MongoStore], object]] = {
     "executors": lambda s: s.executors(),
     "reliability": lambda s: s.reliability(),
     "forget_executor": lambda s: s.forget_executor(ExecutorName("e1")),
-    "keep": lambda s: s.keep("x", b"y"),
+    "keep": lambda s: s.put_if_absent("x", b"y"),
     "blob_digests": lambda s: list(s.blob_digests()),
 }
 
 
 @pytest.mark.parametrize("name", CALLS)
-def test_a_call_reads_little_more_than_it_answers(among, name):
-    assert_cheap(among, partial(CALLS[name], among.store))
+def test_call_reads_little_more_than_it_returns(populated, name):
+    assert_cheap(populated, partial(CALLS[name], populated.store))
 
 
 @pytest.mark.parametrize(
     "call",
-    [lambda s: s.queued(READY), lambda s: s.queued(READY, task_id(99)), lambda s: s.recount(ONE)],
+    [
+        lambda s: s.count_queued(READY),
+        lambda s: s.count_queued(READY, task_id(99)),
+        lambda s: s.recount(BATCH_ID),
+    ],
     ids=["queued", "queued before", "recount"],
 )
-def test_what_counts_reads_keys_alone(among, call):
-    for answer in among.explained(partial(call, among.store)):
-        assert max(values(answer, "totalDocsExamined"), default=0) <= 70, answer["command"]
+def test_counts_read_only_index_keys(populated, call):
+    for plan in populated.explain_commands(partial(call, populated.store)):
+        assert max(find_values(plan, "totalDocsExamined"), default=0) <= 70, plan["command"]
 
 
 FILTERS = {
     "user": UserName("alice"),
-    "batch": ONE,
+    "batch": BATCH_ID,
     "status": (Status.PENDING, Status.SUCCESS),
-    "since": START,
-    "cursor": task_id(MANY // 2),
+    "since": START_TIME,
+    "cursor": task_id(TASK_COUNT // 2),
     "oldest_first": True,
 }
 
 
-def test_every_list_walks_an_index_in_its_order(among):
+def test_every_list_walks_an_index_in_its_order(populated):
     for filters in itertools.product([False, True], repeat=len(FILTERS)):
         chosen = {name: FILTERS[name] for name in itertools.compress(FILTERS, filters)}
         of_batch_and_user = "batch" in chosen and "user" in chosen  # all of a batch are of one user
-        query = msgspec.convert(chosen | {"limit": 5}, Query)
+        query = msgspec.convert(chosen | {"limit": 5}, TaskQuery)
         if not of_batch_and_user:
-            assert_cheap(among, partial(among.store.search, query), walks=True)
+            assert_cheap(populated, partial(populated.store.search, query), walks=True)
 
 
 @pytest.mark.parametrize(
@@ -234,21 +243,21 @@ def test_every_list_walks_an_index_in_its_order(among):
     ],
     ids=["name", "name and user", "name and status", "label"],
 )
-def test_what_a_search_passes_over_are_keys_alone(among, filters):
-    query = Query(**filters)
-    assert_cheap(among, partial(among.store.search, query), walks=True)
+def test_search_filters_on_index_keys_only(populated, filters):
+    query = TaskQuery(**filters)
+    assert_cheap(populated, partial(populated.store.search, query), walks=True)
 
 
-def test_the_slowest_of_a_batch_come_from_an_index_in_its_order(among):
-    query = Query(batch=ONE, slowest_first=True, limit=5)
-    assert_cheap(among, partial(among.store.search, query), walks=True)
+def test_the_slowest_of_a_batch_come_from_an_index_in_its_order(populated):
+    query = TaskQuery(batch=BATCH_ID, slowest_first=True, limit=5)
+    assert_cheap(populated, partial(populated.store.search, query), walks=True)
 
 
 BATCH_FILTERS = {"user": "alice", "live": True, "cursor": batch_id(250)}
 
 
-def test_every_list_of_batches_walks_an_index_in_its_order(among):
+def test_every_list_of_batches_walks_an_index_in_its_order(populated):
     for filters in itertools.product([False, True], repeat=len(BATCH_FILTERS)):
         names = itertools.compress(BATCH_FILTERS, filters)
         query = msgspec.convert({n: BATCH_FILTERS[n] for n in names} | {"limit": 5}, BatchQuery)
-        assert_cheap(among, partial(among.store.search_batches, query))
+        assert_cheap(populated, partial(populated.store.search_batches, query))

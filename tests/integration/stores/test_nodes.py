@@ -1,5 +1,5 @@
-"""A node joins, stays and is shut out: by the judicator's own port, in a cluster with a real etcd that speaks
-TLS, and on one machine.
+"""Nodes join, renew and are revoked through the judicator's port, both in a cluster with a real TLS etcd
+and on a single machine.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from accord.boot.enrollment import NodeCertificate
+from accord.boot.enrollment import NodeCertificateManager
 from accord.clock import SystemIds
 from accord.config import NodeSettings, Settings
 from accord.core.cluster import join_token
@@ -27,59 +27,59 @@ from accord.core.model.errors import (
     NotFound,
     Unavailable,
 )
-from accord.judicator.authorization import Permissions
+from accord.judicator.authorization import Authorizer
 from accord.judicator.service import JudicatorService
 from accord.judicator.signing import StoreSigner
-from accord.ports.nodes import Application
-from accord.ports.registry import Member
+from accord.ports.nodes import CertificateRequest
+from accord.ports.registry import RegisteredJudicator
 from accord.rpc.client import RemoteJudicator
-from accord.rpc.pool import secured
-from accord.rpc.server import RpcServer, Security
-from accord.stores.etcd.client import Etcd, EtcdEntries, members_of
+from accord.rpc.pool import tls_dialer
+from accord.rpc.server import RpcServer, ServerTls
+from accord.stores.etcd.client import EtcdClient, EtcdExpiringMap, voting_member_addresses
 from accord.stores.nodes import (
-    MOST,
-    ClusterNodes,
-    Entries,
-    KeptEntries,
+    MAX_CERTIFICATES_PER_NODE,
+    CertificateIssuer,
+    ExpiringMap,
     NodeRecords,
     RevocationWatcher,
-    find,
+    StoreExpiringMap,
+    find_node,
 )
 from accord.tls.authority import (
-    Authority,
-    holder_of,
-    make_authority,
-    new_key,
-    print_of,
-    request_for,
+    CertificateAuthority,
+    certificate_key_fingerprint,
+    certificate_peer,
+    create_authority,
+    create_signing_request,
+    generate_key,
     serial_of,
-    validity,
+    validity_period,
 )
 from accord.tls.credentials import Credentials
 from tests.support.apps import judicator_apps
-from tests.support.certified import DAY, Shifted, certified
-from tests.support.etcds import EtcdServer
+from tests.support.etcd_server import EtcdServer
 from tests.support.memory.blobs import MemoryBlobs
 from tests.support.memory.registry import MemoryRegistry
 from tests.support.memory.store import MemoryStore
+from tests.support.tls_credentials import DAY_SECONDS, OffsetClock, issue_credentials
 
-DAYS = 90.0
+CERTIFICATE_LIFETIME_DAYS = 90.0
 
 
-class Running:
-    """A judicator's port."""
+class JudicatorServer:
+    """A judicator that serves RPC over TLS."""
 
     def __init__(self, folder: Path) -> None:
-        self.clock = Shifted()
-        self.authority = make_authority(folder / "authority", self.clock.now())
+        self.clock = OffsetClock()
+        self.authority = create_authority(folder / "authority", self.clock.now())
         self.folder = folder
-        self.credentials = certified(self.authority, folder, "judicator", "j1")
+        self.credentials = issue_credentials(self.authority, folder, "judicator", "j1")
         store = MemoryStore(self.clock)
-        self.entries = self.begin_entries(store)
+        self.entries = self.make_entries(store)
         self.roll = NodeRecords(self.entries, self.authority, self.clock)
         me = Peer(role="judicator", name="j1")
         self.vigil = RevocationWatcher(self.roll, self.authority, self.credentials, me, self.clock)
-        self.vigil.look()
+        self.vigil.poll()
         self.service = JudicatorService(
             store=store,
             blobs=MemoryBlobs(self.clock),
@@ -89,61 +89,71 @@ class Running:
             signer=StoreSigner(store),
             apps=judicator_apps(),
             spool=folder / "uploads",
-            nodes=ClusterNodes(self.authority, self.roll, self.clock, DAYS, self.members),
+            nodes=CertificateIssuer(
+                self.authority, self.roll, self.clock, CERTIFICATE_LIFETIME_DAYS, self.members
+            ),
         )
-        permits = Permissions(self.service.served.channel, store, lambda: self.vigil.revoked)
-        security = Security(self.credentials.server, permits.channel_for)
+        permits = Authorizer(self.service.served.channel, store, lambda: self.vigil.revoked)
+        security = ServerTls(self.credentials.server_context, permits.channel_for)
         self.server = RpcServer(self.service.served, "127.0.0.1:0", self.clock, security=security)
         self.server.start()
 
-    def begin_entries(self, store: MemoryStore) -> Entries:
-        return KeptEntries(store, self.clock)
+    def make_entries(self, store: MemoryStore) -> ExpiringMap:
+        return StoreExpiringMap(store, self.clock)
 
     def members(self) -> Sequence[str]:
         return ()
 
     def token(self, role: str = "executor", lasting: float = 60.0, **changes: object) -> str:
         fields = {"role": role, "expires": int(self.clock.now() + lasting), **changes}
-        found = JoinToken(
-            id=bytes.fromhex(SystemIds().token()[0]),
+        token = JoinToken(
+            id=bytes.fromhex(SystemIds().new_token()[0]),
             judicators=(self.server.address,),
             **fields,  # type: ignore[arg-type]
         )
-        return self.authority.invite(found)
+        return self.authority.sign_join_token(token)
 
-    def trust(
+    def node_certificate(
         self, name: str, join: str = "", role: str = "executor", data: str = ""
-    ) -> NodeCertificate:
-        """That of a node as it starts."""
+    ) -> NodeCertificateManager:
+        """Return the certificate manager of a starting node."""
         node = NodeSettings(role=role, name=name, host="127.0.0.1", join=join)
         settings = Settings(data=str(self.folder / (data or name)), node=node)
         if role == "executor":
-            from accord.boot.services import with_defaults
+            from accord.boot.services import with_node_defaults
 
-            settings = with_defaults(settings)
-        there = [Member(name="j1", address=self.server.address)]
-        return NodeCertificate(settings, self.clock, lambda: there)
+            settings = with_node_defaults(settings)
+        members = [RegisteredJudicator(name="j1", address=self.server.address)]
+        return NodeCertificateManager(settings, self.clock, lambda: members)
 
     def start(
         self, name: str, join: str = "", role: str = "executor", data: str = ""
     ) -> Credentials:
-        """Let a node start, and stop it again; what it has then."""
-        trust = self.trust(name, join, role, data)
-        trust.begin()
-        trust.stop()
+        """Start and stop a node; return its credentials."""
+        certificate_manager = self.node_certificate(name, join, role, data)
+        certificate_manager.start()
+        certificate_manager.stop()
         return Credentials(self.folder / (data or name) / "node")
 
     def renew(self, name: str) -> None:
-        """Ask for the next certificate of an executor, as it would itself."""
-        known = Credentials(self.folder / name / "node")
-        client = RemoteJudicator(lambda: [self.server.address], dial=secured(known.client))
+        """Request an executor's next certificate, as the executor would."""
+        credentials = Credentials(self.folder / name / "node")
+        client = RemoteJudicator(
+            lambda: [self.server.address], dial=tls_dialer(credentials.client_context)
+        )
         try:
-            client.certify(Application(role="executor", name=name, request=request_for(new_key())))
+            client.issue_certificate(
+                CertificateRequest(
+                    role="executor", name=name, request=create_signing_request(generate_key())
+                )
+            )
         finally:
             client.close()
 
-    def ping(self, known: Credentials) -> None:
-        client = RemoteJudicator(lambda: [self.server.address], dial=secured(known.client))
+    def ping(self, credentials: Credentials) -> None:
+        client = RemoteJudicator(
+            lambda: [self.server.address], dial=tls_dialer(credentials.client_context)
+        )
         try:
             client.ping()
         finally:
@@ -153,16 +163,16 @@ class Running:
         self.server.stop()
 
 
-class RunningWithEtcd(Running):
+class JudicatorServerWithEtcd(JudicatorServer):
     """The same in a cluster, with its etcd."""
 
-    def begin_entries(self, store: MemoryStore) -> Entries:  # a cluster has them elsewhere
+    def make_entries(self, store: MemoryStore) -> ExpiringMap:  # a cluster has them elsewhere
         self.etcd_server = EtcdServer(self.folder, self.credentials)
-        self.etcd = Etcd(self.etcd_server.address, credentials=self.credentials)
-        return EtcdEntries(self.etcd, self.clock)
+        self.etcd = EtcdClient(self.etcd_server.address, credentials=self.credentials)
+        return EtcdExpiringMap(self.etcd, self.clock)
 
     def members(self) -> Sequence[str]:
-        return members_of(self.etcd)
+        return voting_member_addresses(self.etcd)
 
     def stop(self) -> None:
         super().stop()
@@ -171,89 +181,89 @@ class RunningWithEtcd(Running):
 
 
 @pytest.fixture(scope="module")
-def with_etcd(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningWithEtcd]:
-    running = RunningWithEtcd(tmp_path_factory.mktemp("nodes"))
+def with_etcd(tmp_path_factory: pytest.TempPathFactory) -> Iterator[JudicatorServerWithEtcd]:
+    running = JudicatorServerWithEtcd(tmp_path_factory.mktemp("nodes"))
     yield running
     running.stop()
 
 
 @pytest.fixture(scope="module")
-def machine(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Running]:
-    running = Running(tmp_path_factory.mktemp("machine"))
+def machine(tmp_path_factory: pytest.TempPathFactory) -> Iterator[JudicatorServer]:
+    running = JudicatorServer(tmp_path_factory.mktemp("machine"))
     yield running
     running.stop()
 
 
 @pytest.fixture(params=["machine", "with_etcd"])
-def cluster(request: pytest.FixtureRequest) -> Iterator[Running]:
-    running: Running = request.getfixturevalue(request.param)
+def cluster(request: pytest.FixtureRequest) -> Iterator[JudicatorServer]:
+    running: JudicatorServer = request.getfixturevalue(request.param)
     yield running
     running.clock.ahead = 0.0
 
 
-def test_a_node_joins_by_a_token_and_starts_again_without_one(cluster: Running) -> None:
-    known = cluster.start("e1", cluster.token())
-    cluster.ping(known)
-    before = known.node.read_bytes()
-    assert cluster.start("e1").node.read_bytes() == before
-    assert not known.authority_key.exists()
-    assert find(cluster.roll, "e1") == Peer(role="executor", name="e1")
+def test_a_node_joins_by_a_token_and_starts_again_without_one(cluster: JudicatorServer) -> None:
+    credentials = cluster.start("e1", cluster.token())
+    cluster.ping(credentials)
+    before = credentials.node_pem.read_bytes()
+    assert cluster.start("e1").node_pem.read_bytes() == before
+    assert not credentials.ca_key.exists()
+    assert find_node(cluster.roll, "e1") == Peer(role="executor", name="e1")
 
 
-def test_a_judicator_that_joins_can_let_others_in(with_etcd: RunningWithEtcd) -> None:
+def test_joined_judicator_can_admit_other_nodes(with_etcd: JudicatorServerWithEtcd) -> None:
     cluster = with_etcd
-    known = cluster.start("j2", cluster.token("judicator"), "judicator")
-    assert Authority(known.authority.read_bytes(), known.authority_key.read_bytes())
-    assert known.revoked.exists()
-    assert (known.folder / "known_nodes.json").read_text().count(cluster.etcd.address) == 1
+    credentials = cluster.start("j2", cluster.token("judicator"), "judicator")
+    assert CertificateAuthority(credentials.ca_pem.read_bytes(), credentials.ca_key.read_bytes())
+    assert credentials.crl_pem.exists()
+    assert (credentials.directory / "known_nodes.json").read_text().count(cluster.etcd.address) == 1
 
 
-def test_a_token_lets_one_node_in_or_as_many_as_it_says(cluster: Running) -> None:
-    once, often = cluster.token(), cluster.token(reusable=True)
-    cluster.start("once-1", once)
+def test_token_is_single_use_unless_reusable(cluster: JudicatorServer) -> None:
+    single_use, reusable = cluster.token(), cluster.token(reusable=True)
+    cluster.start("once-1", single_use)
     with pytest.raises(Forbidden, match="Another node has joined"):
-        cluster.start("once-2", once)
+        cluster.start("once-2", single_use)
     for name in ("often-1", "often-2"):
-        cluster.ping(cluster.start(name, often))
+        cluster.ping(cluster.start(name, reusable))
 
 
-def test_an_answer_that_was_lost_is_given_again(cluster: Running) -> None:
+def test_join_can_be_repeated_after_a_lost_response(cluster: JudicatorServer) -> None:
     token = cluster.token()
-    trust = cluster.trust("lost", token)
+    certificate_manager = cluster.node_certificate("lost", token)
     folder = cluster.folder / "lost" / "node"
     key = folder / "joining.key"
-    trust.begin()
-    trust.stop()
+    certificate_manager.start()
+    certificate_manager.stop()
     used = folder.joinpath("node.pem").read_bytes()
-    key.write_bytes(used[: used.index(b"-----BEGIN CERTIFICATE")])  # as if it had never heard
+    key.write_bytes(used[: used.index(b"-----BEGIN CERTIFICATE")])  # as if the response was lost
     folder.joinpath("node.pem").unlink()
     cluster.ping(cluster.start("lost", token))
 
 
 @pytest.mark.parametrize(
-    ("changes", "role", "told"),
+    ("changes", "role", "message"),
     [
         ({"lasting": -1.0}, "executor", "has expired"),
         ({"role": "gateway"}, "executor", "for a node of the role gateway"),
     ],
 )
-def test_a_token_that_does_not_fit_is_refused(
-    cluster: Running, changes: dict[str, object], role: str, told: str
+def test_expired_or_wrong_role_token_is_rejected(
+    cluster: JudicatorServer, changes: dict[str, object], role: str, message: str
 ) -> None:
-    with pytest.raises(Forbidden, match=told):
+    with pytest.raises(Forbidden, match=message):
         cluster.start("unfit", cluster.token(**changes), role)  # type: ignore[arg-type]
 
 
-def test_a_token_that_was_revoked_lets_nobody_in(cluster: Running) -> None:
+def test_revoked_token_is_rejected(cluster: JudicatorServer) -> None:
     token = cluster.token(reusable=True)
-    cluster.roll.end(join_token.read(token))
+    cluster.roll.revoke_token(join_token.decode_unverified(token))
     with pytest.raises(Forbidden, match="was revoked"):
         cluster.start("too-late", token)
 
 
-def test_a_node_knows_its_cluster_from_another_at_the_same_address(cluster: Running) -> None:
-    other = Authority.make(cluster.clock.now())
-    token = other.invite(
+def test_node_detects_another_cluster_at_the_same_address(cluster: JudicatorServer) -> None:
+    other = CertificateAuthority.generate(cluster.clock.now())
+    token = other.sign_join_token(
         JoinToken(
             id=b"12345678", role="executor", expires=2**33, judicators=(cluster.server.address,)
         )
@@ -262,149 +272,170 @@ def test_a_node_knows_its_cluster_from_another_at_the_same_address(cluster: Runn
         cluster.start("misled", token)
 
 
-def test_the_machines_of_a_stranger_join_under_the_stranger_s_name_and_keep_it(
-    cluster: Running,
+def test_volunteer_node_is_named_after_its_owner_and_keeps_that_owner(
+    cluster: JudicatorServer,
 ) -> None:
     token = cluster.token("public", reusable=True, owner="ada")
     with pytest.raises(Forbidden, match="--node-name ada-lab"):
         cluster.start("lab", token)
     with pytest.raises(Forbidden, match="for a node of the role public, not gateway"):
         cluster.start("ada-gate", token, "gateway")
-    known = cluster.start("ada-pi", token)
+    credentials = cluster.start("ada-pi", token)
     cluster.renew("ada-pi")
-    assert holder_of(known.node.read_bytes()) == Peer(role="executor", name="ada-pi", owner="ada")
+    assert certificate_peer(credentials.node_pem.read_bytes()) == Peer(
+        role="executor", name="ada-pi", owner="ada"
+    )
     (node,) = (one for one in cluster.roll.nodes() if one.name == "ada-pi")
     assert node.owner == "ada"
     with pytest.raises(Forbidden, match="does not allow ping"):
-        cluster.ping(known)
+        cluster.ping(credentials)
 
 
-def test_who_was_not_let_in_is_told_how(cluster: Running) -> None:
-    for role, told in (("executor", "accord token create --node executor"), ("judicator", "init")):
-        with pytest.raises(Invalid, match=told):
+def test_node_without_token_gets_instructions(cluster: JudicatorServer) -> None:
+    for role, message in (
+        ("executor", "accord token create --node executor"),
+        ("judicator", "init"),
+    ):
+        with pytest.raises(Invalid, match=message):
             cluster.start(f"outside-{role}", "", role)
 
 
-def test_two_nodes_cannot_have_one_name_until_the_first_is_revoked(cluster: Running) -> None:
+def test_two_nodes_cannot_have_one_name_until_the_first_is_revoked(
+    cluster: JudicatorServer,
+) -> None:
     cluster.start("twin", cluster.token())
     with pytest.raises(NameTaken, match="accord node revoke twin"):
         cluster.start("twin", cluster.token(), data="other")
-    cluster.roll.revoke(find(cluster.roll, "twin"))
+    cluster.roll.revoke(find_node(cluster.roll, "twin"))
     cluster.ping(cluster.start("twin", cluster.token(), data="other"))
 
 
-def test_who_is_revoked_is_shut_out_and_comes_back_by_a_new_token(cluster: Running) -> None:
+def test_revoked_node_is_rejected_until_it_rejoins_with_a_new_token(
+    cluster: JudicatorServer,
+) -> None:
     token = cluster.token()
-    known = cluster.start("bad", token)
-    cluster.ping(known)
-    cluster.roll.revoke(find(cluster.roll, "executor/bad"))
-    cluster.vigil.look()
+    credentials = cluster.start("bad", token)
+    cluster.ping(credentials)
+    cluster.roll.revoke(find_node(cluster.roll, "executor/bad"))
+    cluster.vigil.poll()
     with pytest.raises(Forbidden, match="was revoked"):
-        cluster.ping(known)
+        cluster.ping(credentials)
     with pytest.raises(Forbidden, match="was revoked"):
         cluster.ping(cluster.start("bad", token))  # that token was its former one
     cluster.ping(cluster.start("bad", cluster.token()))
     with pytest.raises(NotFound, match=r"executor/bad"):
-        find(cluster.roll, "nobody")
+        find_node(cluster.roll, "nobody")
 
 
-def test_who_is_revoked_gets_no_new_certificate_before_judicators_hear_of_it(
-    cluster: Running,
+def test_revoked_node_cannot_renew_before_the_revocation_propagates(
+    cluster: JudicatorServer,
 ) -> None:
     cluster.start("hasty", cluster.token())
     cluster.renew("hasty")
-    cluster.roll.revoke(find(cluster.roll, "hasty"))
+    cluster.roll.revoke(find_node(cluster.roll, "hasty"))
     with pytest.raises(Forbidden, match="was revoked"):
         cluster.renew("hasty")
     with pytest.raises(NotFound):
-        find(cluster.roll, "hasty")
+        find_node(cluster.roll, "hasty")
 
 
-def test_a_certificate_that_is_made_while_its_node_is_revoked_is_revoked_too(
-    cluster: Running, monkeypatch: pytest.MonkeyPatch
+def test_certificate_issued_during_revocation_is_revoked_too(
+    cluster: JudicatorServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    first = cluster.start("racing", cluster.token()).node.read_bytes()
-    peer = find(cluster.roll, "racing")
-    second = certified(cluster.authority, cluster.folder / "new", "executor", "racing")
+    first = cluster.start("racing", cluster.token()).node_pem.read_bytes()
+    peer = find_node(cluster.roll, "racing")
+    second = issue_credentials(cluster.authority, cluster.folder / "new", "executor", "racing")
     put = cluster.entries.put
 
     def renewed_meanwhile(*arguments: Any) -> None:
         monkeypatch.undo()
-        new = second.node.read_bytes()
-        cluster.roll.note(peer, new, print_of(new), former=serial_of(first))
+        new = second.node_pem.read_bytes()
+        cluster.roll.record_certificate(
+            peer, new, certificate_key_fingerprint(new), renewed_serial=serial_of(first)
+        )
         put(*arguments)
 
     monkeypatch.setattr(cluster.entries, "put", renewed_meanwhile)
     cluster.roll.revoke(peer)
-    assert {serial_of(first), serial_of(second.node.read_bytes())} <= cluster.roll.revoked().keys()
+    assert {
+        serial_of(first),
+        serial_of(second.node_pem.read_bytes()),
+    } <= cluster.roll.revocations().keys()
 
 
-def test_who_is_revoked_stays_so_when_a_machine_becomes_a_cluster(
-    machine: Running, with_etcd: RunningWithEtcd
+def test_revocation_survives_conversion_to_a_cluster(
+    machine: JudicatorServer, with_etcd: JudicatorServerWithEtcd
 ) -> None:
-    known = machine.start("old", machine.token())
+    credentials = machine.start("old", machine.token())
     machine.start("good", machine.token())
-    machine.roll.revoke(find(machine.roll, "old"))
-    assert isinstance(machine.entries, KeptEntries)
-    machine.entries.copy(with_etcd.entries)
+    machine.roll.revoke(find_node(machine.roll, "old"))
+    assert isinstance(machine.entries, StoreExpiringMap)
+    machine.entries.copy_to(with_etcd.entries)
     moved = NodeRecords(with_etcd.entries, machine.authority, machine.clock)
-    assert serial_of(known.node.read_bytes()) in moved.revoked()
-    assert find(moved, "good") == find(machine.roll, "good")
+    assert serial_of(credentials.node_pem.read_bytes()) in moved.revocations()
+    assert find_node(moved, "good") == find_node(machine.roll, "good")
 
 
-def test_who_is_revoked_cannot_use_its_token_again(cluster: Running) -> None:
+def test_revoked_node_cannot_reuse_its_token(cluster: JudicatorServer) -> None:
     token = cluster.token()
-    known = cluster.start("sly", token)
-    key = known.node.read_bytes().partition(b"-----BEGIN CERTIFICATE")[0]
-    assert not cluster.roll.revoke(find(cluster.roll, "sly"))
-    known.node.unlink()
-    known.install({known.folder / "joining.key": key})  # the one that the token was for
+    credentials = cluster.start("sly", token)
+    key = credentials.node_pem.read_bytes().partition(b"-----BEGIN CERTIFICATE")[0]
+    assert not cluster.roll.revoke(find_node(cluster.roll, "sly"))
+    credentials.node_pem.unlink()
+    credentials.install(
+        {credentials.directory / "joining.key": key}
+    )  # the one that the token was for
     with pytest.raises(Forbidden, match="was revoked"):
         cluster.start("sly", token)
 
 
-def test_a_token_that_still_lets_a_revoked_node_in_is_named(cluster: Running) -> None:
-    token = cluster.token(reusable=True, lasting=365 * DAY)
+def test_revoke_returns_tokens_that_would_readmit_the_node(cluster: JudicatorServer) -> None:
+    token = cluster.token(reusable=True, lasting=365 * DAY_SECONDS)
     cluster.start("many-1", token)
-    peer = find(cluster.roll, "many-1")
-    for days in (0, DAYS + 1):  # until the certificate that was given for the token has expired
-        cluster.clock.ahead = days * DAY
-        new = certified(cluster.authority, cluster.folder / "new", "executor", lifetime=200 * DAY)
-        certificate = new.node.read_bytes()
-        cluster.roll.note(peer, certificate, print_of(certificate))
+    peer = find_node(cluster.roll, "many-1")
+    for days in (
+        0,
+        CERTIFICATE_LIFETIME_DAYS + 1,
+    ):  # until the certificate that was given for the token has expired
+        cluster.clock.ahead = days * DAY_SECONDS
+        new = issue_credentials(
+            cluster.authority, cluster.folder / "new", "executor", lifetime=200 * DAY_SECONDS
+        )
+        certificate = new.node_pem.read_bytes()
+        cluster.roll.record_certificate(peer, certificate, certificate_key_fingerprint(certificate))
     cluster.clock.ahead = 0.0
     cluster.start("many-2", token)
-    (found,) = cluster.roll.revoke(peer)
-    assert cluster.authority.invite(found) == token
-    cluster.roll.end(found)
-    assert not cluster.roll.revoke(find(cluster.roll, "many-2"))
+    (live_token,) = cluster.roll.revoke(peer)
+    assert cluster.authority.sign_join_token(live_token) == token
+    cluster.roll.revoke_token(live_token)
+    assert not cluster.roll.revoke(find_node(cluster.roll, "many-2"))
 
 
-def test_what_an_earlier_version_wrote_down_can_be_read(with_etcd: RunningWithEtcd) -> None:
+def test_what_an_earlier_version_wrote_down_can_be_read(with_etcd: JudicatorServerWithEtcd) -> None:
     cluster = with_etcd
     peer = Peer(role="executor", name="old")
-    prefix = cluster.roll._certified  # other tests leave keys of other authorities
+    prefix = cluster.roll._nodes_prefix  # other tests leave keys of other authorities
     entry = {
         "role": "executor",
         "name": "old",
         "given": [{"serial": "0A", "until": 2**33, "key": "k"}],
     }
     cluster.etcd.put(f"{prefix}executor/old", json.dumps(entry).encode())
-    assert find(cluster.roll, "old") == peer
+    assert find_node(cluster.roll, "old") == peer
     assert not cluster.roll.revoke(peer)
-    assert "0A" in cluster.roll.revoked()
+    assert "0A" in cluster.roll.revocations()
 
 
-def test_a_node_gets_no_more_certificates_than_it_can_need(cluster: Running) -> None:
+def test_certificates_per_node_are_limited(cluster: JudicatorServer) -> None:
     cluster.start("greedy", cluster.token())
-    for _ in range(MOST - 1):
+    for _ in range(MAX_CERTIFICATES_PER_NODE - 1):
         cluster.renew("greedy")
     with pytest.raises(Forbidden, match="accord node revoke greedy"):
         cluster.renew("greedy")
 
 
-def test_of_two_nodes_that_join_at_once_by_one_name_one_gets_it(
-    cluster: Running, monkeypatch: pytest.MonkeyPatch
+def test_only_one_concurrent_join_gets_a_name(
+    cluster: JudicatorServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     token = cluster.token(reusable=True)
     issue = cluster.authority.issue
@@ -419,84 +450,87 @@ def test_of_two_nodes_that_join_at_once_by_one_name_one_gets_it(
         cluster.start("same", token, data="same-2")
 
 
-def test_what_was_used_or_revoked_is_known_for_longer_than_clocks_differ(
-    with_etcd: RunningWithEtcd, monkeypatch: pytest.MonkeyPatch
+def test_token_and_revocation_records_outlast_clock_skew(
+    with_etcd: JudicatorServerWithEtcd, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     cluster = with_etcd
     leases: dict[int, float] = {}
-    grant = cluster.etcd.grant
+    grant = cluster.etcd.grant_lease
 
     def noted(ttl: float) -> int:
         lease = grant(ttl)
         leases[lease] = ttl
         return lease
 
-    monkeypatch.setattr(cluster.etcd, "grant", noted)
-    token = join_token.read(cluster.token(lasting=60.0))
+    monkeypatch.setattr(cluster.etcd, "grant_lease", noted)
+    token = join_token.decode_unverified(cluster.token(lasting=60.0))
     cluster.roll.redeem(token, "k")
-    cluster.roll.end(token)
-    assert min(leases.values()) > DAY
-    known = cluster.start("brief", cluster.token())
+    cluster.roll.revoke_token(token)
+    assert min(leases.values()) > DAY_SECONDS
+    credentials = cluster.start("brief", cluster.token())
     leases.clear()
-    cluster.roll.revoke(find(cluster.roll, "brief"))
+    cluster.roll.revoke(find_node(cluster.roll, "brief"))
     assert (
-        max(leases.values()) > validity(known.node.read_bytes())[1] - cluster.clock.now() + DAY / 2
+        max(leases.values())
+        > validity_period(credentials.node_pem.read_bytes())[1]
+        - cluster.clock.now()
+        + DAY_SECONDS / 2
     )
 
 
-def test_a_new_token_does_no_harm_to_a_node_whose_certificate_holds(cluster: Running) -> None:
-    known = cluster.start("steady", cluster.token())
-    before = known.node.read_bytes()
+def test_new_token_does_not_replace_a_valid_certificate(cluster: JudicatorServer) -> None:
+    credentials = cluster.start("steady", cluster.token())
+    before = credentials.node_pem.read_bytes()
     cluster.start("steady", cluster.token())
-    assert known.node.read_bytes() == before
+    assert credentials.node_pem.read_bytes() == before
 
 
-def test_a_node_whose_certificate_holds_needs_its_token_s_file_no_more(cluster: Running) -> None:
+def test_node_with_valid_certificate_needs_no_token_file(cluster: JudicatorServer) -> None:
     token = cluster.folder / "token"
     token.write_text(cluster.token())
-    known = cluster.start("tidy", str(token))
+    credentials = cluster.start("tidy", str(token))
     token.unlink()
     cluster.ping(cluster.start("tidy", str(token)))
-    known.node.unlink()
+    credentials.node_pem.unlink()
     with pytest.raises(Invalid, match="must be a join token"):
         cluster.start("tidy", str(token))
 
 
-def test_a_judicator_that_crashed_on_its_first_start_has_a_list_of_revoked_ones_on_the_next(
-    cluster: Running,
+def test_missing_revocation_list_is_recreated_on_restart(
+    cluster: JudicatorServer,
 ) -> None:
-    known = cluster.start("j3", cluster.token("judicator"), "judicator")
-    known.revoked.unlink()
-    assert cluster.start("j3", role="judicator").revoked.exists()
+    credentials = cluster.start("j3", cluster.token("judicator"), "judicator")
+    credentials.crl_pem.unlink()
+    assert cluster.start("j3", role="judicator").crl_pem.exists()
 
 
-def test_a_certificate_is_renewed_after_two_thirds_of_its_time(cluster: Running) -> None:
-    known = cluster.start("lasting", cluster.token())
-    before = serial_of(known.node.read_bytes())
-    trust = cluster.trust("lasting")
+def test_a_certificate_is_renewed_after_two_thirds_of_its_time(cluster: JudicatorServer) -> None:
+    credentials = cluster.start("lasting", cluster.token())
+    before = serial_of(credentials.node_pem.read_bytes())
+    certificate_manager = cluster.node_certificate("lasting")
     for days, renewed in ((59, False), (61, True)):
-        cluster.clock.ahead = days * DAY
-        trust.look()
-        assert (serial_of(known.node.read_bytes()) != before) is renewed
-    cluster.roll.revoke(find(cluster.roll, "lasting"))  # the former one with it
-    assert before in cluster.roll.revoked()
+        cluster.clock.ahead = days * DAY_SECONDS
+        certificate_manager.renew_if_due()
+        assert (serial_of(credentials.node_pem.read_bytes()) != before) is renewed
+    cluster.roll.revoke(find_node(cluster.roll, "lasting"))  # the former one with it
+    assert before in cluster.roll.revocations()
 
 
-def test_a_node_that_was_away_for_too_long_needs_a_new_token(cluster: Running) -> None:
+def test_node_with_expired_certificate_needs_a_new_token(cluster: JudicatorServer) -> None:
     cluster.start("away", cluster.token())
-    cluster.clock.ahead = 91 * DAY
+    cluster.clock.ahead = 91 * DAY_SECONDS
     with pytest.raises(Invalid, match="has expired"):
         cluster.start("away")
 
 
-def test_etcd_lets_in_judicators_and_gateways_until_they_are_revoked(
-    with_etcd: RunningWithEtcd,
+def test_etcd_admits_judicators_and_gateways_until_revoked(
+    with_etcd: JudicatorServerWithEtcd,
 ) -> None:
     cluster = with_etcd
     gateway = cluster.start("g1", cluster.token("gateway"), "gateway")
 
     def reads(known: Credentials) -> bool:
-        etcd = Etcd(cluster.etcd.address, credentials=known)
+        etcd = EtcdClient(cluster.etcd.address, credentials=known)
         with suppress(Unavailable):
             etcd.get("accord/leader")
             return True
@@ -504,23 +538,23 @@ def test_etcd_lets_in_judicators_and_gateways_until_they_are_revoked(
 
     assert reads(gateway)
     assert not reads(cluster.start("e9", cluster.token()))
-    cluster.roll.revoke(find(cluster.roll, "g1"))
-    cluster.vigil.look()
+    cluster.roll.revoke(find_node(cluster.roll, "g1"))
+    cluster.vigil.poll()
     assert not reads(gateway)
 
 
-def test_a_node_waits_for_a_judicator_until_it_is_told_to_stop(cluster: Running) -> None:
-    token = cluster.authority.invite(
+def test_node_waits_for_a_judicator_until_stopped(cluster: JudicatorServer) -> None:
+    token = cluster.authority.sign_join_token(
         JoinToken(id=b"87654321", role="executor", expires=2**33, judicators=("127.0.0.1:1",))
     )
-    trust, ended = cluster.trust("patient", token), threading.Event()
+    certificate_manager, ended = cluster.node_certificate("patient", token), threading.Event()
 
     def begin() -> None:
         with suppress(AccordError):
-            trust.begin()
+            certificate_manager.start()
         ended.set()
 
     threading.Thread(target=begin, daemon=True).start()
     assert not ended.wait(0.3)
-    trust.stop()
+    certificate_manager.stop()
     assert ended.wait(20)

@@ -1,4 +1,4 @@
-"""The registries keep the port's contract; then what only some of them promise."""
+"""The registries satisfy the Registry contract, plus cases specific to each backend."""
 
 import shutil
 import tempfile
@@ -8,13 +8,18 @@ from pathlib import Path
 import pytest
 
 from accord.core.model.errors import Corrupt, Unavailable
-from accord.ports.registry import Member
-from accord.stores.etcd.client import Etcd
+from accord.ports.registry import RegisteredJudicator
+from accord.stores.etcd.client import EtcdClient
 from accord.stores.etcd.registry import EtcdRegistry
-from accord.stores.sqlite import FixedRegistry
+from accord.stores.sqlite import StaticRegistry
 from tests.support.memory import MemoryRegistry
-from tests.support.suites.registry_suite import MEMBER, TTL, RegistrySuite, SharedRegistrySuite
-from tests.support.waiting import until
+from tests.support.suites.registry_suite import (
+    MEMBER,
+    TTL_SECONDS,
+    RegistrySuite,
+    SharedRegistrySuite,
+)
+from tests.support.waiting import poll_until
 
 
 class TestMemoryRegistry(SharedRegistrySuite):
@@ -31,37 +36,39 @@ class TestFixedRegistry(RegistrySuite):
         shutil.rmtree(self.folder)
 
     def open_registry(self, clock):
-        return FixedRegistry([MEMBER], self.folder / "store" / "term")
+        return StaticRegistry([MEMBER], self.folder / "store" / "term")
 
     def test_the_members_are_those_of_the_configuration(self):
-        self.registry.announce(Member(name="other", address="10.0.0.1:7001"), TTL)
+        self.registry.announce(
+            RegisteredJudicator(name="other", address="10.0.0.1:7001"), TTL_SECONDS
+        )
         self.registry.withdraw("j1")
         assert list(self.registry.judicators()) == [MEMBER]
 
-    def test_the_one_judicator_leads_whenever_it_asks(self):
+    def test_sole_judicator_always_wins_the_election(self):
         assert self.campaign() < self.campaign()
-        assert self.registry.campaign("other", TTL) is None
+        assert self.registry.campaign("other", TTL_SECONDS) is None
 
     def test_terms_rise_over_restarts(self):
         before = [self.campaign(), self.campaign()]
         self.registry = self.open_registry(self.clock)
         assert self.registry.leader() is None
-        assert not self.registry.renew("j1", before[-1], TTL)
+        assert not self.registry.renew("j1", before[-1], TTL_SECONDS)
         assert self.campaign() > max(before)
 
-    def test_without_a_file_for_terms_nobody_campaigns_but_the_leader_is_known(self):
-        elsewhere = FixedRegistry([MEMBER])
-        assert elsewhere.campaign("j1", TTL) is None
+    def test_without_a_term_file_campaign_fails_but_leader_is_known(self):
+        elsewhere = StaticRegistry([MEMBER])
+        assert elsewhere.campaign("j1", TTL_SECONDS) is None
         assert elsewhere.leader() == "j1"
-        assert FixedRegistry([]).leader() is None
+        assert StaticRegistry([]).leader() is None
 
-    def test_a_file_that_holds_no_number_is_told_of(self):
+    def test_non_numeric_term_file_raises_corrupt(self):
         (self.folder / "store").mkdir()
         (self.folder / "store" / "term").write_text("many\n")
         with pytest.raises(Corrupt, match="must hold the number"):
             self.campaign()
 
-    def test_a_file_that_cannot_be_written_is_told_of(self):
+    def test_unwritable_term_file_raises_unavailable(self):
         (self.folder / "store").write_text("a file where a directory is wanted")
         with pytest.raises(Unavailable, match="term"):
             self.campaign()
@@ -71,12 +78,12 @@ class TestEtcdRegistry(SharedRegistrySuite):
     """On a real etcd, where a lease's seconds are real ones."""
 
     ttl = 3.0
-    etcd: Etcd
+    etcd: EtcdClient
 
     @pytest.fixture(autouse=True, scope="class")
     @classmethod
     def _running(cls, etcd):
-        cls.etcd = Etcd(etcd.address)
+        cls.etcd = EtcdClient(etcd.address)
         yield
         cls.etcd.close()
 
@@ -88,17 +95,17 @@ class TestEtcdRegistry(SharedRegistrySuite):
     def pass_time(self, seconds):
         time.sleep(seconds)  # noqa: TID251  # etcd's clock cannot be moved
 
-    def expect_after(self, seconds, told):
-        until(told, seconds + 20)
+    def expect_after(self, seconds, predicate):
+        poll_until(predicate, seconds + 20)
 
-    def test_others_see_it_too(self):
+    def test_other_clients_see_leader_and_members(self):
         term = self.campaign()
         self.registry.announce(MEMBER, self.ttl)
-        other = EtcdRegistry(Etcd(self.etcd.address))
+        other = EtcdRegistry(EtcdClient(self.etcd.address))
         assert (other.leader(), list(other.judicators())) == ("j1", [MEMBER])
         assert other.renew("j1", term, self.ttl)
 
-    def test_terms_rise_though_all_judicators_were_away(self):
+    def test_terms_increase_after_all_judicators_left(self):
         term = self.campaign()
         self.registry.resign("j1", term)
         self.registry = EtcdRegistry(self.etcd)
@@ -110,7 +117,7 @@ class TestEtcdRegistry(SharedRegistrySuite):
         self.registry.announce(MEMBER, self.ttl)
         assert list(self.registry.judicators()) == [MEMBER]
 
-    def test_what_cannot_be_read_is_told_of(self):
+    def test_unreadable_leader_key_raises_corrupt(self):
         self.etcd.put("accord/leader", b"me")
         with pytest.raises(Corrupt, match="accord/leader"):
             self.registry.leader()

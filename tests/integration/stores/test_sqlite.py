@@ -1,4 +1,4 @@
-"""What only the SQLite store promises: durability, group commit, schemas, other processes."""
+"""SQLite-specific guarantees: durability, group commit, schemas, and other processes."""
 
 import os
 import signal
@@ -11,19 +11,19 @@ from pathlib import Path
 
 import pytest
 
-from accord.core.lifecycle.batch import Counters
-from accord.core.lifecycle.status import Query, Status, index_of
+from accord.core.lifecycle.batch import BatchCounters
+from accord.core.lifecycle.status import Status, TaskQuery, index_of
 from accord.core.model.errors import AccordError, Corrupt, NotDone, Unavailable
-from accord.core.model.ids import TaskId, place
+from accord.core.model.ids import TaskId, index_and_attempt
 from accord.core.model.serialization import encode
 from accord.ports.store import Chunk
 from accord.stores.sqlite import SqliteStore, database
-from accord.stores.sqlite.database import Ballast, connect, migrate, migrations
-from accord.stores.sqlite.queues import KEPT
-from accord.stores.sqlite.writer import WritingConnection
+from accord.stores.sqlite.database import Ballast, connect, load_migrations, migrate
+from accord.stores.sqlite.queues import QUEUE_ID_TTL_SECONDS
+from accord.stores.sqlite.writer import GroupCommitWriter
 from tests.support.clock import FakeClock
-from tests.support.samples import START, batch, batch_id, running, succeeded, task, task_id
-from tests.support.together import in_background, together
+from tests.support.concurrency import in_background, run_concurrently
+from tests.support.samples import START_TIME, batch, batch_id, running, succeeded, task, task_id
 
 
 @pytest.fixture
@@ -51,7 +51,7 @@ def open_files(path):
 
 # -- durability ----------------------------------------------------------------------------
 
-KILLED = """
+TASK_WRITER = """
 import sys, threading
 from pathlib import Path
 import msgspec
@@ -84,30 +84,30 @@ for first in range(4):
 """
 
 
-def test_everything_acknowledged_outlives_a_kill(path):
-    told = []
+def test_acknowledged_writes_survive_a_kill(path):
+    lines = []
     with subprocess.Popen(
-        [sys.executable, "-c", KILLED, str(path)], stdout=subprocess.PIPE, text=True
+        [sys.executable, "-c", TASK_WRITER, str(path)], stdout=subprocess.PIPE, text=True
     ) as writer:
         assert writer.stdout
-        told += [writer.stdout.readline() for _ in range(300)]
+        lines += [writer.stdout.readline() for _ in range(300)]
         writer.send_signal(signal.SIGKILL)
-        told += [line for line in writer.stdout if line.endswith("\n")]
-    assert len(told) >= 300
+        lines += [line for line in writer.stdout if line.endswith("\n")]
+    assert len(lines) >= 300
     store = SqliteStore(path, FakeClock())
-    acknowledged = [(what, TaskId(id_)) for what, id_ in map(str.split, told)]
-    found = store.get([id_ for _, id_ in acknowledged])
+    acknowledged = [(what, TaskId(id_)) for what, id_ in map(str.split, lines)]
+    tasks = store.get([id_ for _, id_ in acknowledged])
     for what, id_ in acknowledged:
-        assert found[id_].version >= (1 if what == "added" else 2), (what, id_)
+        assert tasks[id_].version >= (1 if what == "added" else 2), (what, id_)
         if what == "output":
             assert store.output(id_, 0, "stdout", 0, 9) == b"hello"
-    assert_sound(store, path)
+    assert_consistent(store, path)
     store.close()
 
 
-def assert_sound(store, path):
-    """What is kept beside the tasks agrees with them."""
-    db = connect(path, writes=False)
+def assert_consistent(store, path):
+    """Assert that the derived tables agree with the tasks."""
+    db = connect(path, writable=False)
     assert db.execute("PRAGMA integrity_check").fetchone() == ("ok",)
     counted = dict(db.execute("SELECT status, count(*) FROM tasks GROUP BY status"))
     assert counted == {status.value: n for status, n in store.counts().items()}
@@ -119,12 +119,12 @@ def assert_sound(store, path):
 
 
 def test_acknowledged_writes_are_synced(store):
-    synchronous = store._writer.do(lambda db: db.execute("PRAGMA synchronous").fetchone()[0])
-    mode = store._writer.do(lambda db: db.execute("PRAGMA journal_mode").fetchone()[0])
+    synchronous = store._writer.execute(lambda db: db.execute("PRAGMA synchronous").fetchone()[0])
+    mode = store._writer.execute(lambda db: db.execute("PRAGMA journal_mode").fetchone()[0])
     assert (synchronous, mode) == (2, "wal")  # 2 is FULL
 
 
-ADDING = """
+BATCH_WRITER = """
 import sys, threading
 from pathlib import Path
 import msgspec
@@ -152,60 +152,60 @@ for number in range(1, 4):
 """
 
 
-def test_a_killed_batch_has_all_that_was_acknowledged_and_counters_that_add_up(path):
+def test_batch_and_counters_survive_a_kill(path):
     with subprocess.Popen(
-        [sys.executable, "-c", ADDING, str(path)], stdout=subprocess.PIPE, text=True
+        [sys.executable, "-c", BATCH_WRITER, str(path)], stdout=subprocess.PIPE, text=True
     ) as writer:
         assert writer.stdout
-        told = [writer.stdout.readline() for _ in range(60)]
+        lines = [writer.stdout.readline() for _ in range(60)]
         writer.send_signal(signal.SIGKILL)
-        told += [line for line in writer.stdout if line.endswith("\n")]
+        lines += [line for line in writer.stdout if line.endswith("\n")]
     store = SqliteStore(path, FakeClock())
-    for number, version in sorted(tuple(map(int, line.split())) for line in told):
-        there, counters = store.batches([batch_id(number)])[batch_id(number)]
-        assert there.version >= version
-        found = store.batch_tasks(there.id, limit=1_000_000)
-        assert [place(t.id)[0] for t in found] == list(range(there.total))
-        assert sum(counters.counts.values()) == there.total
-        assert not store.recount(there.id)
+    for number, version in sorted(tuple(map(int, line.split())) for line in lines):
+        stored, counters = store.batches([batch_id(number)])[batch_id(number)]
+        assert stored.version >= version
+        tasks = store.batch_tasks(stored.id, limit=1_000_000)
+        assert [index_and_attempt(t.id)[0] for t in tasks] == list(range(stored.total))
+        assert sum(counters.counts.values()) == stored.total
+        assert not store.recount(stored.id)
     store.close()
 
 
 # -- batches -------------------------------------------------------------------------------
 
-ONE = batch_id(1)
+BATCH_ID = batch_id(1)
 
 
 def counters_of(store):
-    return store.batches([ONE])[ONE][1]
+    return store.batches([BATCH_ID])[BATCH_ID][1]
 
 
-def test_where_no_row_can_hold_a_task_its_batch_is_not_replaced_either(store):
+def test_unstorable_task_rolls_back_its_batch_update(store):
     store.put_batch(batch())
-    odd = task(2, batch=ONE, version=2**63)
+    unstorable = task(2, batch=BATCH_ID, version=2**63)
     with pytest.raises(AccordError):
-        store.add_to_batch(batch(total=2), [task(1, batch=ONE), odd])
-    assert store.batches([ONE])[ONE] == (batch(), Counters())
-    assert store.batch_tasks(ONE) == []
+        store.add_to_batch(batch(total=2), [task(1, batch=BATCH_ID), unstorable])
+    assert store.batches([BATCH_ID])[BATCH_ID] == (batch(), BatchCounters())
+    assert store.batch_tasks(BATCH_ID) == []
 
 
-def test_what_many_change_is_counted_once_a_commit(store):
+def test_counters_are_updated_once_per_commit(store):
     store.put_batch(batch())
-    store.add([task(n, batch=ONE) for n in range(20)])
+    store.add([task(n, batch=BATCH_ID) for n in range(20)])
     written: list[str] = []
-    held, go_on = threading.Event(), threading.Event()
+    held, release = threading.Event(), threading.Event()
 
     def hold(db):
         db.set_trace_callback(written.append)
         held.set()
-        go_on.wait()
+        release.wait()
 
-    first = in_background(lambda: store._writer.do(hold))
+    first = in_background(lambda: store._writer.execute(hold))
     held.wait()
-    moves = [in_background(partial(store.apply, [succeeded(n, batch=ONE)])) for n in range(20)]
-    while len(store._writer._waiting) < len(moves):
+    moves = [in_background(partial(store.apply, [succeeded(n, batch=BATCH_ID)])) for n in range(20)]
+    while len(store._writer._pending) < len(moves):
         os.sched_yield()
-    go_on.set()
+    release.set()
     first()
     assert [move() for move in moves] == [[True]] * 20
     assert sum(s.startswith("UPDATE counters") for s in written) == 1
@@ -215,11 +215,11 @@ def test_what_many_change_is_counted_once_a_commit(store):
 # -- group commit --------------------------------------------------------------------------
 
 
-class Recorder:
-    """A writer on a file of its own, whose first commit is held up until told to go on."""
+class BlockedWriter:
+    """A writer on its own file, whose first commit blocks until released."""
 
     def __init__(self, path):
-        self.db = connect(path, writes=True)
+        self.db = connect(path, writable=True)
         self.db.execute("CREATE TABLE t (n INTEGER PRIMARY KEY)")
         self.db.execute("PRAGMA foreign_keys=ON")
         self.db.execute(
@@ -227,9 +227,9 @@ class Recorder:
         )
         self.commits = 0
         self.db.set_trace_callback(self._count)
-        self.writer = WritingConnection(self.db, Ballast(path.parent))
+        self.writer = GroupCommitWriter(self.db, Ballast(path.parent))
         self.held, self.go_on = threading.Event(), threading.Event()
-        self.first = in_background(lambda: self.writer.do(self._hold))
+        self.first = in_background(lambda: self.writer.execute(self._hold))
         self.held.wait()
 
     def _count(self, statement):
@@ -242,16 +242,16 @@ class Recorder:
     def insert(self, number):
         return lambda db: db.execute("INSERT INTO t VALUES (?)", (number,)).rowcount
 
-    def queued(self, *calls):
-        """Hand in calls, one after the other, while the first commit is under way."""
-        answers = []
+    def enqueue(self, *calls):
+        """Queue calls in order while the first commit is blocked."""
+        pending = []
         for call in calls:
             with self.writer._changed:
-                before = len(self.writer._waiting)
-            answers.append(in_background(partial(_outcome, self.writer, call)))
-            while len(self.writer._waiting) == before:
+                before = len(self.writer._pending)
+            pending.append(in_background(partial(_outcome, self.writer, call)))
+            while len(self.writer._pending) == before:
                 os.sched_yield()
-        return answers
+        return pending
 
     def release(self):
         self.go_on.set()
@@ -260,42 +260,42 @@ class Recorder:
 
 def _outcome(writer, call):
     try:
-        return writer.do(call)
+        return writer.execute(call)
     except AccordError as error:
         return error
 
 
 @pytest.fixture
 def recorder(tmp_path):
-    recorder = Recorder(tmp_path / "writer.db")
+    recorder = BlockedWriter(tmp_path / "writer.db")
     yield recorder
     recorder.go_on.set()
     recorder.writer.close()
 
 
-def test_what_arrives_during_a_commit_goes_into_the_next_together(recorder):
-    answers = recorder.queued(*[recorder.insert(n) for n in range(20)])
+def test_writes_during_a_commit_are_grouped_into_the_next(recorder):
+    pending = recorder.enqueue(*[recorder.insert(n) for n in range(20)])
     recorder.release()
-    assert [answer() for answer in answers] == [1] * 20
+    assert [result() for result in pending] == [1] * 20
     assert recorder.commits == 2
 
 
-def test_on_an_idle_store_a_write_waits_for_nobody(recorder):
+def test_write_to_idle_store_commits_immediately(recorder):
     recorder.release()
     for n in range(3):
-        assert recorder.writer.do(recorder.insert(n)) == 1
+        assert recorder.writer.execute(recorder.insert(n)) == 1
     assert recorder.commits == 4
 
 
 def test_a_failing_write_fails_alone(recorder):
     numbers = [1, 2, 1, 3]
-    answers = recorder.queued(*[recorder.insert(n) for n in numbers])
+    pending = recorder.enqueue(*[recorder.insert(n) for n in numbers])
     recorder.release()
-    outcomes = [answer() for answer in answers]
+    outcomes = [result() for result in pending]
     assert outcomes[:2] + outcomes[3:] == [1, 1, 1]
     assert isinstance(outcomes[2], Corrupt)
     assert isinstance(outcomes[2].__cause__, sqlite3.IntegrityError)
-    rows = recorder.writer.do(lambda db: db.execute("SELECT n FROM t ORDER BY n").fetchall())
+    rows = recorder.writer.execute(lambda db: db.execute("SELECT n FROM t ORDER BY n").fetchall())
     assert rows == [(1,), (2,), (3,)]
 
 
@@ -303,13 +303,13 @@ def test_a_failing_write_fails_alone(recorder):
 def schema_until(tmp_path, monkeypatch):
     """Makes stores whose schema ends with a step. The columns that are written today are there at once."""
     first, nothing = tmp_path / "first.sql", tmp_path / "nothing.sql"
-    first.write_text("".join(migrations()[step].read_text() for step in (1, 4)))
+    first.write_text("".join(load_migrations()[step].read_text() for step in (1, 4)))
     nothing.write_text("")
-    steps = {**migrations(), 1: first, 4: nothing}
+    steps = {**load_migrations(), 1: first, 4: nothing}
 
     def until(last):
         known = {step: sql for step, sql in steps.items() if step <= last}
-        monkeypatch.setattr("accord.stores.sqlite.store.migrations", lambda: known)
+        monkeypatch.setattr("accord.stores.sqlite.store.load_migrations", lambda: known)
 
     return until
 
@@ -323,9 +323,9 @@ def test_what_a_former_version_has_stored_is_counted(path, schema_until):
     schema_until(4)
     store = SqliteStore(path, FakeClock())
     sizes = [len(encode(one)) for one in (task(1), task(2), batch(1))]
-    assert store.stored() == {task().user: sum(sizes)}
+    assert store.usage_by_user() == {task().user: sum(sizes)}
     store.purge([task_id(1)])
-    assert store.stored() == {task().user: sum(sizes[1:])}
+    assert store.usage_by_user() == {task().user: sum(sizes[1:])}
     store.close()
 
 
@@ -341,20 +341,20 @@ def test_live_output_counts_as_stored_until_it_is_dropped(path, schema_until):
     schema_until(4)
     store = SqliteStore(path, FakeClock())
     user, sizes = task().user, [len(encode(task(n))) for n in (1, 2, 3)]
-    assert store.stored() == {user: sum(sizes) + 1000}
+    assert store.usage_by_user() == {user: sum(sizes) + 1000}
     store.append_output(output(2) + output(3) + output(3) + output(4))
-    assert store.stored() == {user: sum(sizes) + 3000}
+    assert store.usage_by_user() == {user: sum(sizes) + 3000}
     store.purge([task_id(1)])
     store.drop_output(task_id(2))
     store.add([])
     store.close()  # after what was to be dropped a moment later
     store = SqliteStore(path, FakeClock())
-    assert store.stored() == {user: sum(sizes[1:]) + 1000}
+    assert store.usage_by_user() == {user: sum(sizes[1:]) + 1000}
     store.close()
 
 
-class Room(Ballast):
-    """Its end lets the database of a disk that is full grow again."""
+class FullDiskBallast(Ballast):
+    """Simulates a full disk: the database can grow only once the ballast is released."""
 
     def __init__(self, folder, db):
         super().__init__(folder)
@@ -367,29 +367,29 @@ class Room(Ballast):
         self.db.execute("PRAGMA max_page_count=1000")
 
 
-def test_on_a_full_disk_the_ballast_goes_and_no_write_is_lost(tmp_path):
-    db = connect(tmp_path / "writer.db", writes=True)
+def test_full_disk_releases_the_ballast_and_loses_no_write(tmp_path):
+    db = connect(tmp_path / "writer.db", writable=True)
     db.execute("CREATE TABLE t (data BLOB)")
-    ballast = Room(tmp_path, db)
-    ballast.keep()
+    ballast = FullDiskBallast(tmp_path, db)
+    ballast.reserve()
     assert (tmp_path / "ballast").stat().st_size > 0
-    writer = WritingConnection(db, ballast)
+    writer = GroupCommitWriter(db, ballast)
     insert = "INSERT INTO t VALUES (zeroblob(100000))"
-    assert writer.do(lambda db: db.execute(insert).rowcount) == 1
+    assert writer.execute(lambda db: db.execute(insert).rowcount) == 1
     assert not (tmp_path / "ballast").exists()
-    assert writer.do(lambda db: db.execute("SELECT count(*) FROM t").fetchone()) == (1,)
+    assert writer.execute(lambda db: db.execute("SELECT count(*) FROM t").fetchone()) == (1,)
     writer.close()
 
 
-def test_what_a_failing_write_has_written_is_undone(recorder):
+def test_failed_write_is_rolled_back(recorder):
     def half(db):
         db.execute("INSERT INTO t VALUES (7)")
         raise NotDone
 
-    answers = recorder.queued(recorder.insert(1), half, recorder.insert(2))
+    pending = recorder.enqueue(recorder.insert(1), half, recorder.insert(2))
     recorder.release()
-    assert [type(answer()) for answer in answers] == [int, NotDone, int]
-    rows = recorder.writer.do(lambda db: db.execute("SELECT n FROM t ORDER BY n").fetchall())
+    assert [type(result()) for result in pending] == [int, NotDone, int]
+    rows = recorder.writer.execute(lambda db: db.execute("SELECT n FROM t ORDER BY n").fetchall())
     assert rows == [(1,), (2,)]
 
 
@@ -397,47 +397,47 @@ def test_a_commit_that_fails_fails_all_of_its_group(recorder):
     def orphan(db):  # seen by the commit only
         db.execute("INSERT INTO child VALUES (99)")
 
-    answers = recorder.queued(recorder.insert(1), orphan, recorder.insert(2))
+    pending = recorder.enqueue(recorder.insert(1), orphan, recorder.insert(2))
     recorder.release()
-    outcomes = [answer() for answer in answers]
+    outcomes = [result() for result in pending]
     assert [str(outcome) for outcome in outcomes] == [
-        "The store refuses this: FOREIGN KEY constraint failed."
+        "The store rejected the operation: FOREIGN KEY constraint failed."
     ] * 3
-    assert recorder.writer.do(recorder.insert(1)) == 1
+    assert recorder.writer.execute(recorder.insert(1)) == 1
 
 
-def test_where_sqlite_gives_up_the_transaction_all_of_the_group_fails(recorder):
+def test_transaction_rollback_fails_the_whole_group(recorder):
     def gives_up(db):
         db.execute("INSERT OR ROLLBACK INTO t VALUES (1)")
 
-    answers = recorder.queued(recorder.insert(1), gives_up, recorder.insert(2))
+    pending = recorder.enqueue(recorder.insert(1), gives_up, recorder.insert(2))
     recorder.release()
-    assert all(isinstance(answer(), Corrupt) for answer in answers)
-    assert recorder.writer.do(recorder.insert(1)) == 1
+    assert all(isinstance(result(), Corrupt) for result in pending)
+    assert recorder.writer.execute(recorder.insert(1)) == 1
 
 
 def test_close_finishes_what_was_accepted_and_refuses_the_rest(recorder):
-    answers = recorder.queued(*[recorder.insert(n) for n in range(5)])
+    pending = recorder.enqueue(*[recorder.insert(n) for n in range(5)])
     closing = in_background(recorder.writer.close)
     while not recorder.writer._closing:
         os.sched_yield()
     with pytest.raises(Unavailable, match="closed"):
-        recorder.writer.do(recorder.insert(9))
+        recorder.writer.execute(recorder.insert(9))
     recorder.release()
     closing()
-    assert [answer() for answer in answers] == [1] * 5
+    assert [result() for result in pending] == [1] * 5
 
 
-def test_a_task_that_no_row_can_hold_fails_alone(store):
-    odd = task(7, version=2**63)
-    calls = [partial(_added, store, t) for t in [*map(task, range(1, 6)), odd]]
-    assert together(calls) == [True] * 5 + [False]
-    assert store.search(Query()).total == 5
-    assert not _added(store, task(8), odd)
+def test_unstorable_task_fails_alone(store):
+    unstorable = task(7, version=2**63)
+    calls = [partial(_try_add, store, t) for t in [*map(task, range(1, 6)), unstorable]]
+    assert run_concurrently(calls) == [True] * 5 + [False]
+    assert store.search(TaskQuery()).total == 5
+    assert not _try_add(store, task(8), unstorable)
     assert store.get([task_id(8)]) == {}
 
 
-def _added(store, *tasks):
+def _try_add(store, *tasks):
     try:
         store.add(tasks)
     except AccordError:
@@ -451,39 +451,39 @@ def _added(store, *tasks):
 def test_close_releases_all_files(path):
     store = SqliteStore(path, FakeClock())
     store.add([task(1)])
-    together([lambda: store.search(Query())] * 8)
+    run_concurrently([lambda: store.search(TaskQuery())] * 8)
     assert open_files(path) > 0
     store.close()
     assert open_files(path) == 0
     assert sorted(p.name for p in path.parent.iterdir()) == ["accord.db"]
 
 
-def test_a_closed_store_says_so(path):
+def test_closed_store_raises_unavailable(path):
     store = SqliteStore(path, FakeClock())
     store.close()
-    for call in (lambda: store.add([task(1)]), lambda: store.search(Query()), store.tokens):
+    for call in (lambda: store.add([task(1)]), lambda: store.search(TaskQuery()), store.tokens):
         with pytest.raises(Unavailable, match="closed"):
             call()
 
 
 def test_readers_do_not_pile_up(store, path, monkeypatch):
-    monkeypatch.setattr(database, "IDLE_READERS", 3)
-    together([lambda: store.search(Query())] * 12)
+    monkeypatch.setattr(database, "MAX_IDLE_READERS", 3)
+    run_concurrently([lambda: store.search(TaskQuery())] * 12)
     assert len(store._readers._idle) <= 3
 
 
 def test_readers_do_not_wait_for_a_write(store):
     store.add([task(1)])
-    begun, go_on = threading.Event(), threading.Event()
+    begun, release = threading.Event(), threading.Event()
 
     def slow(db):
         begun.set()
-        go_on.wait()
+        release.wait()
 
-    write = in_background(lambda: store._writer.do(slow))
+    write = in_background(lambda: store._writer.execute(slow))
     begun.wait()
-    assert store.search(Query()).total == 1
-    go_on.set()
+    assert store.search(TaskQuery()).total == 1
+    release.set()
     write()
 
 
@@ -510,22 +510,22 @@ store.close()
     assert store.token_by_hash("h7").user == "bob"
 
 
-def test_those_that_open_a_new_store_at_once_all_can(tmp_path):
+def test_new_store_can_be_opened_concurrently(tmp_path):
     for attempt in range(10):
         path = tmp_path / str(attempt) / "accord.db"
-        stores = together([partial(SqliteStore, path, FakeClock()) for _ in range(8)])
+        stores = run_concurrently([partial(SqliteStore, path, FakeClock()) for _ in range(8)])
         for n, store in enumerate(stores):
             store.add([task(n)])
-        assert stores[0].search(Query()).total == 8
-        together([store.close for store in stores])
+        assert stores[0].search(TaskQuery()).total == 8
+        run_concurrently([store.close for store in stores])
 
 
 # -- schema --------------------------------------------------------------------------------
 
 
-def test_a_newer_schema_is_refused_with_what_to_do(path):
+def test_newer_schema_is_rejected_with_advice(path):
     SqliteStore(path, FakeClock()).close()
-    db = connect(path, writes=True)
+    db = connect(path, writable=True)
     db.execute("INSERT INTO schema VALUES (99, 0)")
     db.close()
     with pytest.raises(Corrupt, match=r"version 99.*Upgrade this one"):
@@ -533,28 +533,28 @@ def test_a_newer_schema_is_refused_with_what_to_do(path):
     assert open_files(path) == 0
 
 
-def test_what_is_no_database_is_refused(path):
+def test_non_database_file_is_rejected(path):
     path.parent.mkdir()
     path.write_bytes(b"hello, I am not a database" * 1000)
     with pytest.raises(Corrupt, match=r"accord.db.*not a database"):
         SqliteStore(path, FakeClock())
 
 
-def test_a_file_that_cannot_be_opened_is_told_of(path):
+def test_unopenable_file_raises_unavailable(path):
     path.mkdir(parents=True)
     with pytest.raises(Unavailable, match=r"accord.db"):
         SqliteStore(path, FakeClock())
 
 
 def test_migrations_are_numbered_without_gaps():
-    assert list(migrations()) == list(range(1, len(migrations()) + 1))
+    assert list(load_migrations()) == list(range(1, len(load_migrations()) + 1))
 
 
 def test_a_migration_that_fails_changes_nothing(tmp_path):
     one, two = tmp_path / "0001.sql", tmp_path / "0002.sql"
     one.write_text("CREATE TABLE a (x);\n")
     two.write_text("CREATE TABLE b (x); -- and then\nCREATE TABLE a (x);\n")
-    db = connect(tmp_path / "x.db", writes=True)
+    db = connect(tmp_path / "x.db", writable=True)
     with pytest.raises(sqlite3.OperationalError, match="already exists"):
         migrate(db, FakeClock(), {1: one, 2: two})
     assert db.execute("SELECT name FROM sqlite_schema").fetchall() == []
@@ -562,48 +562,51 @@ def test_a_migration_that_fails_changes_nothing(tmp_path):
     migrate(db, FakeClock(), {1: one})
     migrate(db, FakeClock(), {1: one, 2: two})
     migrate(db, FakeClock(), {1: one, 2: two})
-    assert db.execute("SELECT version, applied FROM schema").fetchall() == [(1, START), (2, START)]
+    assert db.execute("SELECT version, applied FROM schema").fetchall() == [
+        (1, START_TIME),
+        (2, START_TIME),
+    ]
     db.close()
 
 
-def test_queues_in_which_nobody_waits_any_more_are_cleared_away(path):
+def test_empty_queues_are_pruned(path):
     clock = FakeClock()
     store = SqliteStore(path, clock)
 
-    def texts():
-        with store._readers.one() as db:
+    def queue_keys():
+        with store._readers.snapshot() as db:
             return dict(db.execute("SELECT id, key FROM classes").fetchall())
 
-    def waits(number, user):
+    def add_pending(number, user):
         store.add([task(number, user=user)])
         return index_of(task(user=user)).ready
 
-    left, stays = waits(1, "left"), waits(2, "stays")
+    left, stays = add_pending(1, "left"), add_pending(2, "stays")
     assert store.purge([task_id(1)]) == 1
-    clock.advance(KEPT + 1)
-    late = waits(3, "late")  # what was in use until now may be in a write that is under way
-    assert set(texts().values()) == {left, stays, late}
-    clock.advance(KEPT + 1)
-    new = waits(4, "new")
-    there = texts()
-    assert set(there.values()) == {stays, late, new}
-    assert len(there) == 3
-    assert waits(5, "left") == left  # whose number was forgotten with it
+    clock.advance(QUEUE_ID_TTL_SECONDS + 1)
+    late = add_pending(3, "late")  # what was in use until now may be in a write that is under way
+    assert set(queue_keys().values()) == {left, stays, late}
+    clock.advance(QUEUE_ID_TTL_SECONDS + 1)
+    new = add_pending(4, "new")
+    keys = queue_keys()
+    assert set(keys.values()) == {stays, late, new}
+    assert len(keys) == 3
+    assert add_pending(5, "left") == left  # whose number was forgotten with it
     assert set(store.queues()) == {stays, late, new, left}
-    assert [t.id for t in store.claimable([left], 9)] == [task_id(5)]
+    assert [t.id for t in store.claimable_tasks([left], 9)] == [task_id(5)]
     store.close()
 
 
-def test_no_queue_gets_the_number_of_one_that_was_cleared_away(path):
+def test_pruned_queue_number_is_not_reused(path):
     clock = FakeClock()
     store = SqliteStore(path, clock)
     store.add([task(1, user="one"), task(2, user="two")])
-    clock.advance(KEPT + 1)
+    clock.advance(QUEUE_ID_TTL_SECONDS + 1)
     store.add([task(3, user="left")])
     assert len(store.queues()) == 3  # their numbers are remembered
     store.purge([task_id(3)])
     for number, user in ((4, "one"), (5, "two")):
-        clock.advance(KEPT + 1)
+        clock.advance(QUEUE_ID_TTL_SECONDS + 1)
         store.add([task(number, user=user)])
     store.add([task(6, user="new")])
     users = ("one", "two", "new")
@@ -611,20 +614,20 @@ def test_no_queue_gets_the_number_of_one_that_was_cleared_away(path):
     store.close()
 
 
-def test_a_document_that_cannot_be_read_is_told_as_corrupt(store):
+def test_undecodable_document_raises_corrupt(store):
     store.add([task(1, replicas=(running(),))])
-    store._writer.do(lambda db: db.execute("UPDATE tasks SET document = x'00'").rowcount)
+    store._writer.execute(lambda db: db.execute("UPDATE tasks SET document = x'00'").rowcount)
     with pytest.raises(Corrupt, match="Task"):
         store.get([task_id(1)])
 
 
-def test_what_is_kept_is_told_by_no_log_or_error(store, caplog):
+def test_stored_secret_never_appears_in_logs_or_errors(store, caplog):
     secret = b"the seed of the cluster's key..."
     caplog.set_level("DEBUG")
-    assert store.keep("key", secret) == secret
-    store._writer.do(lambda db: db.execute("DROP TABLE kept").rowcount)
+    assert store.put_if_absent("key", secret) == secret
+    store._writer.execute(lambda db: db.execute("DROP TABLE kept").rowcount)
     with pytest.raises(Unavailable) as caught:
-        store.keep("key", secret)
-    told = caplog.text + caught.value.message + str(caught.value.fields)
-    for spelled in (secret.decode(), secret.hex(), repr(secret)):
-        assert spelled not in told
+        store.put_if_absent("key", secret)
+    logged = caplog.text + caught.value.message + str(caught.value.fields)
+    for encoding in (secret.decode(), secret.hex(), repr(secret)):
+        assert encoding not in logged

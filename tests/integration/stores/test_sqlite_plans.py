@@ -1,4 +1,4 @@
-"""How SQLite would run every query of the store: by an index each, and sorting nothing large."""
+"""Query plans of the SQLite store: each query uses an index and sorts nothing large."""
 
 import itertools
 import json
@@ -9,41 +9,43 @@ import msgspec
 import pytest
 
 from accord.core.lifecycle.batch import BatchQuery
-from accord.core.lifecycle.status import Page, Query, Status, index_of
-from accord.core.model.ids import UserName, member
+from accord.core.lifecycle.status import Status, TaskPage, TaskQuery, index_of
+from accord.core.model.ids import UserName, batch_task_id
 from accord.ports.store import ScoresQuery
 from accord.stores import records
-from accord.stores.common import CounterChanges, next_version
+from accord.stores.common import CounterDeltas, next_version
 from accord.stores.sqlite import batches, output, queues, rows, search
-from accord.stores.sqlite.database import connect, migrate, migrations
-from accord.stores.sqlite.queues import CLEAR, queue_number
-from accord.stores.sqlite.records import KEPT_BELOW, select_sql
+from accord.stores.sqlite.database import connect, load_migrations, migrate
+from accord.stores.sqlite.queues import PRUNE_QUEUES_SQL, get_or_create_queue_id
+from accord.stores.sqlite.records import SCAN_KEY_VALUES_SQL, select_sql
 from tests.support.clock import FakeClock
-from tests.support.samples import START, batch, batch_id, running, succeeded, task, task_id
+from tests.support.samples import START_TIME, batch, batch_id, running, succeeded, task, task_id
 
-ONE = batch_id(1)
+BATCH_ID = batch_id(1)
 
 
 @pytest.fixture(scope="module")
 def db(tmp_path_factory):
     """A filled database whose statistics are known, so that plans are those of a large one."""
     path = tmp_path_factory.mktemp("plans") / "accord.db"
-    db = connect(path, writes=True)
-    migrate(db, FakeClock(), migrations())
+    db = connect(path, writable=True)
+    migrate(db, FakeClock(), load_migrations())
     db.execute("PRAGMA synchronous=OFF")
     numbers: dict[str, int] = {}
 
     def class_of(key):
-        return numbers.setdefault(key, queue_number(db, key))
+        return numbers.setdefault(key, get_or_create_queue_id(db, key))
 
     tasks = [task(n, priority=n % 7, labels={"app": str(n % 3)}) for n in range(2000)]
     tasks += [task(n, replicas=(running(f"e{n % 50}"),)) for n in range(2000, 2200)]
-    tasks += [succeeded(n, transition_time=START + n) for n in range(2200, 3000)]
-    tasks += [task(n, batch=ONE, priority=n % 7) for n in range(1000)]
-    tasks += [succeeded(n, batch=ONE) for n in range(1000, 2000)]
+    tasks += [succeeded(n, transition_time=START_TIME + n) for n in range(2200, 3000)]
+    tasks += [task(n, batch=BATCH_ID, priority=n % 7) for n in range(1000)]
+    tasks += [succeeded(n, batch=BATCH_ID) for n in range(1000, 2000)]
     for number in range(200):
-        batches.put(db, batch(number, closed=START if number % 9 == 0 else None, key=str(number)))
-    rows.insert(db, [([row for _, _, row in rows.indexed(tasks, class_of)], START)])
+        batches.insert_batch(
+            db, batch(number, closed=START_TIME if number % 9 == 0 else None, key=str(number))
+        )
+    rows.insert_tasks(db, [([row for _, _, row in rows.prepare_rows(tasks, class_of)], START_TIME)])
     yield db
     db.close()
 
@@ -67,20 +69,20 @@ def assert_indexed(db, query, values, *, may_sort=False):
         assert may_sort or "TEMP B-TREE" not in step, steps
 
 
-QUEUES: dict[str, tuple[str, list[object]]] = {
-    "get": (queues.GET, [json.dumps([task_id(1)])]),
-    "class": (queues.CLASS, ["x"]),
-    "key": (queues.KEY, [1]),
-    "clear classes": (CLEAR, ["[1]"]),
-    "head": (queues.HEAD, [1]),
-    "queued": (queues.QUEUED, ["x", queues.LAST, 5]),
-    "ready": (queues.READY, ["x", "[]", 5]),
-    "due": (queues.DUE, [START, 5]),
-    "next due": (queues.NEXT_DUE, []),
-    "to assimilate": (queues.TO_ASSIMILATE, ["", 5]),
-    "held": (queues.HELD, ["e1", 5]),
-    "kept below": (KEPT_BELOW, ["a/", "", "a0", 5]),
-    "blobs": (queues.BLOBS, [0]),
+QUERIES: dict[str, tuple[str, list[object]]] = {
+    "get": (queues.GET_TASKS_SQL, [json.dumps([task_id(1)])]),
+    "class": (queues.QUEUE_ID_SQL, ["x"]),
+    "key": (queues.QUEUE_KEY_SQL, [1]),
+    "clear classes": (PRUNE_QUEUES_SQL, ["[1]"]),
+    "head": (queues.QUEUE_HEAD_SQL, [1]),
+    "queued": (queues.COUNT_QUEUED_SQL, ["x", queues.MAX_TASK_ID, 5]),
+    "ready": (queues.READY_TASKS_SQL, ["x", "[]", 5]),
+    "due": (queues.DUE_TASKS_SQL, [START_TIME, 5]),
+    "next due": (queues.NEXT_DUE_SQL, []),
+    "to assimilate": (queues.TO_ASSIMILATE_SQL, ["", 5]),
+    "held": (queues.HELD_TASKS_SQL, ["e1", 5]),
+    "kept below": (SCAN_KEY_VALUES_SQL, ["a/", "", "a0", 5]),
+    "blobs": (queues.TASK_BLOBS_SQL, [0]),
     "executor": (select_sql(records.EXECUTORS, "name"), ["e1"]),
     "executors": (select_sql(records.EXECUTORS), []),
     "records": (select_sql(records.RELIABILITY), []),
@@ -88,38 +90,41 @@ QUEUES: dict[str, tuple[str, list[object]]] = {
     "credit": (select_sql(records.CREDIT), []),
     "tokens": (select_sql(records.TOKENS), []),
     "users": (select_sql(records.USERS), []),
-    "kept": (select_sql(records.KEPT, "name"), ["x"]),
+    "kept": (select_sql(records.KEY_VALUES, "name"), ["x"]),
     "token by hash": (select_sql(records.TOKENS, "hash"), ["x"]),
     "token by id": (select_sql(records.TOKENS, "id"), ["x"]),
-    "output pieces": (output.PIECES, ["t", 0, "stdout", "t", 0, "stdout", 5, 9]),
-    "output sizes": (output.SIZES, ["t", 0]),
-    "counts of a user": (search.COUNTS_OF_USER, ["alice"]),
-    "batches": (batches.GET, [json.dumps([ONE, batch_id(2)])]),
-    "due batches": (batches.DUE, ["", 5]),
-    "stale batches": (batches.STALE, [START + 9, 5]),
-    "batch by key": (batches.BY_KEY, ["alice", "7"]),
-    "batch by id": (batches.BY_ID, [ONE]),
-    "counters": (batches.COUNTERS, [ONE]),
-    "blobs of batches": (batches.BLOBS, []),
-    "recount": (batches.RECOUNT, [ONE]),
-    "does a task count": (batches.COUNTED, [ONE]),
-    "tasks of a batch": (batches.TASKS, [ONE, member(ONE, 500), 5]),
-    "tasks by status": (batches.TASKS_BY_STATUS, [ONE, "success", member(ONE, 1500), 5]),
+    "output pieces": (output.OUTPUT_CHUNKS_SQL, ["t", 0, "stdout", "t", 0, "stdout", 5, 9]),
+    "output sizes": (output.OUTPUT_SIZES_SQL, ["t", 0]),
+    "counts of a user": (search.USER_COUNTS_SQL, ["alice"]),
+    "batches": (batches.GET_BATCHES_SQL, [json.dumps([BATCH_ID, batch_id(2)])]),
+    "due batches": (batches.DUE_BATCHES_SQL, ["", 5]),
+    "stale batches": (batches.STALE_BATCHES_SQL, [START_TIME + 9, 5]),
+    "batch by key": (batches.BATCH_BY_KEY_SQL, ["alice", "7"]),
+    "batch by id": (batches.BATCH_BY_ID_SQL, [BATCH_ID]),
+    "counters": (batches.COUNTERS_SQL, [BATCH_ID]),
+    "blobs of batches": (batches.BATCH_BLOBS_SQL, []),
+    "recount": (batches.RECOUNT_SQL, [BATCH_ID]),
+    "does a task count": (batches.HAS_TASKS_SQL, [BATCH_ID]),
+    "tasks of a batch": (batches.BATCH_TASKS_SQL, [BATCH_ID, batch_task_id(BATCH_ID, 500), 5]),
+    "tasks by status": (
+        batches.BATCH_TASKS_BY_STATUS_SQL,
+        [BATCH_ID, "success", batch_task_id(BATCH_ID, 1500), 5],
+    ),
 }
 
 
-@pytest.mark.parametrize("name", QUEUES)
+@pytest.mark.parametrize("name", QUERIES)
 def test_a_query_walks_an_index(db, name):
     # json_each's key gives the order of what was asked for: a sort of no more than that.
-    assert_indexed(db, *QUEUES[name], may_sort="wanted" in QUEUES[name][0])
+    assert_indexed(db, *QUERIES[name], may_sort="wanted" in QUERIES[name][0])
 
 
-FEW = 600
-"""Steps of SQLite's machine; a walk over the 2,000 waiting tasks takes many thousands."""
+MAX_VM_STEPS = 600
+"""SQLite VM steps; a scan of the 2,000 pending tasks takes many thousands."""
 
 
-def steps(db, ask) -> int:
-    """How many steps SQLite's machine makes for a call."""
+def count_vm_steps(db, call) -> int:
+    """Return the number of SQLite VM steps that a call takes."""
     taken = 0
 
     def count():
@@ -128,55 +133,62 @@ def steps(db, ask) -> int:
 
     db.set_progress_handler(count, 1)
     try:
-        ask()
+        call()
     finally:
         db.set_progress_handler(None, 1)
     return taken
 
 
 # Left out: a recount is a count, and an executor is asked for all that it holds.
-@pytest.mark.parametrize("name", sorted(QUEUES.keys() - {"held", "recount"}))
-def test_a_query_costs_little_however_many_tasks_wait(db, name):
-    query, values = QUEUES[name]
+@pytest.mark.parametrize("name", sorted(QUERIES.keys() - {"held", "recount"}))
+def test_query_is_cheap_with_many_pending_tasks(db, name):
+    query, values = QUERIES[name]
     ready = index_of(task(1)).ready
     values = [ready if value == "x" else value for value in values]
-    assert steps(db, lambda: db.execute(query, values).fetchall()) < FEW
+    assert count_vm_steps(db, lambda: db.execute(query, values).fetchall()) < MAX_VM_STEPS
 
 
-def test_claiming_costs_little_however_many_tasks_wait(db):
+def test_claiming_is_cheap_with_many_pending_tasks(db):
     ready = index_of(task(1)).ready or ""
-    found: list[bytes] = []
-    assert steps(db, lambda: found.extend(queues.claimable(db, [ready], 5, [task_id(6)]))) < FEW
-    assert len(found) == 5
+    claimable: list[bytes] = []
+    assert (
+        count_vm_steps(
+            db, lambda: claimable.extend(queues.read_claimable(db, [ready], 5, [task_id(6)]))
+        )
+        < MAX_VM_STEPS
+    )
+    assert len(claimable) == 5
 
 
 def test_queues_are_found_by_one_step_for_each(db):
-    steps = plan(db, queues.HEADS, [])
+    steps = plan(db, queues.ALL_QUEUE_HEADS_SQL, [])
     assert sum("tasks_ready" in step for step in steps) == 2, steps
     assert not any(re.match(r"SCAN (tasks|t)\b", step) for step in steps), steps
 
 
 def test_a_recount_reads_the_index_alone(db):
-    assert any("COVERING INDEX tasks_batch_status" in s for s in plan(db, batches.RECOUNT, [ONE]))
+    assert any(
+        "COVERING INDEX tasks_batch_status" in s for s in plan(db, batches.RECOUNT_SQL, [BATCH_ID])
+    )
 
 
-def test_counting_a_commit_into_a_batch_costs_little_however_many_tasks_it_has(db):
-    fold = CounterChanges()
+def test_counter_update_is_cheap_for_a_large_batch(db):
+    fold = CounterDeltas()
     for _ in range(100):
-        fold.leave("alice", "pending", ONE)
-        fold.enter("alice", "running", ONE)
+        fold.decrement("alice", "pending", BATCH_ID)
+        fold.increment("alice", "running", BATCH_ID)
     db.execute("BEGIN")
-    assert steps(db, lambda: batches.write(db, fold, START)) < FEW
+    assert count_vm_steps(db, lambda: batches.write_counters(db, fold, START_TIME)) < MAX_VM_STEPS
     db.execute("ROLLBACK")
 
 
 FILTERS = {
     "user": "alice",
-    "batch": ONE,
+    "batch": BATCH_ID,
     "status": (Status.PENDING, Status.SUCCESS),
     "labels": {"app": "1", "env": "x"},
-    "since": START,
-    "until": START + 9,
+    "since": START_TIME,
+    "until": START_TIME + 9,
     "text": "x",
     "cursor": task_id(50),
     "oldest_first": True,
@@ -185,39 +197,39 @@ FILTERS = {
 
 @pytest.mark.parametrize("compiling", [False, True])
 def test_every_list_walks_an_index_in_its_order(db, compiling):
-    one = index_of(task(2000, replicas=(running(),))).summary
-    shown = {one.id: one} if compiling else {}
+    summary = index_of(task(2000, replicas=(running(),))).summary
+    compiling_tasks = {summary.id: summary} if compiling else {}
     for filters in itertools.product([False, True], repeat=len(FILTERS)):
         chosen = {name: FILTERS[name] for name in itertools.compress(FILTERS, filters)}
-        query = msgspec.convert(chosen, Query)
-        for walk in search.walks_of(query, shown):
-            by_ids = "tasks_id" in walk.rows and "labels" not in walk.rows
-            assert_indexed(db, *search.page_of(walk, query), may_sort=by_ids)
-            assert_indexed(db, *search.total_of(walk), may_sort=by_ids)
+        query = msgspec.convert(chosen, TaskQuery)
+        for walk in search.plan_scans(query, compiling_tasks):
+            by_ids = "tasks_id" in walk.from_clause and "labels" not in walk.from_clause
+            assert_indexed(db, *search.page_sql(walk, query), may_sort=by_ids)
+            assert_indexed(db, *search.count_sql(walk), may_sort=by_ids)
 
 
 @pytest.mark.parametrize("filters", [{}, {"status": (Status.SUCCESS,)}, {"text": "x"}])
 def test_the_slowest_of_a_batch_come_from_an_index_in_its_order(db, filters):
-    query = Query(batch=ONE, slowest_first=True, **filters)
-    page = search.page_of(search.slowest(query), query)
+    query = TaskQuery(batch=BATCH_ID, slowest_first=True, **filters)
+    page = search.page_sql(search._wall_time_scan(query), query)
     assert_indexed(db, *page)
     assert any("tasks_slow (batch=?" in step for step in plan(db, *page))
 
 
 def test_a_page_of_a_batch_walks_the_batch(db):
     for status in [(), (Status.PENDING,)]:
-        for cursor in [None, member(ONE, 500)]:
-            query = Query(batch=ONE, status=status, cursor=cursor, limit=5)
-            (walk,) = search.walks_of(query, {})
-            page = search.page_of(walk, query)
-            assert steps(db, lambda page=page: db.execute(*page).fetchall()) < FEW
+        for cursor in [None, batch_task_id(BATCH_ID, 500)]:
+            query = TaskQuery(batch=BATCH_ID, status=status, cursor=cursor, limit=5)
+            (walk,) = search.plan_scans(query, {})
+            page = search.page_sql(walk, query)
+            assert count_vm_steps(db, lambda page=page: db.execute(*page).fetchall()) < MAX_VM_STEPS
 
 
 @pytest.mark.parametrize("status", [(), (Status.PENDING, Status.SUCCESS)])
 def test_the_total_of_a_batch_comes_from_its_counters(db, status):
-    query = Query(batch=ONE, status=status, limit=5)
-    pages: list[Page] = []
-    assert steps(db, lambda: pages.append(search.page(db, query, {}))) < FEW
+    query = TaskQuery(batch=BATCH_ID, status=status, limit=5)
+    pages: list[TaskPage] = []
+    assert count_vm_steps(db, lambda: pages.append(search.read_page(db, query, {}))) < MAX_VM_STEPS
     assert (pages[0].total, len(pages[0].items)) == (2000, 5)
 
 
@@ -225,8 +237,8 @@ BATCH_FILTERS = {
     "user": "alice",
     "labels": {"app": "1", "env": "x"},
     "live": True,
-    "since": START,
-    "until": START + 9,
+    "since": START_TIME,
+    "until": START_TIME + 9,
     "text": "x",
     "cursor": batch_id(50),
 }
@@ -236,26 +248,26 @@ def test_every_list_of_batches_walks_an_index_in_its_order(db):
     for filters in itertools.product([False, True], repeat=len(BATCH_FILTERS)):
         names = itertools.compress(BATCH_FILTERS, filters)
         query = msgspec.convert({name: BATCH_FILTERS[name] for name in names}, BatchQuery)
-        assert_indexed(db, *batches.search(query))
+        assert_indexed(db, *batches.search_sql(query))
 
 
 def test_an_update_finds_its_rows_by_id(db):
-    row = rows.indexed([next_version(task(1))], lambda _: 1)[0][2]
-    steps = plan(db, rows._replacement(1), row[: len(rows._CHANGING)])
+    row = rows.prepare_rows([next_version(task(1))], lambda _: 1)[0][2]
+    steps = plan(db, rows._update_sql(1), row[: len(rows._MUTABLE_COLUMNS)])
     assert any("tasks_id (id=?)" in step for step in steps), steps
     assert not any(re.match(r"SCAN tasks", step) for step in steps), steps
 
 
 @pytest.mark.parametrize("whose", [None, UserName("alice")])
 def test_scores_are_read_from_their_index_alone(db, whose):
-    query = search.attempts_of(ScoresQuery(problems=(), user=whose))
+    query = search.attempts_sql(ScoresQuery(problems=(), user=whose))
     values = ["[]"] if whose is None else ["[]", whose]
     assert_indexed(db, query, values)
     assert any("COVERING INDEX tasks_problem" in step for step in plan(db, query, values))
 
 
 @pytest.mark.parametrize("table", ["running", "output"])
-@pytest.mark.parametrize("condition", [output.OF_TASKS, output.OF_REPLICAS])
+@pytest.mark.parametrize("condition", [output.TASKS_CONDITION, output.REPLICAS_CONDITION])
 def test_output_is_dropped_by_an_index(db, table, condition):
     steps = plan(db, f"DELETE FROM {table} WHERE {condition}", ["[]"])
     assert any(f"SEARCH {table}" in step for step in steps), steps
@@ -263,7 +275,7 @@ def test_output_is_dropped_by_an_index(db, table, condition):
 
 def test_output_is_appended_by_an_index(db):
     values = {"task": "t", "number": 0, "stream": "stdout", "offset": 0, "data": b"x"}
-    steps = plan(db, output.APPEND, values)
+    steps = plan(db, output.APPEND_OUTPUT_SQL, values)
     assert any("SEARCH output USING" in step and "output_place" in step for step in steps), steps
     assert not any("TEMP B-TREE" in step for step in steps), steps
 
@@ -277,5 +289,5 @@ def test_a_list_reads_no_page_of_a_document(db):
 
 @pytest.mark.parametrize("user", [None, UserName("alice")])
 def test_dead_letters_are_grouped_by_their_index_alone(db, user):
-    steps = plan(db, *search.groups_of(user, 10))
+    steps = plan(db, *search.dead_letter_groups_sql(user, 10))
     assert any("USING COVERING INDEX tasks_dead" in step for step in steps), steps

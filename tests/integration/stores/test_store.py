@@ -1,4 +1,4 @@
-"""The stores keep the port's contract."""
+"""The stores satisfy the Store contract."""
 
 import shutil
 import tempfile
@@ -7,12 +7,12 @@ from pathlib import Path
 import pytest
 
 from accord.core.model.serialization import encode
-from accord.stores.mongodb.commits import BATCHES
+from accord.stores.mongodb.commits import BATCH_COUNTER_PREFIX
 from accord.stores.mongodb.store import MongoStore
 from accord.stores.sqlite import SqliteStore
 from accord.stores.sqlite.database import connect
 from tests.support.memory import MemoryStore
-from tests.support.servers import ReplicaSet
+from tests.support.mongodb_server import ReplicaSet
 from tests.support.suites.store_suite import DurableStoreSuite, StoreSuite
 
 
@@ -20,10 +20,10 @@ class TestMemoryStore(StoreSuite):
     def open_store(self, clock, feed_capacity):
         return MemoryStore(clock, feed_capacity)
 
-    def miscount(self, id_, counters):
+    def miscount(self, target_id, counters):
         assert isinstance(self.store, MemoryStore)
-        self.store._batches._counters[id_] = counters
-        self.store._batches._mark(id_)
+        self.store._batches._counters[target_id] = counters
+        self.store._batches._update_due(target_id)
 
 
 class TestSqliteStore(DurableStoreSuite):
@@ -38,11 +38,11 @@ class TestSqliteStore(DurableStoreSuite):
     def open_store(self, clock, feed_capacity):
         return SqliteStore(self.folder / "accord.db", clock, feed_capacity)
 
-    def miscount(self, id_, counters):
-        db = connect(self.folder / "accord.db", writes=True)
+    def miscount(self, target_id, counters):
+        db = connect(self.folder / "accord.db", writable=True)
         db.execute(
             "UPDATE counters SET open = ?, waiting = ?, document = ? WHERE batch = ?",
-            (counters.open, counters.waiting, encode(counters), id_),
+            (counters.open, counters.pending, encode(counters), target_id),
         )
         db.close()
 
@@ -65,9 +65,9 @@ class TestMongoStore(DurableStoreSuite):
         client = self.replica_set.client
         return MongoStore(client, clock, feed_capacity, "store", server_time=clock.now)
 
-    def miscount(self, id_, counters):
+    def miscount(self, target_id, counters):
         shares = self.replica_set.client["store"]["counters"]
-        of = {"of": BATCHES + id_}
+        of = {"of": BATCH_COUNTER_PREFIX + target_id}
         shares.delete_many({**of, "counts": {"$exists": True}})
         counts = {status.value: number for status, number in counters.counts.items()}
         ended = {f"{bucket:012d}": number for bucket, number in counters.ended.items()}

@@ -1,4 +1,4 @@
-"""Random operations on the SQLite store and the one in memory, side by side: equal answers."""
+"""Random operations give equal results on the SQLite store and the in-memory store."""
 
 import tempfile
 from collections import Counter
@@ -12,35 +12,44 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
 from accord.core.lifecycle.batch import BatchQuery
-from accord.core.lifecycle.status import Query, Status, index_of
-from accord.core.model.ids import Digest, RegistrationId, member
-from accord.core.model.parameters import Rows
+from accord.core.lifecycle.status import Status, TaskQuery, index_of
+from accord.core.model.ids import Digest, RegistrationId, batch_task_id
+from accord.core.model.parameters import TableAxis
 from accord.core.model.replica import Phase, Replica, Stage
 from accord.core.model.result import Content, Result, StepResult, Verdict
 from accord.core.model.task import NEVER, Task
 from accord.core.scheduling.executor import ExecutorState
-from accord.ports.store import Chunk, Running
+from accord.ports.store import Chunk, ReplicaProgress
 from accord.stores.sqlite import SqliteStore
 from tests.support.clock import FakeClock
 from tests.support.memory import MemoryStore
-from tests.support.samples import START, batch, batch_id, ended, executor, running, task, task_id
+from tests.support.samples import (
+    START_TIME,
+    batch,
+    batch_id,
+    ended,
+    executor,
+    running,
+    task,
+    task_id,
+)
 
-MEMORY = "/dev/shm" if Path("/dev/shm").is_dir() else None
-"""Where nothing waits for a disk: what is compared here are answers."""
+TMPFS_DIRECTORY = "/dev/shm" if Path("/dev/shm").is_dir() else None
+"""Avoids disk waits; only results are compared here."""
 
 NUMBERS = st.integers(1, 12)
 NAMES = st.sampled_from(["", "abc", "ABCDE", "a%c", "Straße", "x_y"])
 USERS = st.sampled_from(["alice", "bob"])
 LABELS = st.dictionaries(st.sampled_from("ab"), st.sampled_from("xy"))
-TIMES = st.sampled_from([START, START + 5, START + 9, NEVER])
+TIMES = st.sampled_from([START_TIME, START_TIME + 5, START_TIME + 9, NEVER])
 BLOBS = st.sampled_from("abc").map(lambda c: Content(digest=Digest(c * 64), size=9))
-WAITING = st.sampled_from([0.0, START + 9])
+WAITING = st.sampled_from([0.0, START_TIME + 9])
 EXECUTORS = st.sampled_from(["e1", "e2"])
 BATCHES = st.integers(1, 3)
 PLACES = st.integers(0, 5)
 EVERY_BATCH = [batch_id(n) for n in range(1, 4)]
 EVERY_TASK = [task_id(n) for n in range(1, 13)]
-EVERY_TASK += [member(b, n) for b in EVERY_BATCH for n in range(6)]
+EVERY_TASK += [batch_task_id(b, n) for b in EVERY_BATCH for n in range(6)]
 IDS = st.sampled_from(EVERY_TASK)
 STALE = st.sampled_from([False] * 4 + [True])
 WALLS = st.sampled_from([0.5, 1.0, 1.0, 7.0])
@@ -49,26 +58,26 @@ WALLS = st.sampled_from([0.5, 1.0, 1.0, 7.0])
 @st.composite
 def replicas(draw):
     """Up to three replicas in any state, and the canonical one."""
-    found = []
+    drawn = []
     for number in range(draw(st.integers(0, 3))):
         kind = draw(st.sampled_from(["unsent", "running", "over"]))
         if kind == "unsent":
-            found.append(Replica(number=number, not_before=draw(WAITING)))
+            drawn.append(Replica(number=number, not_before=draw(WAITING)))
         elif kind == "running":
-            found.append(running(draw(EXECUTORS), number))
+            drawn.append(running(draw(EXECUTORS), number))
         else:
             step = StepResult(exit_code=0, wall_time=draw(WALLS), stdout=draw(BLOBS))
             verdict = draw(st.sampled_from(list(Verdict)))
-            found.append(ended(number, Result(verdict=verdict, execute=step)))
-    results = [r.number for r in found if r.result]
-    return tuple(found), draw(st.sampled_from([None, *results]))
+            drawn.append(ended(number, Result(verdict=verdict, execute=step)))
+    results = [r.number for r in drawn if r.result]
+    return tuple(drawn), draw(st.sampled_from([None, *results]))
 
 
 @st.composite
 def tasks(draw, of=st.none() | BATCHES.map(batch_id)):
     batch = draw(of)
     number = draw(PLACES if batch else NUMBERS)
-    found, canonical = draw(replicas())
+    drawn_replicas, canonical = draw(replicas())
     return task(
         number,
         batch=batch,
@@ -83,25 +92,25 @@ def tasks(draw, of=st.none() | BATCHES.map(batch_id)):
         transition_time=draw(TIMES),
         assimilate_state=draw(st.sampled_from(list(Stage))),
         error_mask=draw(st.sampled_from([0, 0, 2, 16])),
-        replicas=found,
+        replicas=drawn_replicas,
         canonical=canonical,
     )
 
 
 @st.composite
 def batches(draw):
-    """What may be said of a batch, whatever sense it makes."""
+    """Any batch, consistent or not."""
     number = draw(BATCHES)
     total = draw(st.integers(0, 6))
     blob = draw(st.none() | BLOBS)
-    maybe = st.sampled_from([None, None, START + 3])
+    maybe = st.sampled_from([None, None, START_TIME + 3])
     return batch(
         number,
         user=draw(USERS),
         name=draw(NAMES),
         labels=draw(LABELS),
         key=draw(st.sampled_from([None, None, "k", "l"])),
-        axes=(Rows(names=("n",), rows=blob, size=1),) if blob else (),
+        axes=(TableAxis(names=("n",), rows=blob, size=1),) if blob else (),
         stays_open=draw(st.booleans()),
         cushion=draw(st.sampled_from([0, 2, 4])),
         total=total,
@@ -118,13 +127,13 @@ def batches(draw):
 STATUSES = st.lists(st.sampled_from(list(Status)), max_size=3).map(tuple)
 
 queries = st.builds(
-    Query,
+    TaskQuery,
     user=st.none() | USERS,
     batch=st.none() | BATCHES.map(batch_id),
     status=STATUSES,
     labels=LABELS,
-    since=st.none() | st.integers(0, 13).map(lambda n: START + n),
-    until=st.none() | st.integers(0, 13).map(lambda n: START + n),
+    since=st.none() | st.integers(0, 13).map(lambda n: START_TIME + n),
+    until=st.none() | st.integers(0, 13).map(lambda n: START_TIME + n),
     text=st.sampled_from(["", "", "B", "%", "_", "SS", task_id(1)[:-1], "01h"]),
     limit=st.integers(1, 6),
     cursor=st.none() | IDS,
@@ -140,8 +149,8 @@ batch_queries = st.builds(
     user=st.none() | USERS,
     labels=LABELS,
     live=st.none() | st.booleans(),
-    since=st.none() | st.integers(0, 4).map(lambda n: START + n),
-    until=st.none() | st.integers(0, 4).map(lambda n: START + n),
+    since=st.none() | st.integers(0, 4).map(lambda n: START_TIME + n),
+    until=st.none() | st.integers(0, 4).map(lambda n: START_TIME + n),
     text=st.sampled_from(["", "", "B", "%", "_", "SS", batch_id(1)[:-8], "01k"]),
     limit=st.integers(1, 3),
     cursor=st.none() | BATCHES.map(batch_id),
@@ -152,7 +161,7 @@ class SideBySide(RuleBasedStateMachine):
     def __init__(self):
         super().__init__()
         self.clock = FakeClock()
-        self.folder = tempfile.TemporaryDirectory(prefix="accord-", dir=MEMORY)
+        self.folder = tempfile.TemporaryDirectory(prefix="accord-", dir=TMPFS_DIRECTORY)
         sqlite = SqliteStore(Path(self.folder.name) / "accord.db", self.clock)
         self.stores = (MemoryStore(self.clock), sqlite)
         self.feeds = [store.feed() for store in self.stores]
@@ -162,93 +171,97 @@ class SideBySide(RuleBasedStateMachine):
             store.close()
         self.folder.cleanup()
 
-    def both(self, ask):
-        memory, sqlite = (ask(store) for store in self.stores)
+    def on_both_stores(self, call):
+        memory, sqlite = (call(store) for store in self.stores)
         assert memory == sqlite
         return memory
 
     @rule(new=st.lists(tasks(), max_size=4))
     def add(self, new):
-        self.both(lambda store: store.add(new))
+        self.on_both_stores(lambda store: store.add(new))
 
     @initialize(new=st.lists(tasks(st.just(batch_id(1))), max_size=4))
     def begin(self, new):
         """Most of what there is to compare needs a batch with tasks in it."""
-        self.both(lambda store: store.put_batch(batch()))
-        self.both(lambda store: store.add_to_batch(batch(), new))
+        self.on_both_stores(lambda store: store.put_batch(batch()))
+        self.on_both_stores(lambda store: store.add_to_batch(batch(), new))
 
-    def some(self, data, condition=lambda task: True):
+    def draw_stored_tasks(self, data, condition=lambda task: True):
         """A few of the stored tasks, perhaps one twice."""
-        there = [t for t in self.stores[0].get(EVERY_TASK).values() if condition(t)]
-        return data.draw(st.lists(st.sampled_from(there), max_size=6)) if there else []
+        stored = [t for t in self.stores[0].get(EVERY_TASK).values() if condition(t)]
+        return data.draw(st.lists(st.sampled_from(stored), max_size=6)) if stored else []
 
     @rule(data=st.data())
     def apply(self, data):
         fields = ["priority", "transition_time", "assimilate_state", "error_mask"]
         fields += ["replicas", "canonical", "spec"]
         changed: list[Task] = []
-        for there in self.some(data):
+        for stored in self.draw_stored_tasks(data):
             like, stale = data.draw(st.tuples(tasks(), STALE))
             more = {f: getattr(like, f) for f in fields}
-            again = sum(before.id == there.id for before in changed)
-            version = there.version + again - stale
-            changed.append(msgspec.structs.replace(there, version=version, **more))
-        self.both(lambda store: store.apply(changed))
+            again = sum(before.id == stored.id for before in changed)
+            version = stored.version + again - stale
+            changed.append(msgspec.structs.replace(stored, version=version, **more))
+        self.on_both_stores(lambda store: store.apply(changed))
 
     @rule(data=st.data(), by=st.sampled_from([None, task_id(9), task_id(9)]))
     def retry(self, data, by):
-        found = self.some(data, lambda task: task.batch is not None)
-        changed = [msgspec.structs.replace(task, retried_by=by) for task in found]
-        self.both(lambda store: store.apply(changed))
+        drawn = self.draw_stored_tasks(data, lambda task: task.batch is not None)
+        changed = [msgspec.structs.replace(task, retried_by=by) for task in drawn]
+        self.on_both_stores(lambda store: store.apply(changed))
 
     @rule(id_=IDS)
-    def apply_what_loses(self, id_):
-        """Whether there is such a task or not: none is stored in version 0."""
-        assert self.both(lambda store: store.apply([task(1, id=id_, version=0)])) == [False]
+    def apply_stale_version(self, id_):
+        """Always conflicts: no task is stored at version 0."""
+        assert self.on_both_stores(lambda store: store.apply([task(1, id=id_, version=0)])) == [
+            False
+        ]
 
     @rule(ids=st.lists(IDS, max_size=3))
     def purge(self, ids):
-        self.both(lambda store: store.purge(ids))
+        self.on_both_stores(lambda store: store.purge(ids))
 
     @rule(new=batches())
     def put_batch(self, new):
-        self.both(lambda store: store.put_batch(new))
+        self.on_both_stores(lambda store: store.put_batch(new))
 
-    def changed(self, like, stale):
-        """The batch that is stored, with what another says."""
-        there = self.stores[0].batches([like.id]).get(like.id)
-        if there is None:
+    def updated_batch(self, like, stale):
+        """Return the stored batch with the mutable fields of ``like``."""
+        stored = self.stores[0].batches([like.id]).get(like.id)
+        if stored is None:
             return like
-        same = {f: getattr(there[0], f) for f in ("user", "key", "name", "labels", "created")}
-        return msgspec.structs.replace(like, version=there[0].version - stale, **same)
+        same = {f: getattr(stored[0], f) for f in ("user", "key", "name", "labels", "created")}
+        return msgspec.structs.replace(like, version=stored[0].version - stale, **same)
 
     @rule(data=st.data(), like=batches(), stale=STALE)
     def add_to_batch(self, data, like, stale):
         new = data.draw(st.lists(tasks(st.just(like.id)), max_size=4))
-        changed = self.changed(like, stale)
-        self.both(lambda store: store.add_to_batch(changed, new))
+        changed = self.updated_batch(like, stale)
+        self.on_both_stores(lambda store: store.add_to_batch(changed, new))
 
     @rule(likes=st.lists(st.tuples(batches(), STALE), max_size=2))
     def apply_batches(self, likes):
-        changed = [self.changed(*like) for like in likes]
-        self.both(lambda store: store.apply_batches(changed))
+        changed = [self.updated_batch(*like) for like in likes]
+        self.on_both_stores(lambda store: store.apply_batches(changed))
 
     @rule(number=BATCHES)
     def purge_batch(self, number):
-        self.both(lambda store: store.purge_batch(batch_id(number)))
+        self.on_both_stores(lambda store: store.purge_batch(batch_id(number)))
 
     @rule(query=batch_queries)
     def search_batches(self, query):
-        self.both(lambda store: store.search_batches(query))
+        self.on_both_stores(lambda store: store.search_batches(query))
 
     @rule(number=BATCHES, statuses=STATUSES, after=st.none() | IDS, limit=st.integers(0, 4))
     def batch_tasks(self, number, statuses, after, limit):
-        self.both(lambda store: store.batch_tasks(batch_id(number), statuses, after, limit))
+        self.on_both_stores(
+            lambda store: store.batch_tasks(batch_id(number), statuses, after, limit)
+        )
 
     @rule(limit=st.integers(0, 2), after=st.none() | BATCHES.map(batch_id))
     def due_batches(self, limit, after):
-        self.both(lambda store: store.due_batches(limit, after))
-        self.both(lambda store: store.stale_batches(START + 5, limit))
+        self.on_both_stores(lambda store: store.due_batches(limit, after))
+        self.on_both_stores(lambda store: store.stale_batches(START_TIME + 5, limit))
 
     @rule(seconds=st.sampled_from([1.0, 10.0, 700.0]))
     def wait(self, seconds):
@@ -256,25 +269,29 @@ class SideBySide(RuleBasedStateMachine):
 
     @rule(query=queries | slowest)
     def search(self, query):
-        self.both(lambda store: store.search(query))
+        self.on_both_stores(lambda store: store.search(query))
 
     @rule(limit=st.integers(0, 5), skipped=st.lists(NUMBERS, max_size=3), first=st.booleans())
     def claim(self, limit, skipped, first):
-        classes = sorted(self.both(lambda store: store.queues()))
+        classes = sorted(self.on_both_stores(lambda store: store.queues()))
         skip = [task_id(n) for n in skipped]
         wanted = classes[:1] if first else [*classes, "unknown"]
-        self.both(lambda store: store.claimable(wanted, limit, skip))
-        self.both(
+        self.on_both_stores(lambda store: store.claimable_tasks(wanted, limit, skip))
+        self.on_both_stores(
             lambda store: [
-                store.queued(queue, before) for queue in wanted for before in (None, task_id(5))
+                store.count_queued(queue, before)
+                for queue in wanted
+                for before in (None, task_id(5))
             ]
         )
 
     @rule(id_=IDS, phase=st.sampled_from(list(Phase)), replica=st.integers(0, 2))
     def progress(self, id_, phase, replica):
-        note = Running(task=id_, number=replica, registration=RegistrationId("s1"), phase=phase)
+        note = ReplicaProgress(
+            task=id_, number=replica, registration=RegistrationId("s1"), phase=phase
+        )
         if self.stores[0].get([note.task]):
-            self.both(lambda store: store.put_running([note]))
+            self.on_both_stores(lambda store: store.put_progress([note]))
 
     @rule(
         number=NUMBERS,
@@ -286,61 +303,71 @@ class SideBySide(RuleBasedStateMachine):
     def output(self, number, replica, stream, offset, data):
         place = {"task": task_id(number), "number": replica, "stream": stream}
         chunk = Chunk(**place, offset=offset, data=data)
-        self.both(lambda store: store.append_output([chunk]))
-        self.both(lambda store: store.output(*place.values(), offset // 2, 1 + offset))
-        self.both(lambda store: store.output_sizes(task_id(number), replica))
+        self.on_both_stores(lambda store: store.append_output([chunk]))
+        self.on_both_stores(lambda store: store.output(*place.values(), offset // 2, 1 + offset))
+        self.on_both_stores(lambda store: store.output_sizes(task_id(number), replica))
 
     @rule(number=NUMBERS, replica=st.none() | st.integers(0, 1))
     def drop(self, number, replica):
-        self.both(lambda store: store.drop_output(task_id(number), replica))
+        self.on_both_stores(lambda store: store.drop_output(task_id(number), replica))
 
     @rule(name=EXECUTORS, drained=st.booleans(), known=st.booleans(), at=st.integers(0, 9))
     def put_executor(self, name, drained, known, at):
         state = ExecutorState.DRAINING if drained else ExecutorState.ONLINE
-        new = executor(name, state=state, last_report=START + at)
+        new = executor(name, state=state, last_report=START_TIME + at)
         expected = executor(name) if known else None
-        self.both(lambda store: store.put_executor(new, expected))
-        self.both(lambda store: store.touch({name: START + at + 1}))
+        self.on_both_stores(lambda store: store.put_executor(new, expected))
+        self.on_both_stores(lambda store: store.touch({name: START_TIME + at + 1}))
 
     @rule(name=EXECUTORS)
     def forget_executor(self, name):
-        self.both(lambda store: store.forget_executor(name))
+        self.on_both_stores(lambda store: store.forget_executor(name))
 
     @invariant()
-    def answers_are_equal(self):
-        self.both(lambda store: store.get(EVERY_TASK))
-        self.both(lambda store: [store.running(i) for i in EVERY_TASK])
-        self.both(lambda store: [store.held_by(e) for e in ("e1", "e2")])
-        self.both(lambda store: [store.counts(), store.counts("bob")])
-        self.both(lambda store: [store.next_due(), store.due(START + 5, 3), store.due(NEVER, 99)])
-        self.both(lambda store: store.to_assimilate(3))
-        self.both(lambda store: [store.executors(), set(store.blob_digests())])
-        told = [list(feed.next(0)) for feed in self.feeds]
-        assert told[0] == told[1]
+    def results_are_equal(self):
+        self.on_both_stores(lambda store: store.get(EVERY_TASK))
+        self.on_both_stores(lambda store: [store.get_progress(i) for i in EVERY_TASK])
+        self.on_both_stores(lambda store: [store.tasks_held_by(e) for e in ("e1", "e2")])
+        self.on_both_stores(lambda store: [store.counts(), store.counts("bob")])
+        self.on_both_stores(
+            lambda store: [
+                store.next_due_time(),
+                store.due_tasks(START_TIME + 5, 3),
+                store.due_tasks(NEVER, 99),
+            ]
+        )
+        self.on_both_stores(lambda store: store.tasks_to_assimilate(3))
+        self.on_both_stores(lambda store: [store.executors(), set(store.blob_digests())])
+        notices = [list(feed.next(0)) for feed in self.feeds]
+        assert notices[0] == notices[1]
 
     @invariant()
     def lists_of_a_batch_are_equal(self):
         two = (Status.RUNNING, Status.PENDING)
         for id_ in EVERY_BATCH:
-            of = partial(Query, batch=id_, limit=2)
-            asked = [
+            of = partial(TaskQuery, batch=id_, limit=2)
+            queries = [
                 of(),
                 of(status=two),
                 of(slowest_first=True),
                 of(status=two, oldest_first=True),
             ]
-            self.both(lambda store, asked=asked: [store.search(query) for query in asked])
-            page = (id_, two, member(id_, 0), 2)
-            self.both(lambda store, page=page: store.batch_tasks(*page))
+            self.on_both_stores(
+                lambda store, queries=queries: [store.search(query) for query in queries]
+            )
+            page = (id_, two, batch_task_id(id_, 0), 2)
+            self.on_both_stores(lambda store, page=page: store.batch_tasks(*page))
 
     @invariant()
     def counters_equal_a_recount(self):
-        found = self.both(lambda store: store.batches(EVERY_BATCH))
-        self.both(lambda store: [store.due_batches(9), store.stale_batches(START + 5, 9)])
-        for id_, (_, counters) in found.items():
-            tasks = self.both(lambda store, id_=id_: store.batch_tasks(id_))
+        stored_batches = self.on_both_stores(lambda store: store.batches(EVERY_BATCH))
+        self.on_both_stores(
+            lambda store: [store.due_batches(9), store.stale_batches(START_TIME + 5, 9)]
+        )
+        for id_, (_, counters) in stored_batches.items():
+            tasks = self.on_both_stores(lambda store, id_=id_: store.batch_tasks(id_))
             assert counters.counts == Counter(index_of(task).status for task in tasks)
-            assert not self.both(lambda store, id_=id_: store.recount(id_))
+            assert not self.on_both_stores(lambda store, id_=id_: store.recount(id_))
 
 
 TestSideBySide = SideBySide.TestCase

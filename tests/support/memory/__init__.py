@@ -1,4 +1,4 @@
-"""Everything in this process's memory: for tests and simulations, under the same contracts."""
+"""In-memory adapters for tests and simulations. They fulfill the same contracts as the real ones."""
 
 from tests.support.memory.blobs import MemoryBlobs
 from tests.support.memory.registry import MemoryRegistry

@@ -1,4 +1,4 @@
-"""Batches and their counters in memory, with the index by which due ones are found."""
+"""In-memory batches and their counters, with an index of the batches that are due."""
 
 from __future__ import annotations
 
@@ -7,92 +7,90 @@ from collections.abc import Iterable, Iterator
 
 import msgspec
 
-from accord.core.lifecycle.batch import Batch, BatchQuery, Counters, marks_of
-from accord.core.lifecycle.status import Index, Status
+from accord.core.lifecycle.batch import Batch, BatchCounters, BatchQuery, due_thresholds
+from accord.core.lifecycle.status import Status, TaskIndex
 from accord.core.model.ids import BatchId, UserName
 
 Delta = tuple[BatchId, Status]
 
 
-class Folding:
+class CounterChanges:
     """What one commit changes in the counters of batches."""
 
     def __init__(self) -> None:
         self.deltas: Counter[Delta] = Counter()
         self.ended: Counter[BatchId] = Counter()
 
-    def count(self, before: Index | None, after: Index | None) -> None:
-        """A task was so, and is so now."""
-        was, is_ = _counted(before), _counted(after)
-        if was == is_:
+    def count(self, before: TaskIndex | None, after: TaskIndex | None) -> None:
+        """Record that a task's index entry changed from ``before`` to ``after``."""
+        old, new = _counter_key(before), _counter_key(after)
+        if old == new:
             return
-        if was is not None:
-            self.deltas[was] -= 1
-        if is_ is not None:
-            self.deltas[is_] += 1
-        if is_ is not None and is_[1].done and not (before is not None and before.status.done):
-            self.ended[is_[0]] += 1
+        if old is not None:
+            self.deltas[old] -= 1
+        if new is not None:
+            self.deltas[new] += 1
+        if new is not None and new[1].done and not (before is not None and before.status.done):
+            self.ended[new[0]] += 1
 
 
-def _counted(index: Index | None) -> Delta | None:
-    """Where a task counts."""
+def _counter_key(index: TaskIndex | None) -> Delta | None:
+    """Return the batch and status under which a task is counted, if any."""
     return None if index is None or index.batch is None else (index.batch, index.status)
 
 
 class Batches:
-    """Whoever calls holds the store's lock."""
+    """The batch table. The caller must hold the store's lock."""
 
     def __init__(self) -> None:
         self._by_id: dict[BatchId, Batch] = {}
-        self._counters: dict[BatchId, Counters] = {}
+        self._counters: dict[BatchId, BatchCounters] = {}
         self._keys: dict[tuple[UserName, str], BatchId] = {}
         self._due: set[BatchId] = set()
 
     def put(self, batch: Batch, counts: dict[Status, int]) -> Batch:
-        """Store a new one with the counts of its tasks, or answer with the one that holds its id
-        or key.
-        """
-        there = batch.id if batch.id in self._by_id else None
-        if there is None and batch.key is not None:
-            there = self._keys.get((batch.user, batch.key))
-        if there is not None:
-            return self._by_id[there]
+        """Store a new batch with its task counts, or return the one that has its id or key."""
+        existing_id = batch.id if batch.id in self._by_id else None
+        if existing_id is None and batch.key is not None:
+            existing_id = self._keys.get((batch.user, batch.key))
+        if existing_id is not None:
+            return self._by_id[existing_id]
         self._by_id[batch.id] = batch
-        self._counters[batch.id] = Counters(counts=counts)
+        self._counters[batch.id] = BatchCounters(counts=counts)
         if batch.key is not None:
             self._keys[batch.user, batch.key] = batch.id
-        self._mark(batch.id)
+        self._update_due(batch.id)
         return batch
 
     def replace(self, batch: Batch) -> bool:
-        """Compare and set."""
-        there = self._by_id.get(batch.id)
-        if there is None or there.version != batch.version:
+        """Compare-and-swap on the version."""
+        current = self._by_id.get(batch.id)
+        if current is None or current.version != batch.version:
             return False
         self._by_id[batch.id] = msgspec.structs.replace(batch, version=batch.version + 1)
-        self._mark(batch.id)
+        self._update_due(batch.id)
         return True
 
-    def fold(self, folding: Folding, now: float) -> list[BatchId]:
-        """Take in what a commit changed; which of these batches are due now."""
+    def apply_changes(self, changes: CounterChanges, now: float) -> list[BatchId]:
+        """Apply a commit's counter changes. Return the affected batches that are now due."""
         touched: dict[BatchId, dict[Status, int]] = {}
-        for (batch, status), number in folding.deltas.items():
+        for (batch, status), number in changes.deltas.items():
             if batch in self._by_id:
                 touched.setdefault(batch, {})[status] = number
         for batch, deltas in touched.items():
-            ended = folding.ended[batch]
-            self._counters[batch] = self._counters[batch].changed(deltas, ended, now)
-            self._mark(batch)
+            ended = changes.ended[batch]
+            self._counters[batch] = self._counters[batch].with_deltas(deltas, ended, now)
+            self._update_due(batch)
         return [batch for batch in touched if batch in self._due]
 
-    def _mark(self, id_: BatchId) -> None:
-        marks, counters = marks_of(self._by_id[id_]), self._counters[id_]
-        if counters.open <= marks.open or counters.waiting <= marks.waiting:
-            self._due.add(id_)
+    def _update_due(self, batch_id: BatchId) -> None:
+        marks, counters = due_thresholds(self._by_id[batch_id]), self._counters[batch_id]
+        if counters.open <= marks.open or counters.pending <= marks.pending:
+            self._due.add(batch_id)
         else:
-            self._due.discard(id_)
+            self._due.discard(batch_id)
 
-    def get(self, ids: Iterable[BatchId]) -> dict[BatchId, tuple[Batch, Counters]]:
+    def get(self, ids: Iterable[BatchId]) -> dict[BatchId, tuple[Batch, BatchCounters]]:
         """Those that exist."""
         return {i: (self._by_id[i], self._counters[i]) for i in ids if i in self._by_id}
 
@@ -101,13 +99,13 @@ class Batches:
         return sorted(i for i in self._due if after is None or i > after)
 
     def stale(self, before: float) -> list[Batch]:
-        """Those whose submission is silent, for the longest time first."""
-        found = [
+        """Return open batches unchanged since ``before``, least recently changed first."""
+        batches = [
             batch
             for batch in self._by_id.values()
             if batch.closed is None and not batch.stays_open and batch.changed < before
         ]
-        return sorted(found, key=lambda batch: (batch.changed, batch.id))
+        return sorted(batches, key=lambda batch: (batch.changed, batch.id))
 
     def search(self, query: BatchQuery) -> Iterator[BatchId]:
         """Those that match, newest first."""
@@ -115,28 +113,27 @@ class Batches:
             if (query.cursor is None or id_ < query.cursor) and _matches(self._by_id[id_], query):
                 yield id_
 
-    def correct(self, id_: BatchId, counts: dict[Status, int]) -> bool:
-        """Put the counters right; whether they were wrong."""
-        before = self._counters.get(id_)
+    def correct(self, batch_id: BatchId, counts: dict[Status, int]) -> bool:
+        """Overwrite the counters. Return whether they were wrong."""
+        before = self._counters.get(batch_id)
         if before is None or before.counts == counts:
             return False
-        self._counters[id_] = msgspec.structs.replace(before, counts=counts)
-        self._mark(id_)
+        self._counters[batch_id] = msgspec.structs.replace(before, counts=counts)
+        self._update_due(batch_id)
         return True
 
-    def remove(self, id_: BatchId) -> bool:
-        """Remove one that no task counts in; whether it was there."""
-        batch = self._by_id.pop(id_, None)
+    def remove(self, batch_id: BatchId) -> bool:
+        """Remove a batch that has no tasks. Return whether it existed."""
+        batch = self._by_id.pop(batch_id, None)
         if batch is None:
             return False
-        del self._counters[id_]
-        self._due.discard(id_)
+        del self._counters[batch_id]
+        self._due.discard(batch_id)
         if batch.key is not None:
             del self._keys[batch.user, batch.key]
         return True
 
     def all(self) -> list[Batch]:
-        """All of them."""
         return list(self._by_id.values())
 
 

@@ -10,15 +10,13 @@ from collections.abc import Iterable, Iterator, Mapping
 from accord.core.model import ids
 from accord.core.model.errors import NotFound
 from accord.core.model.ids import Digest, UserName
-from accord.core.model.user import LEAST_FILE
+from accord.core.model.user import MIN_CHARGED_FILE_BYTES
 from accord.ports.clock import Clock
 
-CHUNK = 1 << 20
+CHUNK_BYTES = 1 << 20
 
 
 class MemoryBlobs:
-    """See the module's docstring."""
-
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
         self._lock = threading.Lock()
@@ -38,7 +36,7 @@ class MemoryBlobs:
         return digest, len(data)
 
     def allow(self, digest: Digest, user: UserName) -> int | None:
-        """Let a user name the blob."""
+        """Let a user reference the blob."""
         size = self.size(digest)
         if size is None:
             return None
@@ -48,45 +46,47 @@ class MemoryBlobs:
         return size
 
     def size_for(self, digest: Digest, user: UserName) -> int | None:
-        """Return the size of a blob that this user may name."""
+        """Return the size of a blob if this user may reference it."""
         return self.allow(digest, user) if user in self.users(digest) else None
 
     def users(self, digest: Digest) -> list[UserName]:
-        """Return who may name the blob."""
+        """Return the users who may reference the blob."""
         with self._lock:
-            return sorted(self._users.get(ids.digest(digest), ()))
+            return sorted(self._users.get(ids.parse_digest(digest), ()))
 
-    def stored(self) -> dict[UserName, int]:
-        """The bytes of the blobs that each user may name."""
-        found: Counter[UserName] = Counter()
+    def usage_by_user(self) -> dict[UserName, int]:
+        """Return the total bytes of the blobs that each user may reference."""
+        usage: Counter[UserName] = Counter()
         with self._lock:
             for digest, users in self._users.items():
-                found.update(dict.fromkeys(users, max(len(self._blobs[digest][0]), LEAST_FILE)))
-        return dict(found)
+                usage.update(
+                    dict.fromkeys(users, max(len(self._blobs[digest][0]), MIN_CHARGED_FILE_BYTES))
+                )
+        return dict(usage)
 
-    def release(self, digests: Mapping[Digest, float], user: UserName, put: float) -> None:
-        """Let those count as put at that time that no other user may name."""
+    def release(self, digests: Mapping[Digest, float], user: UserName, written_at: float) -> None:
+        """Backdate to ``put`` the blobs that only this user may reference."""
         with self._lock:
             for digest, since in digests.items():
-                data, there = self._blobs.get(digest, (b"", since + 1))
-                if there <= since and self._users[digest] == {user}:
-                    self._blobs[digest] = (data, put)
+                data, put_at = self._blobs.get(digest, (b"", since + 1))
+                if put_at <= since and self._users[digest] == {user}:
+                    self._blobs[digest] = (data, written_at)
 
     def read(self, digest: Digest, start: int = 0, size: int | None = None) -> Iterator[bytes]:
         """The bytes from ``start``, at most ``size`` of them. Raises NotFound, Invalid."""
         with self._lock:
-            found = self._blobs.get(ids.digest(digest))
-        if found is None:
+            entry = self._blobs.get(ids.parse_digest(digest))
+        if entry is None:
             raise NotFound(f"There is no blob {digest}.", digest=digest)
-        data = found[0]
+        data = entry[0]
         end = len(data) if size is None else min(start + size, len(data))
-        return (data[at : min(at + CHUNK, end)] for at in range(start, end, CHUNK))
+        return (data[at : min(at + CHUNK_BYTES, end)] for at in range(start, end, CHUNK_BYTES))
 
     def size(self, digest: Digest) -> int | None:
-        """Its size in bytes. Raises Invalid for what is no digest."""
+        """Return the size in bytes. Raises Invalid for a malformed digest."""
         with self._lock:
-            found = self._blobs.get(ids.digest(digest))
-        return None if found is None else len(found[0])
+            entry = self._blobs.get(ids.parse_digest(digest))
+        return None if entry is None else len(entry[0])
 
     def digests(self) -> Iterator[Digest]:
         """Every blob that is there, ascending."""

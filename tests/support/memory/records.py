@@ -1,4 +1,4 @@
-"""The subjects of the in-memory store that do not touch tasks. They share the store's lock."""
+"""The parts of the in-memory store that do not involve tasks. They share the store's lock."""
 
 from __future__ import annotations
 
@@ -15,10 +15,10 @@ from accord.ports.store import (
     AccountStore,
     Chunk,
     ExecutorStore,
-    KeptValue,
+    KeyValue,
     KeyValueStore,
     OutputStore,
-    Running,
+    ReplicaProgress,
 )
 from accord.stores.records import is_same_executor
 
@@ -36,11 +36,13 @@ class MemoryExecutors(ExecutorStore):
 
     def put_executor(self, executor: Executor, expected: Executor | None) -> bool:
         with self._lock:
-            there = self._executors.get(executor.name)
-            if not is_same_executor(there, expected):
+            current = self._executors.get(executor.name)
+            if not is_same_executor(current, expected):
                 return False
-            seen = max(executor.last_report, there.last_report if there else 0.0)
-            self._executors[executor.name] = msgspec.structs.replace(executor, last_report=seen)
+            last_report = max(executor.last_report, current.last_report if current else 0.0)
+            self._executors[executor.name] = msgspec.structs.replace(
+                executor, last_report=last_report
+            )
             return True
 
     def forget_executor(self, name: ExecutorName) -> bool:
@@ -49,12 +51,12 @@ class MemoryExecutors(ExecutorStore):
                 del self._reliability[key]
             return self._executors.pop(name, None) is not None
 
-    def touch(self, seen: Mapping[ExecutorName, float]) -> None:
+    def touch(self, last_reports: Mapping[ExecutorName, float]) -> None:
         with self._lock:
-            for name, time in seen.items():
-                there = self._executors.get(name)
-                if there is not None and time > there.last_report:
-                    self._executors[name] = msgspec.structs.replace(there, last_report=time)
+            for name, time in last_reports.items():
+                current = self._executors.get(name)
+                if current is not None and time > current.last_report:
+                    self._executors[name] = msgspec.structs.replace(current, last_report=time)
 
     def reliability(self) -> list[Reliability]:
         with self._lock:
@@ -108,56 +110,56 @@ class MemoryAccounts(AccountStore):
         with self._lock:
             return sorted(self._tokens.values(), key=lambda t: (t.created, t.id))
 
-    def token_by_hash(self, hash_: str) -> Token | None:
+    def token_by_hash(self, token_hash: str) -> Token | None:
         with self._lock:
-            return next((t for t in self._tokens.values() if t.hash == hash_), None)
+            return next((t for t in self._tokens.values() if t.hash == token_hash), None)
 
-    def token_by_id(self, id_: TokenId) -> Token | None:
+    def token_by_id(self, token_id: TokenId) -> Token | None:
         with self._lock:
-            return self._tokens.get(id_)
+            return self._tokens.get(token_id)
 
 
 class MemoryValues(KeyValueStore):
     def __init__(self, lock: threading.RLock) -> None:
         self._lock = lock
-        self._kept: dict[str, bytes] = {}
+        self._values: dict[str, bytes] = {}
 
-    def keep(self, name: str, value: bytes) -> bytes:
+    def put_if_absent(self, name: str, value: bytes) -> bytes:
         with self._lock:
-            return self._kept.setdefault(name, value)
+            return self._values.setdefault(name, value)
 
-    def kept(self, name: str) -> bytes | None:
+    def get_value(self, name: str) -> bytes | None:
         with self._lock:
-            return self._kept.get(name)
+            return self._values.get(name)
 
-    def exchange(self, name: str, value: bytes | None, expected: bytes | None) -> bool:
+    def compare_and_swap(self, name: str, value: bytes | None, expected: bytes | None) -> bool:
         with self._lock:
-            if self._kept.get(name) != expected:
+            if self._values.get(name) != expected:
                 return False
             if value is None:
-                self._kept.pop(name, None)
+                self._values.pop(name, None)
             else:
-                self._kept[name] = value
+                self._values[name] = value
             return True
 
-    def kept_below(self, prefix: str, after: str = "", limit: int = 1000) -> list[KeptValue]:
+    def scan_prefix(self, prefix: str, after: str = "", limit: int = 1000) -> list[KeyValue]:
         with self._lock:
-            names = sorted(n for n in self._kept if n.startswith(prefix) and n > after)
-            return [KeptValue(name=name, value=self._kept[name]) for name in names[:limit]]
+            names = sorted(n for n in self._values if n.startswith(prefix) and n > after)
+            return [KeyValue(name=name, value=self._values[name]) for name in names[:limit]]
 
 
 class MemoryOutput(OutputStore):
     def __init__(self, lock: threading.RLock) -> None:
         self._lock = lock
-        self._running: dict[TaskId, dict[int, Running]] = {}
+        self._running: dict[TaskId, dict[int, ReplicaProgress]] = {}
         self._output: dict[tuple[TaskId, int], dict[str, bytearray]] = {}
 
-    def put_running(self, running: Sequence[Running]) -> None:
+    def put_progress(self, progress: Sequence[ReplicaProgress]) -> None:
         with self._lock:
-            for note in running:
-                self._running.setdefault(note.task, {})[note.number] = note
+            for entry in progress:
+                self._running.setdefault(entry.task, {})[entry.number] = entry
 
-    def running(self, task: TaskId) -> dict[int, Running]:
+    def get_progress(self, task: TaskId) -> dict[int, ReplicaProgress]:
         with self._lock:
             return dict(self._running.get(task, {}))
 
@@ -165,30 +167,32 @@ class MemoryOutput(OutputStore):
         with self._lock:
             for chunk in chunks:
                 streams = self._output.setdefault((chunk.task, chunk.number), {})
-                kept = streams.setdefault(chunk.stream, bytearray())
-                if chunk.offset <= len(kept):
-                    kept += chunk.data[len(kept) - chunk.offset :]
+                buffer = streams.setdefault(chunk.stream, bytearray())
+                if chunk.offset <= len(buffer):
+                    buffer += chunk.data[len(buffer) - chunk.offset :]
 
     def output(self, task: TaskId, number: int, stream: str, offset: int, size: int) -> bytes:
         with self._lock:
-            kept = self._output.get((task, number), {}).get(stream, b"")
-            return bytes(kept[offset : offset + size])
+            buffer = self._output.get((task, number), {}).get(stream, b"")
+            return bytes(buffer[offset : offset + size])
 
     def output_sizes(self, task: TaskId, number: int) -> dict[str, int]:
         with self._lock:
             streams = self._output.get((task, number), {})
-            return {name: len(kept) for name, kept in streams.items() if kept}
+            return {name: len(buffer) for name, buffer in streams.items() if buffer}
 
     def drop_output(self, task: TaskId, number: int | None = None) -> None:
         with self._lock:
-            notes = self._running.get(task, {})
-            for n in [n for n in notes if number in (None, n)]:
-                del notes[n]
-            if not notes:
+            progress = self._running.get(task, {})
+            for n in [n for n in progress if number in (None, n)]:
+                del progress[n]
+            if not progress:
                 self._running.pop(task, None)
             for key in [k for k in self._output if k[0] == task and number in (None, k[1])]:
                 del self._output[key]
 
 
-def _sums(one: Mapping[str, float], other: Mapping[str, float]) -> dict[str, float]:
-    return {name: one.get(name, 0.0) + other.get(name, 0.0) for name in sorted({*one, *other})}
+def _sums(first: Mapping[str, float], second: Mapping[str, float]) -> dict[str, float]:
+    return {
+        name: first.get(name, 0.0) + second.get(name, 0.0) for name in sorted({*first, *second})
+    }

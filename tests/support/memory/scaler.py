@@ -1,4 +1,4 @@
-"""Machines that exist by name only (port ``Scaler``): whoever plays them starts and ends them."""
+"""A ``Scaler`` whose machines are only names. The test starts and stops the executors behind them."""
 
 from __future__ import annotations
 
@@ -9,39 +9,37 @@ from accord.core.model.ids import ExecutorName
 
 
 class MemoryScaler:
-    """See the module's docstring."""
-
     def __init__(self, pool: str) -> None:
         self.removed: list[ExecutorName] = []
         """All that were removed, in order."""
         self._pool = pool
         self._lock = threading.Lock()
-        self._made = 0
-        self._there: list[ExecutorName] = []
+        self._created_count = 0
+        self._machines: list[ExecutorName] = []
         self.waits_for = ""
         """Why machines do not start."""
 
-    def machines(self) -> list[ExecutorName]:
+    def list_machines(self) -> list[ExecutorName]:
         """Those that were asked for and not removed."""
         with self._lock:
-            return list(self._there)
+            return list(self._machines)
 
-    def trouble(self) -> str:
+    def last_error(self) -> str:
         return self.waits_for
 
     def grow(self, total: int) -> None:
-        """Name as many more as are missing."""
+        """Add machine names up to ``total``."""
         with self._lock:
-            while len(self._there) < total:
-                self._made += 1
-                self._there.append(ExecutorName(f"{self._pool}-{self._made}"))
+            while len(self._machines) < total:
+                self._created_count += 1
+                self._machines.append(ExecutorName(f"{self._pool}-{self._created_count}"))
 
     def remove(self, names: Collection[ExecutorName]) -> None:
         """Forget these."""
         with self._lock:
-            gone = [name for name in self._there if name in names]
-            self._there = [name for name in self._there if name not in names]
+            gone = [name for name in self._machines if name in names]
+            self._machines = [name for name in self._machines if name not in names]
             self.removed += gone
 
     def close(self) -> None:
-        """Nothing is held."""
+        """There is nothing to release."""

@@ -1,7 +1,4 @@
-"""What every blob store must do: one test for each sentence of ``ports.blobs.Blobs``.
-
-Subclass ``BlobsSuite`` and say in ``open_blobs`` how a new, empty one is made.
-"""
+"""Conformance tests for ``ports.blobs.BlobStore``."""
 
 from __future__ import annotations
 
@@ -12,14 +9,14 @@ from functools import partial
 
 from accord.core.model.errors import Invalid, NotFound
 from accord.core.model.ids import Digest, UserName
-from accord.core.model.user import LEAST_FILE
-from accord.ports.blobs import Blobs
+from accord.core.model.user import MIN_CHARGED_FILE_BYTES
+from accord.ports.blobs import BlobStore
 from accord.ports.clock import Clock
 from tests.support.clock import FakeClock
-from tests.support.together import in_background, together
+from tests.support.concurrency import in_background, run_concurrently
 
 MIB = 1 << 20
-GRACE = 3600.0
+GRACE_SECONDS = 3600.0
 ANN, BOB = UserName("ann"), UserName("bob.")
 
 
@@ -29,12 +26,12 @@ def digest_of(data: bytes) -> Digest:
 
 
 class BlobsSuite:
-    """See the module's docstring."""
+    """Subclass this and implement ``open_blobs``."""
 
     clock: FakeClock
-    blobs: Blobs
+    blobs: BlobStore
 
-    def open_blobs(self, clock: Clock) -> Blobs:
+    def open_blobs(self, clock: Clock) -> BlobStore:
         """A new, empty blob store."""
         raise NotImplementedError(f"{type(self).__name__} must say how a blob store is made")
 
@@ -44,41 +41,43 @@ class BlobsSuite:
         self.blobs = self.open_blobs(self.clock)
 
     def put(self, data: bytes) -> Digest:
-        """Store some bytes; their digest."""
+        """Store the bytes and return their digest."""
         return self.blobs.put([data])[0]
 
-    def is_there(self, digest: Digest) -> bool:
-        """Whether there is such a blob."""
+    def exists(self, digest: Digest) -> bool:
         return self.blobs.size(digest) is not None
 
     # -- users ---------------------------------------------------------------------------
 
-    def test_stored_are_the_bytes_that_each_user_may_name(self) -> None:
-        assert self.blobs.stored() == {}
+    def test_usage_counts_the_blobs_each_user_may_reference(self) -> None:
+        assert self.blobs.usage_by_user() == {}
         digest, _ = self.blobs.put([b"12345"], ANN)
         self.blobs.put([b"12345"], ANN)
-        self.blobs.put([bytes(LEAST_FILE + 3)], BOB)
+        self.blobs.put([bytes(MIN_CHARGED_FILE_BYTES + 3)], BOB)
         self.blobs.put([b"of nobody"])
         self.blobs.allow(digest, BOB)
-        assert self.blobs.stored() == {ANN: LEAST_FILE, BOB: 2 * LEAST_FILE + 3}
+        assert self.blobs.usage_by_user() == {
+            ANN: MIN_CHARGED_FILE_BYTES,
+            BOB: 2 * MIN_CHARGED_FILE_BYTES + 3,
+        }
 
-    def test_what_is_released_counts_as_put_at_that_time(self) -> None:
+    def test_release_backdates_a_blob(self) -> None:
         gone, kept = self.blobs.put([b"1"], ANN)[0], self.blobs.put([b"2"], ANN)[0]
         now = self.clock.now()
-        self.blobs.release({gone: now, kept: now}, ANN, now - GRACE)
-        assert self.blobs.sweep([], now - 1, GRACE) == 0
-        assert self.blobs.sweep([kept], now + 1, GRACE) == 1
-        assert [self.is_there(digest) for digest in (gone, kept)] == [False, True]
-        assert self.blobs.stored() == {ANN: LEAST_FILE}
+        self.blobs.release({gone: now, kept: now}, ANN, now - GRACE_SECONDS)
+        assert self.blobs.sweep([], now - 1, GRACE_SECONDS) == 0
+        assert self.blobs.sweep([kept], now + 1, GRACE_SECONDS) == 1
+        assert [self.exists(digest) for digest in (gone, kept)] == [False, True]
+        assert self.blobs.usage_by_user() == {ANN: MIN_CHARGED_FILE_BYTES}
 
-    def test_what_others_may_name_or_was_put_since_is_not_released(self) -> None:
+    def test_release_skips_shared_and_recently_put_blobs(self) -> None:
         shared, again = self.blobs.put([b"1"], ANN)[0], self.blobs.put([b"2"], ANN)[0]
         self.blobs.allow(shared, BOB)
         before = self.clock.now()
         self.clock.advance(1)
         self.blobs.put([b"2"], ANN)
         self.blobs.release({shared: before, again: before}, ANN, 0.0)
-        assert self.blobs.sweep([], self.clock.now(), GRACE) == 0
+        assert self.blobs.sweep([], self.clock.now(), GRACE_SECONDS) == 0
 
     # -- put and read --------------------------------------------------------------------
 
@@ -86,20 +85,20 @@ class BlobsSuite:
         assert self.blobs.put([b"hel", b"", b"lo"]) == (digest_of(b"hello"), 5)
         assert self.blobs.put([]) == (digest_of(b""), 0)
 
-    def test_what_was_put_is_read(self) -> None:
+    def test_blob_round_trips(self) -> None:
         assert b"".join(self.blobs.read(self.put(b"\x00\xffhello"))) == b"\x00\xffhello"
         assert b"".join(self.blobs.read(self.put(b""))) == b""
 
-    def test_put_takes_an_iterator_of_any_length(self) -> None:
-        pieces = (bytes([n % 256]) * 1000 for n in range(3000))
-        digest, size = self.blobs.put(pieces)
+    def test_put_accepts_many_chunks(self) -> None:
+        chunks = (bytes([n % 256]) * 1000 for n in range(3000))
+        digest, size = self.blobs.put(chunks)
         assert size == 3_000_000
         assert digest_of(b"".join(self.blobs.read(digest))) == digest
 
-    def test_read_gives_a_part(self) -> None:
+    def test_read_returns_a_byte_range(self) -> None:
         digest = self.put(b"0123456789")
-        parts = [(2, 3), (8, 9), (10, 1), (99, 1), (3, 0), (7, None)]
-        read = [b"".join(self.blobs.read(digest, start, size)) for start, size in parts]
+        ranges = [(2, 3), (8, 9), (10, 1), (99, 1), (3, 0), (7, None)]
+        read = [b"".join(self.blobs.read(digest, start, size)) for start, size in ranges]
         assert read == [b"234", b"89", b"", b"", b"", b"789"]
 
     def test_read_gives_chunks_of_at_most_a_mebibyte(self) -> None:
@@ -108,58 +107,60 @@ class BlobsSuite:
         assert max(map(len, chunks)) <= MIB
         assert b"".join(chunks) == data
 
-    def test_a_read_that_is_not_finished_does_no_harm(self) -> None:
+    def test_abandoned_read_is_harmless(self) -> None:
         digest = self.put(b"x" * (2 * MIB))
         assert next(iter(self.blobs.read(digest)))[:1] == b"x"
         self.blobs.read(digest)
-        assert self.is_there(digest)
+        assert self.exists(digest)
 
     def test_read_raises_not_found_at_the_call(self) -> None:
-        assert _raised(NotFound, partial(self.blobs.read, digest_of(b"never")))
+        assert _raises(NotFound, partial(self.blobs.read, digest_of(b"never")))
 
-    def test_size_is_that_of_the_blob_or_none(self) -> None:
+    def test_size_is_none_for_a_missing_blob(self) -> None:
         assert self.blobs.size(self.put(b"hello")) == 5
         assert self.blobs.size(digest_of(b"never")) is None
 
-    def test_what_is_no_digest_is_refused(self) -> None:
+    def test_malformed_digest_is_rejected(self) -> None:
         for name in ("", "../../etc/passwd", "a" * 63, "A" * 64, "a" * 64 + "\n", "g" * 64):
-            assert _raised(Invalid, partial(self.blobs.read, Digest(name)))
-            assert _raised(Invalid, partial(self.blobs.size, Digest(name)))
+            assert _raises(Invalid, partial(self.blobs.read, Digest(name)))
+            assert _raises(Invalid, partial(self.blobs.size, Digest(name)))
 
-    def test_where_the_iterator_raises_nothing_is_left_behind(self) -> None:
+    def test_failed_put_leaves_nothing_behind(self) -> None:
         def broken() -> Iterator[bytes]:
             yield b"hello"
             raise InterruptedError("the upload broke off")
 
-        assert _raised(InterruptedError, lambda: self.blobs.put(broken()))
-        assert not self.is_there(digest_of(b"hello"))
-        assert self.blobs.sweep([], self.clock.now() + 9 * GRACE, GRACE) == 0
+        assert _raises(InterruptedError, lambda: self.blobs.put(broken()))
+        assert not self.exists(digest_of(b"hello"))
+        assert self.blobs.sweep([], self.clock.now() + 9 * GRACE_SECONDS, GRACE_SECONDS) == 0
 
-    def test_storing_what_is_there_already_changes_nothing(self) -> None:
+    def test_put_is_idempotent(self) -> None:
         assert self.blobs.put([b"hello"]) == self.blobs.put([b"he", b"llo"])
         assert b"".join(self.blobs.read(digest_of(b"hello"))) == b"hello"
 
-    def test_many_put_the_same_and_others_at_once(self) -> None:
-        datas = [b"same"] * 6 + [b"other %d" % n for n in range(6)]
-        assert together([partial(self.put, d) for d in datas]) == [digest_of(d) for d in datas]
-        assert [b"".join(self.blobs.read(digest_of(d))) for d in datas] == datas
+    def test_concurrent_puts_of_equal_and_different_blobs(self) -> None:
+        payloads = [b"same"] * 6 + [b"other %d" % n for n in range(6)]
+        assert run_concurrently([partial(self.put, d) for d in payloads]) == [
+            digest_of(d) for d in payloads
+        ]
+        assert [b"".join(self.blobs.read(digest_of(d))) for d in payloads] == payloads
 
-    def test_digests_are_those_of_every_blob_ascending(self) -> None:
+    def test_digests_lists_all_blobs_in_ascending_order(self) -> None:
         assert list(self.blobs.digests()) == []
-        there = [self.put(b"%d" % number) for number in range(20)]
+        digests = [self.put(b"%d" % number) for number in range(20)]
         self.put(b"7")
-        assert list(self.blobs.digests()) == sorted(there)
+        assert list(self.blobs.digests()) == sorted(digests)
 
-    # -- what was expected, and who may name it ------------------------------------------
+    # -- expected digests and access rights ---------------------------------------------
 
-    def test_other_bytes_than_expected_are_not_kept(self) -> None:
+    def test_digest_mismatch_stores_nothing(self) -> None:
         put = partial(self.blobs.put, [b"hello"], ANN, digest_of(b"other"))
-        assert _raised(Invalid, put)
-        assert not self.is_there(digest_of(b"hello"))
-        assert not self.is_there(digest_of(b"other"))
+        assert _raises(Invalid, put)
+        assert not self.exists(digest_of(b"hello"))
+        assert not self.exists(digest_of(b"other"))
         assert self.blobs.put([b"other"], ANN, digest_of(b"other")) == (digest_of(b"other"), 5)
 
-    def test_only_who_put_a_blob_or_was_allowed_to_may_name_it(self) -> None:
+    def test_only_uploaders_and_allowed_users_may_reference_a_blob(self) -> None:
         digest, _ = self.blobs.put([b"hello"], ANN)
         self.put(b"hello")
         assert [self.blobs.size_for(digest, user) for user in (ANN, BOB)] == [5, None]
@@ -170,7 +171,7 @@ class BlobsSuite:
         assert self.blobs.users(digest) == [ANN, BOB]
         assert list(self.blobs.digests()) == [digest]
 
-    def test_nobody_may_name_what_is_not_there(self) -> None:
+    def test_access_to_a_missing_blob_cannot_be_granted(self) -> None:
         missing = digest_of(b"never")
         assert self.blobs.size_for(missing, ANN) is None
         assert self.blobs.allow(missing, ANN) is None
@@ -178,129 +179,131 @@ class BlobsSuite:
         self.put(b"never")
         assert self.blobs.size_for(missing, ANN) is None
 
-    def test_the_right_to_name_a_blob_goes_with_it(self) -> None:
+    def test_access_rights_are_swept_with_the_blob(self) -> None:
         digest, _ = self.blobs.put([b"hello"], ANN)
-        self.clock.advance(GRACE + 1)
-        assert self.blobs.sweep([], self.clock.now(), GRACE) == 1
+        self.clock.advance(GRACE_SECONDS + 1)
+        assert self.blobs.sweep([], self.clock.now(), GRACE_SECONDS) == 1
         self.put(b"hello")
         assert self.blobs.size_for(digest, ANN) is None
 
-    def test_naming_a_blob_renews_its_grace(self) -> None:
+    def test_referencing_a_blob_renews_its_grace_period(self) -> None:
         digest, _ = self.blobs.put([b"hello"], ANN)
-        self.clock.advance(GRACE)
+        self.clock.advance(GRACE_SECONDS)
         assert self.blobs.size_for(digest, ANN) == 5
         assert self.blobs.size_for(digest, BOB) is None
-        self.clock.advance(GRACE)
-        assert self.blobs.sweep([], self.clock.now(), GRACE) == 0
+        self.clock.advance(GRACE_SECONDS)
+        assert self.blobs.sweep([], self.clock.now(), GRACE_SECONDS) == 0
         self.blobs.allow(digest, BOB)
-        self.clock.advance(GRACE)
-        assert self.blobs.sweep([], self.clock.now(), GRACE) == 0
+        self.clock.advance(GRACE_SECONDS)
+        assert self.blobs.sweep([], self.clock.now(), GRACE_SECONDS) == 0
         self.clock.advance(1)
-        assert self.blobs.sweep([], self.clock.now(), GRACE) == 1
+        assert self.blobs.sweep([], self.clock.now(), GRACE_SECONDS) == 1
 
     # -- sweep ---------------------------------------------------------------------------
 
-    def test_sweep_removes_what_is_old_and_not_marked(self) -> None:
+    def test_sweep_removes_old_unmarked_blobs(self) -> None:
         marked, unmarked = self.put(b"marked"), self.put(b"unmarked")
-        self.clock.advance(GRACE + 1)
+        self.clock.advance(GRACE_SECONDS + 1)
         young = self.put(b"young")
-        assert self.blobs.sweep([marked], self.clock.now(), GRACE) == 1
-        assert [self.is_there(d) for d in (marked, unmarked, young)] == [True, False, True]
-        assert _raised(NotFound, partial(self.blobs.read, unmarked))
-        assert self.blobs.sweep([marked], self.clock.now(), GRACE) == 0
+        assert self.blobs.sweep([marked], self.clock.now(), GRACE_SECONDS) == 1
+        assert [self.exists(d) for d in (marked, unmarked, young)] == [True, False, True]
+        assert _raises(NotFound, partial(self.blobs.read, unmarked))
+        assert self.blobs.sweep([marked], self.clock.now(), GRACE_SECONDS) == 0
 
-    def test_sweep_keeps_what_is_exactly_as_old_as_the_grace(self) -> None:
+    def test_sweep_keeps_a_blob_exactly_at_the_grace_limit(self) -> None:
         digest = self.put(b"hello")
-        self.clock.advance(GRACE)
-        assert self.blobs.sweep([], self.clock.now(), GRACE) == 0
-        assert self.is_there(digest)
+        self.clock.advance(GRACE_SECONDS)
+        assert self.blobs.sweep([], self.clock.now(), GRACE_SECONDS) == 0
+        assert self.exists(digest)
 
     def test_putting_again_renews_the_grace(self) -> None:
         digest = self.put(b"hello")
-        self.clock.advance(GRACE)
+        self.clock.advance(GRACE_SECONDS)
         self.put(b"hello")
-        self.clock.advance(GRACE)
-        assert self.blobs.sweep([], self.clock.now(), GRACE) == 0
+        self.clock.advance(GRACE_SECONDS)
+        assert self.blobs.sweep([], self.clock.now(), GRACE_SECONDS) == 0
         self.clock.advance(1)
-        assert self.blobs.sweep([], self.clock.now(), GRACE) == 1
-        assert not self.is_there(digest)
+        assert self.blobs.sweep([], self.clock.now(), GRACE_SECONDS) == 1
+        assert not self.exists(digest)
 
-    def test_what_was_swept_can_be_put_again(self) -> None:
+    def test_swept_blob_can_be_put_again(self) -> None:
         digest = self.put(b"hello")
-        self.clock.advance(GRACE + 1)
-        self.blobs.sweep([], self.clock.now(), GRACE)
+        self.clock.advance(GRACE_SECONDS + 1)
+        self.blobs.sweep([], self.clock.now(), GRACE_SECONDS)
         assert self.put(b"hello") == digest
         assert b"".join(self.blobs.read(digest)) == b"hello"
 
-    def test_marks_are_read_wholly_before_anything_is_removed(self) -> None:
+    def test_sweep_reads_all_marks_before_removing_anything(self) -> None:
         first, last = self.put(b"first"), self.put(b"last")
-        self.clock.advance(GRACE + 1)
+        self.clock.advance(GRACE_SECONDS + 1)
 
         def marks() -> Iterator[Digest]:
             yield first
-            assert self.is_there(last)
+            assert self.exists(last)
             yield last
 
-        assert self.blobs.sweep(marks(), self.clock.now(), GRACE) == 0
+        assert self.blobs.sweep(marks(), self.clock.now(), GRACE_SECONDS) == 0
 
-    def test_where_reading_the_marks_fails_nothing_is_removed(self) -> None:
+    def test_sweep_removes_nothing_if_reading_marks_fails(self) -> None:
         digest = self.put(b"hello")
-        self.clock.advance(GRACE + 1)
+        self.clock.advance(GRACE_SECONDS + 1)
 
         def marks() -> Iterator[Digest]:
             yield digest_of(b"other")
             raise InterruptedError("the store is gone")
 
-        sweep = partial(self.blobs.sweep, marks(), self.clock.now(), GRACE)
-        assert _raised(InterruptedError, sweep)
-        assert self.is_there(digest)
+        sweep = partial(self.blobs.sweep, marks(), self.clock.now(), GRACE_SECONDS)
+        assert _raises(InterruptedError, sweep)
+        assert self.exists(digest)
 
     def test_a_put_that_ends_during_the_sweep_is_kept(self) -> None:
         old = self.put(b"old")
-        self.clock.advance(GRACE + 1)
+        self.clock.advance(GRACE_SECONDS + 1)
 
         def marks() -> Iterator[Digest]:
             self.put(b"old")
             self.put(b"new")
             yield digest_of(b"other")
 
-        assert self.blobs.sweep(marks(), self.clock.now(), GRACE) == 0
-        assert self.is_there(old)
-        assert self.is_there(digest_of(b"new"))
+        assert self.blobs.sweep(marks(), self.clock.now(), GRACE_SECONDS) == 0
+        assert self.exists(old)
+        assert self.exists(digest_of(b"new"))
 
-    def test_a_put_that_is_under_way_is_not_swept(self) -> None:
-        begun, go_on = threading.Event(), threading.Event()
+    def test_put_in_progress_is_not_swept(self) -> None:
+        started, resume = threading.Event(), threading.Event()
 
         def chunks() -> Iterator[bytes]:
             yield b"slow "
-            begun.set()
-            go_on.wait()
+            started.set()
+            resume.wait()
             yield b"upload"
 
         upload = in_background(lambda: self.blobs.put(chunks()))
-        begun.wait()
-        self.clock.advance(100 * GRACE)
-        self.blobs.sweep([], self.clock.now(), GRACE)
-        go_on.set()
+        started.wait()
+        self.clock.advance(100 * GRACE_SECONDS)
+        self.blobs.sweep([], self.clock.now(), GRACE_SECONDS)
+        resume.set()
         digest, _ = upload()
         assert b"".join(self.blobs.read(digest)) == b"slow upload"
-        assert self.blobs.sweep([], self.clock.now(), GRACE) == 0
+        assert self.blobs.sweep([], self.clock.now(), GRACE_SECONDS) == 0
 
-    def test_what_is_put_while_sweeps_run_is_there(self) -> None:
+    def test_blob_put_concurrently_with_sweeps_survives(self) -> None:
         """An old blob is put again and swept at the same time, often: it must be there after."""
         for n in range(30):
             data = b"blob %d" % n
             self.put(data)
-            self.clock.advance(GRACE + 1)
-            sweep: Callable[[], object] = partial(self.blobs.sweep, [], self.clock.now(), GRACE)
+            self.clock.advance(GRACE_SECONDS + 1)
+            sweep: Callable[[], object] = partial(
+                self.blobs.sweep, [], self.clock.now(), GRACE_SECONDS
+            )
             put: Callable[[], object] = partial(self.put, data)
-            together([sweep, put, put, sweep])
+            run_concurrently([sweep, put, put, sweep])
             assert b"".join(self.blobs.read(digest_of(data))) == data
 
 
-def _raised(kind: type[BaseException], call: Callable[[], object]) -> bool:
+def _raises(error_type: type[BaseException], call: Callable[[], object]) -> bool:
     try:
         call()
-    except kind:
+    except error_type:
         return True
     return False

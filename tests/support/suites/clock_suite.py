@@ -1,7 +1,4 @@
-"""What every clock and maker of names must do: one test for each sentence of ``ports.clock``.
-
-Subclass ``ClockSuite`` and ``IdsSuite``; the former says how time is made to pass.
-"""
+"""Conformance tests for the clocks and id generators of ``ports.clock``."""
 
 from __future__ import annotations
 
@@ -9,12 +6,12 @@ import threading
 from functools import partial
 
 from accord.core.model import ids
-from accord.ports.clock import Clock, Ids
-from tests.support.together import in_background, together
+from accord.ports.clock import Clock, IdGenerator
+from tests.support.concurrency import in_background, run_concurrently
 
 
 class ClockSuite:
-    """See the module's docstring."""
+    """Subclass this and implement ``make_clock`` and ``let_pass``."""
 
     clock: Clock
 
@@ -23,7 +20,7 @@ class ClockSuite:
         raise NotImplementedError(f"{type(self).__name__} must say how a clock is made")
 
     def let_pass(self, seconds: float) -> None:
-        """Called when somebody has begun to wait that long: see to it that the time passes."""
+        """Make this much time pass. Called after a thread has started to wait for it."""
         raise NotImplementedError(f"{type(self).__name__} must say how time passes")
 
     def setup_method(self) -> None:
@@ -37,27 +34,27 @@ class ClockSuite:
         times = [self.clock.monotonic() for _ in range(1000)]
         assert times == sorted(times)
 
-    def test_waiting_on_a_condition_ends_where_time_runs_out(self) -> None:
+    def test_condition_wait_times_out(self) -> None:
         condition = threading.Condition()
         before = self.clock.monotonic()
-        answer = in_background(partial(self._wait, condition, 0.05))
+        join = in_background(partial(self._wait, condition, 0.05))
         self.let_pass(0.05)
-        assert answer() is False
+        assert join() is False
         assert self.clock.monotonic() - before >= 0.05
 
     def _wait(self, condition: threading.Condition, timeout: float | None) -> bool:
         with condition:
             return self.clock.wait(condition, timeout)
 
-    def test_waiting_on_a_condition_ends_where_it_is_notified(self) -> None:
+    def test_condition_wait_returns_when_notified(self) -> None:
         for timeout in (3600.0, None):
             condition = threading.Condition()
             entered = threading.Event()
-            answer = in_background(partial(self._wait_entered, condition, timeout, entered))
+            join = in_background(partial(self._wait_entered, condition, timeout, entered))
             entered.wait()
             with condition:  # taken only once the waiter has let go of it
                 condition.notify()
-            assert answer() is True
+            assert join() is True
 
     def _wait_entered(
         self, condition: threading.Condition, timeout: float | None, entered: threading.Event
@@ -72,15 +69,15 @@ class ClockSuite:
             self.clock.wait(condition, 0)
             assert not in_background(lambda: condition.acquire(blocking=False))()
 
-    def test_no_time_to_wait_is_over_at_once(self) -> None:
+    def test_zero_timeout_returns_immediately(self) -> None:
         assert self._wait(threading.Condition(), 0) is False
         assert self.clock.wait_event(threading.Event(), 0) is False
 
-    def test_waiting_for_an_event_tells_whether_it_is_set(self) -> None:
+    def test_event_wait_returns_whether_the_event_is_set(self) -> None:
         event = threading.Event()
-        answer = in_background(partial(self.clock.wait_event, event, 0.05))
+        join = in_background(partial(self.clock.wait_event, event, 0.05))
         self.let_pass(0.05)
-        assert answer() is False
+        assert join() is False
         event.set()
         assert self.clock.wait_event(event, 0) is True
         assert self.clock.wait_event(event, 3600) is True
@@ -88,55 +85,55 @@ class ClockSuite:
     def test_waiting_for_an_event_ends_when_it_is_set(self) -> None:
         for timeout in (3600.0, None):
             event = threading.Event()
-            answers = [
+            joins = [
                 in_background(partial(self.clock.wait_event, event, timeout)) for _ in range(3)
             ]
             event.set()
-            assert [answer() for answer in answers] == [True] * 3
+            assert [join() for join in joins] == [True] * 3
 
 
 class IdsSuite:
-    """See the module's docstring."""
+    """Subclass this and implement ``make_ids``."""
 
-    ids: Ids
+    ids: IdGenerator
 
-    def make_ids(self) -> Ids:
-        """The maker of names."""
-        raise NotImplementedError(f"{type(self).__name__} must say how names are made")
+    def make_ids(self) -> IdGenerator:
+        """Return the id generator under test."""
+        raise NotImplementedError(f"{type(self).__name__} must say how ids are generated")
 
     def setup_method(self) -> None:
         """Make one for each test."""
         self.ids = self.make_ids()
 
     def test_task_ids_are_ulids_of_their_time(self) -> None:
-        early, late = self.ids.task(1_700_000_000.0), self.ids.task(1_700_000_000.001)
-        assert ids.task_id(early) == early
+        early, late = self.ids.new_task_id(1_700_000_000.0), self.ids.new_task_id(1_700_000_000.001)
+        assert ids.parse_task_id(early) == early
         assert early[:10] == "01HF7YAT00"  # by the definition of ULIDs
         assert late[:10] == "01HF7YAT01"
 
     def test_task_ids_rise_strictly_within_a_millisecond(self) -> None:
-        made = [self.ids.task(1_700_000_000.0) for _ in range(1000)]
-        assert made == sorted(set(made))
+        task_ids = [self.ids.new_task_id(1_700_000_000.0) for _ in range(1000)]
+        assert task_ids == sorted(set(task_ids))
 
-    def test_task_ids_rise_strictly_where_time_runs_backwards(self) -> None:
-        made = [self.ids.task(1_700_000_000.0 - n) for n in range(100)]
-        assert made == sorted(set(made))
+    def test_task_ids_increase_when_time_runs_backwards(self) -> None:
+        task_ids = [self.ids.new_task_id(1_700_000_000.0 - n) for n in range(100)]
+        assert task_ids == sorted(set(task_ids))
 
     def test_task_ids_of_many_threads_are_distinct(self) -> None:
-        made = together([self._hundred] * 8)
-        assert len({id_ for some in made for id_ in some}) == 800
-        assert all(some == sorted(some) for some in made)
+        task_ids = run_concurrently([self._generate_hundred_ids] * 8)
+        assert len({id_ for thread_ids in task_ids for id_ in thread_ids}) == 800
+        assert all(thread_ids == sorted(thread_ids) for thread_ids in task_ids)
 
-    def _hundred(self) -> list[str]:
-        return [self.ids.task(1_700_000_000.0) for _ in range(100)]
+    def _generate_hundred_ids(self) -> list[str]:
+        return [self.ids.new_task_id(1_700_000_000.0) for _ in range(100)]
 
-    def test_random_texts_and_tokens_are_new_each_time(self) -> None:
-        assert len({self.ids.random() for _ in range(100)}) == 100
-        tokens = [self.ids.token() for _ in range(100)]
+    def test_random_strings_and_tokens_are_unique(self) -> None:
+        assert len({self.ids.random_string() for _ in range(100)}) == 100
+        tokens = [self.ids.new_token() for _ in range(100)]
         assert len({id_ for id_, _ in tokens}) == len({secret for _, secret in tokens}) == 100
 
     def test_a_secret_is_long_enough_and_fit_for_a_header(self) -> None:
-        _, secret = self.ids.token()
+        _, secret = self.ids.new_token()
         assert len(secret) >= 27  # 160 bits in base 64
         assert set(secret) <= set(
             "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-._~+/="

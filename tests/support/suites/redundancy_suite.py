@@ -1,6 +1,4 @@
-"""What every implementation of ``ports.judicator`` must do about redundant tasks; part of
-``JudicatorSuite``.
-"""
+"""Conformance tests for redundant tasks in ``ports.judicator``; part of ``JudicatorSuite``."""
 
 from __future__ import annotations
 
@@ -12,10 +10,10 @@ from typing import Any
 import pytest
 
 from accord.core.lifecycle.status import Reason, Status, reason_of
-from accord.core.model.comparison import BUILT_IN
-from accord.core.model.limits import EXECUTE_DEFAULTS
-from accord.core.model.replica import JudgingState, Outcome, ReplicaState, Validity
-from accord.core.model.result import ErrorClass, Failure, Result, Verdict, content
+from accord.core.model.comparison import BUILTIN_COMPARATOR_FILE
+from accord.core.model.limits import DEFAULT_EXECUTE_LIMITS
+from accord.core.model.replica import ComparisonState, Outcome, ReplicaState, Validity
+from accord.core.model.result import ErrorClass, Failure, Result, Verdict, inline_content
 from accord.core.model.spec import (
     JsonComparator,
     LinesComparator,
@@ -29,190 +27,197 @@ from accord.core.model.task import Task
 from accord.ports.judicator import Judicator
 from accord.ports.reports import Assignment
 from tests.support.clock import FakeClock
-from tests.support.judicator_parts import LONG, Call, Machine, a_new, a_result
+from tests.support.judicator_helpers import (
+    LONG_POLL_SECONDS,
+    BackgroundCall,
+    FakeExecutor,
+    a_result,
+    a_task_request,
+)
 
-LARGE = b"1.0 " * 3000
-"""More than core reads by itself."""
+LARGE_OUTPUT = b"1.0 " * 3000
+"""Too large for the judicator to compare without a comparison run."""
 
 
-def machines(judicator: Judicator, *names: str, **about: Any) -> list[Machine]:
-    """Executors that have said hello."""
-    found = [Machine(judicator, name, f"registration of {name}", **about) for name in names]
-    for machine in found:
+def register_executors(judicator: Judicator, *names: str, **info_fields: Any) -> list[FakeExecutor]:
+    executors = [
+        FakeExecutor(judicator, name, f"registration of {name}", **info_fields) for name in names
+    ]
+    for machine in executors:
         machine.hello()
-    return found
+    return executors
 
 
-def redundant(judicator: Judicator, quorum: int = 2, **policy: Any) -> Task:
-    """A task that wants so many results."""
-    wish = Redundancy(**{"min_quorum": quorum, "target_replicas": quorum, **policy})
-    return judicator.add([a_new(redundancy=wish)])[0]
+def add_redundant_task(judicator: Judicator, quorum: int = 2, **policy: Any) -> Task:
+    """Add a task that needs ``quorum`` matching results."""
+    redundancy = Redundancy(**{"min_quorum": quorum, "target_replicas": quorum, **policy})
+    return judicator.add([a_task_request(redundancy=redundancy)])[0]
 
 
-def blob(judicator: Judicator, data: bytes) -> Any:
-    """Content that is not inline."""
+def upload_blob(judicator: Judicator, data: bytes) -> Any:
+    """Upload the data and return a Content that refers to it."""
     judicator.write_blob(f"upload of {len(data)} {data[:9].hex()}", 0, data)
     digest, size = judicator.commit_blob(f"upload of {len(data)} {data[:9].hex()}")
-    return content(data).__class__(digest=digest, size=size)
+    return inline_content(data).__class__(digest=digest, size=size)
 
 
-def large(judicator: Judicator, data: bytes) -> Result:
+def a_large_result(judicator: Judicator, data: bytes) -> Result:
     """A result whose output is too large for a document."""
     small = a_result()
     assert small.execute is not None
-    step = small.execute.__class__(exit_code=0, stdout=blob(judicator, data))
+    step = small.execute.__class__(exit_code=0, stdout=upload_blob(judicator, data))
     return Result(verdict=Verdict.OK, execute=step)
 
 
-def answer(groups: Sequence[Sequence[int]], unreadable: Sequence[int] = ()) -> Result:
-    """What a judging program prints."""
-    said = json.dumps({"groups": groups, "unreadable": unreadable}).encode()
-    return a_result(said)
+def a_comparison_result(groups: Sequence[Sequence[int]], unreadable: Sequence[int] = ()) -> Result:
+    """The result of a comparison run that found these groups of equal results."""
+    stdout = json.dumps({"groups": groups, "unreadable": unreadable}).encode()
+    return a_result(stdout)
 
 
-def run_by(machine: Machine, output: bytes | Result) -> Assignment:
-    """Take the one task that there is, and end it with that output."""
-    (given,) = machine.take()
-    machine.finish(given, end=output if isinstance(output, Result) else a_result(output))
-    return given
+def run_replica(machine: FakeExecutor, output: bytes | Result) -> Assignment:
+    """Take the only available replica and finish it with this output."""
+    (assignment,) = machine.take()
+    machine.finish(assignment, end=output if isinstance(output, Result) else a_result(output))
+    return assignment
 
 
 def validities(task: Task) -> list[str]:
-    """What each replica's result is worth."""
+    """Return the validity of each replica."""
     return [r.validity.value for r in task.replicas]
 
 
-def undecided(judicator: Judicator, machines_: Sequence[Machine], **policy: Any) -> Task:
-    """A task of which two results are there that core cannot tell apart."""
+def add_task_awaiting_comparison(
+    judicator: Judicator, executors: Sequence[FakeExecutor], **policy: Any
+) -> Task:
+    """Add a task and give it two results that need a comparison run."""
     policy = {"comparator": NumbersComparator(rel=1e-3), **policy}
-    task = redundant(judicator, **policy)
-    run_by(machines_[0], large(judicator, LARGE))
-    run_by(machines_[1], large(judicator, LARGE + b" "))
+    task = add_redundant_task(judicator, **policy)
+    run_replica(executors[0], a_large_result(judicator, LARGE_OUTPUT))
+    run_replica(executors[1], a_large_result(judicator, LARGE_OUTPUT + b" "))
     return task
 
 
 class RedundancySuite:
-    """See the module's docstring."""
-
     # -- quorum --------------------------------------------------------------------------
 
-    def test_results_that_agree_make_the_result(self, judicator: Judicator) -> None:
-        first, second = machines(judicator, "e1", "e2")
-        task = redundant(judicator)
-        run_by(first, b"same")
+    def test_matching_results_reach_the_quorum(self, judicator: Judicator) -> None:
+        first, second = register_executors(judicator, "e1", "e2")
+        task = add_redundant_task(judicator)
+        run_replica(first, b"same")
         assert judicator.get(task.id).status is not Status.SUCCESS
-        run_by(second, b"same")
+        run_replica(second, b"same")
         view = judicator.get(task.id)
         assert view.status is Status.SUCCESS
         assert validities(view.task) == ["valid", "valid"]
         assert view.task.canonical == 0
         assert {r.executor for r in view.task.replicas} == {"e1", "e2"}
 
-    def test_replicas_of_a_task_go_to_different_executors(self, judicator: Judicator) -> None:
-        (alone,) = machines(judicator, "e1")
-        task = redundant(judicator)
-        assert len(alone.poll(vacant=5).assign) == 1
-        assert not alone.poll(vacant=5).assign
-        run_by_hand = next(iter(alone.held.values()))
-        assert run_by_hand.number == 0
+    def test_replicas_go_to_different_executors(self, judicator: Judicator) -> None:
+        (only_executor,) = register_executors(judicator, "e1")
+        task = add_redundant_task(judicator)
+        assert len(only_executor.poll(vacant=5).assign) == 1
+        assert not only_executor.poll(vacant=5).assign
+        held = next(iter(only_executor.held.values()))
+        assert held.number == 0
         assert "Start another executor" in judicator.explain(task.id)
-        assert not alone.poll(vacant=5).assign
+        assert not only_executor.poll(vacant=5).assign
 
-    def test_or_to_different_owners(self, judicator: Judicator) -> None:
-        ours = machines(judicator, "e1", "e2", owner="we")
-        (theirs,) = machines(judicator, "e3", owner="they")
-        redundant(judicator, distinct="owner")
+    def test_distinct_owner_sends_replicas_to_different_owners(self, judicator: Judicator) -> None:
+        ours = register_executors(judicator, "e1", "e2", owner="we")
+        (theirs,) = register_executors(judicator, "e3", owner="they")
+        add_redundant_task(judicator, distinct="owner")
         ours[0].take()
         assert not ours[1].poll(vacant=1).assign
         theirs.take()
 
-    def test_or_anywhere(self, judicator: Judicator) -> None:
-        (alone,) = machines(judicator, "e1")
-        task = redundant(judicator, distinct="none")
-        run_by(alone, b"x")
-        run_by(alone, b"x")
+    def test_distinct_none_lets_one_executor_run_all_replicas(self, judicator: Judicator) -> None:
+        (only_executor,) = register_executors(judicator, "e1")
+        task = add_redundant_task(judicator, distinct="none")
+        run_replica(only_executor, b"x")
+        run_replica(only_executor, b"x")
         assert judicator.get(task.id).status is Status.SUCCESS
 
-    def test_what_it_has_run_does_not_keep_an_executor_from_what_is_behind(
-        self, judicator: Judicator
-    ) -> None:
-        (first,) = machines(judicator, "e1")
+    def test_ineligible_replicas_do_not_block_later_tasks(self, judicator: Judicator) -> None:
+        (first,) = register_executors(judicator, "e1")
         for _ in range(30):
-            redundant(judicator)
-            run_by(first, b"x")
-        later = judicator.add([a_new(name="later")])[0]
-        (given,) = first.take()
-        assert given.task.id == later.id
+            add_redundant_task(judicator)
+            run_replica(first, b"x")
+        later = judicator.add([a_task_request(name="later")])[0]
+        (assignment,) = first.take()
+        assert assignment.task.id == later.id
 
-    def test_the_second_replica_wakes_an_executor_that_may_have_it(
+    def test_second_replica_wakes_an_eligible_executor(
         self, judicator: Judicator, clock: FakeClock
     ) -> None:
-        first, second = machines(judicator, "e1", "e2")
+        first, second = register_executors(judicator, "e1", "e2")
         polls = []
         for number, machine in enumerate((first, second)):
-            polls.append(Call(partial(machine.poll, vacant=1, wait=LONG + number)))
-            clock.wait_for_wait(LONG + number)
-        task = redundant(judicator)
-        given = [poll.answer().assign[0] for poll in polls]
-        assert {g.task.id for g in given} == {task.id}
-        assert sorted(g.number for g in given) == [0, 1]
+            polls.append(
+                BackgroundCall(partial(machine.poll, vacant=1, wait=LONG_POLL_SECONDS + number))
+            )
+            clock.wait_for_wait(LONG_POLL_SECONDS + number)
+        task = add_redundant_task(judicator)
+        assignments = [poll.result().assign[0] for poll in polls]
+        assert {assignment.task.id for assignment in assignments} == {task.id}
+        assert sorted(assignment.number for assignment in assignments) == [0, 1]
 
-    def test_a_third_decides_where_two_differ(self, judicator: Judicator) -> None:
-        first, second, third = machines(judicator, "e1", "e2", "e3")
-        task = redundant(judicator)
-        run_by(first, b"a")
-        run_by(second, b"b")
+    def test_third_replica_breaks_a_tie(self, judicator: Judicator) -> None:
+        first, second, third = register_executors(judicator, "e1", "e2", "e3")
+        task = add_redundant_task(judicator)
+        run_replica(first, b"a")
+        run_replica(second, b"b")
         assert "2 of 3 results have arrived, but too few agree" in judicator.explain(task.id)
-        run_by(third, b"b")
+        run_replica(third, b"b")
         view = judicator.get(task.id)
         assert view.status is Status.SUCCESS
         assert validities(view.task) == ["invalid", "valid", "valid"]
         assert view.task.canonical == 1
         assert "2 of 3 results agree" in judicator.explain(task.id)
 
-    def test_where_none_agree_it_fails_in_the_end(self, judicator: Judicator) -> None:
-        (alone,) = machines(judicator, "e1")
-        task = redundant(judicator, distinct="none", max_success_replicas=3)
+    def test_task_fails_without_consensus(self, judicator: Judicator) -> None:
+        (only_executor,) = register_executors(judicator, "e1")
+        task = add_redundant_task(judicator, distinct="none", max_success_replicas=3)
         for n in range(4):
-            run_by(alone, str(n).encode())
+            run_replica(only_executor, str(n).encode())
         view = judicator.get(task.id)
         assert (view.status, reason_of(view.task)) == (Status.FAILED, Reason.NO_CONSENSUS)
 
-    def test_what_fails_alike_agrees(self, judicator: Judicator) -> None:
-        first, second = machines(judicator, "e1", "e2")
-        task = redundant(judicator)
+    def test_identical_program_failures_agree(self, judicator: Judicator) -> None:
+        first, second = register_executors(judicator, "e1", "e2")
+        task = add_redundant_task(judicator)
         failed = a_result(b"", verdict=Verdict.RUNTIME_ERROR)
-        run_by(first, failed)
-        run_by(second, failed)
+        run_replica(first, failed)
+        run_replica(second, failed)
         assert judicator.get(task.id).status is Status.RUN_FAILED
 
-    def test_a_tolerance_is_honoured(self, judicator: Judicator) -> None:
-        first, second = machines(judicator, "e1", "e2")
-        task = redundant(judicator, comparator=NumbersComparator(abs=0.01))
-        run_by(first, b"1.0")
-        run_by(second, b"1.001")
+    def test_numeric_tolerance_is_honored(self, judicator: Judicator) -> None:
+        first, second = register_executors(judicator, "e1", "e2")
+        task = add_redundant_task(judicator, comparator=NumbersComparator(abs=0.01))
+        run_replica(first, b"1.0")
+        run_replica(second, b"1.001")
         assert judicator.get(task.id).status is Status.SUCCESS
 
-    def test_replicas_of_a_homogeneous_task_run_on_one_platform(self, judicator: Judicator) -> None:
-        one, other = "Debian GNU/Linux 12, Linux 6", "Windows 11"
-        (first,) = machines(judicator, "e1", os=one)
-        (second,) = machines(judicator, "e2", os=other)
-        (third,) = machines(judicator, "e3", os=one)
-        (unknown,) = machines(judicator, "e4", os="")
-        task = redundant(judicator, homogeneous="os")
+    def test_homogeneous_task_runs_on_one_platform(self, judicator: Judicator) -> None:
+        linux, windows = "Debian GNU/Linux 12, Linux 6", "Windows 11"
+        (first,) = register_executors(judicator, "e1", os=linux)
+        (second,) = register_executors(judicator, "e2", os=windows)
+        (third,) = register_executors(judicator, "e3", os=linux)
+        (unknown,) = register_executors(judicator, "e4", os="")
+        task = add_redundant_task(judicator, homogeneous="os")
         assert not unknown.poll(vacant=1).assign
-        run_by(first, b"x")
+        run_replica(first, b"x")
         assert not second.poll(vacant=1).assign
-        run_by(third, b"x")
+        run_replica(third, b"x")
         view = judicator.get(task.id)
         assert view.status is Status.SUCCESS
         assert view.task.hr_class == "debian gnu/linux 12"
 
-    # -- judging runs --------------------------------------------------------------------
+    # -- comparison runs-----------------------------------------------------------------
 
-    def test_a_judging_run_tells_what_core_cannot(self, judicator: Judicator) -> None:
-        first, second, third = machines(judicator, "e1", "e2", "e3")
-        task = undecided(judicator, (first, second))
+    def test_comparison_run_decides_large_outputs(self, judicator: Judicator) -> None:
+        first, second, third = register_executors(judicator, "e1", "e2", "e3")
+        task = add_task_awaiting_comparison(judicator, (first, second))
         view = judicator.get(task.id)
         assert view.status is Status.VALIDATING
         assert (
@@ -221,43 +226,45 @@ class RedundancySuite:
         )
         assert not first.poll(vacant=1).assign
         assert not second.poll(vacant=1).assign
-        (given,) = third.take()
-        assert given.number == -1
+        (assignment,) = third.take()
+        assert assignment.number == -1
         assert judicator.get(task.id).task.judging is not None
         assert "The comparison runs on e3" in judicator.explain(task.id)
-        third.finish(given, end=answer([[0, 1]]))
+        third.finish(assignment, end=a_comparison_result([[0, 1]]))
         ended = judicator.get(task.id)
         assert ended.status is Status.SUCCESS
         assert validities(ended.task) == ["valid", "valid"]
         assert not third.held
 
-    def test_it_is_sent_the_results_and_a_program_to_compare_them(
-        self, judicator: Judicator
-    ) -> None:
-        first, second, third = machines(judicator, "e1", "e2", "e3")
-        undecided(judicator, (first, second))
-        (given,) = third.take()
-        spec = given.task.spec
+    def test_comparison_run_gets_the_results_and_a_comparator(self, judicator: Judicator) -> None:
+        first, second, third = register_executors(judicator, "e1", "e2", "e3")
+        add_task_awaiting_comparison(judicator, (first, second))
+        (assignment,) = third.take()
+        spec = assignment.task.spec
         assert spec.source is not None
-        assert sorted(spec.source.files) == [BUILT_IN, "results/0/stdout", "results/1/stdout"]
-        assert spec.source.files["results/0/stdout"].digest == content(LARGE).digest
+        assert sorted(spec.source.files) == [
+            BUILTIN_COMPARATOR_FILE,
+            "results/0/stdout",
+            "results/1/stdout",
+        ]
+        assert spec.source.files["results/0/stdout"].digest == inline_content(LARGE_OUTPUT).digest
         command, args = spec.execute.command, spec.execute.args
-        assert command == ("python3", BUILT_IN, "numbers", '{"abs":0.0,"rel":0.001}')
+        assert command == ("python3", BUILTIN_COMPARATOR_FILE, "numbers", '{"abs":0.0,"rel":0.001}')
         assert args == ("0", "1")
-        assert not given.task.replicas
+        assert not assignment.task.replicas
 
-    def test_a_users_program_is_sent_with_its_files(self, judicator: Judicator) -> None:
-        first, second, third = machines(judicator, "e1", "e2", "e3")
+    def test_custom_comparator_is_sent_with_its_files(self, judicator: Judicator) -> None:
+        first, second, third = register_executors(judicator, "e1", "e2", "e3")
         program = ProgramComparator(
-            execute=Step(command="python3 mine.py", args=("-v",), limits=EXECUTE_DEFAULTS),
-            source=Source(files={"mine.py": content(b"print()")}),
+            execute=Step(command="python3 mine.py", args=("-v",), limits=DEFAULT_EXECUTE_LIMITS),
+            source=Source(files={"mine.py": inline_content(b"print()")}),
             language="python",
         )
-        task = redundant(judicator, comparator=program)
-        run_by(first, a_result(b"a", kept={"x/y": content(b"kept")}))
-        run_by(second, b"b")
-        (given,) = third.take()
-        spec = given.task.spec
+        task = add_redundant_task(judicator, comparator=program)
+        run_replica(first, a_result(b"a", kept={"x/y": inline_content(b"kept")}))
+        run_replica(second, b"b")
+        (assignment,) = third.take()
+        spec = assignment.task.spec
         assert spec.source is not None
         assert sorted(spec.source.files) == [
             "mine.py",
@@ -266,36 +273,37 @@ class RedundancySuite:
             "results/1/stdout",
         ]
         assert (spec.language, spec.execute.args) == ("python", ("-v", "0", "1"))
-        third.finish(given, end=answer([[1, 0]]))
+        third.finish(assignment, end=a_comparison_result([[1, 0]]))
         assert judicator.get(task.id).status is Status.SUCCESS
 
-    def test_only_executors_that_can_run_the_program_get_it(self, judicator: Judicator) -> None:
-        first, second = machines(judicator, "e1", "e2")
-        (plain,) = machines(judicator, "e3", languages={})
+    def test_only_capable_executors_get_a_comparison_run(self, judicator: Judicator) -> None:
+        first, second = register_executors(judicator, "e1", "e2")
+        (incapable,) = register_executors(judicator, "e3", languages={})
         program = ProgramComparator(
-            execute=Step(command="python3 mine.py", limits=EXECUTE_DEFAULTS), language="python"
+            execute=Step(command="python3 mine.py", limits=DEFAULT_EXECUTE_LIMITS),
+            language="python",
         )
-        redundant(judicator, comparator=program)
-        run_by(first, b"a")
-        run_by(second, b"b")
-        assert not plain.poll(vacant=1).assign
-        (able,) = machines(judicator, "e4")
-        able.take()
+        add_redundant_task(judicator, comparator=program)
+        run_replica(first, b"a")
+        run_replica(second, b"b")
+        assert not incapable.poll(vacant=1).assign
+        (capable,) = register_executors(judicator, "e4")
+        capable.take()
 
-    def test_differing_results_call_for_another(self, judicator: Judicator) -> None:
-        first, second, third = machines(judicator, "e1", "e2", "e3")
-        task = undecided(judicator, (first, second))
-        (given,) = third.take()
-        third.finish(given, end=answer([[0], [1]]))
+    def test_differing_results_add_a_replica(self, judicator: Judicator) -> None:
+        first, second, third = register_executors(judicator, "e1", "e2", "e3")
+        task = add_task_awaiting_comparison(judicator, (first, second))
+        (assignment,) = third.take()
+        third.finish(assignment, end=a_comparison_result([[0], [1]]))
         assert validities(judicator.get(task.id).task) == ["inconclusive", "inconclusive", "init"]
-        run_by(third, large(judicator, LARGE))
+        run_replica(third, a_large_result(judicator, LARGE_OUTPUT))
         assert judicator.get(task.id).status is Status.SUCCESS
 
-    def test_what_it_cannot_read_is_a_validate_error(self, judicator: Judicator) -> None:
-        first, second, third = machines(judicator, "e1", "e2", "e3")
-        task = undecided(judicator, (first, second), comparator=JsonComparator())
-        (given,) = third.take()
-        third.finish(given, end=answer([[1]], [0]))
+    def test_unreadable_result_is_a_validate_error(self, judicator: Judicator) -> None:
+        first, second, third = register_executors(judicator, "e1", "e2", "e3")
+        task = add_task_awaiting_comparison(judicator, (first, second), comparator=JsonComparator())
+        (assignment,) = third.take()
+        third.finish(assignment, end=a_comparison_result([[1]], [0]))
         replica = judicator.get(task.id).task.replicas[0]
         assert (replica.outcome, replica.validity) == (Outcome.VALIDATE_ERROR, Validity.INVALID)
 
@@ -310,124 +318,122 @@ class RedundancySuite:
         ],
         ids=["nonsense", "no groups", "more than asked", "failed", "not run"],
     )
-    def test_one_that_tells_nothing_is_tried_again_after_a_while(
+    def test_failed_comparison_is_retried_after_a_delay(
         self, judicator: Judicator, clock: FakeClock, end: Result | Failure
     ) -> None:
-        first, second, third = machines(judicator, "e1", "e2", "e3")
-        task = undecided(judicator, (first, second))
-        (given,) = third.take()
-        third.finish(given, end=end)
+        first, second, third = register_executors(judicator, "e1", "e2", "e3")
+        task = add_task_awaiting_comparison(judicator, (first, second))
+        (assignment,) = third.take()
+        third.finish(assignment, end=end)
         view = judicator.get(task.id)
         assert validities(view.task) == ["init", "init"]
         run = view.task.judging
         assert run is not None
-        assert (run.state, run.attempts) == (JudgingState.UNSENT, 1)
+        assert (run.state, run.attempts) == (ComparisonState.UNSENT, 1)
         assert "The next comparison starts in 1 s" in judicator.explain(task.id)
         assert not third.poll(vacant=1).assign
-        again = Call(lambda: third.poll(vacant=1, wait=LONG))
-        clock.wait_for_wait(LONG)
+        again = BackgroundCall(lambda: third.poll(vacant=1, wait=LONG_POLL_SECONDS))
+        clock.wait_for_wait(LONG_POLL_SECONDS)
         clock.advance(1.5)
-        (given,) = again.answer().assign
-        assert given.number == -2
-        third.finish(given, end=answer([[0, 1]]))
+        (assignment,) = again.result().assign
+        assert assignment.number == -2
+        third.finish(assignment, end=a_comparison_result([[0, 1]]))
         assert judicator.get(task.id).status is Status.SUCCESS
 
-    def test_one_that_failed_somewhere_goes_to_another_first(
+    def test_failed_comparison_prefers_another_executor(
         self, judicator: Judicator, clock: FakeClock
     ) -> None:
-        first, second, bad, good = machines(judicator, "e1", "e2", "e3", "e4")
-        task = undecided(judicator, (first, second))
-        (given,) = bad.take()
+        first, second, bad, good = register_executors(judicator, "e1", "e2", "e3", "e4")
+        task = add_task_awaiting_comparison(judicator, (first, second))
+        (assignment,) = bad.take()
         full = Failure(error_class=ErrorClass.RESOURCE_FAIL, message="The disk is full.")
-        bad.finish(given, end=full)
-        again = Call(lambda: bad.poll(vacant=1, wait=LONG))
-        clock.wait_for_wait(LONG)
-        other = Call(lambda: good.poll(vacant=1, wait=LONG + 1))
-        clock.wait_for_wait(LONG + 1)
+        bad.finish(assignment, end=full)
+        again = BackgroundCall(lambda: bad.poll(vacant=1, wait=LONG_POLL_SECONDS))
+        clock.wait_for_wait(LONG_POLL_SECONDS)
+        other = BackgroundCall(lambda: good.poll(vacant=1, wait=LONG_POLL_SECONDS + 1))
+        clock.wait_for_wait(LONG_POLL_SECONDS + 1)
         clock.advance(1.5)
-        (given,) = other.answer().assign
-        assert given.number == -2
-        good.finish(given, end=answer([[0, 1]]))
+        (assignment,) = other.result().assign
+        assert assignment.number == -2
+        good.finish(assignment, end=a_comparison_result([[0, 1]]))
         assert judicator.get(task.id).status is Status.SUCCESS
-        clock.advance(LONG)
-        assert again.answer().assign == ()
+        clock.advance(LONG_POLL_SECONDS)
+        assert again.result().assign == ()
 
-    def test_one_whose_answer_was_lost_is_sent_again(self, judicator: Judicator) -> None:
-        first, second, third = machines(judicator, "e1", "e2", "e3")
-        undecided(judicator, (first, second))
-        (given,) = third.take()
-        third.held.clear()  # the answer with the assignment never arrived
-        assert third.poll(vacant=1).assign == (given,)
+    def test_comparison_is_resent_after_a_lost_response(self, judicator: Judicator) -> None:
+        first, second, third = register_executors(judicator, "e1", "e2", "e3")
+        add_task_awaiting_comparison(judicator, (first, second))
+        (assignment,) = third.take()
+        third.held.clear()  # the response with the assignment never arrived
+        assert third.poll(vacant=1).assign == (assignment,)
 
-    def test_one_that_a_restarted_executor_has_forgotten_is_lost(
-        self, judicator: Judicator
-    ) -> None:
-        first, second, third = machines(judicator, "e1", "e2", "e3")
-        task = undecided(judicator, (first, second))
+    def test_comparison_is_requeued_after_an_executor_restart(self, judicator: Judicator) -> None:
+        first, second, third = register_executors(judicator, "e1", "e2", "e3")
+        task = add_task_awaiting_comparison(judicator, (first, second))
         third.take()
-        again = Machine(judicator, "e3", "another registration")
-        again.hello()
-        again.poll()
+        restarted = FakeExecutor(judicator, "e3", "another registration")
+        restarted.hello()
+        restarted.poll()
         run = judicator.get(task.id).task.judging
         assert run is not None
-        assert (run.state, run.attempts) == (JudgingState.UNSENT, 1)
+        assert (run.state, run.attempts) == (ComparisonState.UNSENT, 1)
 
-    def test_one_that_is_handed_back_goes_to_another(self, judicator: Judicator) -> None:
-        first, second, third, fourth = machines(judicator, "e1", "e2", "e3", "e4")
-        undecided(judicator, (first, second))
-        (given,) = third.take()
-        third.finish(given, started=False)
+    def test_handed_back_comparison_goes_to_another_executor(self, judicator: Judicator) -> None:
+        first, second, third, fourth = register_executors(judicator, "e1", "e2", "e3", "e4")
+        add_task_awaiting_comparison(judicator, (first, second))
+        (assignment,) = third.take()
+        third.finish(assignment, started=False)
         (again,) = fourth.take()
-        assert (again.task.id, again.number) == (given.task.id, -2)
+        assert (again.task.id, again.number) == (assignment.task.id, -2)
 
-    def test_its_repeated_answer_is_acknowledged_and_changes_nothing(
+    def test_repeated_comparison_result_is_acknowledged_and_ignored(
         self, judicator: Judicator
     ) -> None:
-        first, second, third = machines(judicator, "e1", "e2", "e3")
-        task = undecided(judicator, (first, second))
-        (given,) = third.take()
-        third.finish(given, end=answer([[0, 1]]))
+        first, second, third = register_executors(judicator, "e1", "e2", "e3")
+        task = add_task_awaiting_comparison(judicator, (first, second))
+        (assignment,) = third.take()
+        third.finish(assignment, end=a_comparison_result([[0, 1]]))
         version = judicator.get(task.id).task.version
-        orders = third.finish(given, end=answer([[0], [1]]))
-        assert orders.stored == ((task.id, -1),)
+        response = third.finish(assignment, end=a_comparison_result([[0], [1]]))
+        assert response.stored == ((task.id, -1),)
         assert judicator.get(task.id).task.version == version
 
-    def test_a_cancelled_task_is_so_once_the_judging_box_is_empty(
-        self, judicator: Judicator
-    ) -> None:
-        first, second, third = machines(judicator, "e1", "e2", "e3")
-        task = undecided(judicator, (first, second))
-        (given,) = third.take()
+    def test_cancel_completes_once_the_comparison_run_is_killed(self, judicator: Judicator) -> None:
+        first, second, third = register_executors(judicator, "e1", "e2", "e3")
+        task = add_task_awaiting_comparison(judicator, (first, second))
+        (assignment,) = third.take()
         assert judicator.cancel(task.id).status is Status.CANCELLING
         assert third.poll().cancel == ((task.id, -1),)
-        third.finish(given, killed=True)
+        third.finish(assignment, killed=True)
         assert judicator.get(task.id).status is Status.CANCELLED
 
-    def test_with_results_that_need_not_be_apart_anybody_may_judge(
-        self, judicator: Judicator
-    ) -> None:
-        (alone,) = machines(judicator, "e1")
-        task = undecided(judicator, (alone, alone), distinct="none", comparator=LinesComparator())
-        (given,) = alone.take()
-        alone.finish(given, end=answer([[0, 1]]))
+    def test_distinct_none_lets_any_executor_compare(self, judicator: Judicator) -> None:
+        (only_executor,) = register_executors(judicator, "e1")
+        task = add_task_awaiting_comparison(
+            judicator, (only_executor, only_executor), distinct="none", comparator=LinesComparator()
+        )
+        (assignment,) = only_executor.take()
+        only_executor.finish(assignment, end=a_comparison_result([[0, 1]]))
         assert judicator.get(task.id).status is Status.SUCCESS
 
-    def test_a_result_that_comes_while_it_is_judged_is_judged_after(
+    def test_result_arriving_during_a_comparison_is_compared_afterwards(
         self, judicator: Judicator
     ) -> None:
-        first, second, third, fourth = machines(judicator, "e1", "e2", "e3", "e4")
-        task = redundant(judicator, target_replicas=3, comparator=NumbersComparator(rel=1e-3))
+        first, second, third, fourth = register_executors(judicator, "e1", "e2", "e3", "e4")
+        task = add_redundant_task(
+            judicator, target_replicas=3, comparator=NumbersComparator(rel=1e-3)
+        )
         (late,) = third.take()
-        run_by(first, large(judicator, LARGE))
-        run_by(second, large(judicator, LARGE + b" "))
-        (given,) = fourth.take()
-        third.finish(late, end=large(judicator, LARGE + b"\n"))
-        fourth.finish(given, end=answer([[1, 2]]))
+        run_replica(first, a_large_result(judicator, LARGE_OUTPUT))
+        run_replica(second, a_large_result(judicator, LARGE_OUTPUT + b" "))
+        (assignment,) = fourth.take()
+        third.finish(late, end=a_large_result(judicator, LARGE_OUTPUT + b"\n"))
+        fourth.finish(assignment, end=a_comparison_result([[1, 2]]))
         replicas = judicator.get(task.id).task.replicas
         assert [r.state for r in replicas] == [ReplicaState.OVER] * 3
-        (given,) = fourth.take()
-        assert given.task.spec.execute.args == ("0", "1", "2")
-        fourth.finish(given, end=answer([[0, 1, 2]]))
+        (assignment,) = fourth.take()
+        assert assignment.task.spec.execute.args == ("0", "1", "2")
+        fourth.finish(assignment, end=a_comparison_result([[0, 1, 2]]))
         ended = judicator.get(task.id)
         assert ended.status is Status.SUCCESS
         assert validities(ended.task) == ["valid"] * 3

@@ -1,7 +1,7 @@
-"""What every registry must do: one test for each sentence of ``ports.registry.Registry``.
+"""Conformance tests for ``ports.registry.Registry``.
 
-``RegistrySuite`` holds for all, also for one whose only judicator stands in the configuration;
-``SharedRegistrySuite`` adds what several that compete can see of each other.
+``RegistrySuite`` applies to every registry, including a static one with a single configured judicator.
+``SharedRegistrySuite`` adds tests for competing judicators.
 """
 
 from __future__ import annotations
@@ -10,26 +10,24 @@ from collections.abc import Callable
 from functools import partial
 
 from accord.ports.clock import Clock
-from accord.ports.registry import Member, Registry
+from accord.ports.registry import RegisteredJudicator, Registry
 from tests.support.clock import FakeClock
-from tests.support.together import together
+from tests.support.concurrency import run_concurrently
 
-MEMBER = Member(name="j1", address="127.0.0.1:7001")
-TTL = 10.0
+MEMBER = RegisteredJudicator(name="j1", address="127.0.0.1:7001")
+TTL_SECONDS = 10.0
 
 
 class RegistrySuite:
-    """See the module's docstring. One judicator, ``MEMBER``."""
+    """Tests with a single judicator, ``MEMBER``. Subclass this and implement ``open_registry``."""
 
-    ttl = TTL
-    """Seconds for which announcements and terms are made."""
+    ttl = TTL_SECONDS
+    """The lifetime of announcements and terms, in seconds."""
     clock: FakeClock
     registry: Registry
 
     def open_registry(self, clock: Clock) -> Registry:
-        """A new registry in which nobody leads yet. May be called again within a test for one
-        after a restart.
-        """
+        """Return a new registry without a leader. A test may call this again to simulate a restart."""
         raise NotImplementedError(f"{type(self).__name__} must say how a registry is made")
 
     def setup_method(self) -> None:
@@ -38,32 +36,32 @@ class RegistrySuite:
         self.registry = self.open_registry(self.clock)
 
     def pass_time(self, seconds: float) -> None:
-        """Let time pass. For one whose times to live are a real server's, real time."""
+        """Advance the clock. Override it to wait in real time if a real server enforces the TTLs."""
         self.clock.advance(seconds)
 
-    def expect_after(self, seconds: float, told: Callable[[], bool]) -> None:
-        """Let time pass, after which ``told`` must hold; a real server may take a little longer."""
+    def expect_after(self, seconds: float, predicate: Callable[[], bool]) -> None:
+        """Advance the clock, then assert the predicate. A real server may take slightly longer."""
         self.clock.advance(seconds)
-        assert told()
+        assert predicate()
 
     def campaign(self, name: str = "j1") -> int:
-        """Become the leader; the term."""
+        """Become the leader and return the term."""
         term = self.registry.campaign(name, self.ttl)
         assert term is not None
         return term
 
-    def test_an_announced_judicator_is_there(self) -> None:
+    def test_announced_judicator_is_listed(self) -> None:
         self.registry.announce(MEMBER, self.ttl)
         assert list(self.registry.judicators()) == [MEMBER]
         self.registry.announce(MEMBER, self.ttl)
         assert list(self.registry.judicators()) == [MEMBER]
 
-    def test_withdraw_may_be_called_twice_and_for_strangers(self) -> None:
+    def test_withdraw_is_idempotent_and_ignores_unknown_names(self) -> None:
         self.registry.announce(MEMBER, self.ttl)
         for name in ("j1", "j1", "stranger"):
             self.registry.withdraw(name)
 
-    def test_who_campaigns_where_nobody_leads_becomes_the_leader(self) -> None:
+    def test_campaign_succeeds_if_there_is_no_leader(self) -> None:
         assert self.registry.leader() is None
         self.campaign()
         assert self.registry.leader() == "j1"
@@ -105,10 +103,10 @@ class RegistrySuite:
 
 
 class SharedRegistrySuite(RegistrySuite):
-    """What holds besides where several judicators come and go."""
+    """Additional tests for registries that several judicators share."""
 
-    def test_announcements_end_after_their_time_unless_renewed(self) -> None:
-        other = Member(name="j0", address="127.0.0.1:7002")
+    def test_announcements_expire_unless_renewed(self) -> None:
+        other = RegisteredJudicator(name="j0", address="127.0.0.1:7002")
         self.registry.announce(MEMBER, self.ttl)
         self.registry.announce(other, self.ttl)
         assert list(self.registry.judicators()) == [other, MEMBER]
@@ -118,7 +116,7 @@ class SharedRegistrySuite(RegistrySuite):
 
     def test_a_renewed_announcement_may_change_the_address(self) -> None:
         self.registry.announce(MEMBER, self.ttl)
-        moved = Member(name="j1", address="127.0.0.1:7009")
+        moved = RegisteredJudicator(name="j1", address="127.0.0.1:7009")
         self.registry.announce(moved, self.ttl)
         assert list(self.registry.judicators()) == [moved]
 
@@ -132,15 +130,17 @@ class SharedRegistrySuite(RegistrySuite):
         assert self.registry.campaign("j2", self.ttl) is None
         assert self.registry.leader() == "j1"
 
-    def test_a_term_ends_after_its_time(self) -> None:
+    def test_term_expires_after_its_ttl(self) -> None:
         term = self.campaign()
         self.expect_after(self.ttl, lambda: self.registry.leader() is None)
         assert not self.registry.renew("j1", term, self.ttl)
         assert self.campaign("j2") > term
 
-    def test_of_many_that_campaign_at_once_one_leads(self) -> None:
+    def test_concurrent_campaigns_elect_one_leader(self) -> None:
         rivals = [f"j{n}" for n in range(8)]
-        terms = together([partial(self.registry.campaign, name, self.ttl) for name in rivals])
+        terms = run_concurrently(
+            [partial(self.registry.campaign, name, self.ttl) for name in rivals]
+        )
         assert sum(term is not None for term in terms) == 1
         leader = self.registry.leader()
         assert leader is not None

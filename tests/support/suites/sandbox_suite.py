@@ -1,8 +1,8 @@
-"""What every sandbox promises: the contract of ``ports.sandbox`` as checks that can be run.
+"""The contract of ``ports.sandbox`` as executable checks.
 
-``PROMISES`` maps the promise to a function that takes a sandbox and raises AssertionError. They
-need no test runner, so that they can also be run as another user, by ``run_all``. Inside they use
-bash and python3. The work directory is ``$HOME`` there, and what programs know as /tmp ``$TMPDIR``.
+``PROMISES`` maps each guarantee to a function that takes a sandbox provider and raises AssertionError. The
+checks need no test runner, so ``run_all`` can run them as another user. They use bash and python3 inside
+the sandbox, where ``$HOME`` is the work directory and ``$TMPDIR`` the temp directory.
 """
 
 from __future__ import annotations
@@ -21,64 +21,61 @@ import msgspec
 from accord.clock import SystemClock
 from accord.core.model.errors import AccordError, Invalid, SandboxError
 from accord.core.model.limits import MIB, Limits
-from accord.core.model.result import Raised
+from accord.core.model.result import ExceptionInfo
 from accord.core.scheduling.executor import Isolation
-from accord.ports.sandbox import Box, Command, Kept, Mount, Ran, Sandbox
-from tests.support.archives import Unseekable, entry, hostile_archives, zipped
+from accord.ports.sandbox import Command, CommandResult, Mount, OutputFile, Sandbox, SandboxProvider
+from tests.support.archives import Unseekable, hostile_archives, make_zip, single_entry_zip
 
-Promise = Callable[[Sandbox], None]
+Promise = Callable[[SandboxProvider], None]
 PROMISES: dict[str, Promise] = {}
 EXCEPTIONS = {
     "landlock": {
-        "a full disk is named": "it has no disk of its own: the program is killed instead",
+        "full disk is reported": "it has no disk of its own: the program is killed instead",
     },
-    "none": {"a full disk is named": "as by landlock"},
+    "none": {"full disk is reported": "same as landlock"},
 }
-"""What is not promised at an isolation level, and why."""
-EXHAUSTS_ITS_UID = {"whoever uses up what a user may have keeps nobody from a box"}
-"""Promises that would disturb other tests of the same uid, as all tests of an ordinary user are."""
+"""The guarantees that an isolation level does not give, with the reasons."""
+EXHAUSTS_ITS_UID = {"exhausting per user limits does not affect other sandboxes"}
+"""Checks that would disturb other tests with the same uid, which all unprivileged tests share."""
 
 PATH = "/usr/local/bin:/usr/bin:/bin"
-DISK = 16 * MIB
-LIMITS = Limits(wall=20.0, cpu=10.0, memory=256 * MIB, disk=DISK)
-_STUCK = 10.0
-"""Seconds after which a thing that should happen at once has failed."""
+DISK_BYTES = 16 * MIB
+LIMITS = Limits(wall=20.0, cpu=10.0, memory=256 * MIB, disk=DISK_BYTES)
+_TIMEOUT_SECONDS = 10.0
+"""The timeout for events that should be immediate."""
 
 
 class Outcome(msgspec.Struct, frozen=True, kw_only=True):
     """What a command did, with all its output."""
 
-    ran: Ran
+    ran: CommandResult
     out: bytes
     err: bytes
 
 
 def promise(check: Promise) -> Promise:
-    """Put a check among the promises, under its name in words."""
+    """Register a check in ``PROMISES`` under its name, with spaces for underscores."""
     PROMISES[check.__name__.replace("_", " ")] = check
     return check
 
 
-class Reused:
-    """A sandbox of which every box is opened for one and the same user, so that boxes come back."""
+class SingleUserProvider:
+    """Opens every sandbox for the same user, so that sandboxes are reused."""
 
-    def __init__(self, sandbox: Sandbox, user: str = "suite") -> None:
-        self._sandbox = sandbox
+    def __init__(self, provider: SandboxProvider, user: str = "suite") -> None:
+        self._provider = provider
         self._user = user
 
     @property
     def python(self) -> str:
-        """That of the sandbox."""
-        return self._sandbox.python
+        return self._provider.python
 
     @property
-    def recorder(self) -> str:
-        """That of the sandbox."""
-        return self._sandbox.recorder
+    def recorder_dir(self) -> str:
+        return self._provider.recorder_dir
 
     def isolation(self) -> Isolation:
-        """That of the sandbox."""
-        return self._sandbox.isolation()
+        return self._provider.isolation()
 
     def open(
         self,
@@ -88,31 +85,36 @@ class Reused:
         user: str = "",
         *,
         network: bool = False,
-        saved: int | None = None,
-        preloads: str = "",
-    ) -> Box:
-        """A box of the one user."""
-        return self._sandbox.open(
-            slot, disk, mounts, user or self._user, network=network, saved=saved, preloads=preloads
+        snapshot_fd: int | None = None,
+        preload_module: str = "",
+    ) -> Sandbox:
+        """Open a sandbox, by default for the fixed user."""
+        return self._provider.open(
+            slot,
+            disk,
+            mounts,
+            user or self._user,
+            network=network,
+            snapshot_fd=snapshot_fd,
+            preload_module=preload_module,
         )
 
     def close(self) -> None:
-        """Close the sandbox."""
-        self._sandbox.close()
+        self._provider.close()
 
 
 @contextlib.contextmanager
-def opened(sandbox: Sandbox, disk: int = DISK) -> Iterator[Box]:
-    """A box, closed at the end."""
-    box = sandbox.open(0, disk)
+def open_sandbox(provider: SandboxProvider, disk: int = DISK_BYTES) -> Iterator[Sandbox]:
+    """Yield a sandbox and close it afterwards."""
+    sandbox = provider.open(0, disk)
     try:
-        yield box
+        yield sandbox
     finally:
-        box.close()
+        sandbox.close()
 
 
 def execute(
-    box: Box,
+    sandbox: Sandbox,
     *argv: str,
     env: Mapping[str, str] | None = None,
     stdin: bytes | None = None,
@@ -121,7 +123,7 @@ def execute(
     processors: int = 0,
     **limits: float,
 ) -> Outcome:
-    """Run a command to its end."""
+    """Run a command to completion."""
     out, err = bytearray(), bytearray()
     with _readable(stdin) as fd:
         command = Command(
@@ -129,21 +131,26 @@ def execute(
             env=env if env is not None else {"PATH": PATH, "HOME": "/box", "TMPDIR": "/tmp"},
             limits=msgspec.structs.replace(LIMITS, **limits),
             stdin=fd,
-            last=last,
-            recorded=recorded,
+            is_last=last,
+            record_crash=recorded,
             processors=processors,
         )
-        ran = box.run(command, out.extend, err.extend, threading.Event())
-    assert (ran.exit_code is None) != (ran.signal is None), ran
-    return Outcome(ran=ran, out=bytes(out), err=bytes(err))
+        result = sandbox.run(command, out.extend, err.extend, threading.Event())
+    assert (result.exit_code is None) != (result.signal is None), result
+    return Outcome(ran=result, out=bytes(out), err=bytes(err))
 
 
 def bash(
-    box: Box, script: str, stdin: bytes | None = None, *, last: bool = False, **limits: float
+    sandbox: Sandbox,
+    script: str,
+    stdin: bytes | None = None,
+    *,
+    last: bool = False,
+    **limits: float,
 ) -> Outcome:
     """Run a shell script."""
     return execute(
-        box,
+        sandbox,
         "bash",
         "-c",
         script,
@@ -157,11 +164,16 @@ def bash(
 
 
 def python(
-    box: Box, program: str, stdin: bytes | None = None, *, last: bool = False, **limits: float
+    sandbox: Sandbox,
+    program: str,
+    stdin: bytes | None = None,
+    *,
+    last: bool = False,
+    **limits: float,
 ) -> Outcome:
     """Run a Python program."""
     return execute(
-        box,
+        sandbox,
         "python3",
         "-c",
         program,
@@ -188,44 +200,44 @@ def _readable(data: bytes | None) -> Iterator[int | None]:
         os.close(fd)
 
 
-def refused(error: type[AccordError], call: Callable[[], object], words: str = "") -> None:
-    """That a call raises such an error, whose message holds those words."""
+def assert_raises(error: type[AccordError], call: Callable[[], object], words: str = "") -> None:
+    """Assert that a call raises this error with a message that contains ``words``."""
     try:
         call()
     except error as raised:
-        said = raised.message
+        message = raised.message
     else:
         raise AssertionError(f"{error.__name__} was expected")
-    assert words in said, said
+    assert words in message, message
 
 
 # -- files in --------------------------------------------------------------------------------
 
 
 @promise
-def what_is_written_is_read_inside_with_its_mode(sandbox: Sandbox) -> None:
+def written_file_keeps_its_content_and_mode(provider: SandboxProvider) -> None:
     data = bytes(range(256)) * 1000
-    with opened(sandbox) as box:
-        box.write("deep/er/täst file", [data[:7], b"", data[7:]])
-        box.write("run.sh", [b"#!/bin/sh\necho ran"], mode=0o755)
-        assert bash(box, "cat 'deep/er/täst file'").out == data
-        assert execute(box, "./run.sh").out == b"ran\n"
-        assert bash(box, "stat -c %a run.sh 'deep/er/täst file'").out == b"755\n644\n"
+    with open_sandbox(provider) as sandbox:
+        sandbox.write("deep/er/täst file", [data[:7], b"", data[7:]])
+        sandbox.write("run.sh", [b"#!/bin/sh\necho ran"], mode=0o755)
+        assert bash(sandbox, "cat 'deep/er/täst file'").out == data
+        assert execute(sandbox, "./run.sh").out == b"ran\n"
+        assert bash(sandbox, "stat -c %a run.sh 'deep/er/täst file'").out == b"755\n644\n"
 
 
 @promise
-def every_box_has_the_python(sandbox: Sandbox) -> None:
+def every_sandbox_has_python(provider: SandboxProvider) -> None:
     code = "import sys; print(sys.version_info >= (3, 8))"
-    with opened(sandbox) as box:
-        assert execute(box, sandbox.python, "-I", "-S", "-c", code).out == b"True\n"
+    with open_sandbox(provider) as sandbox:
+        assert execute(sandbox, provider.python, "-I", "-S", "-c", code).out == b"True\n"
 
 
 @promise
-def a_file_that_is_written_again_is_replaced(sandbox: Sandbox) -> None:
-    with opened(sandbox) as box:
-        box.write("a", [b"long before"])
-        box.write("a", [b"new"])
-        assert bash(box, "cat a").out == b"new"
+def a_file_that_is_written_again_is_replaced(provider: SandboxProvider) -> None:
+    with open_sandbox(provider) as sandbox:
+        sandbox.write("a", [b"long before"])
+        sandbox.write("a", [b"new"])
+        assert bash(sandbox, "cat a").out == b"new"
 
 
 BAD_PATHS = (
@@ -235,173 +247,179 @@ BAD_PATHS = (
 
 
 @promise
-def bad_paths_are_refused(sandbox: Sandbox) -> None:
-    with opened(sandbox) as box:
+def bad_paths_are_refused(provider: SandboxProvider) -> None:
+    with open_sandbox(provider) as sandbox:
         for path in BAD_PATHS:
-            refused(Invalid, lambda path=path: box.write(path, [b"x"]))  # type: ignore[misc]
-        assert bash(box, "find . -type f").out == b""
+            assert_raises(Invalid, lambda path=path: sandbox.write(path, [b"x"]))  # type: ignore[misc]
+        assert bash(sandbox, "find . -type f").out == b""
 
 
 @promise
-def what_the_disk_does_not_hold_is_refused(sandbox: Sandbox) -> None:
-    with opened(sandbox) as box:
-        refused(Invalid, lambda: box.write("big", [bytes(MIB)] * 20), "disk")
+def write_beyond_the_disk_limit_is_refused(provider: SandboxProvider) -> None:
+    with open_sandbox(provider) as sandbox:
+        assert_raises(Invalid, lambda: sandbox.write("big", [bytes(MIB)] * 20), "disk")
 
 
 @promise
-def writing_never_follows_a_planted_link(sandbox: Sandbox) -> None:
-    with opened(sandbox) as box:
-        bash(box, "ln -s $TMPDIR/elsewhere file; ln -s $TMPDIR folder; mkfifo pipe; touch plain")
-        box.write("file", [b"new"])
-        box.write("pipe", [b"new"])
-        assert bash(box, "test ! -L file && cat file pipe; ls $TMPDIR").out == b"newnew"
-        refused(Invalid, lambda: box.write("folder/x", [b"x"]))
-        refused(Invalid, lambda: box.write("plain/x", [b"x"]))
-        assert bash(box, "ls $TMPDIR").out == b""
+def writing_never_follows_a_planted_link(provider: SandboxProvider) -> None:
+    with open_sandbox(provider) as sandbox:
+        bash(
+            sandbox, "ln -s $TMPDIR/elsewhere file; ln -s $TMPDIR folder; mkfifo pipe; touch plain"
+        )
+        sandbox.write("file", [b"new"])
+        sandbox.write("pipe", [b"new"])
+        assert bash(sandbox, "test ! -L file && cat file pipe; ls $TMPDIR").out == b"newnew"
+        assert_raises(Invalid, lambda: sandbox.write("folder/x", [b"x"]))
+        assert_raises(Invalid, lambda: sandbox.write("plain/x", [b"x"]))
+        assert bash(sandbox, "ls $TMPDIR").out == b""
 
 
 @promise
-def a_folder_that_a_program_has_shut_is_no_fault_of_the_box(sandbox: Sandbox) -> None:
-    with opened(sandbox) as box:
-        bash(box, "mkdir data; chmod 0 data .")
-        refused(Invalid, lambda: box.write("x", [b"x"]))
-        refused(Invalid, lambda: box.unpack([entry("x")], "data"))
-        assert contents(box, ["**"]) == {}
+def inaccessible_directory_is_not_a_sandbox_error(provider: SandboxProvider) -> None:
+    with open_sandbox(provider) as sandbox:
+        bash(sandbox, "mkdir data; chmod 0 data .")
+        assert_raises(Invalid, lambda: sandbox.write("x", [b"x"]))
+        assert_raises(Invalid, lambda: sandbox.unpack([single_entry_zip("x")], "data"))
+        assert contents(sandbox, ["**"]) == {}
 
 
 # -- archives --------------------------------------------------------------------------------
 
 
 @promise
-def a_good_archive_is_unpacked_whole(sandbox: Sandbox) -> None:
+def a_good_archive_is_unpacked_whole(provider: SandboxProvider) -> None:
     files = {"a": b"x" * 100_000, "über/ß.txt": b"\0\1", "empty": b"", "deep/er/b": os.urandom(999)}
-    with opened(sandbox) as box:
-        box.unpack([zipped(files)])
-        box.unpack(iter([zipped(files, zipfile.ZIP_STORED)]), "data")
+    with open_sandbox(provider) as sandbox:
+        sandbox.unpack([make_zip(files)])
+        sandbox.unpack(iter([make_zip(files, zipfile.ZIP_STORED)]), "data")
         for name, data in files.items():
-            assert execute(box, "cat", name).out == data, name
-            assert execute(box, "cat", f"data/{name}").out == data, name
+            assert execute(sandbox, "cat", name).out == data, name
+            assert execute(sandbox, "cat", f"data/{name}").out == data, name
 
 
 @promise
-def an_archive_keeps_the_execute_bit_and_no_other(sandbox: Sandbox) -> None:
-    with opened(sandbox) as box:
-        box.unpack([entry("run", b"#!/bin/sh\necho ran", 0o106777)])
-        assert execute(box, "./run").out == b"ran\n"
-        assert bash(box, "stat -c %a run").out == b"755\n"
+def an_archive_keeps_the_execute_bit_and_no_other(provider: SandboxProvider) -> None:
+    with open_sandbox(provider) as sandbox:
+        sandbox.unpack([single_entry_zip("run", b"#!/bin/sh\necho ran", 0o106777)])
+        assert execute(sandbox, "./run").out == b"ran\n"
+        assert bash(sandbox, "stat -c %a run").out == b"755\n"
 
 
 @promise
-def an_archive_of_unknown_length_is_unpacked(sandbox: Sandbox) -> None:
+def streamed_archive_is_unpacked(provider: SandboxProvider) -> None:
     buffer = Unseekable()
     with zipfile.ZipFile(buffer, "w", zipfile.ZIP_DEFLATED) as archive:
         archive.writestr("a", b"streamed")
         with archive.open("b", "w", force_zip64=True) as file:
             file.write(b"zip64")
-    with opened(sandbox) as box:
-        box.unpack([bytes(buffer.written)])
-        assert bash(box, "cat a b").out == b"streamedzip64"
+    with open_sandbox(provider) as sandbox:
+        sandbox.unpack([bytes(buffer.written)])
+        assert bash(sandbox, "cat a b").out == b"streamedzip64"
 
 
 @promise
-def hostile_archives_are_refused_with_the_reason(sandbox: Sandbox) -> None:
+def hostile_archives_are_refused_with_the_reason(provider: SandboxProvider) -> None:
     archives = hostile_archives()
     fitting = {what: archives.pop(what) for what in list(archives) if "disk" not in what}
-    _all_refused(sandbox, 64 * MIB, fitting)
-    _all_refused(sandbox, DISK, archives)
+    _assert_all_rejected(provider, 64 * MIB, fitting)
+    _assert_all_rejected(provider, DISK_BYTES, archives)
 
 
-def _all_refused(sandbox: Sandbox, disk: int, archives: Mapping[str, tuple[bytes, str]]) -> None:
-    with opened(sandbox, disk) as box:
-        users = execute(box, "cat", "/etc/passwd", disk=disk).out
-        for what, (raw, words) in archives.items():
-            refused(Invalid, lambda raw=raw: box.unpack([raw]), words)  # type: ignore[misc]
+def _assert_all_rejected(
+    provider: SandboxProvider, disk: int, archives: Mapping[str, tuple[bytes, str]]
+) -> None:
+    with open_sandbox(provider, disk) as sandbox:
+        passwd = execute(sandbox, "cat", "/etc/passwd", disk=disk).out
+        for defect, (raw, words) in archives.items():
+            assert_raises(Invalid, lambda raw=raw: sandbox.unpack([raw]), words)  # type: ignore[misc]
             script = "ls -A $TMPDIR; cat /etc/passwd; rm -rf $HOME/*"
-            seen = bash(box, script, disk=disk)
-            assert seen.out == users, what
+            output = bash(sandbox, script, disk=disk)
+            assert output.out == passwd, defect
 
 
 @promise
-def an_archive_is_not_unpacked_through_a_planted_link(sandbox: Sandbox) -> None:
-    with opened(sandbox) as box:
-        bash(box, "ln -s $TMPDIR data; mkdir into; ln -s $TMPDIR into/d; ln -s $TMPDIR/x into/f")
-        refused(Invalid, lambda: box.unpack([entry("x")], "data"))
-        refused(Invalid, lambda: box.unpack([entry("d/x")], "into"))
-        box.unpack([entry("f", b"new")], "into")
-        assert bash(box, "cat into/f; ls -A $TMPDIR").out == b"new"
+def an_archive_is_not_unpacked_through_a_planted_link(provider: SandboxProvider) -> None:
+    with open_sandbox(provider) as sandbox:
+        bash(
+            sandbox, "ln -s $TMPDIR data; mkdir into; ln -s $TMPDIR into/d; ln -s $TMPDIR/x into/f"
+        )
+        assert_raises(Invalid, lambda: sandbox.unpack([single_entry_zip("x")], "data"))
+        assert_raises(Invalid, lambda: sandbox.unpack([single_entry_zip("d/x")], "into"))
+        sandbox.unpack([single_entry_zip("f", b"new")], "into")
+        assert bash(sandbox, "cat into/f; ls -A $TMPDIR").out == b"new"
 
 
 # -- running ---------------------------------------------------------------------------------
 
-_ARGV = (
+_PRINT_ARGV = (
     "import sys; sys.stdout.buffer.write(b'|'.join(map(__import__('os').fsencode, sys.argv[1:])))"
 )
 
 
 @promise
-def arguments_arrive_exactly(sandbox: Sandbox) -> None:
+def arguments_arrive_exactly(provider: SandboxProvider) -> None:
     words = ["", " ", "a b", "'\"$(id)`\\", "*", "ünï\n", "-x", "\t", "😀", "x" * 100_000]
-    with opened(sandbox) as box:
-        ran = execute(box, "python3", "-c", _ARGV, *words)
-        assert ran.out == "|".join(words).encode()
+    with open_sandbox(provider) as sandbox:
+        result = execute(sandbox, "python3", "-c", _PRINT_ARGV, *words)
+        assert result.out == "|".join(words).encode()
 
 
 @promise
-def the_environment_is_what_was_given_and_nothing_else(sandbox: Sandbox) -> None:
+def environment_is_exactly_as_given(provider: SandboxProvider) -> None:
     env = {"PATH": PATH, "A": "", "B": "x=y\nz", "Ü": "ß"}
-    with opened(sandbox) as box:
-        found = execute(box, "env", "-0", env=env).out
-    assert dict(item.split("=", 1) for item in found.decode().split("\0") if item) == env
+    with open_sandbox(provider) as sandbox:
+        output = execute(sandbox, "env", "-0", env=env).out
+    assert dict(item.split("=", 1) for item in output.decode().split("\0") if item) == env
 
 
 @promise
-def a_command_that_cannot_be_is_refused(sandbox: Sandbox) -> None:
-    with opened(sandbox) as box:
-        refused(Invalid, lambda: execute(box))
-        refused(Invalid, lambda: execute(box, "echo", "a\0b"))
-        refused(Invalid, lambda: execute(box, "env", env={"A=B": "x"}))
-        assert execute(box, "echo", "still here").out == b"still here\n"
+def invalid_command_is_refused(provider: SandboxProvider) -> None:
+    with open_sandbox(provider) as sandbox:
+        assert_raises(Invalid, lambda: execute(sandbox))
+        assert_raises(Invalid, lambda: execute(sandbox, "echo", "a\0b"))
+        assert_raises(Invalid, lambda: execute(sandbox, "env", env={"A=B": "x"}))
+        assert execute(sandbox, "echo", "still here").out == b"still here\n"
 
 
 @promise
-def a_program_that_is_not_there_ends_as_in_a_shell(sandbox: Sandbox) -> None:
-    with opened(sandbox) as box:
-        box.write("text", [b"no program"])
-        missing, plain = execute(box, "no-such-program"), execute(box, "./text")
+def missing_program_exits_as_in_a_shell(provider: SandboxProvider) -> None:
+    with open_sandbox(provider) as sandbox:
+        sandbox.write("text", [b"no program"])
+        missing, plain = execute(sandbox, "no-such-program"), execute(sandbox, "./text")
     assert (missing.ran.exit_code, plain.ran.exit_code) == (127, 126)
     assert b"no-such-program" in missing.err
 
 
 @promise
-def a_program_that_fails_and_leaves_no_file_has_its_exit_code(sandbox: Sandbox) -> None:
+def a_program_that_fails_and_leaves_no_file_has_its_exit_code(provider: SandboxProvider) -> None:
     for left in ("", "mkdir a; ", "ln -s /nowhere a; "):
-        with opened(sandbox) as box:
-            ran = bash(box, f"{left}exit 3").ran
-        assert (ran.exit_code, ran.limit) == (3, None), left
+        with open_sandbox(provider) as sandbox:
+            result = bash(sandbox, f"{left}exit 3").ran
+        assert (result.exit_code, result.limit) == (3, None), left
 
 
 @promise
-def the_program_is_an_ordinary_process_in_the_work_directory(sandbox: Sandbox) -> None:
+def the_program_is_an_ordinary_process_in_the_work_directory(provider: SandboxProvider) -> None:
     program = """
 import os
 print(os.getcwd() == os.environ["HOME"], os.getpid() > 1, os.getsid(0) == os.getpid())
 print(oct(os.umask(0)), len(os.listdir("/proc/self/fd")))
 """
-    with opened(sandbox) as box:
-        assert python(box, program).out == b"True True True\n0o22 4\n"
+    with open_sandbox(provider) as sandbox:
+        assert python(sandbox, program).out == b"True True True\n0o22 4\n"
 
 
 @promise
-def stdin_arrives_exactly(sandbox: Sandbox) -> None:
+def stdin_arrives_exactly(provider: SandboxProvider) -> None:
     data = os.urandom(MIB + 1)
-    with opened(sandbox) as box:
-        assert execute(box, "cat", stdin=data).out == data
-        assert execute(box, "cat", stdin=b"").out == b""
-        assert execute(box, "cat").out == b""
+    with open_sandbox(provider) as sandbox:
+        assert execute(sandbox, "cat", stdin=data).out == data
+        assert execute(sandbox, "cat", stdin=b"").out == b""
+        assert execute(sandbox, "cat").out == b""
 
 
 @promise
-def a_sealed_stdin_is_a_file_that_nobody_can_write(sandbox: Sandbox) -> None:
+def a_sealed_stdin_is_a_file_that_nobody_can_write(provider: SandboxProvider) -> None:
     program = """
 import mmap, os, sys
 print(mmap.mmap(0, 0, access=mmap.ACCESS_READ)[:], sys.stdin.read(), sys.stdin.seek(0), input())
@@ -417,11 +435,11 @@ for flags in (os.O_RDWR, os.O_WRONLY | os.O_TRUNC, os.O_WRONLY | os.O_APPEND):
         os.write(fd, b"12")
         fcntl.fcntl(fd, fcntl.F_ADD_SEALS, 0b1111)  # seal, shrink, grow, write
         os.lseek(fd, 0, os.SEEK_SET)
-        with opened(sandbox) as box:
+        with open_sandbox(provider) as sandbox:
             argv = ("python3", "-c", program)
             command = Command(argv=argv, env={"PATH": PATH}, limits=LIMITS, stdin=fd)
             out = bytearray()
-            box.run(command, out.extend, out.extend, threading.Event())
+            sandbox.run(command, out.extend, out.extend, threading.Event())
         assert bytes(out) == b"b'12' 12 0 12\n"
         assert os.pread(fd, 10, 0) == b"12"
     finally:
@@ -429,168 +447,168 @@ for flags in (os.O_RDWR, os.O_WRONLY | os.O_TRUNC, os.O_WRONLY | os.O_APPEND):
 
 
 @promise
-def standard_streams_can_be_opened_by_name(sandbox: Sandbox) -> None:
-    with opened(sandbox) as box:
-        told = bash(box, "cat /dev/stdin > /dev/stdout; echo b > /dev/stderr", stdin=b"a\n")
-        assert (told.out, told.err) == (b"a\n", b"b\n")
+def standard_streams_can_be_opened_by_name(provider: SandboxProvider) -> None:
+    with open_sandbox(provider) as sandbox:
+        outcome = bash(sandbox, "cat /dev/stdin > /dev/stdout; echo b > /dev/stderr", stdin=b"a\n")
+        assert (outcome.out, outcome.err) == (b"a\n", b"b\n")
 
 
 @promise
-def stdin_that_nobody_reads_holds_nothing_up(sandbox: Sandbox) -> None:
-    with opened(sandbox) as box:
-        assert execute(box, "true", stdin=bytes(MIB)).ran.exit_code == 0
-        assert bash(box, "exec <&-; sleep 0.05; echo x", stdin=bytes(MIB)).out == b"x\n"
+def unread_stdin_does_not_block(provider: SandboxProvider) -> None:
+    with open_sandbox(provider) as sandbox:
+        assert execute(sandbox, "true", stdin=bytes(MIB)).ran.exit_code == 0
+        assert bash(sandbox, "exec <&-; sleep 0.05; echo x", stdin=bytes(MIB)).out == b"x\n"
 
 
 @promise
-def stdin_that_never_ends_holds_nothing_up(sandbox: Sandbox) -> None:
+def stdin_without_eof_does_not_block(provider: SandboxProvider) -> None:
     reading, writing = os.pipe()
     try:
-        with opened(sandbox) as box:
+        with open_sandbox(provider) as sandbox:
             command = Command(
                 argv=("head", "-c", "2"), env={"PATH": PATH}, limits=LIMITS, stdin=reading
             )
             os.write(writing, b"abc")
             out = bytearray()
-            ran = box.run(command, out.extend, out.extend, threading.Event())
-            assert (ran.exit_code, bytes(out)) == (0, b"ab")
+            result = sandbox.run(command, out.extend, out.extend, threading.Event())
+            assert (result.exit_code, bytes(out)) == (0, b"ab")
     finally:
         os.close(reading)
         os.close(writing)
 
 
 @promise
-def output_is_passed_on_as_it_comes(sandbox: Sandbox) -> None:
+def output_is_streamed(provider: SandboxProvider) -> None:
     reading, writing = os.pipe()
-    seen = bytearray()
+    output = bytearray()
 
-    def answer(data: bytes) -> None:
-        seen.extend(data)
+    def on_stdout(data: bytes) -> None:
+        output.extend(data)
         if data == b"ready\n":
             os.write(writing, b"go\n")
 
     try:
-        with opened(sandbox) as box:
+        with open_sandbox(provider) as sandbox:
             argv = ("bash", "-c", "echo ready; read line; echo got $line >&2")
             command = Command(argv=argv, env={"PATH": PATH}, limits=LIMITS, stdin=reading)
-            ran = box.run(command, answer, seen.extend, threading.Event())
-            assert (ran.exit_code, bytes(seen)) == (0, b"ready\ngot go\n")
+            result = sandbox.run(command, on_stdout, output.extend, threading.Event())
+            assert (result.exit_code, bytes(output)) == (0, b"ready\ngot go\n")
     finally:
         os.close(reading)
         os.close(writing)
 
 
 @promise
-def two_programs_talk_through_pipes(sandbox: Sandbox) -> None:
-    there, back = os.pipe(), os.pipe()
-    ended: list[Ran] = []
-    seen = bytearray()
+def two_programs_talk_through_pipes(provider: SandboxProvider) -> None:
+    forward, back = os.pipe(), os.pipe()
+    ended: list[CommandResult] = []
+    output = bytearray()
 
     def run(slot: int, script: str, pipes: tuple[int, int]) -> None:
-        box = sandbox.open(slot, DISK)
+        sandbox = provider.open(slot, DISK_BYTES)
         try:
             argv = ("bash", "-c", script)
             command = Command(argv=argv, env={"PATH": PATH}, limits=LIMITS, pipes=pipes)
-            ended.append(box.run(command, seen.extend, seen.extend, threading.Event()))
+            ended.append(sandbox.run(command, output.extend, output.extend, threading.Event()))
         finally:
-            box.close()
+            sandbox.close()
 
-    answers = "while read n; do echo $((n * n)); done < /dev/stdin > /dev/stdout"
-    other = threading.Thread(target=run, args=(1, answers, (there[0], back[1])))
+    squarer = "while read n; do echo $((n * n)); done < /dev/stdin > /dev/stdout"
+    other = threading.Thread(target=run, args=(1, squarer, (forward[0], back[1])))
     other.start()
     try:
-        run(0, "echo 6; read n; echo got $n >&2", (back[0], there[1]))
+        run(0, "echo 6; read n; echo got $n >&2", (back[0], forward[1]))
     finally:
-        for fd in (back[0], back[1], there[1]):
+        for fd in (back[0], back[1], forward[1]):
             os.close(fd)
-        other.join()  # it ends by the end of what it reads
-        os.close(there[0])
-    assert [ran.exit_code for ran in ended] == [0, 0]
-    assert bytes(seen) == b"got 36\n"
+        other.join()  # it exits at EOF
+        os.close(forward[0])
+    assert [result.exit_code for result in ended] == [0, 0]
+    assert bytes(output) == b"got 36\n"
 
 
 @promise
-def exit_codes_are_kept(sandbox: Sandbox) -> None:
-    with opened(sandbox) as box:
+def exit_codes_are_kept(provider: SandboxProvider) -> None:
+    with open_sandbox(provider) as sandbox:
         for code in (0, 1, 2, 126, 127, 128, 137, 255):
-            assert bash(box, f"exit {code}").ran.exit_code == code
+            assert bash(sandbox, f"exit {code}").ran.exit_code == code
 
 
 @promise
-def signals_are_told_by_number(sandbox: Sandbox) -> None:
-    with opened(sandbox) as box:
-        assert python(box, "import os; os.abort()").ran.signal == 6
+def signals_are_reported_by_number(provider: SandboxProvider) -> None:
+    with open_sandbox(provider) as sandbox:
+        assert python(sandbox, "import os; os.abort()").ran.signal == 6
         for number in (1, 2, 3, 8, 9, 11, 13, 15):
-            ran = python(
-                box,
+            result = python(
+                sandbox,
                 f"import os, signal as s; s.signal({number}, s.SIG_DFL) if {number} != 9"
                 f" else 0; os.kill(os.getpid(), {number})",
             ).ran
-            assert (ran.signal, ran.limit, ran.killed) == (number, None, False)
+            assert (result.signal, result.limit, result.killed) == (number, None, False)
 
 
 @promise
-def usage_is_measured(sandbox: Sandbox) -> None:
+def usage_is_measured(provider: SandboxProvider) -> None:
     program = f"x = bytearray({60 * MIB}); import time\nwhile time.process_time() < 0.3: pass"
-    with opened(sandbox) as box:
-        ran = python(box, program).ran
-    assert 0.29 < ran.cpu_time < 2.0, ran
-    assert ran.wall_time >= 0.3, ran
-    assert 55 * MIB < ran.peak_memory < 120 * MIB, ran
+    with open_sandbox(provider) as sandbox:
+        result = python(sandbox, program).ran
+    assert 0.29 < result.cpu_time < 2.0, result
+    assert result.wall_time >= 0.3, result
+    assert 55 * MIB < result.peak_memory < 120 * MIB, result
 
 
 @promise
-def what_is_written_is_counted_of_all_processes(sandbox: Sandbox) -> None:
+def bytes_written_include_all_processes(provider: SandboxProvider) -> None:
     program = (
         "head -c 300000 /dev/zero > file; (head -c 200000 /dev/zero > $TMPDIR/other) &"
         " setsid sh -c 'head -c 100000 /dev/zero > /dev/null'; wait"
     )
-    with opened(sandbox) as box:
-        before = bash(box, "true").ran.written
-        ran = bash(box, program).ran
-    if os.geteuid() == 0 or ran.written:  # the init shows nobody else what it counts
+    with open_sandbox(provider) as sandbox:
+        before = bash(sandbox, "true").ran.written
+        result = bash(sandbox, program).ran
+    if os.geteuid() == 0 or result.written:  # only root can read init's I/O counters
         assert before < 10_000
-        assert 600_000 <= ran.written < 610_000, ran
+        assert 600_000 <= result.written < 610_000, result
 
 
-# -- ends ------------------------------------------------------------------------------------
+# -- termination-----------------------------------------------------------------------------
 
 
 @promise
-def stop_kills_the_program_at_once(sandbox: Sandbox) -> None:
+def stop_kills_the_program_at_once(provider: SandboxProvider) -> None:
     stop = threading.Event()
-    with opened(sandbox) as box:
+    with open_sandbox(provider) as sandbox:
         command = Command(
             argv=("bash", "-c", "trap '' TERM INT; echo up; sleep 60 & sleep 60"),
             env={"PATH": PATH},
             limits=LIMITS,
         )
-        ran = box.run(command, lambda _: stop.set(), lambda _: None, stop)
-        assert ran.killed
-        assert ran.wall_time < 2.0, ran
-        assert ran.limit is None
-        assert execute(box, "echo", "usable").out == b"usable\n"
+        result = sandbox.run(command, lambda _: stop.set(), lambda _: None, stop)
+        assert result.killed
+        assert result.wall_time < 2.0, result
+        assert result.limit is None
+        assert execute(sandbox, "echo", "usable").out == b"usable\n"
 
 
 @promise
-def a_box_that_is_killed_ends_what_runs_in_it(sandbox: Sandbox) -> None:
-    with opened(sandbox) as box:
+def killing_a_sandbox_kills_its_program(provider: SandboxProvider) -> None:
+    with open_sandbox(provider) as sandbox:
         command = Command(argv=("sleep", "60"), env={"PATH": PATH}, limits=LIMITS)
         up = Command(argv=("bash", "-c", "echo; sleep 60"), env={"PATH": PATH}, limits=LIMITS)
-        ran = box.run(up, lambda _: box.kill(), lambda _: None, threading.Event())
-        assert ran.killed
-        assert ran.wall_time < 5.0
-        box.kill()
-        refused(SandboxError, lambda: box.run(command, print, print, threading.Event()))
+        result = sandbox.run(up, lambda _: sandbox.kill(), lambda _: None, threading.Event())
+        assert result.killed
+        assert result.wall_time < 5.0
+        sandbox.kill()
+        assert_raises(SandboxError, lambda: sandbox.run(command, print, print, threading.Event()))
 
 
 @promise
-def closing_twice_is_closing_once(sandbox: Sandbox) -> None:
-    box = sandbox.open(0, DISK)
-    box.close()
-    box.close()
-    box.kill()
-    refused(SandboxError, lambda: box.write("a", [b"x"]))
+def close_is_idempotent(provider: SandboxProvider) -> None:
+    sandbox = provider.open(0, DISK_BYTES)
+    sandbox.close()
+    sandbox.close()
+    sandbox.kill()
+    assert_raises(SandboxError, lambda: sandbox.write("a", [b"x"]))
 
 
 _DAEMON = """
@@ -607,32 +625,32 @@ print("parent ends")
 
 
 @promise
-def nothing_outlives_its_command(sandbox: Sandbox) -> None:
-    with opened(sandbox) as box:
-        ran = python(box, _DAEMON)
-        assert (ran.ran.exit_code, ran.out) == (0, b"parent ends\n")
-        assert ran.ran.wall_time < 5.0, "a daemon that holds the pipe held it up"
-        ran = bash(box, "sleep 100 & (trap '' HUP TERM; sleep 100) & disown -a; echo out")
-        assert ran.out == b"out\n"
-        bash(box, "(while :; do echo x >> grows; sleep 0.01; done) & sleep 0.1")
-        before = bash(box, "cat grows; sleep 0.1").out
+def nothing_outlives_its_command(provider: SandboxProvider) -> None:
+    with open_sandbox(provider) as sandbox:
+        result = python(sandbox, _DAEMON)
+        assert (result.ran.exit_code, result.out) == (0, b"parent ends\n")
+        assert result.ran.wall_time < 5.0, "a daemon that holds the pipe held it up"
+        result = bash(sandbox, "sleep 100 & (trap '' HUP TERM; sleep 100) & disown -a; echo out")
+        assert result.out == b"out\n"
+        bash(sandbox, "(while :; do echo x >> grows; sleep 0.01; done) & sleep 0.1")
+        before = bash(sandbox, "cat grows; sleep 0.1").out
         assert before
-        assert bash(box, "cat grows").out == before
+        assert bash(sandbox, "cat grows").out == before
 
 
 # -- limits ----------------------------------------------------------------------------------
 
 
 @promise
-def the_wall_limit_ends_a_program_that_waits(sandbox: Sandbox) -> None:
-    with opened(sandbox) as box:
-        ran = execute(box, "sleep", "60", wall=0.3).ran
-    assert (ran.limit, ran.signal, ran.killed) == ("wall", 9, False)
-    assert 0.1 < ran.wall_time < 2.0  # the limit counts from before the program begins
+def the_wall_limit_ends_a_program_that_waits(provider: SandboxProvider) -> None:
+    with open_sandbox(provider) as sandbox:
+        result = execute(sandbox, "sleep", "60", wall=0.3).ran
+    assert (result.limit, result.signal, result.killed) == ("wall", 9, False)
+    assert 0.1 < result.wall_time < 2.0  # the limit counts from before the program begins
 
 
 @promise
-def time_for_which_the_executor_is_busy_is_not_the_programs(sandbox: Sandbox) -> None:
+def slow_output_sink_does_not_count_as_wall_time(provider: SandboxProvider) -> None:
     clock = SystemClock()
 
     def busy(printed: bytes) -> None:
@@ -641,30 +659,30 @@ def time_for_which_the_executor_is_busy_is_not_the_programs(sandbox: Sandbox) ->
             pass
 
     limits = msgspec.structs.replace(LIMITS, wall=0.5)
-    ends = []
-    with opened(sandbox) as box, _readable(bytes(200_000)) as stdin:
+    results = []
+    with open_sandbox(provider) as sandbox, _readable(bytes(200_000)) as stdin:
         for script in ("echo x", "echo x; sleep 0.05; cat", "echo x; sleep 60"):
             argv = ("sh", "-c", script)
             command = Command(argv=argv, env={"PATH": PATH}, limits=limits, stdin=stdin)
-            ends.append(box.run(command, busy, busy, threading.Event()))
+            results.append(sandbox.run(command, busy, busy, threading.Event()))
             os.lseek(stdin or 0, 0, os.SEEK_SET)
-    *quick, endless = ends
-    for ran in quick:
-        assert (ran.exit_code, ran.limit) == (0, None), ran
-        assert ran.wall_time < 0.5
+    *quick, endless = results
+    for result in quick:
+        assert (result.exit_code, result.limit) == (0, None), result
+        assert result.wall_time < 0.5
     assert (endless.signal, endless.limit) == (9, "wall"), endless
     assert 0.5 <= endless.wall_time < 1.7, endless
 
 
 @promise
-def the_cpu_limit_ends_a_program_that_spins(sandbox: Sandbox) -> None:
-    with opened(sandbox) as box:
-        ran = bash(box, "while :; do :; done", cpu=0.4).ran
-    assert ran.limit == "cpu"
-    assert 0.4 <= ran.cpu_time < 2.0, ran
+def the_cpu_limit_ends_a_program_that_spins(provider: SandboxProvider) -> None:
+    with open_sandbox(provider) as sandbox:
+        result = bash(sandbox, "while :; do :; done", cpu=0.4).ran
+    assert result.limit == "cpu"
+    assert 0.4 <= result.cpu_time < 2.0, result
 
 
-_FOUR = """
+_FOUR_SPINNERS = """
 import os
 for _ in range(4):
     if os.fork() == 0:
@@ -674,15 +692,15 @@ for _ in range(4): os.wait()
 
 
 @promise
-def the_cpu_limit_is_that_of_all_processes_together(sandbox: Sandbox) -> None:
-    with opened(sandbox) as box:
-        ran = python(box, _FOUR, cpu=1.0).ran
-    assert ran.limit == "cpu"
-    assert 1.0 <= ran.cpu_time < 3.0, ran
+def cpu_limit_covers_all_processes(provider: SandboxProvider) -> None:
+    with open_sandbox(provider) as sandbox:
+        result = python(sandbox, _FOUR_SPINNERS, cpu=1.0).ran
+    assert result.limit == "cpu"
+    assert 1.0 <= result.cpu_time < 3.0, result
 
 
 @promise
-def cpu_time_of_processes_that_ended_counts(sandbox: Sandbox) -> None:
+def cpu_time_of_processes_that_ended_counts(provider: SandboxProvider) -> None:
     program = """
 import os, time
 for _ in range(8):
@@ -691,22 +709,22 @@ for _ in range(8):
         os._exit(0)
     os.wait()
 """
-    with opened(sandbox) as box:
-        ran = python(box, program, cpu=0.5).ran
-    assert ran.limit == "cpu", ran
+    with open_sandbox(provider) as sandbox:
+        result = python(sandbox, program, cpu=0.5).ran
+    assert result.limit == "cpu", result
 
 
 @promise
-def the_memory_limit_ends_a_program_that_takes_too_much(sandbox: Sandbox) -> None:
+def the_memory_limit_ends_a_program_that_takes_too_much(provider: SandboxProvider) -> None:
     hold = f"x = bytearray({300 * MIB}); import time; time.sleep(20)"
-    with opened(sandbox) as box:
-        ran = python(box, hold, memory=100 * MIB).ran
-        assert (ran.limit, ran.exit_code) == ("memory", None), ran
-        assert ran.wall_time < 10.0
-        assert python(box, "print(1)", memory=100 * MIB).out == b"1\n"
+    with open_sandbox(provider) as sandbox:
+        result = python(sandbox, hold, memory=100 * MIB).ran
+        assert (result.limit, result.exit_code) == ("memory", None), result
+        assert result.wall_time < 10.0
+        assert python(sandbox, "print(1)", memory=100 * MIB).out == b"1\n"
 
 
-_SIX = f"""
+_SIX_ALLOCATORS = f"""
 import os, time
 for _ in range(6):
     if os.fork() == 0:
@@ -719,15 +737,18 @@ for _ in range(6): os.wait()
 
 
 @promise
-def the_memory_limit_is_that_of_all_processes_together(sandbox: Sandbox) -> None:
-    with opened(sandbox) as box:
-        over, within = python(box, _SIX, memory=128 * MIB).ran, python(box, _SIX).ran
+def memory_limit_covers_all_processes(provider: SandboxProvider) -> None:
+    with open_sandbox(provider) as sandbox:
+        over, within = (
+            python(sandbox, _SIX_ALLOCATORS, memory=128 * MIB).ran,
+            python(sandbox, _SIX_ALLOCATORS).ran,
+        )
     assert over.limit == "memory", over
     assert (within.limit, within.exit_code) == (None, 0), within
 
 
 @promise
-def memory_that_forked_processes_share_counts_once(sandbox: Sandbox) -> None:
+def memory_that_forked_processes_share_counts_once(provider: SandboxProvider) -> None:
     program = f"""
 import os, time
 x = b"x" * {40 * MIB}
@@ -736,12 +757,12 @@ for _ in range(6):
         time.sleep(0.3); os._exit(0)
 for _ in range(6): os.wait()
 """
-    with opened(sandbox) as box:
-        ran = python(box, program, memory=128 * MIB).ran
-    assert (ran.limit, ran.exit_code) == (None, 0), ran
+    with open_sandbox(provider) as sandbox:
+        result = python(sandbox, program, memory=128 * MIB).ran
+    assert (result.limit, result.exit_code) == (None, 0), result
 
 
-_SHARED = """
+_SHARED_MAPPING = """
 import mmap, os, time
 shared = mmap.mmap(-1, SIZE)
 for _ in range(SIZE >> 20): shared.write(bytes(1 << 20))
@@ -753,21 +774,25 @@ for _ in range(3): os.wait()
 
 
 @promise
-def anonymous_memory_that_processes_share_is_memory_too(sandbox: Sandbox) -> None:
-    with opened(sandbox) as box:
-        over = python(box, _SHARED.replace("SIZE", str(200 * MIB)), memory=100 * MIB).ran
-        within = python(box, _SHARED.replace("SIZE", str(10 * MIB)), memory=100 * MIB).ran
+def anonymous_memory_that_processes_share_is_memory_too(provider: SandboxProvider) -> None:
+    with open_sandbox(provider) as sandbox:
+        over = python(
+            sandbox, _SHARED_MAPPING.replace("SIZE", str(200 * MIB)), memory=100 * MIB
+        ).ran
+        within = python(
+            sandbox, _SHARED_MAPPING.replace("SIZE", str(10 * MIB)), memory=100 * MIB
+        ).ran
     assert over.limit == "memory", over
     assert (within.limit, within.exit_code) == (None, 0), within
     assert within.peak_memory > 10 * MIB, within
 
 
 @promise
-def files_of_the_box_are_not_its_memory(sandbox: Sandbox) -> None:
+def files_do_not_count_as_memory(provider: SandboxProvider) -> None:
     script = "head -c 12000000 /dev/zero > a; rm a; head -c 12000000 /dev/zero > $HOME/b; sleep 0.1"
-    with opened(sandbox) as box:
-        ran = bash(box, script, memory=8 * MIB).ran
-    assert (ran.limit, ran.exit_code) == (None, 0), ran
+    with open_sandbox(provider) as sandbox:
+        result = bash(sandbox, script, memory=8 * MIB).ran
+    assert (result.limit, result.exit_code) == (None, 0), result
 
 
 _FORKS = """
@@ -786,125 +811,125 @@ except BlockingIOError:
 
 
 @promise
-def forks_are_refused_beyond_the_limit(sandbox: Sandbox) -> None:
-    with opened(sandbox) as box:
-        failing = python(box, _FORKS.replace("CODE", "3"), processes=10)
-        coping = python(box, _FORKS.replace("CODE", "0"), processes=10)
+def forks_are_refused_beyond_the_limit(provider: SandboxProvider) -> None:
+    with open_sandbox(provider) as sandbox:
+        failing = python(sandbox, _FORKS.replace("CODE", "3"), processes=10)
+        coping = python(sandbox, _FORKS.replace("CODE", "0"), processes=10)
     assert failing.out == coping.out == b"9\n", (failing, coping)
     assert (failing.ran.limit, failing.ran.exit_code) == ("processes", 3), failing.ran
     assert (coping.ran.limit, coping.ran.exit_code) == (None, 0), coping.ran
 
 
 @promise
-def a_refused_process_is_the_reason_also_where_the_program_then_waits(sandbox: Sandbox) -> None:
-    with opened(sandbox) as box:
+def process_limit_is_reported_even_after_a_timeout(provider: SandboxProvider) -> None:
+    with open_sandbox(provider) as sandbox:
         waits = _FORKS.replace("sys.exit(CODE)", "time.sleep(60)")
-        refused = python(box, waits, processes=10, wall=2.0)
-        only_waits = execute(box, "sleep", "60", processes=10, wall=0.5)
+        refused = python(sandbox, waits, processes=10, wall=2.0)
+        only_waits = execute(sandbox, "sleep", "60", processes=10, wall=0.5)
     assert refused.ran.limit == "processes", refused
     assert only_waits.ran.limit == "wall", only_waits
 
 
 @promise
-def a_program_sees_as_many_processors_as_it_may_use(sandbox: Sandbox) -> None:
-    with opened(sandbox) as box:
-        seen = [int(execute(box, "nproc", processors=most).out) for most in (1, 0, 1)]
-    assert seen == [1, len(os.sched_getaffinity(0)), 1], seen
+def a_program_sees_as_many_processors_as_it_may_use(provider: SandboxProvider) -> None:
+    with open_sandbox(provider) as sandbox:
+        counts = [int(execute(sandbox, "nproc", processors=limit).out) for limit in (1, 0, 1)]
+    assert counts == [1, len(os.sched_getaffinity(0)), 1], counts
 
 
 @promise
-def a_fork_bomb_harms_nobody(sandbox: Sandbox) -> None:
-    with opened(sandbox) as box:
-        ran = bash(box, "b() { b | b & }; b; sleep 60", processes=20, wall=1.0).ran
-        assert ran.limit in ("wall", "processes"), ran
-        assert execute(box, "echo", "usable").out == b"usable\n"
+def a_fork_bomb_harms_nobody(provider: SandboxProvider) -> None:
+    with open_sandbox(provider) as sandbox:
+        result = bash(sandbox, "b() { b | b & }; b; sleep 60", processes=20, wall=1.0).ran
+        assert result.limit in ("wall", "processes"), result
+        assert execute(sandbox, "echo", "usable").out == b"usable\n"
 
 
 @promise
-def output_is_cut_at_the_limit_to_the_byte(sandbox: Sandbox) -> None:
-    with opened(sandbox) as box:
+def output_is_cut_at_the_limit_to_the_byte(provider: SandboxProvider) -> None:
+    with open_sandbox(provider) as sandbox:
         for size in (0, 1, 4096, 100_001):
-            whole = bash(box, f"head -c {size} /dev/zero", output=size)
+            whole = bash(sandbox, f"head -c {size} /dev/zero", output=size)
             assert (len(whole.out), whole.ran.limit, whole.ran.exit_code) == (size, None, 0)
             assert not whole.ran.stdout_truncated
-            over = bash(box, f"head -c {size + 1} /dev/zero; sleep 60", output=size)
+            over = bash(sandbox, f"head -c {size + 1} /dev/zero; sleep 60", output=size)
             assert (len(over.out), over.ran.limit, over.ran.signal) == (size, "output", 9)
             assert over.ran.stdout_truncated
             assert not over.ran.stderr_truncated
 
 
 @promise
-def stdout_and_stderr_share_one_limit(sandbox: Sandbox) -> None:
+def stdout_and_stderr_share_one_limit(provider: SandboxProvider) -> None:
     script = "head -c 600 /dev/zero; sleep 0.1; head -c 600 /dev/zero >&2; sleep 60"
-    with opened(sandbox) as box:
-        ran = bash(box, script, output=1000)
-    assert (len(ran.out), len(ran.err), ran.ran.limit) == (600, 400, "output")
-    assert (ran.ran.stdout_truncated, ran.ran.stderr_truncated) == (False, True)
+    with open_sandbox(provider) as sandbox:
+        result = bash(sandbox, script, output=1000)
+    assert (len(result.out), len(result.err), result.ran.limit) == (600, 400, "output")
+    assert (result.ran.stdout_truncated, result.ran.stderr_truncated) == (False, True)
 
 
 @promise
-def writing_without_end_is_ended_soon(sandbox: Sandbox) -> None:
-    with opened(sandbox) as box:
-        ran = execute(box, "yes", output=MIB)
-    assert (len(ran.out), ran.ran.limit) == (MIB, "output")
-    assert ran.ran.wall_time < 5.0
+def endless_output_is_stopped_quickly(provider: SandboxProvider) -> None:
+    with open_sandbox(provider) as sandbox:
+        result = execute(sandbox, "yes", output=MIB)
+    assert (len(result.out), result.ran.limit) == (MIB, "output")
+    assert result.ran.wall_time < 5.0
 
 
 @promise
-def a_file_beyond_the_limit_is_named(sandbox: Sandbox) -> None:
-    with opened(sandbox) as box:
-        killed = execute(box, "dd", "if=/dev/zero", "of=a", "bs=1000", file=MIB)
-        told = python(box, f"open('b', 'wb').write(bytes({2 * MIB})) and exit(1)", file=MIB)
-        within = bash(box, f"head -c {MIB} /dev/zero > c", file=MIB)
+def file_size_limit_is_reported(provider: SandboxProvider) -> None:
+    with open_sandbox(provider) as sandbox:
+        killed = execute(sandbox, "dd", "if=/dev/zero", "of=a", "bs=1000", file=MIB)
+        outcome = python(sandbox, f"open('b', 'wb').write(bytes({2 * MIB})) and exit(1)", file=MIB)
+        within = bash(sandbox, f"head -c {MIB} /dev/zero > c", file=MIB)
     assert (killed.ran.limit, killed.ran.signal) == ("file", 25), killed.ran
-    assert (told.ran.limit, told.ran.exit_code) == ("file", 1), told
+    assert (outcome.ran.limit, outcome.ran.exit_code) == ("file", 1), outcome
     assert (within.ran.limit, within.ran.exit_code) == (None, 0), within.ran
 
 
 @promise
-def a_full_disk_is_named(sandbox: Sandbox) -> None:
-    with opened(sandbox) as box:
-        ran = bash(box, "head -c 60000000 /dev/zero > big")
-        assert (ran.ran.limit, ran.ran.exit_code) == ("disk", 1), ran
-        assert b"No space left" in ran.err
+def full_disk_is_reported(provider: SandboxProvider) -> None:
+    with open_sandbox(provider) as sandbox:
+        result = bash(sandbox, "head -c 60000000 /dev/zero > big")
+        assert (result.ran.limit, result.ran.exit_code) == ("disk", 1), result
+        assert b"No space left" in result.err
 
 
 @promise
-def the_disk_limit_is_that_of_both_places_together(sandbox: Sandbox) -> None:
+def disk_limit_covers_work_and_temp_directories(provider: SandboxProvider) -> None:
     script = "head -c 10000000 /dev/zero > big; head -c 10000000 /dev/zero > $TMPDIR/big; sleep 60"
-    with opened(sandbox) as box:
-        ran = bash(box, script, wall=10.0).ran
-    assert ran.limit == "disk", ran
+    with open_sandbox(provider) as sandbox:
+        result = bash(sandbox, script, wall=10.0).ran
+    assert result.limit == "disk", result
 
 
 @promise
-def files_without_content_fill_the_disk_too(sandbox: Sandbox) -> None:
+def files_without_content_fill_the_disk_too(provider: SandboxProvider) -> None:
     program = "i = 0\nwhile True:\n    open(str(i), 'w').close(); i += 1"
-    with opened(sandbox, 4 * MIB) as box:
-        ran = python(box, program, disk=4 * MIB).ran
-    assert ran.limit == "disk", ran
+    with open_sandbox(provider, 4 * MIB) as sandbox:
+        result = python(sandbox, program, disk=4 * MIB).ran
+    assert result.limit == "disk", result
 
 
 @promise
-def open_files_are_bounded(sandbox: Sandbox) -> None:
+def open_files_are_bounded(provider: SandboxProvider) -> None:
     program = "import os\ntry:\n  while True: n = os.open('/usr', 0)\nexcept OSError as e: print(n, e.errno)"
-    with opened(sandbox) as box:
-        assert python(box, program, open_files=20).out == b"19 24\n"
+    with open_sandbox(provider) as sandbox:
+        assert python(sandbox, program, open_files=20).out == b"19 24\n"
 
 
 @promise
-def no_core_is_dumped(sandbox: Sandbox) -> None:
-    with opened(sandbox) as box:
-        assert bash(box, "ulimit -c; ulimit -Hc").out == b"0\n0\n"
-        python(box, "import os; os.abort()")
-        assert bash(box, "ls -A").out == b""
+def no_core_is_dumped(provider: SandboxProvider) -> None:
+    with open_sandbox(provider) as sandbox:
+        assert bash(sandbox, "ulimit -c; ulimit -Hc").out == b"0\n0\n"
+        python(sandbox, "import os; os.abort()")
+        assert bash(sandbox, "ls -A").out == b""
 
 
 @promise
-def after_a_limit_the_files_can_still_be_kept(sandbox: Sandbox) -> None:
-    with opened(sandbox) as box:
-        bash(box, "echo kept > out.txt; sleep 60", wall=0.3)
-        assert contents(box, ["*.txt"]) == {"out.txt": b"kept\n"}
+def output_files_are_collected_after_a_limit(provider: SandboxProvider) -> None:
+    with open_sandbox(provider) as sandbox:
+        bash(sandbox, "echo kept > out.txt; sleep 60", wall=0.3)
+        assert contents(sandbox, ["*.txt"]) == {"out.txt": b"kept\n"}
 
 
 # -- neighbours ------------------------------------------------------------------------------
@@ -927,85 +952,87 @@ take(lambda _: os.pipe()[0])
 print("held", flush=True)
 time.sleep(60)
 """
-"""Takes as much as it can of what the kernel counts by user."""
+"""Exhausts the resources that the kernel accounts per user."""
 
 
 @contextlib.contextmanager
-def neighbour(sandbox: Sandbox, program: str) -> Iterator[None]:
-    """Another slot, in which a Python program goes on after its first line."""
-    said, stop = threading.Event(), threading.Event()
+def neighbor(provider: SandboxProvider, program: str) -> Iterator[None]:
+    """Run a Python program in another slot, and yield once it has printed something."""
+    started, stop = threading.Event(), threading.Event()
     limits = msgspec.structs.replace(LIMITS, wall=60.0, open_files=4096)
     command = Command(argv=("python3", "-c", program), env={"PATH": PATH}, limits=limits)
-    box = sandbox.open(1, DISK)
+    sandbox = provider.open(1, DISK_BYTES)
 
     def run() -> None:
         try:
-            box.run(command, lambda _: said.set(), lambda _: None, stop)
+            sandbox.run(command, lambda _: started.set(), lambda _: None, stop)
         finally:
-            said.set()
+            started.set()
 
     thread = threading.Thread(target=run)
     thread.start()
     try:
-        assert said.wait(_STUCK)
+        assert started.wait(_TIMEOUT_SECONDS)
         yield
     finally:
         stop.set()
         thread.join()
-        box.close()
+        sandbox.close()
 
 
 @promise
-def whoever_uses_up_what_a_user_may_have_keeps_nobody_from_a_box(sandbox: Sandbox) -> None:
-    with neighbour(sandbox, _HOG), opened(sandbox, 2 * DISK) as box:
-        box.write("in", [bytes(100_000)])
-        assert bash(box, "cat in - > out; echo done", stdin=bytes(100_000)).out == b"done\n"
-        assert contents(box, ["out"]) == {"out": bytes(200_000)}
+def exhausting_per_user_limits_does_not_affect_other_sandboxes(provider: SandboxProvider) -> None:
+    with neighbor(provider, _HOG), open_sandbox(provider, 2 * DISK_BYTES) as sandbox:
+        sandbox.write("in", [bytes(100_000)])
+        assert bash(sandbox, "cat in - > out; echo done", stdin=bytes(100_000)).out == b"done\n"
+        assert contents(sandbox, ["out"]) == {"out": bytes(200_000)}
 
 
 # -- files out -------------------------------------------------------------------------------
 
 
-def contents(box: Box, globs: Sequence[str], files: int = 100, size: int = MIB) -> dict[str, bytes]:
-    """What is collected, with those that were passed over as empty."""
-    found: dict[str, bytes] = {}
-    for kept in box.collect(globs, files, size):
-        if isinstance(kept, Kept):
-            found[kept.path] = b"".join(kept.chunks)
-            assert len(found[kept.path]) == kept.size
+def contents(
+    sandbox: Sandbox, globs: Sequence[str], files: int = 100, size: int = MIB
+) -> dict[str, bytes]:
+    """Return the collected files. A skipped file is empty, with ``passed over:`` before its name."""
+    collected: dict[str, bytes] = {}
+    for output_file in sandbox.collect(globs, files, size):
+        if isinstance(output_file, OutputFile):
+            collected[output_file.path] = b"".join(output_file.chunks)
+            assert len(collected[output_file.path]) == output_file.size
         else:
-            found["passed over: " + kept] = b""
-    return found
+            collected["passed over: " + output_file] = b""
+    return collected
 
 
 @promise
-def files_that_match_come_out_exactly(sandbox: Sandbox) -> None:
+def files_that_match_come_out_exactly(provider: SandboxProvider) -> None:
     data = os.urandom(100_000)
-    with opened(sandbox) as box:
-        box.write("out/a.bin", [data])
-        bash(box, "mkdir -p out/deep; echo 1 > out/deep/b.txt; echo 2 > c.txt; touch 'ä ?.txt'")
-        assert contents(box, ["out/*"]) == {"out/a.bin": data}
-        assert contents(box, ["**/*.txt"]) == {
+    with open_sandbox(provider) as sandbox:
+        sandbox.write("out/a.bin", [data])
+        bash(sandbox, "mkdir -p out/deep; echo 1 > out/deep/b.txt; echo 2 > c.txt; touch 'ä ?.txt'")
+        assert contents(sandbox, ["out/*"]) == {"out/a.bin": data}
+        assert contents(sandbox, ["**/*.txt"]) == {
             "c.txt": b"2\n",
             "out/deep/b.txt": b"1\n",
             "ä ?.txt": b"",
         }
-        assert list(contents(box, ["*.txt", "out/**"])) == [
+        assert list(contents(sandbox, ["*.txt", "out/**"])) == [
             *("c.txt", "out/a.bin", "out/deep/b.txt", "ä ?.txt")
         ]
-        assert contents(box, ["nothing", "[xyz]*", "out"]) == {}
+        assert contents(sandbox, ["nothing", "[xyz]*", "out"]) == {}
 
 
-_LEFT = """
+_CREATE_VARIED_FILES = """
 mkdir -p a/b empty; echo 1 > a/b/run; chmod 750 a/b/run; echo 2 > .hidden; touch "$(printf 'a\\377')"
 ln -s /etc/passwd link; ln -s a/b folder; ln -s nowhere "$(printf 'new\\nline')"; mkfifo pipe
 head -c 200000 /dev/urandom > large; truncate -s 5000 holes; touch -d 2001-02-03 .hidden a
 mkdir shut; echo 3 > shut/file; chmod 444 shut/file; chmod 500 shut; chmod 700 .
 """
-_UNREADABLE = """
+_CREATE_UNREADABLE_FILES = """
 mkdir -p a/b; echo 1 > a/b/file; echo 2 > a/c; chmod 200 a/c; chmod 0 a/b a
 """
-_SEEN = """
+_DESCRIBE_WORK_DIRECTORY = """
 import hashlib, os, stat
 def see(path):
     about = os.lstat(path)
@@ -1021,83 +1048,83 @@ def see(path):
     os.chmod(path, mode)
 see(".")
 """
-"""Tells everything about a work directory."""
+"""Prints the name, mode, mtime and hash of everything in the work directory."""
 
 
 @promise
-def a_work_directory_is_made_again_exactly_in_another_box(sandbox: Sandbox) -> None:
-    _made_again(sandbox, _LEFT, 15)
+def work_directory_is_restored_exactly_in_another_sandbox(provider: SandboxProvider) -> None:
+    _assert_restored_exactly(provider, _CREATE_VARIED_FILES, 15)
 
 
 @promise
-def what_a_program_has_made_unreadable_is_made_again_too(sandbox: Sandbox) -> None:
-    _made_again(sandbox, _UNREADABLE, 5)
+def unreadable_files_are_restored_too(provider: SandboxProvider) -> None:
+    _assert_restored_exactly(provider, _CREATE_UNREADABLE_FILES, 5)
 
 
-def _made_again(sandbox: Sandbox, script: str, count: int) -> None:
+def _assert_restored_exactly(provider: SandboxProvider, script: str, count: int) -> None:
     with tempfile.TemporaryFile() as file:
-        with opened(sandbox) as box:
-            assert bash(box, script).ran.exit_code == 0
-            for piece in box.save(100, MIB):
-                file.write(piece)
-            before = python(box, _SEEN).out
+        with open_sandbox(provider) as sandbox:
+            assert bash(sandbox, script).ran.exit_code == 0
+            for chunk in sandbox.save(100, MIB):
+                file.write(chunk)
+            before = python(sandbox, _DESCRIBE_WORK_DIRECTORY).out
             assert before.count(b"\n") == count, before
         file.seek(0)
-        with opened(sandbox) as box:
-            box.restore(file.fileno())
-            assert python(box, _SEEN).out == before
+        with open_sandbox(provider) as sandbox:
+            sandbox.restore(file.fileno())
+            assert python(sandbox, _DESCRIBE_WORK_DIRECTORY).out == before
 
 
 @promise
-def boxes_that_are_filled_with_the_same_files_share_no_changes(sandbox: Sandbox) -> None:
+def sandboxes_restored_from_one_snapshot_are_independent(provider: SandboxProvider) -> None:
     with tempfile.TemporaryFile() as file:
-        with opened(sandbox) as box:
-            bash(box, _LEFT)
-            file.writelines(box.save(100, MIB))
-        found = []
+        with open_sandbox(provider) as sandbox:
+            bash(sandbox, _CREATE_VARIED_FILES)
+            file.writelines(sandbox.save(100, MIB))
+        listings = []
         for script in ("true", "touch new folder/new", "chmod 600 *; rm -r *", "true"):
             file.seek(0)
-            box = sandbox.open(0, DISK, user="ann", saved=file.fileno())
-            found.append(python(box, _SEEN).out)
-            bash(box, script, last=True)
-            box.close()
-        assert len(set(found)) == 1, found
+            sandbox = provider.open(0, DISK_BYTES, user="ann", snapshot_fd=file.fileno())
+            listings.append(python(sandbox, _DESCRIBE_WORK_DIRECTORY).out)
+            bash(sandbox, script, last=True)
+            sandbox.close()
+        assert len(set(listings)) == 1, listings
 
 
 @promise
-def a_work_directory_that_is_too_large_is_not_saved(sandbox: Sandbox) -> None:
-    with opened(sandbox) as box:
-        bash(box, "touch 1 2 3; head -c 100000 /dev/zero > 4")
-        refused(Invalid, lambda: list(box.save(4, MIB)), "more than 4 files")
-        refused(Invalid, lambda: list(box.save(5, 99_999)), "more than 99999 bytes")
-        bash(box, f"mkdir -p {'d/' * 80}")
-        refused(Invalid, lambda: list(box.save(100, MIB)), "deep")
-        assert bash(box, "ls").out == b"1\n2\n3\n4\nd\n"
+def a_work_directory_that_is_too_large_is_not_saved(provider: SandboxProvider) -> None:
+    with open_sandbox(provider) as sandbox:
+        bash(sandbox, "touch 1 2 3; head -c 100000 /dev/zero > 4")
+        assert_raises(Invalid, lambda: list(sandbox.save(4, MIB)), "more than 4 files")
+        assert_raises(Invalid, lambda: list(sandbox.save(5, 99_999)), "more than 99999 bytes")
+        bash(sandbox, f"mkdir -p {'d/' * 80}")
+        assert_raises(Invalid, lambda: list(sandbox.save(100, MIB)), "deep")
+        assert bash(sandbox, "ls").out == b"1\n2\n3\n4\nd\n"
 
 
 @promise
-def who_wants_only_the_beginning_of_a_saved_directory_can_go_on(sandbox: Sandbox) -> None:
-    with opened(sandbox) as box:
-        bash(box, "head -c 300000 /dev/zero > a")
-        saved = box.save(10, MIB)
+def sandbox_is_usable_after_an_abandoned_save(provider: SandboxProvider) -> None:
+    with open_sandbox(provider) as sandbox:
+        bash(sandbox, "head -c 300000 /dev/zero > a")
+        saved = sandbox.save(10, MIB)
         next(iter(saved))
         del saved
-        assert contents(box, ["a"]) == {"a": bytes(300_000)}
+        assert contents(sandbox, ["a"]) == {"a": bytes(300_000)}
 
 
 @promise
-def what_is_no_regular_file_is_passed_over(sandbox: Sandbox) -> None:
+def non_regular_files_are_skipped(provider: SandboxProvider) -> None:
     script = """
 ln -s /etc/passwd link; ln -s /proc/1/environ secret; ln -s . loop; mkfifo pipe; mkdir folder
 ln -s /etc folder/etc; echo good > good; touch hidden; chmod 0 hidden; mkdir shut; chmod 0 shut
 """
     listen = "import socket; socket.socket(socket.AF_UNIX).bind('sock')"
-    with opened(sandbox) as box:
-        assert bash(box, script).ran.exit_code == 0
+    with open_sandbox(provider) as sandbox:
+        assert bash(sandbox, script).ran.exit_code == 0
         sockets = (
-            ["sock"] if python(box, listen).ran.exit_code == 0 else []
-        )  # not every box has any
-        assert contents(box, ["**"]) == {
+            ["sock"] if python(sandbox, listen).ran.exit_code == 0 else []
+        )  # not every sandbox allows sockets
+        assert contents(sandbox, ["**"]) == {
             **{
                 f"passed over: {name}": b""
                 for name in ("folder/etc", "hidden", "link", "loop", "pipe", "secret", *sockets)
@@ -1107,26 +1134,29 @@ ln -s /etc folder/etc; echo good > good; touch hidden; chmod 0 hidden; mkdir shu
 
 
 @promise
-def folders_that_a_program_has_shut_change_nothing_of_its_end(sandbox: Sandbox) -> None:
-    left = {"0 .": set(), "444 .": set(), "444 dir": {"b"}, "0 $TMPDIR": {"b", "dir/a"}}
-    for shut, names in left.items():
-        with opened(sandbox) as box:
-            ran = bash(box, f"mkdir dir; touch dir/a b; chmod {shut}; exit 3").ran
-            assert (ran.exit_code, ran.limit) == (3, None), (shut, ran)
-            assert set(contents(box, ["**"])) == names, shut
+def inaccessible_directories_do_not_affect_the_result(provider: SandboxProvider) -> None:
+    expected = {"0 .": set(), "444 .": set(), "444 dir": {"b"}, "0 $TMPDIR": {"b", "dir/a"}}
+    for chmod_args, names in expected.items():
+        with open_sandbox(provider) as sandbox:
+            result = bash(sandbox, f"mkdir dir; touch dir/a b; chmod {chmod_args}; exit 3").ran
+            assert (result.exit_code, result.limit) == (3, None), (chmod_args, result)
+            assert set(contents(sandbox, ["**"])) == names, chmod_args
 
 
 @promise
-def the_caps_of_collecting_hold(sandbox: Sandbox) -> None:
-    with opened(sandbox) as box:
-        bash(box, "for i in 1 2 3; do head -c 100 /dev/zero > $i; done; head -c 900 /dev/zero > 4")
-        assert contents(box, ["*"], files=2) == {
+def collect_enforces_its_limits(provider: SandboxProvider) -> None:
+    with open_sandbox(provider) as sandbox:
+        bash(
+            sandbox,
+            "for i in 1 2 3; do head -c 100 /dev/zero > $i; done; head -c 900 /dev/zero > 4",
+        )
+        assert contents(sandbox, ["*"], files=2) == {
             "1": bytes(100),
             "2": bytes(100),
             "passed over: 3": b"",
             "passed over: 4": b"",
         }
-        assert contents(box, ["*"], size=250) == {
+        assert contents(sandbox, ["*"], size=250) == {
             "1": bytes(100),
             "2": bytes(100),
             "passed over: 3": b"",
@@ -1135,23 +1165,23 @@ def the_caps_of_collecting_hold(sandbox: Sandbox) -> None:
 
 
 @promise
-def names_that_are_no_text_are_passed_over(sandbox: Sandbox) -> None:
-    with opened(sandbox) as box:
-        bash(box, "touch $'\\xff\\xfe'; touch $'new\\nline'; touch plain")
-        found = contents(box, ["*"])
-    assert set(found) == {"passed over: ��", "new\nline", "plain"}
+def non_utf8_names_are_skipped(provider: SandboxProvider) -> None:
+    with open_sandbox(provider) as sandbox:
+        bash(sandbox, "touch $'\\xff\\xfe'; touch $'new\\nline'; touch plain")
+        collected = contents(sandbox, ["*"])
+    assert set(collected) == {"passed over: ��", "new\nline", "plain"}
 
 
 @promise
-def patterns_that_are_made_to_be_slow_are_not(sandbox: Sandbox) -> None:
-    with opened(sandbox) as box:
-        bash(box, f"touch {'a' * 250}")
-        assert contents(box, ["*a" * 100 + "b", "**/" * 100 + "*a" * 50 + "b"]) == {}
+def pathological_globs_are_fast(provider: SandboxProvider) -> None:
+    with open_sandbox(provider) as sandbox:
+        bash(sandbox, f"touch {'a' * 250}")
+        assert contents(sandbox, ["*a" * 100 + "b", "**/" * 100 + "*a" * 50 + "b"]) == {}
 
 
-# -- what a program tells of its end ----------------------------------------------------------
+# -- exception records ------------------------------------------------------------------------
 
-_HOSTILE = """
+_HOSTILE_EXCEPTION = """
 import sys
 class Loop:
     def __repr__(self):
@@ -1171,28 +1201,28 @@ inner(7, Loop(), "x" * 10_000_000)
 
 
 @promise
-def an_uncaught_exception_is_recorded_and_its_program_prints_what_it_always_does(
-    sandbox: Sandbox,
+def uncaught_exception_is_recorded_without_changing_output(
+    provider: SandboxProvider,
 ) -> None:
-    ends = []
+    outcomes = []
     for recorded in (False, True):
-        with opened(sandbox) as box:
-            box.write("main.py", [_HOSTILE.encode()])
+        with open_sandbox(provider) as sandbox:
+            sandbox.write("main.py", [_HOSTILE_EXCEPTION.encode()])
             env = {"PATH": PATH, "HOME": "/box"}
             if recorded:
-                env["PYTHONPATH"] = sandbox.recorder
-            ends.append(execute(box, "python3", "main.py", env=env, recorded=recorded))
-    plain, told = ends
-    assert plain.ran.record == b"", plain
-    assert (plain.ran.exit_code, told.ran.exit_code) == (1, 1), told
+                env["PYTHONPATH"] = provider.recorder_dir
+            outcomes.append(execute(sandbox, "python3", "main.py", env=env, recorded=recorded))
+    plain, outcome = outcomes
+    assert plain.ran.crash_record == b"", plain
+    assert (plain.ran.exit_code, outcome.ran.exit_code) == (1, 1), outcome
     assert plain.err.endswith(b"Odd: call 1\n"), plain.err
-    if b"/accord-box-" not in plain.err:  # where each box has a folder of another name
-        assert told.err == plain.err, told.err
-    if not sandbox.recorder:
+    if b"/accord-box-" not in plain.err:  # otherwise the paths differ between sandboxes
+        assert outcome.err == plain.err, outcome.err
+    if not provider.recorder_dir:
         return
-    found = msgspec.json.decode(told.ran.record, type=Raised)
-    assert (found.type, found.message) == ("__main__.Odd", "call 1"), found
-    last = found.frames[-1]
+    exception = msgspec.json.decode(outcome.ran.crash_record, type=ExceptionInfo)
+    assert (exception.type, exception.message) == ("__main__.Odd", "call 1"), exception
+    last = exception.frames[-1]
     assert (last.file.rpartition("/")[2], last.line, last.function) == ("main.py", 14, "inner")
     assert last.locals["number"] == "7", last
     assert last.locals["open_too"] == "3", last
@@ -1201,36 +1231,36 @@ def an_uncaught_exception_is_recorded_and_its_program_prints_what_it_always_does
 
 
 @promise
-def a_recorded_program_keeps_a_file_that_a_script_opened_for_it(sandbox: Sandbox) -> None:
-    with opened(sandbox) as box:
+def a_recorded_program_keeps_a_file_that_a_script_opened_for_it(provider: SandboxProvider) -> None:
+    with open_sandbox(provider) as sandbox:
         script = "echo mine >f; python3 -c 'print(open(3).read())' 3<f"
-        env = {"PATH": PATH, "HOME": "/box", "PYTHONPATH": sandbox.recorder}
-        assert execute(box, "bash", "-c", script, env=env, recorded=True).out == b"mine\n\n"
+        env = {"PATH": PATH, "HOME": "/box", "PYTHONPATH": provider.recorder_dir}
+        assert execute(sandbox, "bash", "-c", script, env=env, recorded=True).out == b"mine\n\n"
 
 
 @promise
-def only_a_recorded_program_can_tell_and_no_more_than_a_pipe_holds(sandbox: Sandbox) -> None:
-    with opened(sandbox) as box:
-        assert bash(box, "echo lie >&3").ran.exit_code == 1
-        ended = execute(box, "bash", "-c", "echo hi >&3; exit 3", recorded=True)
-        assert (ended.ran.exit_code, ended.ran.record) == (3, b"hi\n"), ended
+def only_recorded_programs_write_a_record_of_bounded_size(provider: SandboxProvider) -> None:
+    with open_sandbox(provider) as sandbox:
+        assert bash(sandbox, "echo lie >&3").ran.exit_code == 1
+        ended = execute(sandbox, "bash", "-c", "echo hi >&3; exit 3", recorded=True)
+        assert (ended.ran.exit_code, ended.ran.crash_record) == (3, b"hi\n"), ended
         flood = "while printf %01000d 0 >&3; do :; done 2>/dev/null; exit 4"
-        ended = execute(box, "bash", "-c", flood, recorded=True)
+        ended = execute(sandbox, "bash", "-c", flood, recorded=True)
         assert ended.ran.exit_code == 4, ended
-        assert 0 < len(ended.ran.record) <= 64 << 10, len(ended.ran.record)
+        assert 0 < len(ended.ran.crash_record) <= 64 << 10, len(ended.ran.crash_record)
 
 
 # -- without a test runner -------------------------------------------------------------------
 
 
-def run_all(sandbox: Sandbox) -> dict[str, str]:
-    """Check every promise; the traceback of each that is broken, by name, else empty."""
-    found = {}
+def run_all(provider: SandboxProvider) -> dict[str, str]:
+    """Run every check. Map each name to its traceback, or to "" if it passed."""
+    tracebacks = {}
     for name, check in PROMISES.items():
         try:
-            check(sandbox)
+            check(provider)
         except (AssertionError, AccordError, OSError):
-            found[name] = traceback.format_exc()
+            tracebacks[name] = traceback.format_exc()
         else:
-            found[name] = ""
-    return found
+            tracebacks[name] = ""
+    return tracebacks

@@ -1,7 +1,6 @@
-"""A foreign client: Apache's own library, and code that Apache's compiler makes of the definition.
-
-``NEWER`` is the definition as a later version may have it: with a field more in every struct, in
-every call's arguments, and in the error. ``OLDER`` lacks all that may be left out.
+"""A third-party client: Apache Thrift's library, with code that its compiler generates from the IDL.
+``NEWER_IDL`` simulates a later version, with extra fields in every struct, argument list and the error.
+``OLDER_IDL`` has no optional fields.
 """
 
 from __future__ import annotations
@@ -23,17 +22,19 @@ from thrift.Thrift import TType
 from thrift.transport.TSocket import TSocket
 from thrift.transport.TTransport import TFramedTransport, TMemoryBuffer
 
-from accord.rpc.codec import PATH
-from tests.support.absent import absent
-from tests.support.served import PATIENCE
+from accord.rpc.codec import THRIFT_PATH
+from tests.support.missing_dependency import skip_missing_dependency
+from tests.support.rpc_helpers import TIMEOUT_SECONDS
 from tests.support.wire import SERVICES
 
 _APP_METHODS = "".join(
     service.path.read_text().partition(f"service {service.name} {{")[2].rstrip("}\n")
     for service in SERVICES
-    if service.path != PATH
+    if service.path != THRIFT_PATH
 ).replace("accord.Fault", "Fault")
-TODAY = PATH.read_text().replace("service Judicator {", "service Judicator {" + _APP_METHODS)
+CURRENT_IDL = THRIFT_PATH.read_text().replace(
+    "service Judicator {", "service Judicator {" + _APP_METHODS
+)
 """All services as one: they share a port, so one client can call them all."""
 
 _ADDED = "struct Added { 1: optional i32 whole = 7, 2: optional binary some }\n"
@@ -45,18 +46,20 @@ _FIELDS = """
   905: optional double newer_number = 0.5
   906: optional set<i16> newer_set = [3]
 """
-NEWER = re.sub(
+NEWER_IDL = re.sub(
     r"^(struct|exception) (\w+) \{\n(.*?)^\}",
     lambda found: found[0][:-1] + _FIELDS + "}",
-    re.sub(r"^struct", _ADDED + "struct", TODAY, count=1, flags=re.MULTILINE),
+    re.sub(r"^struct", _ADDED + "struct", CURRENT_IDL, count=1, flags=re.MULTILINE),
     flags=re.MULTILINE | re.DOTALL,
 )
-NEWER = re.sub(r"\) throws", ', 901: string newer = "new") throws', NEWER).replace("(, 9", "(9")
-OLDER = re.sub(r"^  \d+: optional .*\n", "", TODAY, flags=re.MULTILINE)
+NEWER_IDL = re.sub(r"\) throws", ', 901: string newer = "new") throws', NEWER_IDL).replace(
+    "(, 9", "(9"
+)
+OLDER_IDL = re.sub(r"^  \d+: optional .*\n", "", CURRENT_IDL, flags=re.MULTILINE)
 
 
 class Generated(NamedTuple):
-    """The modules that the compiler made."""
+    """The modules that the compiler generated."""
 
     service: Any
     types: Any
@@ -68,8 +71,8 @@ class Generated(NamedTuple):
 
 
 class _Protocol(TBinaryProtocol):
-    """Apache's Python library takes a string that it is to pass over for text, and fails where it is
-    none. Its libraries for other languages do not.
+    """Skips strings as binary. Apache's Python library decodes a skipped string and fails if it is not
+    UTF-8; its libraries for other languages do not.
     """
 
     def skip(self, ttype: int, max_depth: int = 64) -> None:
@@ -79,11 +82,11 @@ class _Protocol(TBinaryProtocol):
             super().skip(ttype, max_depth)
 
 
-def generated(definition: str, name: str, folder: Path) -> Generated:
-    """The definition's classes, in a package of that name."""
+def generate_code(definition: str, name: str, folder: Path) -> Generated:
+    """Compile the IDL into a package called ``name`` and import it."""
     compiler = shutil.which("thrift")
     if compiler is None:
-        absent("There is no thrift compiler here. make deps-system installs it.")
+        skip_missing_dependency("There is no thrift compiler here. make deps-system installs it.")
     source, package = folder / "accord.thrift", folder / name
     source.write_text(definition)
     package.mkdir()
@@ -108,16 +111,16 @@ def generated(definition: str, name: str, folder: Path) -> Generated:
 
 
 @contextlib.contextmanager
-def connected(made: Generated, address: str) -> Iterator[Any]:
-    """A client of Apache's on a connection of its own. It fills in the argument that is new."""
+def connect_client(code: Generated, address: str) -> Iterator[Any]:
+    """Yield an Apache client on its own connection. It supplies the newer IDL's extra argument."""
     host, port = address.split(":")
     sock = TSocket(host, int(port))
-    sock.setTimeout(PATIENCE * 1000)
+    sock.setTimeout(TIMEOUT_SECONDS * 1000)
     transport = TFramedTransport(sock)
     transport.open()
-    client = made.service.Client(TBinaryProtocol(transport))
+    client = code.service.Client(TBinaryProtocol(transport))
     if "newer" in inspect.signature(client.ping).parameters:
-        for name in made.methods:
+        for name in code.methods:
             setattr(client, name, functools.partial(getattr(client, name), newer="new"))
     try:
         yield client
@@ -125,8 +128,8 @@ def connected(made: Generated, address: str) -> Iterator[Any]:
         transport.close()
 
 
-def passed_on(data: bytes, payload: Any) -> bytes:
-    """The message as another version has it: read into ``payload``, and written again."""
+def reencode(data: bytes, payload: Any) -> bytes:
+    """Return the message as another version would send it: read into ``payload`` and written again."""
     source = _Protocol(TMemoryBuffer(data))
     name, kind, sequence = source.readMessageBegin()
     payload.read(source)

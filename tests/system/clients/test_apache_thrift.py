@@ -1,6 +1,5 @@
-"""Whoever speaks Thrift speaks to a judicator: Apache's own library and compiler, every call.
-
-Another version of the definition, newer or older, is understood both ways.
+"""Every judicator RPC works with Apache Thrift's own library and compiler. Newer and older versions of the
+IDL are compatible in both directions.
 """
 
 from __future__ import annotations
@@ -18,52 +17,58 @@ from hypothesis import strategies as st
 from msgspec import msgpack
 from thrift.Thrift import TType
 
-from accord.apps.autoscale.handler import PoolRecords
+from accord.apps.autoscale.handler import PoolHandler
 from accord.apps.autoscale.planner import PoolRecord
 from accord.clock import SystemClock, SystemIds
-from accord.config import Pool
+from accord.config import PoolSettings
 from accord.core.cluster.join_token import JoinToken
 from accord.core.model.errors import NameTaken
 from accord.judicator.service import JudicatorService
 from accord.judicator.signing import StoreSigner
 from accord.ports.calls import Channel, RemoteCall
-from accord.rpc.methods import Declared
-from accord.stores.nodes import ClusterNodes, KeptEntries, NodeRecords
-from accord.tls.authority import Authority, make_authority, new_key, request_for
+from accord.rpc.methods import RemoteError
+from accord.stores.nodes import CertificateIssuer, NodeRecords, StoreExpiringMap
+from accord.tls.authority import (
+    CertificateAuthority,
+    create_authority,
+    create_signing_request,
+    generate_key,
+)
 from tests.support.apps import judicator_apps
 from tests.support.memory.blobs import MemoryBlobs
 from tests.support.memory.registry import MemoryRegistry
 from tests.support.memory.store import MemoryStore
 from tests.support.port_values import values
-from tests.support.served import serving
+from tests.support.rpc_helpers import serving
 from tests.support.wire import METHODS, parse
 from tests.system.clients.apache import (
-    NEWER,
-    OLDER,
-    TODAY,
+    CURRENT_IDL,
+    NEWER_IDL,
+    OLDER_IDL,
     Generated,
-    connected,
-    generated,
-    passed_on,
+    connect_client,
+    generate_code,
+    reencode,
 )
 
 CALLS = sorted(METHODS)
 """Every call that the definition has."""
-TAKING = [name for name in CALLS if METHODS[name].call.method.__code__.co_argcount > 1]
-"""Those that have arguments."""
-NOBODY = "01ARZ3NDEKTSV4RRFFQ69G5FAV"
+CALLS_WITH_ARGUMENTS = [
+    name for name in CALLS if METHODS[name].call.method.__code__.co_argcount > 1
+]
+UNKNOWN_ID = "01ARZ3NDEKTSV4RRFFQ69G5FAV"
 TASK = {
     "user": "alice",
     "name": "hello",
     "spec": {"execute": {"command": ["/bin/echo", "hello"], "limits": {}}},
 }
-"""A NewTask document, as somebody writes it who has read of it."""
-LAB = Pool(name="lab", scaler="none", maximum=4)
+"""A NewTask document, as a third party would write it from the docs."""
+LAB = PoolSettings(name="lab", scaler="none", maximum=4)
 _numbers = itertools.count()
 
 
-class Refusing(Channel):
-    """The real judicator, save that the method of that name refuses."""
+class FailingChannel(Channel):
+    """The real judicator, except that the method named by ``refused`` raises an error."""
 
     def __init__(self, real: JudicatorService) -> None:
         self._real = real
@@ -77,16 +82,18 @@ class Refusing(Channel):
 
 
 @pytest.fixture(scope="module")
-def authority(tmp_path_factory: pytest.TempPathFactory) -> Authority:
-    """By which the cluster's nodes know each other."""
-    return make_authority(tmp_path_factory.mktemp("authority"), SystemClock().now())
+def authority(tmp_path_factory: pytest.TempPathFactory) -> CertificateAuthority:
+    """The certificate authority of the cluster's nodes."""
+    return create_authority(tmp_path_factory.mktemp("authority"), SystemClock().now())
 
 
 @pytest.fixture(scope="module")
-def service(tmp_path_factory: pytest.TempPathFactory, authority: Authority) -> Iterator[Refusing]:
+def service(
+    tmp_path_factory: pytest.TempPathFactory, authority: CertificateAuthority
+) -> Iterator[FailingChannel]:
     clock = SystemClock()
     store = MemoryStore(clock)
-    assert PoolRecords(store, [LAB.name]).put(PoolRecord(pool=LAB), None)
+    assert PoolHandler(store, [LAB.name]).replace_if_unchanged(PoolRecord(pool=LAB), None)
     real = JudicatorService(
         store=store,
         blobs=MemoryBlobs(clock),
@@ -95,58 +102,58 @@ def service(tmp_path_factory: pytest.TempPathFactory, authority: Authority) -> I
         ids=SystemIds(),
         signer=StoreSigner(store),
         spool=tmp_path_factory.mktemp("uploads"),
-        nodes=ClusterNodes(
-            authority, NodeRecords(KeptEntries(store, clock), authority, clock), clock, 1.0
+        nodes=CertificateIssuer(
+            authority, NodeRecords(StoreExpiringMap(store, clock), authority, clock), clock, 1.0
         ),
         apps=judicator_apps([LAB]),
     )
     real.start()
-    yield Refusing(real)
+    yield FailingChannel(real)
     real.stop()
 
 
 @pytest.fixture(scope="module")
-def address(service: Refusing) -> Iterator[str]:
+def address(service: FailingChannel) -> Iterator[str]:
     with serving(service) as server:
         yield server.address
 
 
 @pytest.fixture(scope="module")
 def today(tmp_path_factory: pytest.TempPathFactory) -> Generated:
-    """The code that the compiler makes of this definition."""
-    return generated(TODAY, "apache_today", tmp_path_factory.mktemp("today"))
+    """The code generated from the current IDL."""
+    return generate_code(CURRENT_IDL, "apache_today", tmp_path_factory.mktemp("today"))
 
 
 @pytest.fixture(scope="module")
 def newer(tmp_path_factory: pytest.TempPathFactory) -> Generated:
-    return generated(NEWER, "apache_newer", tmp_path_factory.mktemp("newer"))
+    return generate_code(NEWER_IDL, "apache_newer", tmp_path_factory.mktemp("newer"))
 
 
 @pytest.fixture(scope="module")
 def older(tmp_path_factory: pytest.TempPathFactory) -> Generated:
-    return generated(OLDER, "apache_older", tmp_path_factory.mktemp("older"))
+    return generate_code(OLDER_IDL, "apache_older", tmp_path_factory.mktemp("older"))
 
 
 @pytest.fixture(scope="module", params=["today", "newer"])
 def made(request: pytest.FixtureRequest) -> Generated:
-    """Whoever calls may know more than we do."""
-    found: Generated = request.getfixturevalue(request.param)
-    return found
+    """The generated code of the caller, which may be newer than the server."""
+    code: Generated = request.getfixturevalue(request.param)
+    return code
 
 
 @pytest.fixture
 def client(made: Generated, address: str) -> Iterator[Any]:
-    with connected(made, address) as found:
-        yield found
+    with connect_client(made, address) as connection:
+        yield connection
 
 
 # -- every call ----------------------------------------------------------------------------
 
 
 class Examples:
-    """An example of every call, by its name: it calls it, and checks what came back."""
+    """One method per RPC, named after it, that makes the call and checks the response."""
 
-    def __init__(self, client: Any, types: Any, authority: Authority) -> None:
+    def __init__(self, client: Any, types: Any, authority: CertificateAuthority) -> None:
         self.client = client
         self.types = types
         self._authority = authority
@@ -156,7 +163,7 @@ class Examples:
         return str(msgpack.decode(task)["id"])
 
     def an_executor(self, **fields: Any) -> Any:
-        """One that has said hello."""
+        """Register an executor. Return the response and its name."""
         name = f"machine-{next(_numbers)}"
         info = self.types.ExecutorInfo(
             name=name, instance_key="k", registration="s", cores=2, slots=1, memory=8 << 30,
@@ -168,26 +175,26 @@ class Examples:
         return self.client.report(hello), name
 
     def a_done_task(self) -> str:
-        """One that says hello, run by whoever asks."""
+        """Run a task that prints hello on a new executor, and return its id."""
         types = self.types
         self.a_task()
         _, name = self.an_executor()
         poll = types.Report(
             executor=name, registration="s", sequence=1, poll=True, vacant=1, wait=5.0
         )
-        (given,) = self.client.report(poll).assign
-        id_ = str(msgpack.decode(given.task)["id"])
+        (assignment,) = self.client.report(poll).assign
+        task_id = str(msgpack.decode(assignment.task)["id"])
         text = b"hello\n"
         stdout = types.Content(digest=hashlib.sha256(text).hexdigest(), size=6, data=text)
         step = types.StepResult(exit_code=0, wall_time=0.1, stdout=stdout)
-        end = types.Finished(
-            task=id_, number=given.number, registration=given.registration, started=True,
+        end = types.FinishedReplica(
+            task=task_id, number=assignment.number, registration=assignment.registration, started=True,
             result=types.Result(verdict=types.Verdict.OK, execute=step),
         )  # fmt: skip
         push = types.Report(executor=name, registration="s", sequence=2, poll=False, complete=[end])
         (stored,) = self.client.report(push).stored
-        assert (stored.task, stored.number) == (id_, given.number)
-        return id_
+        assert (stored.task, stored.number) == (task_id, assignment.number)
+        return task_id
 
     def a_batch(self) -> str:
         batch = {"user": "alice", "source": "list", "name": "all"}
@@ -200,13 +207,13 @@ class Examples:
         return id_
 
     def ping(self) -> None:
-        pong = self.client.ping()
-        assert pong.now > 1.7e9
-        assert isinstance(pong.leader, bool)
+        status = self.client.ping()
+        assert status.now > 1.7e9
+        assert isinstance(status.leader, bool)
 
     def add(self) -> None:
-        found = [msgpack.decode(t) for t in self.client.add([msgpack.encode(TASK)] * 2)]
-        assert [task["name"] for task in found] == ["hello"] * 2
+        response = [msgpack.decode(t) for t in self.client.add([msgpack.encode(TASK)] * 2)]
+        assert [task["name"] for task in response] == ["hello"] * 2
 
     def cancel(self) -> None:
         assert self.client.cancel(self.a_task()).status == self.types.Status.CANCELLED
@@ -227,8 +234,8 @@ class Examples:
         page = msgpack.decode(self.client.search(msgpack.encode({"text": id_, "limit": 1})))
         assert [item["id"] for item in page["items"]] == [id_]
 
-    def dead(self) -> None:
-        assert msgpack.decode(self.client.dead("nobody")) == {"all": []}
+    def dead_letters(self) -> None:
+        assert msgpack.decode(self.client.dead_letters("nobody")) == {"all": []}
 
     def put_environment(self) -> None:
         digest = self.a_blob(b"packages").digest
@@ -239,8 +246,8 @@ class Examples:
 
     def environments(self) -> None:
         self.put_environment()
-        (found,) = msgpack.decode(self.client.environments("ada"))["all"]
-        assert found["name"] == "sci"
+        (response,) = msgpack.decode(self.client.environments("ada"))["all"]
+        assert response["name"] == "sci"
 
     def delete_environment(self) -> None:
         self.put_environment()
@@ -251,8 +258,8 @@ class Examples:
 
     def extend_batch(self) -> None:
         task = msgpack.encode(TASK)
-        found = msgpack.decode(self.client.extend_batch(self.a_batch(), 0, [task], True))
-        assert found["total"] == 1
+        response = msgpack.decode(self.client.extend_batch(self.a_batch(), 0, [task], True))
+        assert response["total"] == 1
 
     def batch(self) -> None:
         id_ = self.a_batch()
@@ -283,9 +290,9 @@ class Examples:
     def results(self) -> None:
         id_ = self.a_batch()
         self.client.extend_batch(id_, 0, [msgpack.encode(TASK)], True)
-        found = self.client.results(id_, "", 10)
-        assert [b'"index":0' in line for line in found.lines] == [True]
-        assert found.cursor is None
+        response = self.client.results(id_, "", 10)
+        assert [b'"index":0' in line for line in response.lines] == [True]
+        assert response.cursor is None
 
     def a_problem(self) -> str:
         """A problem of ann."""
@@ -303,43 +310,43 @@ class Examples:
     def put_problem(self) -> None:
         assert self.a_problem()
 
-    def problem(self) -> None:
+    def get_problem(self) -> None:
         name = self.a_problem()
-        assert msgpack.decode(self.client.problem(name, 0, "ann"))["name"] == name
-        assert self.fault(self.client.problem, name, 0, "bob").code == "not_found"
+        assert msgpack.decode(self.client.get_problem(name, 0, "ann"))["name"] == name
+        assert self.fault(self.client.get_problem, name, 0, "bob").code == "not_found"
 
-    def problems(self) -> None:
+    def list_problems(self) -> None:
         name = self.a_problem()
-        page = msgpack.decode(self.client.problems(msgpack.encode({"text": name})))
+        page = msgpack.decode(self.client.list_problems(msgpack.encode({"text": name})))
         assert [item["name"] for item in page["items"]] == [name]
 
-    def use_problem(self) -> None:
-        assert msgpack.decode(self.client.use_problem(self.a_problem(), 1))["version"] == 1
+    def activate_version(self) -> None:
+        assert msgpack.decode(self.client.activate_version(self.a_problem(), 1))["version"] == 1
 
     def delete_problem(self) -> None:
         name = self.a_problem()
         self.client.delete_problem(name)
-        assert self.fault(self.client.problem, name, 0, "").code == "not_found"
+        assert self.fault(self.client.get_problem, name, 0, "").code == "not_found"
 
     def scores(self) -> None:
-        asked = msgpack.encode({"problems": [self.a_problem()]})
-        assert msgpack.decode(self.client.scores(asked)) == {"items": []}
+        query = msgpack.encode({"problems": [self.a_problem()]})
+        assert msgpack.decode(self.client.scores(query)) == {"items": []}
 
     def verdicts(self) -> None:
         assert msgpack.decode(self.client.verdicts([self.a_task()])) == {"items": {}}
 
     def rejudge(self) -> None:
-        found = msgpack.decode(self.client.rejudge(self.a_problem(), "", "", ""))
-        assert found == {"batch": None, "next": None}
+        response = msgpack.decode(self.client.rejudge(self.a_problem(), "", "", ""))
+        assert response == {"batch": None, "next": None}
 
     def storage(self) -> None:
         self.a_task()
         (own,) = msgpack.decode(self.client.storage("alice"))["users"]
         assert (own["user"], own["limit"] > 0) == ("alice", True)
 
-    def courses(self) -> None:
-        self.enrol()
-        assert msgpack.decode(self.client.courses("ann"))["items"]
+    def list_courses(self) -> None:
+        self.enroll()
+        assert msgpack.decode(self.client.list_courses("ann"))["items"]
 
     def change_course(self) -> None:
         change = msgpack.encode({"title": "Algorithms"})
@@ -349,17 +356,17 @@ class Examples:
         self.change_course()
         self.client.delete_course("algo")
 
-    def enrol(self) -> None:
-        found = msgpack.decode(self.client.enrol("algo", "tina", ["ann"], False))
+    def enroll(self) -> None:
+        found = msgpack.decode(self.client.enroll("algo", "tina", ["ann"], False))
         assert found["course"]["people"] == ["ann"]
 
     def counts(self) -> None:
         self.a_task()
         assert self.client.counts()[self.types.Status.PENDING] >= 1
 
-    def figures(self) -> None:
+    def cluster_stats(self) -> None:
         self.a_task()
-        assert sum(self.client.figures().tasks.values()) >= 1
+        assert sum(self.client.cluster_stats().tasks.values()) >= 1
 
     def activity(self) -> None:
         assert msgpack.decode(self.client.activity(True))["now"] > 0
@@ -387,7 +394,7 @@ class Examples:
         views = [piece.view for piece in news if piece.view]
         assert views[-1].status == self.types.Status.SUCCESS
 
-    def a_talk(self) -> str:
+    def a_live_input_task(self) -> str:
         """A task that takes input while it runs, and has some."""
         spec = {**TASK["spec"], "live_input": True}  # type: ignore[dict-item]  # it is a dict
         (task,) = self.client.add([msgpack.encode({**TASK, "spec": spec})])
@@ -396,10 +403,10 @@ class Examples:
         return id_
 
     def write_input(self) -> None:
-        assert self.client.write_input(self.a_talk(), 0, b"hello", True) == 5
+        assert self.client.write_input(self.a_live_input_task(), 0, b"hello", True) == 5
 
     def read_input(self) -> None:
-        id_ = self.a_talk()
+        id_ = self.a_live_input_task()
         assert self.client.read_input(id_, 1, 0.0).data == b"ello"
         assert self.client.read_input(id_, 5, 0.0).ended
 
@@ -419,43 +426,45 @@ class Examples:
         assert self.client.steer(name, "drain").state == self.types.ExecutorState.DRAINING
 
     def judicators(self) -> None:
-        assert [pong.version for pong in self.client.judicators()] == [self.client.ping().version]
+        assert [status.version for status in self.client.judicators()] == [
+            self.client.ping().version
+        ]
 
     def servers(self) -> None:
         assert self.client.servers() == []  # there is nothing below this one
 
-    def registered(self) -> None:
+    def registered_judicators(self) -> None:
         here = [pong.name for pong in self.client.judicators()]
-        assert [member.name for member in self.client.registered()] == here
+        assert [member.name for member in self.client.registered_judicators()] == here
 
     def authority(self) -> None:
         assert self.client.authority() == self._authority.certificates
 
-    def certify(self) -> None:
+    def issue_certificate(self) -> None:
         number = next(_numbers)
-        token = self._authority.invite(
+        token = self._authority.sign_join_token(
             JoinToken(
                 id=number.to_bytes(8), judicators=("j1:7000",), role="executor",
                 expires=int(SystemClock().now()) + 60,
             )
         )  # fmt: skip
-        given = self.client.certify(
-            self.types.Application(
+        given = self.client.issue_certificate(
+            self.types.CertificateRequest(
                 role="executor",
                 name=f"machine-{number}",
-                request=request_for(new_key()),
+                request=create_signing_request(generate_key()),
                 token=token,
             )
         )
         assert b"BEGIN CERTIFICATE" in given.certificate
         assert (given.authority, given.keys) == (self._authority.certificates, None)
 
-    def pools(self) -> None:
-        (lab,) = msgpack.decode(self.client.pools())["all"]
+    def list_pools(self) -> None:
+        (lab,) = msgpack.decode(self.client.list_pools())["all"]
         assert lab["pool"]["maximum"] == LAB.maximum
 
-    def fix_pool(self) -> None:
-        assert msgpack.decode(self.client.fix_pool(LAB.name, 3))["fixed"] == 3
+    def pin_pool_size(self) -> None:
+        assert msgpack.decode(self.client.pin_pool_size(LAB.name, 3))["fixed"] == 3
 
     def a_token(self) -> Any:
         hash_ = hashlib.sha256(b"%d" % next(_numbers)).hexdigest()
@@ -528,17 +537,17 @@ class Examples:
 
 
 @pytest.mark.parametrize("name", CALLS)
-def test_every_call_is_answered(name, client, made, authority):
+def test_every_call_succeeds(name, client, made, authority):
     assert name in vars(Examples), f"call {name} in Examples, as Apache's client does"
     assert name in made.methods
     called = []
     real = getattr(client, name)
 
-    def noted(*arguments):
+    def record_call(*arguments):
         called.append(name)
         return real(*arguments)
 
-    setattr(client, name, noted)
+    setattr(client, name, record_call)
     getattr(Examples(client, made.types, authority), name)()
     assert called, f"the example of {name} does not call it"
 
@@ -551,7 +560,7 @@ def test_every_call_may_raise_the_declared_error(
     examples = Examples(client, made.types, authority)
     fault = examples.fault(getattr(examples, name))
     assert (fault.code, fault.message) == ("name_taken", "Take another.")
-    facts = {key: (fact.text, fact.whole, fact.real) for key, fact in fault.fields.items()}
+    facts = {key: (fact.text, fact.build, fact.real) for key, fact in fault.fields.items()}
     assert facts == {"executor": ("e1", None, None), "whole": (None, 3, None),
                      "real": (None, None, 0.5)}  # fmt: skip
     monkeypatch.setattr(service, "refused", "")
@@ -562,70 +571,87 @@ def test_every_call_may_raise_the_declared_error(
 
 
 def _messages(name: str) -> st.SearchStrategy[tuple[str, str, bytes]]:
-    """Any call by that name with its kind of struct, and any answer to it."""
+    """Generate any request or response of that call, with the kind of its struct."""
     method = METHODS[name]
     hints = typing.get_type_hints(method.call.method)
-    given_back = values(hints.pop("return"))
+    results = values(hints.pop("return"))
     return st.one_of(
-        st.tuples(*map(values, hints.values())).map(lambda v: (name, "args", method.request(7, v))),
-        given_back.map(lambda v: (name, "result", method.reply(7, v))),
+        st.tuples(*map(values, hints.values())).map(
+            lambda v: (name, "args", method.encode_request(7, v))
+        ),
+        results.map(lambda v: (name, "result", method.encode_response(7, v))),
     )
 
 
 MESSAGES = st.one_of(*map(_messages, sorted(METHODS)))
 
 
-def understood(name: str, kind: str, data: bytes) -> Any:
-    """What our end makes of it."""
+def decode_message(name: str, kind: str, data: bytes) -> Any:
+    """Decode the message with Accord's own codec."""
     if kind == "result":
-        return METHODS[name].response(data, 7)
+        return METHODS[name].decode_response(data, 7)
     request = parse(data)
-    assert not request.refusal
+    assert not request.error_response
     return request.arguments
 
 
 @settings(max_examples=100, deadline=None, phases=[Phase.generate])
 @given(sent=MESSAGES)
-def test_what_a_newer_version_adds_is_passed_over(newer, sent):
+def test_fields_of_a_newer_version_are_skipped(newer, sent):
     name, kind, message = sent
-    theirs = passed_on(message, getattr(newer.service, f"{name}_{kind}")())
+    theirs = reencode(message, getattr(newer.service, f"{name}_{kind}")())
     assert len(theirs) >= len(message)
-    assert understood(name, kind, theirs) == understood(name, kind, message)
+    assert decode_message(name, kind, theirs) == decode_message(name, kind, message)
 
 
 @settings(max_examples=100, deadline=None, phases=[Phase.generate])
 @given(sent=MESSAGES)
-def test_an_older_version_that_knows_only_what_is_required_is_understood(older, sent):
-    """It passes over the rest of what we send; what it sends means the same to both."""
+def test_older_version_with_only_required_fields_is_compatible(older, sent):
+    """It skips our other fields, and what it sends means the same to both sides."""
     name, kind, message = sent
     struct = getattr(older.service, f"{name}_{kind}")
-    theirs = passed_on(message, struct())
-    found = understood(name, kind, theirs)
+    theirs = reencode(message, struct())
+    decoded = decode_message(name, kind, theirs)
     method = METHODS[name]
-    ours = method.reply(7, found) if kind == "result" else method.request(7, found)
-    assert passed_on(ours, struct()) == theirs
+    ours = (
+        method.encode_response(7, decoded)
+        if kind == "result"
+        else method.encode_request(7, decoded)
+    )
+    assert reencode(ours, struct()) == theirs
 
 
 def test_an_error_of_a_newer_version_is_understood(newer):
-    message = METHODS["ping"].failure(7, NameTaken("Take another.", executor="e1"))
-    theirs = passed_on(message, newer.service.ping_result())
-    with pytest.raises(Declared) as raised:
-        METHODS["ping"].response(theirs, 7)
+    message = METHODS["ping"].encode_error(7, NameTaken("Take another.", executor="e1"))
+    theirs = reencode(message, newer.service.ping_result())
+    with pytest.raises(RemoteError) as raised:
+        METHODS["ping"].decode_response(theirs, 7)
     assert raised.value.error.fields == {"executor": "e1"}
     assert len(theirs) > len(message)
 
 
 # -- hostile values ------------------------------------------------------------------------
 
-TEXTS = st.sampled_from(
-    ["", "\0", "../../etc/passwd", "x" * 70_000, "a b", "drain", "s", "0" * 64, NOBODY, "\u202e"]
+STRINGS = st.sampled_from(
+    [
+        "",
+        "\0",
+        "../../etc/passwd",
+        "x" * 70_000,
+        "a b",
+        "drain",
+        "s",
+        "0" * 64,
+        UNKNOWN_ID,
+        "\u202e",
+    ]
 ) | st.text(max_size=9)
-WHOLE = st.sampled_from([0, 1, -1, 7, 2**15, 2**31 - 1, -(2**31)])
-LONG = WHOLE | st.sampled_from([2**63 - 1, -(2**63), 2**53 + 1])
-REAL = st.sampled_from([0.0, -0.0, -1.0, 1e-9, math.nan, math.inf, -math.inf])
-PLAIN = st.none() | st.booleans() | TEXTS | LONG | REAL | st.binary(max_size=9)
+INT32S = st.sampled_from([0, 1, -1, 7, 2**15, 2**31 - 1, -(2**31)])
+INT64S = INT32S | st.sampled_from([2**63 - 1, -(2**63), 2**53 + 1])
+FLOATS = st.sampled_from([0.0, -0.0, -1.0, 1e-9, math.nan, math.inf, -math.inf])
+SCALARS = st.none() | st.booleans() | STRINGS | INT64S | FLOATS | st.binary(max_size=9)
 ANYTHING = st.recursive(
-    PLAIN, lambda inner: st.lists(inner, max_size=3) | st.dictionaries(TEXTS, inner, max_size=3)
+    SCALARS, lambda inner: st.lists(inner, max_size=3) | st.dictionaries(STRINGS, inner, max_size=3)
 )
 DOCUMENTS: list[dict[str, Any]] = [
     {**TASK, "priority": 1, "labels": {"a": "b"}, "key": None},
@@ -638,38 +664,45 @@ DOCUMENTS: list[dict[str, Any]] = [
 @st.composite
 def documents(draw: st.DrawFn) -> bytes:
     """A document with something else in one place, or no document at all."""
-    spoilt = msgpack.decode(msgpack.encode(draw(st.sampled_from(DOCUMENTS))))
-    there = spoilt
+    corrupted = msgpack.decode(msgpack.encode(draw(st.sampled_from(DOCUMENTS))))
+    node = corrupted
     while True:
-        name = draw(st.sampled_from([*sorted(there), "more"]))
-        if not isinstance(there.get(name), dict) or draw(st.integers(0, 3)) == 0:
-            there[name] = draw(ANYTHING)
-            return msgpack.encode(spoilt)
-        there = there[name]
+        name = draw(st.sampled_from([*sorted(node), "more"]))
+        if not isinstance(node.get(name), dict) or draw(st.integers(0, 3)) == 0:
+            node[name] = draw(ANYTHING)
+            return msgpack.encode(corrupted)
+        node = node[name]
 
 
-def hostile(kind: int, about: Any) -> st.SearchStrategy[Any]:
-    """Values of a type of Thrift's, as the generated code describes it, that nobody should send."""
+def hostile_values(kind: int, type_spec: Any) -> st.SearchStrategy[Any]:
+    """Generate hostile values of a Thrift type, as the generated code describes it."""
     if kind == TType.STRUCT:
-        fields = [spec for spec in about[0].thrift_spec if spec]
-        names = {name: st.none() | hostile(kind, inner) for _, kind, name, inner, _ in fields}
-        return st.builds(about[0], **names)
+        fields = [spec for spec in type_spec[0].thrift_spec if spec]
+        names = {
+            name: st.none() | hostile_values(kind, inner) for _, kind, name, inner, _ in fields
+        }
+        return st.builds(type_spec[0], **names)
     if kind in (TType.LIST, TType.SET):
-        return st.lists(hostile(about[0], about[1]), max_size=3)
+        return st.lists(hostile_values(type_spec[0], type_spec[1]), max_size=3)
     if kind == TType.MAP:
-        entries = hostile(about[0], about[1]), hostile(about[2], about[3])
+        entries = (
+            hostile_values(type_spec[0], type_spec[1]),
+            hostile_values(type_spec[2], type_spec[3]),
+        )
         return st.dictionaries(*entries, max_size=3)
     if kind == TType.STRING:
-        return documents() | st.binary(max_size=99) if about == "BINARY" else TEXTS
-    return {TType.BOOL: st.booleans(), TType.I32: WHOLE, TType.I64: LONG, TType.DOUBLE: REAL}[kind]
+        return documents() | st.binary(max_size=99) if type_spec == "BINARY" else STRINGS
+    return {TType.BOOL: st.booleans(), TType.I32: INT32S, TType.I64: INT64S, TType.DOUBLE: FLOATS}[
+        kind
+    ]
 
 
 @settings(max_examples=150, deadline=None, phases=[Phase.generate])
-@given(name=st.sampled_from(TAKING), data=st.data())
-def test_hostile_values_are_taken_or_answered_by_a_declared_error(name, today, address, data):
+@given(name=st.sampled_from(CALLS_WITH_ARGUMENTS), data=st.data())
+def test_hostile_values_are_accepted_or_raise_a_declared_error(name, today, address, data):
     fields = [spec for spec in getattr(today.service, f"{name}_args").thrift_spec if spec]
-    arguments = [data.draw(hostile(kind, about)) for _, kind, _, about, _ in fields]
-    with connected(today, address) as client:
+    arguments = [data.draw(hostile_values(kind, type_spec)) for _, kind, _, type_spec, _ in fields]
+    with connect_client(today, address) as client:
         codes = []
         try:
             getattr(client, name)(*arguments)

@@ -15,7 +15,7 @@ from schemathesis.specs.openapi.checks import (
     status_code_conformance,
 )
 
-from tests.support.site import BASE, Site, a_site
+from tests.support.site import BASE_URL, Site, a_site
 
 CHECKS = [
     not_a_server_error,
@@ -23,8 +23,8 @@ CHECKS = [
     content_type_conformance,
     response_schema_conformance,
 ]
-OPERATIONS = 61
-"""How many there are: if the document lost some, the test below would pass by testing less."""
+OPERATION_COUNT = 61
+"""Asserted, because the test below would still pass if the document lost operations."""
 
 
 @pytest.fixture
@@ -34,25 +34,32 @@ def site(tmp_path):
 
 
 @pytest.mark.timeout(400)
-def test_random_requests_are_answered_as_the_document_says(site: Site) -> None:
-    document = schemathesis.openapi.from_wsgi("/api/openapi.json", site.app, base_url=BASE)
-    found: list[Any] = list(document.get_all_operations())
-    operations = [operation.ok() for operation in found]
-    assert len(operations) == OPERATIONS
+def test_responses_to_random_requests_match_the_document(site: Site) -> None:
+    document = schemathesis.openapi.from_wsgi("/api/openapi.json", site.app, base_url=BASE_URL)
+    parsed: list[Any] = list(document.get_all_operations())
+    operations = [operation.ok() for operation in parsed]
+    assert len(operations) == OPERATION_COUNT
     for operation in operations:
-        _try(operation, operation.as_strategy(generation_mode=GenerationMode.POSITIVE))
-        if _can_be_given_wrongly(operation):
-            _try(operation, operation.as_strategy(generation_mode=GenerationMode.NEGATIVE))
+        _fuzz(operation, operation.as_strategy(generation_mode=GenerationMode.POSITIVE))
+        if _has_invalid_inputs(operation):
+            _fuzz(operation, operation.as_strategy(generation_mode=GenerationMode.NEGATIVE))
 
 
-def _can_be_given_wrongly(operation: Any) -> bool:
-    """Where all that is given are names in the path, any text is one; hypothesis would search in vain."""
-    given = [(one.location, one.definition["schema"]) for one in operation.iter_parameters()]
+def _has_invalid_inputs(operation: Any) -> bool:
+    """Return False if the only inputs are unconstrained path parameters: any string is valid, so
+    Hypothesis would search in vain.
+    """
+    parameters = [
+        (parameter.location, parameter.definition["schema"])
+        for parameter in operation.iter_parameters()
+    ]
     name = {"type", "title", "description"}
-    return bool(operation.body) or any(at != "path" or {*schema} - name for at, schema in given)
+    return bool(operation.body) or any(
+        at != "path" or {*schema} - name for at, schema in parameters
+    )
 
 
-def _try(operation: Any, cases: Any) -> None:
+def _fuzz(operation: Any, cases: Any) -> None:
     @settings(
         max_examples=5,
         deadline=None,
@@ -64,7 +71,7 @@ def _try(operation: Any, cases: Any) -> None:
     def attempt(case: Any) -> None:
         if case.path == "/execute" or "wait" in (case.query or {}):
             case.query = {**(case.query or {}), "wait": 0}
-        response = case.call(base_url=BASE)
+        response = case.call(base_url=BASE_URL)
         case.validate_response(response, checks=CHECKS)
 
     attempt()

@@ -1,4 +1,4 @@
-"""Machines join ``accord up`` by one command: in networks of their own, where this machine can have some."""
+"""Machines join ``accord up`` with one command, each in its own network namespace if available."""
 
 from __future__ import annotations
 
@@ -14,90 +14,92 @@ from pathlib import Path
 import psutil
 import pytest
 
-from accord.apps.chaos.network import Network, missing, run
-from accord.cli.admin.launcher import free_ports
-from accord.cli.connection import answers
+from accord.apps.chaos.network import Network, probe_namespaces, run_tool
+from accord.cli.admin.launcher import find_free_ports
+from accord.cli.connection import is_reachable
 from accord.client import Client, spec
 from accord.core.cluster import join_token
 from tests.support.paths import ROOT
-from tests.support.platforms import RunningPlatform, clean_env
-from tests.support.waiting import until
+from tests.support.running_server import RunningServer, clean_env
+from tests.support.waiting import poll_until
 
 GUIDE = ROOT / "docs" / "howto" / "grow.md"
-TASKS = 150
-LARGE = "x" * 300_000
-"""More than lies in the document of a task: it comes and goes as a file."""
-COUNT = "import sys, time; time.sleep(0.1); print(sys.argv[1], sys.stdin.read())"
+TASK_COUNT = 150
+LARGE_INPUT = "x" * 300_000
+"""Too large to be inlined in a task document, so it is transferred as a blob."""
+ECHO_PROGRAM = "import sys, time; time.sleep(0.1); print(sys.argv[1], sys.stdin.read())"
 
 
-class Joined:
-    """Another machine. ``space`` is its network, if it has one."""
+class JoinedMachine:
+    """Another machine. ``space`` is its network namespace, if it has one."""
 
     def __init__(self, folder: Path, number: int, space: str = "") -> None:
         self._argv = ["nsenter", f"--net={space}"] if space else []
         self._argv += [sys.executable, "-m", "accord", "join"]
         self._data = folder
-        self.said = folder.with_suffix(".said")
+        self.log_path = folder.with_suffix(".said")
         self._uid = str(410_000 + 10_000 * number)
         self.process: subprocess.Popen[bytes] | None = None
 
     def start(self, *arguments: str) -> None:
         argv = [*self._argv, *arguments, "--data", str(self._data), "--executor-slots", "1"]
         env = clean_env(ACCORD_EXECUTOR_FIRST_UID=self._uid)
-        with self.said.open("wb") as said:
-            self.process = subprocess.Popen(argv, stdout=said, stderr=said, env=env)
+        with self.log_path.open("wb") as log:
+            self.process = subprocess.Popen(argv, stdout=log, stderr=log, env=env)
 
     def kill(self) -> None:
         """As if its power had failed."""
         if self.process is not None:
             boot = psutil.Process(self.process.pid)
-            for one in (boot, *boot.children(recursive=True)):
+            for process in (boot, *boot.children(recursive=True)):
                 with suppress(psutil.NoSuchProcess):  # programs come and go
-                    one.kill()
+                    process.kill()
             self.process.wait()
 
-    def listens(self) -> bool:
+    def is_listening(self) -> bool:
         """Return whether others could open a connection to it."""
         assert self.process is not None
         boot = psutil.Process(self.process.pid)
-        found = []
-        for one in (boot, *boot.children(recursive=True)):
+        connections = []
+        for item in (boot, *boot.children(recursive=True)):
             with suppress(psutil.NoSuchProcess):
-                found += one.net_connections("inet")
-        return any(one.status == psutil.CONN_LISTEN for one in found)
+                connections += item.net_connections("inet")
+        return any(item.status == psutil.CONN_LISTEN for item in connections)
 
 
 @pytest.fixture
 def network() -> Iterator[Network | None]:
-    """None where this machine cannot have one: then all share its own."""
-    made = None if missing() else Network()
-    yield made
-    if made:
-        made.remove()
+    """A virtual network, or None if unavailable: then all machines share the host's."""
+    bridge = None if probe_namespaces() else Network()
+    yield bridge
+    if bridge:
+        bridge.remove()
 
 
 @pytest.fixture
-def machines(tmp_path: Path, network: Network | None) -> Iterator[list[Joined]]:
-    found = []
+def machines(tmp_path: Path, network: Network | None) -> Iterator[list[JoinedMachine]]:
+    joined = []
     for number, name in enumerate(("one", "two")):
         if network:
-            network.address(name)
-        found.append(Joined(tmp_path / name, number, network.space(name) if network else ""))
-    yield found
-    for one in found:
-        if one.process is not None and one.process.poll() is None:
-            one.process.terminate()
-            one.process.wait(60)
+            network.ensure_host(name)
+        joined.append(
+            JoinedMachine(tmp_path / name, number, network.namespace_path(name) if network else "")
+        )
+    yield joined
+    for machine in joined:
+        if machine.process is not None and machine.process.poll() is None:
+            machine.process.terminate()
+            machine.process.wait(60)
 
 
 @pytest.fixture
 def laptop(
-    tmp_path: Path, network: Network | None, machines: list[Joined]
-) -> Iterator[RunningPlatform]:
-    (port,) = free_ports(1)
-    host = network.outside if network else "127.0.0.1"
+    tmp_path: Path, network: Network | None, machines: list[JoinedMachine]
+) -> Iterator[RunningServer]:
+    (port,) = find_free_ports(1)
+    host = network.bridge_address if network else "127.0.0.1"
     options = ["--join", "--judicator-port", str(port), "--address", host, "--slots", "1"]
-    running = RunningPlatform(tmp_path / "accord", options)
+    running = RunningServer(tmp_path / "accord", options)
     running.start()
     yield running
     running.stop()
@@ -105,61 +107,63 @@ def laptop(
 
 def address_in(token: str) -> tuple[str, str]:
     """Return the host and the port to which a join token leads."""
-    host, _, port = join_token.read(token).judicators[0].rpartition(":")
+    host, _, port = join_token.decode_unverified(token).judicators[0].rpartition(":")
     return host, port
 
 
-def online(client: Client) -> int:
-    return sum(one.state == "online" for one in client.executors())
+def count_online(client: Client) -> int:
+    return sum(executor.state == "online" for executor in client.executors())
 
 
 @pytest.mark.timeout(900)
 def test_machines_join_and_vanish_during_a_batch_and_nothing_is_lost(
-    laptop: RunningPlatform, machines: list[Joined], network: Network | None
+    laptop: RunningServer, machines: list[JoinedMachine], network: Network | None
 ) -> None:
-    one = machines[0]
-    template = spec(COUNT, language="python", stdin=LARGE, args=["{n}"])
+    first = machines[0]
+    template = spec(ECHO_PROGRAM, language="python", stdin=LARGE_INPUT, args=["{n}"])
     with Client(laptop.url) as client:
         for machine in machines:
             machine.start(laptop.join)
-        until(lambda: online(client) == 3, 240, what="three machines work")
-        assert not one.listens()
-        batch = client.create_batch(template=template, parameters={"n": {"range": [0, TASKS]}})
+        poll_until(lambda: count_online(client) == 3, 240, description="three machines work")
+        assert not first.is_listening()
+        batch = client.create_batch(template=template, parameters={"n": {"range": [0, TASK_COUNT]}})
 
-        def taking_part() -> Counter[str]:
+        def tasks_by_executor() -> Counter[str]:
             return Counter(
                 t.raw["executor"] for t in client.list(batch=batch.id, status=["success"])
             )
 
-        until(lambda: len(taking_part()) == 3, 240, what="all three have run tasks")
-        one.kill()
+        poll_until(
+            lambda: len(tasks_by_executor()) == 3, 240, description="all three have run tasks"
+        )
+        first.kill()
         laptop.kill("judicator")
         if network:  # the other one gets another address
-            space = Path(network.space("two")).name
-            run("ip", "-n", space, "addr", "flush", "dev", "eth0")
-            run(
+            space = Path(network.namespace_path("two")).name
+            run_tool("ip", "-n", space, "addr", "flush", "dev", "eth0")
+            run_tool(
                 "ip",
                 "-n",
                 space,
                 "addr",
                 "add",
-                network.outside.replace(".254", ".77/24"),
+                network.bridge_address.replace(".254", ".77/24"),
                 "dev",
                 "eth0",
             )
-        one.start()  # it needs no token any more
-        done = client.wait_batch(batch.id, 240)
-        assert (done.status, done.counts["success"]) == ("done", TASKS)
+        first.start()  # it needs no token any more
+        result = client.wait_batch(batch.id, 240)
+        assert (result.status, result.counts["success"]) == ("done", TASK_COUNT)
         lines = [line["stdout"].split(" ")[0] for line in client.batch_results(batch.id)]
-        assert lines == [str(n) for n in range(TASKS)]
-        until(lambda: online(client) == 3, 60, what="all three are back")
+        assert lines == [str(n) for n in range(TASK_COUNT)]
+        poll_until(lambda: count_online(client) == 3, 60, description="all three are back")
 
 
-class Mover:
-    """Follows the guide on this machine. What it calls j1.lab is here, on free ports."""
+class GuideRunner:
+    """Runs the guide's commands on this machine, with j1.lab mapped to it and free ports."""
 
-    def __init__(self, laptop: RunningPlatform, folder: Path) -> None:
-        etcd, peer, mongodb, between, self.port = free_ports(5)
+    def __init__(self, laptop: RunningServer, folder: Path) -> None:
+        etcd, peer, mongodb, between, self.port = find_free_ports(5)
         host, judicator = address_in(laptop.join)
         self._env = clean_env(XDG_DATA_HOME=str(laptop.data.parent))
         self._ports: dict[str, dict[str, str | int]] = {
@@ -188,14 +192,16 @@ class Mover:
             if command.startswith(kind):
                 env = self._env | {name: str(port) for name, port in ports.items()}
                 self.nodes.append(subprocess.Popen(argv, env=env, cwd=self._folder))
-                until((Path(argv[-1]) / "run" / "url").exists, 240, what=f"{kind} works")
+                poll_until(
+                    (Path(argv[-1]) / "run" / "url").exists, 240, description=f"{kind} works"
+                )
                 return
-        done = subprocess.run(
+        result = subprocess.run(
             argv, env=self._env, cwd=self._folder, capture_output=True, text=True, check=False
         )
-        assert done.returncode == 0, f"accord {command}: {done.stderr}"
+        assert result.returncode == 0, f"accord {command}: {result.stderr}"
         if command.startswith("token"):
-            self._words["TOKEN"] = done.stdout.strip()
+            self._words["TOKEN"] = result.stdout.strip()
 
     def stop(self) -> None:
         for node in reversed(self.nodes):
@@ -204,24 +210,24 @@ class Mover:
 
 
 @pytest.mark.timeout(1200)
-def test_all_of_it_moves_to_a_cluster_as_the_guide_says(
-    laptop: RunningPlatform, machines: list[Joined], tmp_path: Path
+def test_server_migrates_to_a_cluster_as_the_guide_describes(
+    laptop: RunningServer, machines: list[JoinedMachine], tmp_path: Path
 ) -> None:
     machines[0].start(laptop.join)
     with Client(laptop.url) as client:
         before = client.run("echo before", language="bash").id
-        until(lambda: online(client) == 2, 240, what="the other machine works")
+        poll_until(lambda: count_online(client) == 2, 240, description="the other machine works")
     laptop.stop()
     blocks = re.findall(r"```sh\n(.*?)```", GUIDE.read_text(encoding="utf-8"), re.DOTALL)
     commands = re.findall(r"accord (.+)", "".join(blocks))
-    mover = Mover(laptop, tmp_path)
+    runner = GuideRunner(laptop, tmp_path)
     try:
         for command in commands:
-            if not command.startswith("node executor"):  # who joined before does the work
-                mover.follow(command)
-        with Client(f"http://127.0.0.1:{mover.port}") as client:
-            until(lambda: answers(client), 240, what="the website works")
+            if not command.startswith("node executor"):  # the joined machine does the work
+                runner.follow(command)
+        with Client(f"http://127.0.0.1:{runner.port}") as client:
+            poll_until(lambda: is_reachable(client), 240, description="the website works")
             assert client.get(before).stdout == "before\n"
             assert client.run("echo after", language="bash", timeout=240).stdout == "after\n"
     finally:
-        mover.stop()
+        runner.stop()

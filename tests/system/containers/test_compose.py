@@ -9,17 +9,17 @@ import pytest
 import requests
 
 from accord.client import AccordClientError, Client
-from tests.support.waiting import until
+from tests.support.waiting import poll_until
 from tests.system.docker_engine import Engine
 
 pytestmark = pytest.mark.timeout(2400)  # the first waits for the image
-PATIENCE = 240.0
+TIMEOUT_SECONDS = 240.0
 CPLUSPLUS = "#include <iostream>\nint main() { std::cout << 6 * 7; }"
 
 
 @pytest.fixture(scope="module")
 def token(engine: Engine) -> Iterator[str]:
-    """All that the file starts runs; an administrator's token, which is asked for at once."""
+    """Start all services of the Compose file and yield an admin token, requested right away."""
     try:
         engine.compose("up", "--detach", "--no-build")
         create = ["accord", "token", "create", "--user", "me", "--role", "admin"]
@@ -32,43 +32,43 @@ def token(engine: Engine) -> Iterator[str]:
 def cluster(engine: Engine, token: str) -> Iterator[Client]:
     """A client, once both executors work."""
     with Client(f"http://{engine.host}:7000", token, timeout=70) as client:
-        until(lambda: len(online(client)) == 2, PATIENCE, "two executors")
+        poll_until(lambda: len(online_executors(client)) == 2, TIMEOUT_SECONDS, "two executors")
         yield client
 
 
-def online(client: Client) -> list[str]:
-    """The executors that work; none while the site does not answer."""
+def online_executors(client: Client) -> list[str]:
+    """Return the names of the online executors; empty while the site does not respond."""
     try:
-        return [one.name for one in client.executors() if one.state == "online"]
+        return [member.name for member in client.executors() if member.state == "online"]
     except AccordClientError:
         return []
 
 
 @pytest.mark.parametrize("port", [80, 5000, 5001, 7000])
 def test_programs_run_behind_every_published_port(engine, cluster, token, port):
-    answer = requests.get(
+    response = requests.get(
         f"http://{engine.host}:{port}/execute",
         {"code": "print(6 * 7)"},
         headers={"Authorization": f"Bearer {token}"},
         timeout=70,
     )
-    assert (answer.status_code, answer.text.strip()) == (200, "42")
+    assert (response.status_code, response.text.strip()) == (200, "42")
 
 
-def test_the_image_compiles_and_its_boxes_are_made_by_namespaces(cluster):
+def test_image_compiles_and_sandboxes_use_namespaces(cluster):
     assert cluster.run(CPLUSPLUS, language="cpp").stdout == "42"
-    assert {one.isolation for one in cluster.executors()} == {"bwrap+poll"}
+    assert {member.isolation for member in cluster.executors()} == {"bwrap+poll"}
 
 
 def test_the_image_without_compilers_is_smaller_and_starts(engine):
     engine.build("--target=servers", "--tag=accord-servers")
     sizes = engine.docker("image", "inspect", "--format={{.Size}}", "accord-servers", "accord")
-    small, whole = map(int, sizes.split())
-    assert small < 0.7 * whole
+    small, full = map(int, sizes.split())
+    assert small < 0.7 * full
     assert engine.docker("run", "--rm", "accord-servers", "version").startswith("accord ")
 
 
-def test_no_container_may_do_more_than_it_needs(engine, cluster):
+def test_containers_run_with_least_privilege(engine, cluster):
     for container in engine.docker("ps", "--quiet").split():
         options = engine.docker("inspect", "--format", "{{json .HostConfig}}", container)
         assert '"CapDrop":["ALL"]' in options
@@ -78,34 +78,44 @@ def test_no_container_may_do_more_than_it_needs(engine, cluster):
     assert not anonymous.search(engine.docker("volume", "ls", "--quiet")), "nobody would remove it"
 
 
-def test_a_container_gets_better_boxes_by_what_the_doctor_advises_there(engine):
+def test_doctor_advice_improves_isolation_in_a_container(engine):
     doctor = ("accord", "doctor")
     advised = re.findall(r"'(--[^']+)'", engine.docker("run", "--rm", *doctor))
     assert advised
     for options in advised:
-        told = engine.docker("run", "--rm", *options.split(), *doctor)
-        assert re.search(r"boxes +bwrap", told), options
+        output = engine.docker("run", "--rm", *options.split(), *doctor)
+        assert re.search(r"boxes +bwrap", output), options
 
 
-def test_work_goes_on_when_the_leading_judicators_container_is_killed(engine, cluster):
+def test_work_continues_when_the_leader_container_is_killed(engine, cluster):
     slow = cluster.submit("import time; time.sleep(5); print('slow')", language="python")
-    leader = next(one.name for one in cluster.judicators() if one.leader)
+    leader = next(member.name for member in cluster.judicators() if member.leader)
     engine.compose("kill", leader)
     for number in range(5):
         assert cluster.run(f"print({number})", language="python").stdout == f"{number}\n"
     assert cluster.wait(slow.id, 60).stdout == "slow\n"
     # a name that is gone does not keep the others from being listed
-    until(lambda: len(cluster.judicators()) >= 2, PATIENCE, "two judicators")
+    poll_until(lambda: len(cluster.judicators()) >= 2, TIMEOUT_SECONDS, "two judicators")
     engine.compose("start", leader)
-    until(lambda: not any(one.trouble for one in cluster.judicators()), PATIENCE, "it is back")
+    poll_until(
+        lambda: not any(member.trouble for member in cluster.judicators()),
+        TIMEOUT_SECONDS,
+        "it is back",
+    )
 
 
 def test_executors_that_are_scaled_down_end_their_programs_first(engine, cluster):
     engine.compose("up", "--detach", "--no-build", "--no-recreate", "--scale", "executor=3")
-    until(lambda: len(online(cluster)) == 3, PATIENCE, "a third executor")
+    poll_until(lambda: len(online_executors(cluster)) == 3, TIMEOUT_SECONDS, "a third executor")
     program = "import time; time.sleep(6); print('done')"
     tasks = [cluster.submit(program, language="python") for _ in range(4)]
-    until(lambda: any(cluster.get(t.id).status == "running" for t in tasks), PATIENCE, "they run")
+    poll_until(
+        lambda: any(cluster.get(t.id).status == "running" for t in tasks),
+        TIMEOUT_SECONDS,
+        "they run",
+    )
     engine.compose("up", "--detach", "--no-build", "--no-recreate", "--scale", "executor=1")
     assert [cluster.wait(task.id, 120).stdout for task in tasks] == ["done\n"] * 4
-    until(lambda: len(cluster.executors()) == 1, PATIENCE, "the others are not listed any more")
+    poll_until(
+        lambda: len(cluster.executors()) == 1, TIMEOUT_SECONDS, "the others are not listed any more"
+    )

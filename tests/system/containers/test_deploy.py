@@ -1,7 +1,6 @@
-"""The files in ``deploy/`` fit the formats that they are in, and ask of Accord only what it has.
-
-No container engine is needed. What such files mean is checked against the schemas that Compose and
-Kubernetes publish, against systemd itself where it is, and against Accord's own options and settings.
+"""The files in ``deploy/`` are valid and use only options and settings that Accord has. No container
+engine is needed: they are checked against the published Compose and Kubernetes schemas, against systemd if
+it is installed, and against Accord's own CLI and settings.
 """
 
 import contextlib
@@ -21,12 +20,12 @@ import kubernetes_validate
 import pytest
 import yaml
 
-from accord.boot.services import ROLES
-from accord.boot.uwsgi import answers
-from accord.cli.settings import settings
-from accord.config import Settings, debug_service, is_loopback, load
+from accord.boot.services import SERVICES_BY_ROLE
+from accord.boot.uwsgi import is_responding
+from accord.cli.settings import iter_settings
+from accord.config import Settings, debug_service_settings, is_loopback, load
 from accord.entrypoints.cli import build_app
-from tests.support.absent import absent
+from tests.support.missing_dependency import skip_missing_dependency
 from tests.support.paths import ROOT
 from tests.system.published import APIS
 
@@ -45,42 +44,42 @@ OBJECTS: list[dict[str, Any]] = [
     if found
 ]
 UNITS = sorted((DEPLOY / "systemd").iterdir())
-VARIABLES = {one.variable for one in settings()}
+VARIABLES = {one.env_var for one in iter_settings()}
 DATA = "/var/lib/accord"
 UID = 10001
-BEHIND = 45.0
-"""Seconds for which a node's services stop after its executor has."""
+SHUTDOWN_MARGIN_SECONDS = 45.0
+"""How long a node's other services take to stop after its executor."""
 
 
 def pods() -> list[tuple[str, dict[str, Any]]]:
     """The pods of each workload, by its name."""
     return [
-        (found["metadata"]["name"], found["spec"]["template"]["spec"])
-        for found in OBJECTS
-        if "template" in found.get("spec", {})
+        (manifest["metadata"]["name"], manifest["spec"]["template"]["spec"])
+        for manifest in OBJECTS
+        if "template" in manifest.get("spec", {})
     ]
 
 
 def commands() -> list[tuple[str, list[str], dict[str, str]]]:
-    """Everything that is run: where it stands, the arguments of ``accord``, and the variables."""
-    found = []
+    """Return every deployed command: its location, the arguments of ``accord`` and its environment."""
+    entries = []
     for file, content in (("compose", COMPOSE), ("stack", STACK)):
         for name, service in content["services"].items():
             if "entrypoint" in service:  # another program of the image
                 continue
             env = {key: str(value) for key, value in service.get("environment", {}).items()}
-            found.append((f"{file}: {name}", shlex.split(service["command"]), env))
+            entries.append((f"{file}: {name}", shlex.split(service["command"]), env))
     for name, pod in pods():
         (container,) = pod["containers"]
         # what is known only where it runs is a name
-        env = {one["name"]: one.get("value", "name") for one in container["env"]}
-        found.append((f"kubernetes: {name}", container["args"], env))
+        env = {item["name"]: item.get("value", "name") for item in container["env"]}
+        entries.append((f"kubernetes: {name}", container["args"], env))
     for path in UNITS:
         for argv in re.findall(r"^ExecStart=\S+/accord (.+)", path.read_text("utf-8"), re.M):
-            found.append((path.name, shlex.split(argv), {}))
+            entries.append((path.name, shlex.split(argv), {}))
     for argv in re.findall(r" YOUR-IMAGE (.+)$", SCALING.read_text("utf-8"), re.M):
-        found.append((SCALING.name, shlex.split(argv), {}))
-    return found
+        entries.append((SCALING.name, shlex.split(argv), {}))
+    return entries
 
 
 @pytest.mark.parametrize("content", [COMPOSE, STACK], ids=["compose", "stack"])
@@ -92,16 +91,16 @@ def test_files_for_docker_fit_the_schema_of_compose(content):
 
 @pytest.mark.parametrize("version", ["1.33.0", "1.37.0"])
 def test_manifests_fit_the_schemas_of_kubernetes(version):
-    for found in OBJECTS:
-        kubernetes_validate.validate(found, version, strict=True)
+    for manifest in OBJECTS:
+        kubernetes_validate.validate(manifest, version, strict=True)
 
 
 def test_a_manifest_with_an_unknown_field_would_be_noticed():
-    policy = next(found for found in OBJECTS if found["kind"] == "NetworkPolicy")
-    found = json.loads(json.dumps(policy))
-    found["spec"]["podSelektor"] = {}
+    policy = next(invalid for invalid in OBJECTS if invalid["kind"] == "NetworkPolicy")
+    invalid = json.loads(json.dumps(policy))
+    invalid["spec"]["podSelektor"] = {}
     with pytest.raises(kubernetes_validate.ValidationError):
-        kubernetes_validate.validate(found, "1.33.0", strict=True)
+        kubernetes_validate.validate(invalid, "1.33.0", strict=True)
 
 
 def test_every_manifest_is_applied():
@@ -111,9 +110,9 @@ def test_every_manifest_is_applied():
 
 @pytest.mark.parametrize(("where", "arguments", "env"), commands(), ids=lambda v: str(v)[:40])
 def test_every_command_and_variable_is_known_to_accord(where, arguments, env):
-    with contextlib.redirect_stdout(io.StringIO()) as told:
+    with contextlib.redirect_stdout(io.StringIO()) as output:
         build_app()([*arguments, "--help"], prog_name="accord", standalone_mode=False)
-    assert "Usage" in told.getvalue()
+    assert "Usage" in output.getvalue()
     assert set(env) <= VARIABLES, f"{where} sets what is no setting"
     load(None, env, {})
 
@@ -123,14 +122,14 @@ def test_an_unknown_option_would_be_noticed():
         build_app()(["node", "judicator", "--etcd-membres", "--help"], standalone_mode=False)
 
 
-def test_compose_starts_what_it_promises_at_the_ports_that_it_promises():
+def test_compose_starts_the_documented_services_and_ports():
     roles = [s["command"].split()[1] for s in COMPOSE["services"].values() if s["command"]]
-    counts = {role: roles.count(role) for role in ROLES}
+    counts = {role: roles.count(role) for role in SERVICES_BY_ROLE}
     assert counts == {"judicator": 3, "executor": 1, "gateway": 1}
     assert COMPOSE["services"]["executor"]["deploy"]["replicas"] == 2
     gateway = COMPOSE["services"]["gateway"]
     site = load(None, gateway["environment"], {}).gateway
-    debug = debug_service(site)
+    debug = debug_service_settings(site)
     assert debug
     assert not is_loopback(site.host)
     assert not is_loopback(debug.host)
@@ -152,17 +151,19 @@ def test_the_first_judicators_of_compose_name_each_other():
             assert service["volumes"] == [f"{name}:{DATA}", "authority:/srv/authority:ro"]
 
 
-def test_every_node_is_given_what_it_joins_by():
-    made = COMPOSE["services"]["authority"]["command"].split()
-    folder, tokens = (made[made.index(option) + 1] for option in ("--data", "--tokens"))
-    assert f"{folder} {tokens}" in DOCKERFILE  # so that the image's user may write there
+def test_every_node_gets_its_join_credentials():
+    init_argv = COMPOSE["services"]["authority"]["command"].split()
+    directory, tokens = (
+        init_argv[init_argv.index(option) + 1] for option in ("--data", "--tokens")
+    )
+    assert f"{directory} {tokens}" in DOCKERFILE  # so that the image's user may write there
     *_, source, copy = COMPOSE["services"]["executors-token"]["entrypoint"]
     assert source == f"{tokens}/executor"
     assert copy.rpartition("/")[0] in DOCKERFILE
     for where, arguments, env in commands():
         node = load(None, env, {}).node
         if arguments[:2] == ["node", "judicator"] and env:
-            assert node.authority.startswith(folder), where
+            assert node.authority.startswith(directory), where
         elif arguments[0] == "node" and env:
             own = copy if where == "compose: executor" else f"{tokens}/{arguments[1]}"
             assert node.join == own, where
@@ -171,8 +172,8 @@ def test_every_node_is_given_what_it_joins_by():
 
 def test_executors_see_no_other_token_than_theirs():
     mounted = COMPOSE["services"]["executor"]["volumes"]
-    assert [one.split(":")[0] for one in mounted] == ["executor"]
-    assert [one["source"] for one in STACK["services"]["executor"]["secrets"]] == ["executor"]
+    assert [item.split(":")[0] for item in mounted] == ["executor"]
+    assert [item["source"] for item in STACK["services"]["executor"]["secrets"]] == ["executor"]
 
 
 def test_swarm_may_list_judicators_before_they_work_and_kills_no_executor():
@@ -185,19 +186,21 @@ def test_containers_have_no_more_rights_than_they_need():
         assert all(service["cap_drop"] == ["ALL"] for service in file["services"].values())
     published = APIS / "github.com/docker/docker/profiles/seccomp/default.json"
     if not published.exists():
-        absent("Docker's seccomp profile is not here. make deps-system installs it.")
-    first, *others = _calls(DEPLOY / "seccomp.json")
+        skip_missing_dependency(
+            "Docker's seccomp profile is not here. make deps-system installs it."
+        )
+    first, *others = _seccomp_rules(DEPLOY / "seccomp.json")
     added = {"clone", "mount", "pivot_root", "sethostname", "umount2", "unshare"}
     assert first == (added, ["SCMP_ACT_ALLOW"])
     usual = [
         ({name for name in names if not name.startswith("io_uring_")}, conditions)
-        for names, conditions in _calls(published)
+        for names, conditions in _seccomp_rules(published)
     ]
     assert others == usual
     assert "seccomp=seccomp.json" in COMPOSE["services"]["executor"]["security_opt"]
 
 
-def _calls(path: Path) -> list[tuple[set[str], list[Any]]]:
+def _seccomp_rules(path: Path) -> list[tuple[set[str], list[Any]]]:
     """The system calls of each rule, and what it depends on."""
     rules = json.loads(path.read_text(encoding="utf-8"))["syscalls"]
     others = ("action", "errnoRet", "args", "includes", "excludes")
@@ -206,7 +209,7 @@ def _calls(path: Path) -> list[tuple[set[str], list[Any]]]:
 
 def test_the_ports_are_those_that_accord_uses():
     used = Settings()
-    debug = debug_service(used.gateway)
+    debug = debug_service_settings(used.gateway)
     assert debug
     ports = {
         "judicator": {
@@ -222,8 +225,8 @@ def test_the_ports_are_those_that_accord_uses():
     assert exposed
     assert set(map(int, exposed[1].split())) == {debug.port}.union(*ports.values())
     for name, pod in pods():
-        given = {port["containerPort"] for port in pod["containers"][0].get("ports", [])}
-        assert given == ports[name]
+        declared = {port["containerPort"] for port in pod["containers"][0].get("ports", [])}
+        assert declared == ports[name]
 
 
 def test_executors_reach_neither_mongodb_nor_the_members_of_etcd():
@@ -241,29 +244,29 @@ def test_pods_get_no_variables_that_accord_would_take_for_settings():
         assert pod["enableServiceLinks"] is False, name
 
 
-def test_probes_ask_what_there_is():
+def test_probes_use_existing_endpoints_and_commands():
     probe = dict(pods())["gateway"]["containers"][0]["readinessProbe"]["httpGet"]
-    assert probe["path"] == (answers.__defaults__ or ())[0]
-    told = re.search(r"^HEALTHCHECK .*CMD (\[.+\])", DOCKERFILE, re.M)
-    asked = [json.loads(told[1]) if told else []]
-    asked += [
+    assert probe["path"] == (is_responding.__defaults__ or ())[0]
+    healthcheck = re.search(r"^HEALTHCHECK .*CMD (\[.+\])", DOCKERFILE, re.M)
+    probes = [json.loads(healthcheck[1]) if healthcheck else []]
+    probes += [
         pod["containers"][0]["readinessProbe"]["exec"]["command"]
         for name, pod in pods()
         if name != "gateway"
     ]
-    assert asked == [["accord", "health"]] * 3
+    assert probes == [["accord", "health"]] * 3
     with contextlib.redirect_stdout(io.StringIO()):
         build_app()(["health", "--help"], standalone_mode=False)
 
 
-def test_who_stops_has_the_time_that_a_drain_takes():
-    needed = Settings().executor.drain + BEHIND
+def test_stop_grace_periods_cover_a_drain():
+    needed = Settings().executor.drain + SHUTDOWN_MARGIN_SECONDS
     graces = [_seconds(s["stop_grace_period"]) for f in (COMPOSE, STACK) for s in _services(f)]
     graces += [pod["terminationGracePeriodSeconds"] for _, pod in pods()]
     graces += [
-        int(found)
+        int(seconds)
         for path in UNITS
-        for found in re.findall(r"^TimeoutStopSec=(\d+)$", path.read_text("utf-8"), re.M)
+        for seconds in re.findall(r"^TimeoutStopSec=(\d+)$", path.read_text("utf-8"), re.M)
     ]
     assert len(graces) == 7 + 3 + 3 + 4
     assert min(graces) > needed
@@ -297,23 +300,23 @@ def test_the_image_holds_what_the_build_needs_and_one_user_owns_the_data():
 
 def test_systemd_takes_the_units(tmp_path):
     if not shutil.which("systemd-analyze"):
-        absent("There is no systemd-analyze here. make deps-system installs it.")
+        skip_missing_dependency("There is no systemd-analyze here. make deps-system installs it.")
     program = tmp_path / "accord"
     program.symlink_to(sys.executable)
     for path in UNITS:
         text = path.read_text(encoding="utf-8").replace("/opt/accord/bin/accord", str(program))
         (tmp_path / path.name).write_text(text, encoding="utf-8")
-    done = subprocess.run(
+    result = subprocess.run(
         ["systemd-analyze", "verify", "--man=no", *(str(tmp_path / p.name) for p in UNITS)],
         capture_output=True,
         text=True,
         check=False,
     )
-    ours = [line for line in done.stderr.splitlines() if "accord" in line]
-    assert (done.returncode, ours) == (0, [])
+    ours = [line for line in result.stderr.splitlines() if "accord" in line]
+    assert (result.returncode, ours) == (0, [])
 
 
-def test_executors_may_make_control_groups():
+def test_executors_may_create_cgroups():
     for path in UNITS:
         text = path.read_text(encoding="utf-8")
         runs_programs = path.name in {"accord.service", "accord-executor.service"}

@@ -1,7 +1,5 @@
-"""Nodes that are started just as the files for Kubernetes say find each other, and are one cluster.
-
-No container engine is needed: each has a network, a host name and a list of names of its own, as an engine
-would give it.
+"""Nodes started as the Kubernetes manifests specify find each other and form one cluster. No container
+engine is needed: each gets its own network namespace, host name and hosts file.
 """
 
 from __future__ import annotations
@@ -15,11 +13,11 @@ from pathlib import Path
 
 import pytest
 
-from accord.apps.chaos.network import Network, missing, run
-from accord.boot.data_dir import Layout
-from tests.support.absent import absent
-from tests.support.platforms import Site, clean_env
-from tests.support.waiting import until
+from accord.apps.chaos.network import Network, probe_namespaces, run_tool
+from accord.boot.data_dir import DataLayout
+from tests.support.missing_dependency import skip_missing_dependency
+from tests.support.running_server import GatewayClient, clean_env
+from tests.support.waiting import poll_until
 from tests.system.containers.test_deploy import pods
 
 NAMES = ("judicator-0", "judicator-1", "judicator-2")
@@ -29,28 +27,34 @@ hostname "$0" && mount --bind "$1" /etc/hosts && mount --bind "$2" /etc/resolv.c
 
 
 class Container:
-    """One machine of the network, with its name, what names stand for there, and its name server."""
+    """One machine on the network, with its own host name, hosts file and resolver."""
 
     def __init__(
         self, network: Network, name: str, hosts: Path, resolver: Path, folder: Path
     ) -> None:
         self.name = name
         self._folder = folder
-        self._prefix = ["nsenter", f"--net={network.space(name)}", "unshare", "--mount", "--uts"]
+        self._prefix = [
+            "nsenter",
+            f"--net={network.namespace_path(name)}",
+            "unshare",
+            "--mount",
+            "--uts",
+        ]
         self._prefix += ["sh", "-c", _INSIDE, name, str(hosts), str(resolver)]
         self._prefix += [sys.executable, "-m", "accord"]
 
     def start(self, arguments: list[str], env: dict[str, str]) -> subprocess.Popen[bytes]:
         """Run the image's program there."""
         self._folder.mkdir(exist_ok=True)
-        with (self._folder / "said").open("ab") as said:
+        with (self._folder / "said").open("ab") as log:
             return subprocess.Popen(
-                [*self._prefix, *arguments], env=self._env(env), stdout=said, stderr=said
+                [*self._prefix, *arguments], env=self._env(env), stdout=log, stderr=log
             )
 
     def is_ready(self) -> bool:
         """Whether its node has come up."""
-        return Layout(self._folder / "data").address.exists()
+        return DataLayout(self._folder / "data").url_file.exists()
 
     def accord(self, *arguments: str) -> str:
         """What a command prints there."""
@@ -59,8 +63,8 @@ class Container:
             argv, env=self._env({}), stdout=subprocess.PIPE, text=True, check=True
         ).stdout
 
-    def works(self) -> bool:
-        """What its health check says."""
+    def is_healthy(self) -> bool:
+        """Run its health check."""
         return "works" in self.accord("health")
 
     def _env(self, env: dict[str, str]) -> dict[str, str]:
@@ -69,37 +73,37 @@ class Container:
 
 @pytest.fixture
 def network() -> Iterator[Network]:
-    """Of this test alone."""
-    why = missing()
-    if why:
-        absent(why)
-    made = Network()
-    yield made
-    made.remove()
+    """A virtual network for this test only."""
+    reason = probe_namespaces()
+    if reason:
+        skip_missing_dependency(reason)
+    bridge = Network()
+    yield bridge
+    bridge.remove()
 
 
 @pytest.fixture
 def resolver(network, tmp_path) -> Iterator[Path]:
-    """Names a server that never answers, as at a site without internet."""
-    network.address(NAMES[0])  # there is a bridge from now on
+    """A resolv.conf whose name server never responds, as at a site without internet access."""
+    network.ensure_host(NAMES[0])  # there is a bridge from now on
     path = tmp_path / "resolv.conf"
-    path.write_text(f"nameserver {network.outside}\n", encoding="ascii")
+    path.write_text(f"nameserver {network.bridge_address}\n", encoding="ascii")
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as silent:
-        silent.bind((network.outside, 53))
+        silent.bind((network.bridge_address, 53))
         yield path
 
 
-def of_pod(name: str) -> tuple[list[str], dict[str, str]]:
+def pod_command(name: str) -> tuple[list[str], dict[str, str]]:
     """Arguments and variables of the pod of that name."""
     (container,) = dict(pods())[name.partition("-")[0]]["containers"]
-    env = {one["name"]: one.get("value", name) for one in container["env"]}
+    env = {variable["name"]: variable.get("value", name) for variable in container["env"]}
     filled = {key: value.replace("$(ACCORD_NODE_NAME)", name) for key, value in env.items()}
     return container["args"], filled
 
 
 @pytest.mark.timeout(900)
-def test_judicators_in_pods_find_each_other_also_by_other_addresses(network, resolver, tmp_path):
-    addresses = [network.address(one) for one in NAMES]
+def test_judicators_in_pods_find_each_other_after_address_changes(network, resolver, tmp_path):
+    addresses = [network.ensure_host(pod) for pod in NAMES]
     hosts = tmp_path / "hosts"
 
     def write_hosts(*gone: str) -> None:
@@ -110,45 +114,47 @@ def test_judicators_in_pods_find_each_other_also_by_other_addresses(network, res
         hosts.write_text("\n".join(lines) + "\n", encoding="ascii")
 
     write_hosts()
-    containers = [Container(network, one, hosts, resolver, tmp_path / one) for one in NAMES]
-    made = ["cluster", "init", "--data", "authority", "--tokens", "tokens"]
+    containers = [Container(network, pod, hosts, resolver, tmp_path / pod) for pod in NAMES]
+    init_argv = ["cluster", "init", "--data", "authority", "--tokens", "tokens"]
     subprocess.run(
-        [sys.executable, "-m", "accord", *made], cwd=tmp_path, env=clean_env(), check=True
+        [sys.executable, "-m", "accord", *init_argv], cwd=tmp_path, env=clean_env(), check=True
     )
-    given = {"ACCORD_NODE_AUTHORITY": str(tmp_path / "authority" / "node")}
-    with together(containers, given):
+    extra_env = {"ACCORD_NODE_AUTHORITY": str(tmp_path / "authority" / "node")}
+    with run_containers(containers, extra_env):
         token = containers[0].accord("token", "create", "--user", "ada", "--role", "admin").strip()
-    # an engine that is started again gives addresses anew: here each gets that of another one
+    # an engine that is started again reassigns addresses: here each node gets another's
     addresses.append(addresses.pop(0))
-    for one, address in zip(NAMES, addresses, strict=True):
-        space = Path(network.space(one)).name
-        run("ip", "-n", space, "addr", "flush", "dev", "eth0")
-        run("ip", "-n", space, "addr", "add", f"{address}/24", "dev", "eth0")
+    for pod, address in zip(NAMES, addresses, strict=True):
+        space = Path(network.namespace_path(pod)).name
+        run_tool("ip", "-n", space, "addr", "flush", "dev", "eth0")
+        run_tool("ip", "-n", space, "addr", "add", f"{address}/24", "dev", "eth0")
     write_hosts()
     gateway = Container(network, "gateway-0", hosts, resolver, tmp_path / "gateway")
-    site = Site()
-    site.url = f"http://{network.address(gateway.name)}:7000"
+    site = GatewayClient()
+    site.url = f"http://{network.ensure_host(gateway.name)}:7000"
     joining = {"ACCORD_NODE_JOIN": str(tmp_path / "tokens" / "gateway")}
-    with together(containers, given), together([gateway], joining):
+    with run_containers(containers, extra_env), run_containers([gateway], joining):
         assert "ada" in containers[1].accord("token", "list")
-        run("ip", "-n", Path(network.space(NAMES[2])).name, "link", "set", "eth0", "down")
+        run_tool(
+            "ip", "-n", Path(network.namespace_path(NAMES[2])).name, "link", "set", "eth0", "down"
+        )
         write_hosts(NAMES[2])
-        told = gateway.accord("judicators", "--url", site.url, "--token", token)
-        assert all(name in told for name in NAMES[:2])
-        assert "unreachable" in told
+        output = gateway.accord("judicators", "--url", site.url, "--token", token)
+        assert all(name in output for name in NAMES[:2])
+        assert "unreachable" in output
 
 
 @contextmanager
-def together(containers: list[Container], given: dict[str, str]) -> Iterator[None]:
-    """All of them, started at once and working until the ``with`` ends."""
+def run_containers(containers: list[Container], extra_env: dict[str, str]) -> Iterator[None]:
+    """Start all containers at once and keep them running for the ``with`` block."""
     started: list[subprocess.Popen[bytes]] = []
     try:
         for container in containers:
-            arguments, env = of_pod(container.name)
-            started.append(container.start(arguments, env | given))
+            arguments, env = pod_command(container.name)
+            started.append(container.start(arguments, env | extra_env))
         for container in containers:
-            until(container.is_ready, 120.0, f"{container.name} is ready")
-        assert all(container.works() for container in containers)
+            poll_until(container.is_ready, 120.0, f"{container.name} is ready")
+        assert all(container.is_healthy() for container in containers)
         yield
     finally:
         for process in started:  # all at once: the last two could not hand over to anybody

@@ -11,37 +11,37 @@ import sys
 from collections.abc import Callable
 from typing import Any
 
-from accord.boot.mongodb.membership import INITIATOR, SET
-from accord.boot.mongodb.mongod import Mongod
+from accord.boot.mongodb.membership import INITIATOR_KEY, REPLICA_SET_ID_KEY
+from accord.boot.mongodb.mongod import MongodClient
 from accord.entrypoints.serve import serve
-from accord.stores.etcd.client import Etcd
+from accord.stores.etcd.client import EtcdClient
 
 STEPS = ("chosen", "initiated", "primary", "declared")
 
 
 def die_after(cls: type, name: str, when: Callable[..., bool]) -> None:
-    """Have the process killed when that method returns from a call that ``when`` holds of."""
+    """Kill the process when the method returns from a call whose arguments satisfy ``when``."""
     method = getattr(cls, name)
 
-    def called(self: Any, *args: Any) -> Any:
+    def wrapper(self: Any, *args: Any) -> Any:
         result = method(self, *args)
         if when(*args):
             os.kill(os.getpid(), signal.SIGKILL)
         return result
 
-    setattr(cls, name, called)
+    setattr(cls, name, wrapper)
 
 
 def main(step: str, config: str) -> int:
     """Serve until that step."""
     if step == "chosen":
-        die_after(Etcd, "create", lambda key, *_: key == INITIATOR)
+        die_after(EtcdClient, "create", lambda key, *_: key == INITIATOR_KEY)
     elif step == "initiated":
-        die_after(Mongod, "initiate", lambda *_: True)
+        die_after(MongodClient, "initiate", lambda *_: True)
     elif step == "primary":
-        die_after(Mongod, "members", lambda *_: True)
+        die_after(MongodClient, "members", lambda *_: True)
     else:
-        die_after(Etcd, "create", lambda key, *_: key == SET)
+        die_after(EtcdClient, "create", lambda key, *_: key == REPLICA_SET_ID_KEY)
     return serve(["mongodb", "--config", config])
 
 

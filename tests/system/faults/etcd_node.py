@@ -20,25 +20,25 @@ import psutil
 from accord import logs
 from accord.boot import etcd
 from accord.boot.etcd import discovery, service
-from accord.boot.signals import Signals
+from accord.boot.signals import ShutdownSignalHandler
 from accord.config import load
 
 
-class Freeze(logging.Handler):
-    """Stops everything at a line."""
+class FreezeHandler(logging.Handler):
+    """Stops this process and its children when a given action is logged."""
 
-    def __init__(self, wanted: Path) -> None:
+    def __init__(self, trigger_file: Path) -> None:
         super().__init__()
-        self._wanted = wanted
+        self._trigger_file = trigger_file
 
     def emit(self, record: logging.LogRecord) -> None:
         try:
-            wanted = self._wanted.read_text(encoding="ascii")
+            action = self._trigger_file.read_text(encoding="ascii")
         except FileNotFoundError:
             return
-        if wanted != getattr(record, "action", None):
+        if action != getattr(record, "action", None):
             return
-        self._wanted.rename(self._wanted.with_suffix(".done"))
+        self._trigger_file.rename(self._trigger_file.with_suffix(".done"))
         for child in psutil.Process().children():
             child.suspend()
         os.kill(os.getpid(), signal.SIGSTOP)
@@ -46,13 +46,17 @@ class Freeze(logging.Handler):
 
 def main(config: Path, names: Path) -> None:
     settings = load(config, {}, {})
-    logs.set_up("etcd")
-    logging.getLogger().addHandler(Freeze(Path(settings.data, "freeze")))
-    # what takes half a minute for people must not take that long for tests
-    service.IDLE_LEARNER, service.UNANSWERED = 4.0, 8.0
-    discovery.GONE, discovery.SETTLED, discovery.PROMISE = 3.0, 1.0, 4.0
+    logs.configure("etcd")
+    logging.getLogger().addHandler(FreezeHandler(Path(settings.data, "freeze")))
+    # shorten the production timeouts of about half a minute
+    service.IDLE_LEARNER_TIMEOUT_SECONDS, service.HANG_TIMEOUT_SECONDS = 4.0, 8.0
+    (
+        discovery.REPLACE_MEMBER_AFTER_SECONDS,
+        discovery.DNS_STABLE_SECONDS,
+        discovery.BOOTSTRAP_PROMISE_SECONDS,
+    ) = 3.0, 1.0, 4.0
     stop = threading.Event()
-    with Signals(first=stop.set):
+    with ShutdownSignalHandler(on_first=stop.set):
         etcd.run(settings, stop, lambda name: json.loads(names.read_text()).get(name, []))
 
 

@@ -1,4 +1,4 @@
-"""Nodes whose etcds find each other, on this machine: each has an address of its own."""
+"""Local nodes whose etcd members discover each other. Each has its own loopback address."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ import psutil
 
 from accord.boot import etcd
 from accord.boot.child_server import ServerProcess
-from accord.cli.admin.launcher import free_ports
+from accord.cli.admin.launcher import find_free_ports
 from accord.config import Settings, load
 from accord.core.model.errors import Unavailable
-from tests.support.etcds import program
-from tests.support.waiting import until
+from tests.support.etcd_server import find_etcd
+from tests.support.waiting import poll_until
 
 _MAIN = Path(__file__).with_name("etcd_node.py")
 
@@ -32,7 +32,7 @@ class Node:
         self.name = settings.node.name
         self.host = settings.node.host
         self.settings = settings
-        self.etcd = etcd.client(settings)
+        self.etcd = etcd.local_client(settings)
         self.lines: list[dict[str, Any]] = []
         self._names = names
         self._server: ServerProcess | None = None
@@ -52,15 +52,16 @@ class Node:
         """Start it, also again on its data."""
         config = self.folder / "settings.json"
         config.write_bytes(msgspec.json.encode(self.settings))
-        self._server = ServerProcess([sys.executable, _MAIN, config, self._names], self._hear)
+        self._server = ServerProcess(
+            [sys.executable, _MAIN, config, self._names], self._record_line
+        )
 
-    def _hear(self, line: bytes) -> None:
+    def _record_line(self, line: bytes) -> None:
         with (self.folder / "log").open("ab") as log:
             log.write(line + b"\n")
         self.lines.append(json.loads(line) if line.startswith(b"{") else {"raw": line.decode()})
 
-    def did(self, action: str) -> bool:
-        """Whether it logged that."""
+    def has_logged(self, action: str) -> bool:
         return any(line.get("action") == action for line in self.lines)
 
     def freeze_at(self, action: str) -> None:
@@ -77,7 +78,7 @@ class Node:
             process.resume()
 
     def kill(self) -> None:
-        """With its etcd, which the kernel sees to."""
+        """Kill the service; the kernel then kills its etcd."""
         assert self._server
         children = self.process.children()
         self._server.kill()
@@ -90,10 +91,10 @@ class Node:
             self._server.stop(20)
 
     def ready(self) -> bool:
-        return etcd.ready(self.settings)
+        return etcd.is_ready(self.settings)
 
     def cluster(self) -> tuple[int, frozenset[str]] | None:
-        """The id of its cluster and the voters' names; None where it has none that works."""
+        """Return its cluster's id and the voters' names, or None if it has no working cluster."""
         try:
             if not self.ready():
                 return None
@@ -104,24 +105,24 @@ class Node:
 
 
 class Nodes:
-    """Some nodes, and the name that lists their addresses; ended with the ``with``."""
+    """A set of nodes, and the host name that resolves to them. Stops them on exit."""
 
     def __init__(self, folder: Path) -> None:
-        program()
+        find_etcd()
         self.folder = folder
         self.all: dict[str, Node] = {}
         self._net = "127.{}.{}".format(*(1 + byte % 254 for byte in os.urandom(2)))
-        self.client_port, self.peer_port = free_ports(2)
+        self.client_port, self.peer_port = find_free_ports(2)
         self._names = folder / "names.json"
         self._listed: list[str] = []
         self.show()
 
     def show(self, *nodes: Node) -> None:
-        """From now on the name ``judicators`` stands for these too."""
+        """Add these nodes to the addresses that ``judicators`` resolves to."""
         self._write_names([*self._listed, *(node.host for node in nodes)])
 
     def hide(self, node: Node) -> None:
-        """It no longer stands for that one."""
+        """Remove this node from the addresses that ``judicators`` resolves to."""
         self._write_names([host for host in self._listed if host != node.host])
 
     def _write_names(self, listed: list[str]) -> None:
@@ -133,20 +134,22 @@ class Nodes:
     def host(self, number: int) -> str:
         return f"{self._net}.{number}"
 
-    def add(self, number: int, name: str = "", role: str = "judicator", **given: Any) -> Node:
+    def add(
+        self, number: int, name: str = "", role: str = "judicator", **etcd_settings: Any
+    ) -> Node:
         """A node that is not started yet."""
         name = name or f"n{number}"
         values = {
             "data": str(self.folder / f"{name}-{number}"),
             "node": {"name": name, "host": self.host(number), "role": role, "tls": False},
-            "etcd": {"client_port": self.client_port, "peer_port": self.peer_port, **given},
+            "etcd": {"client_port": self.client_port, "peer_port": self.peer_port, **etcd_settings},
         }
         node = Node(Path(str(values["data"])), self._names, load(None, {}, values))
         self.all[f"{name}-{number}"] = node
         return node
 
     def initial_members(self, count: int) -> list[Node]:
-        """So many that begin together by an explicit list, started."""
+        """Start ``count`` nodes that bootstrap from an explicit member list."""
         members = [f"n{n}={self.host(n)}:{self.peer_port}" for n in range(1, count + 1)]
         nodes = [self.add(n, members=members) for n in range(1, count + 1)]
         for node in nodes:
@@ -155,18 +158,20 @@ class Nodes:
         return nodes
 
     def wait_one_cluster(self, nodes: list[Node], seconds: float = 120) -> None:
-        """Until they all, and nobody else, are the members of one cluster that works."""
+        """Wait until exactly these nodes are the members of one working cluster."""
         names = frozenset(node.name for node in nodes)
 
-        def are_one() -> bool:
-            found = {node.cluster() for node in nodes}
-            one = len(found) == 1 and (only := found.pop()) is not None and only[1] == names
-            return one or threading.Event().wait(0.2)  # asking costs them time too
+        def has_converged() -> bool:
+            clusters = {node.cluster() for node in nodes}
+            converged = (
+                len(clusters) == 1 and (only := clusters.pop()) is not None and only[1] == names
+            )
+            return converged or threading.Event().wait(0.2)  # asking costs them time too
 
-        def where() -> str:
+        def describe() -> str:
             return f"{sorted(names)} are one cluster; logs are below {self.folder}"
 
-        until(are_one, seconds, where())
+        poll_until(has_converged, seconds, describe())
 
     def __enter__(self) -> Self:
         return self

@@ -1,4 +1,4 @@
-"""An executor's own process, and all that belongs to it on this machine, however many others there are."""
+"""A standalone executor process, and an inventory of its resources that ignores other executors."""
 
 from __future__ import annotations
 
@@ -11,12 +11,12 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
-from accord.boot.process import PARENT
+from accord.boot.process import BOOT_PID_ENV_VAR
 from accord.config import ExecutorSettings, JudicatorSettings, Settings, dump
 from accord.sandbox.accounting.procfs import descendants
-from tests.support.waiting import until
+from tests.support.waiting import poll_until
 
-PATIENCE = 120.0
+TIMEOUT_SECONDS = 120.0
 _MAIN = """
 import sys
 from accord.core.model import languages
@@ -26,7 +26,7 @@ sys.exit(serve(sys.argv[1:]))
 """
 
 
-class LoneExecutor:
+class StandaloneExecutor:
     """``accord serve executor``, started again as often as a test likes."""
 
     def __init__(self, root: Path, judicator: str, first_uid: int, slots: int = 2) -> None:
@@ -51,16 +51,18 @@ class LoneExecutor:
     def start(self) -> None:
         """Start it; it may take work at once."""
         argv = [sys.executable, "-c", _MAIN, "executor", "--config", str(self._config)]
-        env = {**os.environ, "TMPDIR": str(self.scratch), PARENT: str(os.getpid())}
-        before = self.said("ready")
+        env = {**os.environ, "TMPDIR": str(self.scratch), BOOT_PID_ENV_VAR: str(os.getpid())}
+        before = self.count_logged("ready")
         with self._log.open("ab") as log:
             process = self._process = subprocess.Popen(argv, env=env, stdout=log, stderr=log)
         self.pids.append(process.pid)
-        until(lambda: self.said("ready") > before or process.poll(), PATIENCE, "ready")
+        poll_until(
+            lambda: self.count_logged("ready") > before or process.poll(), TIMEOUT_SECONDS, "ready"
+        )
         assert process.poll() is None, self._log.read_text()[-2000:]
 
-    def said(self, action: str) -> int:
-        """How often its log has told of that."""
+    def count_logged(self, action: str) -> int:
+        """Return how often it logged this action."""
         return self._log.read_text().count(f'"action": "{action}"') if self._log.exists() else 0
 
     def stop(self, how: signal.Signals = signal.SIGTERM) -> None:
@@ -68,11 +70,11 @@ class LoneExecutor:
         process, self._process = self._process, None
         if process is not None and process.poll() is None:
             process.send_signal(how)
-            code = process.wait(PATIENCE)
-            wanted = 0 if how is signal.SIGTERM else -how
-            assert code == wanted, (code, self._log.read_text()[-2000:])
+            code = process.wait(TIMEOUT_SECONDS)
+            expected = 0 if how is signal.SIGTERM else -how
+            assert code == expected, (code, self._log.read_text()[-2000:])
 
-    def uses(self) -> Mapping[str, int]:
+    def resource_usage(self) -> Mapping[str, int]:
         """What the running process has open and running."""
         pid = self.pids[-1]
         spawner = next(iter(descendants(pid)), pid)
@@ -84,34 +86,36 @@ class LoneExecutor:
             "staged mounts": Path(f"/proc/{spawner}/mountinfo")
             .read_text()
             .count(" - tmpfs accord "),
-            "control groups": sum(1 for _ in self._groups()),
+            "control groups": sum(1 for _ in self._cgroups()),
         }
 
-    def resident(self) -> int:
+    def resident_bytes(self) -> int:
         """Bytes of memory of the running process."""
         pages = int(Path(f"/proc/{self.pids[-1]}/statm").read_text().split()[1])
         return pages * os.sysconf("SC_PAGESIZE")
 
-    def remains(self) -> Counter[str]:
-        """What there still is of it, of every kind; nothing once it has ended."""
-        found: Counter[str] = Counter()
-        found["processes"] = sum(1 for _ in self._processes())
-        found["control groups"] = sum(1 for _ in self._groups())
-        found["mounts"] = Path("/proc/self/mountinfo").read_text().count(str(self.data.parent))
-        found["temporary files"] = _count(self.scratch)
-        found["spooled files"] = sum(p.is_file() for p in (self.data / "executor/spool").rglob("*"))
-        found["files of its users"] = sum(1 for _ in self._files())
+    def leftovers(self) -> Counter[str]:
+        """Count its resources by kind. Must be empty once it has exited."""
+        counts: Counter[str] = Counter()
+        counts["processes"] = sum(1 for _ in self._processes())
+        counts["control groups"] = sum(1 for _ in self._cgroups())
+        counts["mounts"] = Path("/proc/self/mountinfo").read_text().count(str(self.data.parent))
+        counts["temporary files"] = _count(self.scratch)
+        counts["spooled files"] = sum(
+            p.is_file() for p in (self.data / "executor/spool").rglob("*")
+        )
+        counts["files of its users"] = sum(1 for _ in self._files())
         for kind in ("shm", "sem", "msg"):
             head, *lines = Path(f"/proc/sysvipc/{kind}").read_text().splitlines()
             at = head.split().index("uid")
-            found["System V"] += sum(int(line.split()[at]) in self.uids for line in lines)
+            counts["System V"] += sum(int(line.split()[at]) in self.uids for line in lines)
         for line in Path("/proc/key-users").read_text().splitlines():
             uid, _, rest = line.partition(":")
-            found["keys"] += int(uid) in self.uids and int(rest.split()[1].split("/")[0]) > 0
-        return +found
+            counts["keys"] += int(uid) in self.uids and int(rest.split()[1].split("/")[0]) > 0
+        return +counts
 
     def _processes(self) -> Iterator[int]:
-        """Of its users, wherever they are now; where it is not root, its own alone."""
+        """Yield the processes of its sandbox uids; without root, only its own."""
         for entry in Path("/proc").iterdir():
             if entry.name.isdigit():
                 uids = _uids(entry)
@@ -119,16 +123,16 @@ class LoneExecutor:
                 if own:
                     yield int(entry.name)
 
-    def _groups(self) -> Iterator[Path]:
-        """By the names that its sandbox gives them."""
+    def _cgroups(self) -> Iterator[Path]:
+        """Yield its cgroups, recognized by name."""
         namespace = Path("/proc/self/ns/pid").stat().st_ino
         own = tuple(f"accord-{namespace}-{pid}-" for pid in self.pids)
-        for above, folders, _ in os.walk("/sys/fs/cgroup"):  # which minds nobody's coming and going
+        for above, folders, _ in os.walk("/sys/fs/cgroup"):  # tolerates concurrent changes
             yield from (Path(above, name) for name in folders if name.startswith(own))
 
     def _files(self) -> Iterator[Path]:
-        for folder in ("/tmp", "/var/tmp", "/dev/shm", "/dev/mqueue"):
-            for path in Path(folder).glob("*"):
+        for directory in ("/tmp", "/var/tmp", "/dev/shm", "/dev/mqueue"):
+            for path in Path(directory).glob("*"):
                 try:
                     uid = path.lstat().st_uid
                 except FileNotFoundError:  # others come and go

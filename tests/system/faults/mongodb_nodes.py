@@ -16,55 +16,55 @@ from pymongo.errors import ConfigurationError
 
 from accord.boot import mongodb
 from accord.boot.mongodb import MongodLocation
-from accord.boot.process import PARENT
-from accord.cli.admin.launcher import free_ports
+from accord.boot.process import BOOT_PID_ENV_VAR
+from accord.cli.admin.launcher import find_free_ports
 from accord.config import Settings, load
 from accord.core.model.errors import AccordError
-from accord.stores.etcd.client import Etcd
+from accord.stores.etcd.client import EtcdClient
 from accord.stores.mongodb.client import (
     Client,
     MongoMember,
     connect,
-    members_of,
-    registered,
-    shared_key,
+    load_shared_key,
+    member_statuses,
+    registered_members,
 )
-from tests.support.etcds import EtcdServer
-from tests.support.platforms import clean_env
-from tests.support.waiting import until
+from tests.support.etcd_server import EtcdServer
+from tests.support.running_server import clean_env
+from tests.support.waiting import poll_until
 
-PATIENT = 150.0
-"""Seconds; enough where the machine has much else to do."""
+TIMEOUT_SECONDS = 150.0
+"""Enough for a busy machine."""
 
 
 class MongodbNode:
-    """One node. ``run`` is the service's process, whose child mongod is."""
+    """One node. ``process`` is the service, and mongod is its child."""
 
     def __init__(
         self, folder: Path, name: str, etcd_port: int, together: str, **changes: Any
     ) -> None:
         self.name = name
-        first = [f"{one}=127.0.0.1:{n}" for n, one in enumerate(together, start=1)]
+        first = [f"{member}=127.0.0.1:{n}" for n, member in enumerate(together, start=1)]
         chosen: dict[str, Any] = {
             "data": str(folder / name),
             "node": {"role": "judicator", "name": name, "host": "127.0.0.1", "tls": False},
             "etcd": {"client_port": etcd_port, "members": first},
-            "mongodb": {"port": free_ports(1)[0], **changes},
+            "mongodb": {"port": find_free_ports(1)[0], **changes},
         }
         self.config = folder / f"{name}.json"
-        self._chosen = chosen
+        self._config_values = chosen
         self._configure()
         self.log = folder / f"{name}.log"
         self.process: subprocess.Popen[bytes] | None = None
 
     def _configure(self) -> None:
-        self.config.write_text(json.dumps(self._chosen))
+        self.config.write_text(json.dumps(self._config_values))
         self.settings: Settings = load(self.config, {}, {})
-        self.address = MongodLocation.of(self.settings).address
+        self.address = MongodLocation.from_settings(self.settings).address
 
     def move(self) -> None:
         """Give it another address, from its next start."""
-        self._chosen["mongodb"]["port"] = free_ports(1)[0]
+        self._config_values["mongodb"]["port"] = find_free_ports(1)[0]
         self._configure()
 
     def start(self, *main: str) -> None:
@@ -74,19 +74,21 @@ class MongodbNode:
             self.process = subprocess.Popen(
                 [sys.executable, "-m", *main, str(self.config)],
                 stderr=log,
-                env=clean_env(**{PARENT: str(os.getpid())}),
+                env=clean_env(**{BOOT_PID_ENV_VAR: str(os.getpid())}),
             )
 
     @property
     def ready(self) -> bool:
         """As Boot sees it."""
-        return mongodb.ready(self.settings)
+        return mongodb.is_ready(self.settings)
 
     def mongod(self) -> psutil.Process:
         """The child."""
         assert self.process
         service = psutil.Process(self.process.pid)
-        return until(lambda: next(iter(service.children()), None), PATIENT, "mongod runs")
+        return poll_until(
+            lambda: next(iter(service.children()), None), TIMEOUT_SECONDS, "mongod runs"
+        )
 
     def stop(self, number: signal.Signals = signal.SIGTERM) -> int:
         """End the service, and wait until mongod is gone too; its exit code."""
@@ -95,12 +97,12 @@ class MongodbNode:
             psutil.Process(self.process.pid).children() if self.process.poll() is None else []
         )
         self.process.send_signal(number)
-        code = self.process.wait(PATIENT)
-        assert not psutil.wait_procs(children, PATIENT)[1], "mongod outlives its service"
+        code = self.process.wait(TIMEOUT_SECONDS)
+        assert not psutil.wait_procs(children, TIMEOUT_SECONDS)[1], "mongod outlives its service"
         return code
 
-    def said(self, action: str) -> list[dict[str, Any]]:
-        """What it logged of that kind."""
+    def log_entries(self, action: str) -> list[dict[str, Any]]:
+        """Return the log entries with this action."""
         lines = [json.loads(line) for line in self.log.read_text().splitlines() if line[:1] == "{"]
         return [line for line in lines if line.get("action") == action]
 
@@ -113,9 +115,9 @@ class MongodbNodes:
         folder.mkdir(parents=True, exist_ok=True)
         self._server = EtcdServer(folder)
         self._port = int(self._server.address.rpartition(":")[2])
-        self.etcd = Etcd(self._server.address)
+        self.etcd = EtcdClient(self._server.address)
         self.nodes: dict[str, MongodbNode] = {}
-        self._lasting: Client | None = None
+        self._cached_client: Client | None = None
 
     def place(self, names: str, together: str = "", **changes: Any) -> list[MongodbNode]:
         """More nodes, not started yet; ``together`` are those that expect each other."""
@@ -132,14 +134,14 @@ class MongodbNodes:
 
     def client(self) -> Client:
         """As a judicator connects."""
-        return connect(list(registered(self.etcd).values()), shared_key(self.etcd, ""))
+        return connect(list(registered_members(self.etcd).values()), load_shared_key(self.etcd, ""))
 
     def members(self) -> Sequence[MongoMember]:
-        """The members, none where they do not answer."""
+        """Return the members; empty if they do not respond."""
         try:
-            if self._lasting is None:
-                self._lasting = self.client()
-            return members_of(self._lasting)
+            if self._cached_client is None:
+                self._cached_client = self.client()
+            return member_statuses(self._cached_client)
         except ConfigurationError:  # nobody is registered yet
             return []
         except AccordError:
@@ -147,9 +149,9 @@ class MongodbNodes:
             return []
 
     def _forget_client(self) -> None:
-        if self._lasting:
-            self._lasting.close()
-            self._lasting = None
+        if self._cached_client:
+            self._cached_client.close()
+            self._cached_client = None
 
     def revive(self) -> None:
         """Start what has ended, as Boot does."""
@@ -157,24 +159,24 @@ class MongodbNodes:
             if node.process and node.process.poll() is not None:
                 node.start()
 
-    def await_members(self, names: str, seconds: float = PATIENT) -> Sequence[MongoMember]:
+    def await_members(self, names: str, seconds: float = TIMEOUT_SECONDS) -> Sequence[MongoMember]:
         """Wait until these are the members, one is primary, and the others follow it."""
 
-        def whole() -> Sequence[MongoMember] | None:
-            found = self.members()
-            states = sorted(m.state for m in found)
-            if sorted(m.name for m in found) != sorted(names):
+        def healthy_members() -> Sequence[MongoMember] | None:
+            members = self.members()
+            states = sorted(m.state for m in members)
+            if sorted(m.name for m in members) != sorted(names):
                 return None
-            return found if states == ["primary", *["secondary"] * (len(names) - 1)] else None
+            return members if states == ["primary", *["secondary"] * (len(names) - 1)] else None
 
-        return until(whole, seconds, f"members {names}")
+        return poll_until(healthy_members, seconds, f"members {names}")
 
     def primary(self) -> MongodbNode:
         """The node whose member takes writes."""
-        found = until(
-            lambda: [m for m in self.members() if m.state == "primary"], PATIENT, "primary"
+        members = poll_until(
+            lambda: [m for m in self.members() if m.state == "primary"], TIMEOUT_SECONDS, "primary"
         )
-        return self.nodes[found[0].name]
+        return self.nodes[members[0].name]
 
     def close(self) -> None:
         """End all."""

@@ -1,7 +1,6 @@
-"""Whatever one machine of a cluster suffers, nothing is lost, and work goes on.
-
-``accord.apps.chaos`` brings the harm, waits until new work is done again, heals what it did, and has the
-whole history judged. The time until work flowed again is printed.
+"""No fault on a single machine loses anything or stops the cluster. ``accord.apps.chaos`` injects the
+fault, waits until work resumes, heals the fault and checks the whole history. The recovery time is
+printed.
 """
 
 from __future__ import annotations
@@ -15,39 +14,39 @@ import pytest
 
 from accord.apps.chaos import network, nodes
 from accord.apps.chaos.campaign import Campaign
-from accord.apps.chaos.cli import running
+from accord.apps.chaos.cli import running_cluster
 from accord.apps.chaos.faults import FAULTS
-from tests.support.absent import absent
+from tests.support.missing_dependency import skip_missing_dependency
 
-say = partial(print, end="")
+report_progress = partial(print, end="")
 
 
 @pytest.fixture(scope="module")
 def campaign(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Campaign]:
     """Three judicators, two executors and a gateway, each on a network of its own."""
-    why = network.missing() or nodes.no_disks()
-    if why:
-        absent(why)
-    folder = tmp_path_factory.mktemp("machines")
-    with running(folder, {"judicator": 3, "executor": 2, "gateway": 1}, ()) as found:
-        yield Campaign(found, folder / "ledgers", say)
+    reason = network.probe_namespaces() or nodes.probe_small_disks()
+    if reason:
+        skip_missing_dependency(reason)
+    directory = tmp_path_factory.mktemp("machines")
+    with running_cluster(directory, {"judicator": 3, "executor": 2, "gateway": 1}, ()) as cluster:
+        yield Campaign(cluster, directory / "ledgers", report_progress)
 
 
 @pytest.mark.timeout(400)
-@pytest.mark.parametrize("fault", FAULTS, ids=lambda fault: fault.what)
-def test_nothing_is_lost_where(campaign, fault):
-    played = campaign.play(fault)
-    assert played.violations == []
-    assert played.added == played.done > 0
-    assert campaign.history.claims, "the judicators' logs tell of claims"
-    assert campaign.history.taken, "and of results"
+@pytest.mark.parametrize("fault", FAULTS, ids=lambda fault: fault.description)
+def test_nothing_is_lost_after_fault(campaign, fault):
+    outcome = campaign.run_fault(fault)
+    assert outcome.violations == []
+    assert outcome.added == outcome.done > 0
+    assert campaign.history.claims, "the judicators' logs record claims"
+    assert campaign.history.stored_results, "and of results"
     assert campaign.history.terms, "and of terms"
 
 
 @pytest.mark.soak
 @pytest.mark.timeout(0)
-def test_nothing_is_lost_where_harm_follows_harm(campaign):
+def test_nothing_is_lost_under_consecutive_faults(campaign):
     seed = int(os.environ.get("ACCORD_SEED") or random.SystemRandom().randrange(10**6))
-    say(f"seed {seed} (again: ACCORD_SEED={seed})\n")  # shown where it fails
+    report_progress(f"seed {seed} (again: ACCORD_SEED={seed})\n")  # shown where it fails
     campaign.run(FAULTS, seed, 60 * float(os.environ.get("ACCORD_SOAK_MINUTES", "10")))
     assert campaign.violations == []

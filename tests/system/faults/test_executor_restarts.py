@@ -1,4 +1,4 @@
-"""An executor is killed or told to end while it runs programs. Each test waits for its lease."""
+"""An executor is killed or terminated while it runs programs. Each test waits for its lease to expire."""
 
 from __future__ import annotations
 
@@ -9,41 +9,45 @@ import psutil
 import pytest
 
 from accord.client import Client
-from tests.support.waiting import until
+from tests.support.waiting import poll_until
 
 
 @pytest.fixture
-def own(platform):
-    """The module's platform, whole and idle when the test begins."""
-    platform.restore()
-    return platform
+def own(server):
+    """The module's server, healthy and idle when the test starts."""
+    server.restore()
+    return server
 
 
-def test_a_killed_executor_takes_the_programs_that_it_ran_along(own):
+def test_programs_die_with_a_killed_executor(own):
     own.submit(execute={"command": "sleep 301 & sleep 302"})
     executor = psutil.Process(own.pids()["executor"])
 
     def programs():
-        found = executor.children(recursive=True)
-        return [p for p in found if any(word in p.cmdline() for word in ("301", "302"))]
+        children = executor.children(recursive=True)
+        return [p for p in children if any(word in p.cmdline() for word in ("301", "302"))]
 
-    running = until(lambda: len(programs()) == 2 and programs(), what="the programs run")
+    running = poll_until(
+        lambda: len(programs()) == 2 and programs(), description="the programs run"
+    )
     own.kill("executor")
-    until(lambda: not any(p.is_running() for p in running), what="the programs are gone")
+    poll_until(
+        lambda: not any(p.is_running() for p in running), description="the programs are gone"
+    )
 
 
-def test_an_executor_that_is_told_to_end_finishes_what_it_runs_and_hands_back_the_rest(own):
+def test_terminated_executor_finishes_running_tasks_and_returns_the_rest(own):
     slots = own.get("/api/v1/executors")[1]["items"][0]["slots"]
     ids = [own.submit(execute={"command": f"sleep 2; echo {n}"}) for n in range(slots + 2)]
 
     def running():
-        found = [own.get(f"/api/v1/tasks/{id_}")[1]["status"] for id_ in ids]
-        return found.count("running") == slots
+        statuses = [own.get(f"/api/v1/tasks/{task_id}")[1]["status"] for task_id in ids]
+        return statuses.count("running") == slots
 
-    until(running, what="every slot is busy")
-    former = own.kill("executor", signal.SIGTERM)
-    own.wait_replaced("executor", former)
-    tasks = [own.wait_done(id_) for id_ in ids]
+    poll_until(running, description="every slot is busy")
+    old_pid = own.kill("executor", signal.SIGTERM)
+    own.wait_replaced("executor", old_pid)
+    tasks = [own.wait_done(task_id) for task_id in ids]
     assert [task["stdout"] for task in tasks] == [f"{n}\n" for n in range(slots + 2)]
     assert [len(task["replicas"]) for task in tasks] == [1] * len(ids)
 
@@ -54,35 +58,33 @@ while name := input("Who? "):
 """
 
 
-def printed(client: Client, id_: str, text: bytes) -> None:
+def wait_for_output(client: Client, task_id: str, text: bytes) -> None:
     """Return once a running program has printed that text."""
-    there = b""
-    for event in client.events(id_):
-        there += event.data if event.kind == "output" else b""
-        if text in there:
+    received = b""
+    for event in client.events(task_id):
+        received += event.data if event.kind == "output" else b""
+        if text in received:
             return
-    raise AssertionError(f"It ended after {there!r}")
+    raise AssertionError(f"It ended after {received!r}")
 
 
-def test_a_program_gets_what_is_typed_while_it_runs_also_on_another_attempt(own):
+def test_live_input_is_replayed_to_the_next_attempt(own):
     fields = {"source": GREETER, "language": "python", "live_input": True}
     status, task = own.post("/api/v1/tasks", fields)
     assert status == 201
-    address = f"{own.url}/api/v1/tasks/{task['id']}/stdin"
+    url = f"{own.url}/api/v1/tasks/{task['id']}/stdin"
     with Client(own.url) as client:
-        printed(client, task["id"], b"Who? ")
-        assert httpx.post(address, content=b"Ada\n").json() == {"size": 4}
-        printed(client, task["id"], b"Hello Ada!\nWho? ")
+        wait_for_output(client, task["id"], b"Who? ")
+        assert httpx.post(url, content=b"Ada\n").json() == {"size": 4}
+        wait_for_output(client, task["id"], b"Hello Ada!\nWho? ")
         own.kill("executor")
-        assert httpx.post(f"{address}?offset=4&close=true", content=b"Bob\n\n").json() == {
-            "size": 9
-        }
+        assert httpx.post(f"{url}?offset=4&close=true", content=b"Bob\n\n").json() == {"size": 9}
         assert client.wait(task["id"]).stdout == "Who? Hello Ada!\nWho? Hello Bob!\nWho? "
-    late = httpx.post(address, content=b"x")
+    late = httpx.post(url, content=b"x")
     assert (late.status_code, late.json()["code"]) == (409, "already_done")
 
 
-def test_what_was_stored_survives_the_executor_and_the_next_run_begins_anew(own, tmp_path):
+def test_stored_output_survives_the_executor_and_next_attempt_starts_at_zero(own, tmp_path):
     program = (
         "import os, time\n"
         "if os.environ['ACCORD_REPLICA'] == '0':\n"
@@ -94,9 +96,9 @@ def test_what_was_stored_survives_the_executor_and_the_next_run_begins_anew(own,
         by_run: dict[int, bytes] = {}
         for event in client.events(task.id):
             if event.kind == "output":
-                there = by_run.setdefault(event.attempt, b"")
-                assert event.offset == len(there)
-                by_run[event.attempt] = there + event.data
+                received = by_run.setdefault(event.attempt, b"")
+                assert event.offset == len(received)
+                by_run[event.attempt] = received + event.data
                 if by_run == {0: b"lost \xff\n"}:
                     own.kill("executor")
         assert list(by_run.values()) == [b"lost \xff\n", b"second \xff\n"]

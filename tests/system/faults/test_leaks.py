@@ -1,5 +1,5 @@
-"""However many tasks an executor has run, however they ended, nothing of them is left: no process,
-mount, control group, key, descriptor, thread or file.
+"""Tasks leak nothing, however many ran and however they ended: no process, mount, cgroup, key, descriptor,
+thread or file.
 """
 
 from __future__ import annotations
@@ -17,22 +17,22 @@ import pytest
 from accord.core.lifecycle.status import Status
 from accord.core.model.ids import TaskId, UserName
 from accord.core.model.limits import MIB, Limits
-from accord.core.model.result import content
+from accord.core.model.result import inline_content
 from accord.core.model.task import NewTask
-from tests.support.archives import zipped
+from tests.support.archives import make_zip
 from tests.support.builders import a_compile_step, a_new_task, a_spec, a_step
-from tests.support.served import serving
-from tests.support.virtual_platform import Platform
-from tests.support.waiting import until
-from tests.system.faults.lone_executor import PATIENCE, LoneExecutor
+from tests.support.rpc_helpers import serving
+from tests.support.virtual_cluster import VirtualCluster
+from tests.support.waiting import poll_until
+from tests.system.faults.lone_executor import TIMEOUT_SECONDS, StandaloneExecutor
 
 pytestmark = pytest.mark.timeout(900)
 
 FIRST_UID = 1_000_000 + 10 * os.getpid()
-"""Nobody else's: whoever runs these tests beside us has users of their own."""
+"""Derived from the pid, so that concurrent test runs use different uids."""
 USERS = ("ann", "bob", "cyn")
 SHORT, LONG = Limits(wall=0.2), Limits(wall=3600.0)
-ENDS = {
+STATUS_BY_SCRIPT = {
     "true": Status.SUCCESS,
     "echo $RANDOM; cat data/in > /dev/null": Status.SUCCESS,
     "mkdir -p out/d; echo $RANDOM > out/a; seq 3000 > out/d/b; ln -s /etc/passwd out/c": Status.SUCCESS,
@@ -44,128 +44,140 @@ ENDS = {
     "for n in 1 2 3 4 5; do sleep 600 & done; sleep 600": Status.RUN_FAILED,
     "exec sleep 601": Status.CANCELLED,
 }
-"""Scripts, by how each ends: the last but one by its wall limit, the last because it is cancelled."""
+"""The second to last script hits its wall limit; the last is cancelled."""
 
 
-def tasks(count: int, seed: int) -> Iterator[tuple[NewTask, Status]]:
-    """So many of a mix, the same for a seed, each with how it must end."""
-    chance = Random(seed)
-    data = content(zipped({"in": b"data"}))
+def generate_tasks(count: int, seed: int) -> Iterator[tuple[NewTask, Status]]:
+    """Yield a reproducible mix of tasks, each with its expected status."""
+    rng = Random(seed)
+    data = inline_content(make_zip({"in": b"data"}))
     for number in range(count):
-        text, end = chance.choice([*ENDS.items()])
+        text, end = rng.choice([*STATUS_BY_SCRIPT.items()])
         spec = a_spec(
             execute=a_step(command=text, limits=SHORT if text.endswith("sleep 600") else LONG),
             data=data if "data/" in text else None,
             outputs=("out/**",) if "out/" in text else (),
         )
         if number % 8 == 0:  # a step that fails is not kept for others, one that does not is
-            broken = chance.random() < 0.5
-            step = a_compile_step(command=f"echo {chance.randrange(4)} > built; exit {broken:d}")
+            broken = rng.random() < 0.5
+            step = a_compile_step(command=f"echo {rng.randrange(4)} > built; exit {broken:d}")
             spec = a_spec(execute=a_step(command="cat built"), compile=step)
             end = Status.COMPILE_FAILED if broken else Status.SUCCESS
-        yield a_new_task(user=UserName(chance.choice(USERS)), spec=spec), end
+        yield a_new_task(user=UserName(rng.choice(USERS)), spec=spec), end
 
 
-class Work:
-    """Hands out tasks, and sees how they end."""
+class Workload:
+    """Submits tasks and checks how they end."""
 
-    def __init__(self, platform: Platform) -> None:
-        self._judicator = platform.judicator
+    def __init__(self, cluster: VirtualCluster) -> None:
+        self._judicator = cluster.judicator
         self._seed = 0
         self.ended: Counter[Status] = Counter()
 
-    def begin(self, count: int) -> dict[TaskId, Status]:
-        """Add so many tasks; how each must end, by its id."""
+    def submit(self, count: int) -> dict[TaskId, Status]:
+        """Add ``count`` tasks. Return the expected status by task id."""
         self._seed += 1
-        wanted: dict[TaskId, Status] = {}
-        made = list(tasks(count, self._seed))
+        expected: dict[TaskId, Status] = {}
+        planned = list(generate_tasks(count, self._seed))
         for at in range(0, count, 100):
-            added = self._judicator.add([new for new, _ in made[at : at + 100]])
-            wanted |= {t.id: end for t, (_, end) in zip(added, made[at : at + 100], strict=True)}
-        return wanted
+            added = self._judicator.add([new for new, _ in planned[at : at + 100]])
+            expected |= {
+                t.id: end for t, (_, end) in zip(added, planned[at : at + 100], strict=True)
+            }
+        return expected
 
-    def finish(self, wanted: dict[TaskId, Status]) -> None:
-        """See them to their ends. Those that want it are cancelled: half of them at once, wherever
-        they are, the others as soon as they run.
+    def finish(self, expected: dict[TaskId, Status]) -> None:
+        """Wait for the tasks. Of those to be cancelled, cancel half at once and the rest as soon as they
+        run.
         """
-        unwanted = [id_ for id_, end in wanted.items() if end is Status.CANCELLED]
-        for id_ in unwanted[::2]:
-            self._judicator.cancel(id_)
-        until(partial(self._none_runs_of, unwanted[1::2]), PATIENCE + len(wanted), "tasks to begin")
-        for id_, end in wanted.items():
-            view = self._judicator.get(id_, 60.0)
-            assert view.status is end, (view.task.spec, self._judicator.explain(id_))
+        to_cancel = [task_id for task_id, end in expected.items() if end is Status.CANCELLED]
+        for task_id in to_cancel[::2]:
+            self._judicator.cancel(task_id)
+        poll_until(
+            partial(self._cancel_started, to_cancel[1::2]),
+            TIMEOUT_SECONDS + len(expected),
+            "tasks to begin",
+        )
+        for task_id, end in expected.items():
+            view = self._judicator.get(task_id, 60.0)
+            assert view.status is end, (view.task.spec, self._judicator.explain(task_id))
             self.ended[end] += 1
 
-    def _none_runs_of(self, ids: list[TaskId]) -> bool:
-        for id_ in filter(self.begun, [*ids]):
-            self._judicator.cancel(id_)
-            ids.remove(id_)
+    def _cancel_started(self, ids: list[TaskId]) -> bool:
+        for task_id in filter(self.has_started, [*ids]):
+            self._judicator.cancel(task_id)
+            ids.remove(task_id)
         return not ids
 
     def run(self, count: int) -> None:
-        self.finish(self.begin(count))
+        self.finish(self.submit(count))
 
-    def under_way(self, ids: list[TaskId], count: int) -> bool:
+    def have_started(self, ids: list[TaskId], count: int) -> bool:
         """Whether so many have begun."""
-        return sum(map(self.begun, ids)) >= count
+        return sum(map(self.has_started, ids)) >= count
 
-    def begun(self, id_: TaskId) -> bool:
-        return self._judicator.get(id_).status is not Status.PENDING
+    def has_started(self, task_id: TaskId) -> bool:
+        return self._judicator.get(task_id).status is not Status.PENDING
 
 
 @pytest.fixture
-def platform(tmp_path: Path) -> Iterator[Platform]:
-    made = Platform(tmp_path)
+def cluster(tmp_path: Path) -> Iterator[VirtualCluster]:
+    made = VirtualCluster(tmp_path)
     yield made
     made.close()
 
 
 @pytest.fixture
-def lone(platform: Platform, tmp_path: Path) -> Iterator[LoneExecutor]:
-    with serving(platform.judicator, address=str(tmp_path / "judicator")) as server:
-        made = LoneExecutor(tmp_path / "lone", server.address, FIRST_UID)
-        yield made
-        made.stop(signal.SIGKILL)
+def lone(cluster: VirtualCluster, tmp_path: Path) -> Iterator[StandaloneExecutor]:
+    with serving(cluster.judicator, address=str(tmp_path / "judicator")) as server:
+        executor = StandaloneExecutor(tmp_path / "lone", server.address, FIRST_UID)
+        yield executor
+        executor.stop(signal.SIGKILL)
 
 
-def run_and_count(lone: LoneExecutor, work: Work, rounds: int, each: int) -> None:
-    """Run so many tasks in each of so many rounds, after some that fill what is kept. After each
-    round the executor uses no more than after the first; at its end there is nothing.
+def run_and_count(lone: StandaloneExecutor, work: Workload, rounds: int, each: int) -> None:
+    """Warm up the caches, then run ``rounds`` rounds of ``each`` tasks. Resource usage must not grow, and
+    nothing may be left at the end.
     """
     lone.start()
     work.run(40)
-    assert {"processes", "temporary files"} & {*lone.remains()}, "what is there is seen"
-    most = {what: count + 4 for what, count in lone.uses().items()}
-    resident = lone.resident()
+    assert {"processes", "temporary files"} & {*lone.leftovers()}, "what is there is seen"
+    limits = {what: count + 4 for what, count in lone.resource_usage().items()}
+    resident = lone.resident_bytes()
     for _ in range(rounds):
         work.run(each)
-        until(
-            lambda: all(count <= most[what] for what, count in lone.uses().items()),
-            PATIENCE,
-            f"no more than {most}: {lone.uses()}",
+        poll_until(
+            lambda: all(count <= limits[what] for what, count in lone.resource_usage().items()),
+            TIMEOUT_SECONDS,
+            f"no more than {limits}: {lone.resource_usage()}",
         )
-    assert lone.resident() < resident + 32 * MIB
+    assert lone.resident_bytes() < resident + 32 * MIB
     lone.stop()
-    assert lone.remains() == {}
+    assert lone.leftovers() == {}
 
 
-def restart_and_count(lone: LoneExecutor, work: Work, restarts: int, each: int) -> None:
+def restart_and_count(lone: StandaloneExecutor, work: Workload, restarts: int, each: int) -> None:
     """Kill or stop the executor with work under way, and start it again."""
     for number in range(restarts):
         lone.start()
-        wanted = work.begin(each)
-        until(partial(work.under_way, [*wanted], len(lone.uids)), PATIENCE, "some to begin")
+        expected = work.submit(each)
+        poll_until(
+            partial(work.have_started, [*expected], len(lone.uids)),
+            TIMEOUT_SECONDS,
+            "some to begin",
+        )
         lone.stop(signal.SIGKILL if number % 2 == 0 else signal.SIGTERM)
-        until(lambda: "processes" not in lone.remains(), PATIENCE, "every process to end")
+        poll_until(
+            lambda: "processes" not in lone.leftovers(), TIMEOUT_SECONDS, "every process to end"
+        )
         lone.start()
-        work.finish(wanted)
+        work.finish(expected)
         lone.stop()
-        assert lone.remains() == {}
+        assert lone.leftovers() == {}
 
 
-def test_some_hundred_tasks_leave_nothing(lone, platform):
-    work = Work(platform)
+def test_some_hundred_tasks_leave_nothing(lone, cluster):
+    work = Workload(cluster)
     run_and_count(lone, work, rounds=2, each=50)
     restart_and_count(lone, work, restarts=1, each=30)
     assert len(work.ended) >= 4
@@ -173,8 +185,8 @@ def test_some_hundred_tasks_leave_nothing(lone, platform):
 
 @pytest.mark.soak
 @pytest.mark.timeout(0)
-def test_ten_thousand_tasks_leave_nothing(lone, platform):
-    work = Work(platform)
+def test_ten_thousand_tasks_leave_nothing(lone, cluster):
+    work = Workload(cluster)
     run_and_count(lone, work, rounds=18, each=500)
     restart_and_count(lone, work, restarts=10, each=100)
     assert work.ended.total() > 10_000

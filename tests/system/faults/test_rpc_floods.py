@@ -1,4 +1,4 @@
-"""What strangers send does not stay in the judicator's memory, nor fill it."""
+"""Floods from untrusted clients neither fill the judicator's memory nor stay in it."""
 
 from __future__ import annotations
 
@@ -15,34 +15,41 @@ import pytest
 from accord.core.model.ids import TaskId
 from accord.core.model.serialization import encode
 from accord.rpc.binary import CALL
-from accord.rpc.codec import WIRE
-from accord.rpc.frames import FRAME
+from accord.rpc.codec import THRIFT_MODULE
+from accord.rpc.frames import MAX_FRAME_BYTES
 from tests.support.builders import a_new_task, a_spec
-from tests.support.served import PONG, framed, raw, receive, remote, send
+from tests.support.rpc_helpers import (
+    PING_RESPONSE,
+    frame,
+    raw_connection,
+    receive,
+    remote_client,
+    send,
+)
 from tests.support.thrift_library import write
 from tests.support.wire import METHODS
 
-GROWTH = 100 << 20
-"""The most by which memory may grow at any moment, in bytes."""
+MAX_GROWTH_BYTES = 100 << 20
+"""The limit on peak memory growth."""
 
 SERVER = """
 import sys, threading
 from accord.clock import SystemClock
 from accord.rpc.server import RpcServer
 from tests.support.builders import a_new_task, a_spec
-from tests.support.served import Scripted
-server = RpcServer(Scripted(add=lambda new: []).served, "127.0.0.1:0", SystemClock(), stall=2.0)
+from tests.support.rpc_helpers import Scripted
+server = RpcServer(Scripted(add=lambda new: []).served, "127.0.0.1:0", SystemClock(), frame_timeout=2.0)
 server.start()
 print(server.address, flush=True)
 sys.stdin.read()
 server.stop()
 """
 
-HEAD = write("report", CALL, 1, WIRE.Judicator.report_args())[:-1]
-ADD = write("add", CALL, 1, WIRE.Judicator.add_args())[:-1]
+REPORT_PREFIX = write("report", CALL, 1, THRIFT_MODULE.Judicator.report_args())[:-1]
+ADD_PREFIX = write("add", CALL, 1, THRIFT_MODULE.Judicator.add_args())[:-1]
 
 
-class Process:
+class ServerProcess:
     """A server in a process of its own."""
 
     def __init__(self, address: str, pid: int) -> None:
@@ -56,12 +63,12 @@ class Process:
 
     @property
     def growth(self) -> int:
-        """By how much its memory ever exceeded what it was at the start."""
+        """Peak resident memory minus that at the start, in bytes."""
         return self._read("VmHWM") - self._before
 
 
 @pytest.fixture
-def process() -> Iterator[Process]:
+def process() -> Iterator[ServerProcess]:
     child = subprocess.Popen(
         [sys.executable, "-c", SERVER], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
     )
@@ -69,28 +76,28 @@ def process() -> Iterator[Process]:
         assert child.stdout
         assert child.stdin
         address = child.stdout.readline().strip()
-        with remote(address) as client:
-            assert client.ping() == PONG
+        with remote_client(address) as client:
+            assert client.ping() == PING_RESPONSE
         try:
-            yield Process(address, child.pid)
+            yield ServerProcess(address, child.pid)
         finally:
             child.stdin.close()
 
 
-def storm(process: Process, data: bytes, count: int) -> None:
-    """That from so many connections at once; the server goes on serving meanwhile."""
+def flood(process: ServerProcess, data: bytes, count: int) -> None:
+    """Send ``data`` on ``count`` connections at once, and assert that the server keeps responding."""
 
-    def one() -> None:
-        with raw(process.address) as sock:
+    def send_once() -> None:
+        with raw_connection(process.address) as sock:
             send(sock, data)
             with contextlib.suppress(ConnectionError):
                 receive(sock)
 
-    threads = [threading.Thread(target=one) for _ in range(count)]
+    threads = [threading.Thread(target=send_once) for _ in range(count)]
     for thread in threads:
         thread.start()
-    with remote(process.address) as client:
-        assert client.ping() == PONG
+    with remote_client(process.address) as client:
+        assert client.ping() == PING_RESPONSE
     for thread in threads:
         thread.join(60)
         assert not thread.is_alive()
@@ -98,16 +105,16 @@ def storm(process: Process, data: bytes, count: int) -> None:
 
 def a_flood(count: int) -> bytes:
     """Small structs without end, as far as a message may hold them."""
-    return HEAD + b"\x0c\0\x01\x0f\0\x09" + struct.pack("!bi", 12, count) + b"\0" * count
+    return REPORT_PREFIX + b"\x0c\0\x01\x0f\0\x09" + struct.pack("!bi", 12, count) + b"\0" * count
 
 
 def documents(count: int, document: bytes) -> bytes:
     packed = (struct.pack("!i", len(document)) + document) * count
-    return ADD + b"\x0f\0\x01" + struct.pack("!bi", 11, count) + packed + b"\0"
+    return ADD_PREFIX + b"\x0f\0\x01" + struct.pack("!bi", 11, count) + packed + b"\0"
 
 
 def a_document(count: int, size: int) -> bytes:
-    """A task whose outputs are so many short texts."""
+    """Encode a task with ``count`` output patterns of ``size`` characters."""
     return encode(a_new_task(spec=a_spec(outputs=["x" * size] * count)))
 
 
@@ -115,16 +122,16 @@ def a_document(count: int, size: int) -> bytes:
     ("data", "count"),
     [
         (struct.pack("!i", 900_000_000) + b"x" * (16 << 20), 10),
-        (struct.pack("!i", FRAME) + b"x" * (FRAME - 1), 60),
-        (framed(a_flood(4_000_000)), 20),
-        (framed(a_flood(65_000)), 30),
-        (framed(HEAD + b"\x0f\0\x63" + b"\x0f\0\0\0\x01" * 1_468_000), 20),
-        (framed(documents(7, a_document(340_000, 2))), 20),
-        (framed(documents(7, a_document(120_000, 7))), 20),
-        (framed(documents(8_000, a_document(100, 2))), 20),
-        (framed(documents(100, a_document(900, 2))), 20),
-        (framed(METHODS["write_blob"].request(1, ["u", 0, b"x" * (7 << 20)])), 40),
-        (framed(METHODS["explain"].request(1, [TaskId("0" * 7_000_000)])), 40),
+        (struct.pack("!i", MAX_FRAME_BYTES) + b"x" * (MAX_FRAME_BYTES - 1), 60),
+        (frame(a_flood(4_000_000)), 20),
+        (frame(a_flood(65_000)), 30),
+        (frame(REPORT_PREFIX + b"\x0f\0\x63" + b"\x0f\0\0\0\x01" * 1_468_000), 20),
+        (frame(documents(7, a_document(340_000, 2))), 20),
+        (frame(documents(7, a_document(120_000, 7))), 20),
+        (frame(documents(8_000, a_document(100, 2))), 20),
+        (frame(documents(100, a_document(900, 2))), 20),
+        (frame(METHODS["write_blob"].encode_request(1, ["u", 0, b"x" * (7 << 20)])), 40),
+        (frame(METHODS["explain"].encode_request(1, [TaskId("0" * 7_000_000)])), 40),
     ],
     ids=[
         "900 MB announced", "8 MiB that never end", "empty structs", "as many structs as may be",
@@ -133,14 +140,14 @@ def a_document(count: int, size: int) -> bytes:
     ],
 )  # fmt: skip
 def test_memory_stays_bounded(process, data, count):
-    storm(process, data, count)
-    assert process.growth < GROWTH, f"{process.growth >> 20} MiB"
+    flood(process, data, count)
+    assert process.growth < MAX_GROWTH_BYTES, f"{process.growth >> 20} MiB"
 
 
 def test_silent_connections_cost_little(process):
     with contextlib.ExitStack() as stack:
         for _ in range(200):
-            stack.enter_context(raw(process.address))
-        with remote(process.address) as client:
-            assert client.ping() == PONG
-        assert process.growth < GROWTH // 5
+            stack.enter_context(raw_connection(process.address))
+        with remote_client(process.address) as client:
+            assert client.ping() == PING_RESPONSE
+        assert process.growth < MAX_GROWTH_BYTES // 5

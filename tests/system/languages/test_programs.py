@@ -1,6 +1,5 @@
-"""Programs as people hand them in, each of a kind that other platforms got wrong.
-
-All are sent at once to one platform, so that none waits for the others.
+"""Real-world programs, each of a kind that other judges got wrong. All are submitted at once to one
+server, so that none waits for the others.
 """
 
 from __future__ import annotations
@@ -10,9 +9,9 @@ from typing import Any
 
 import pytest
 
-from tests.support.absent import absent
-from tests.support.archives import zipped
-from tests.support.waiting import until
+from tests.support.archives import make_zip
+from tests.support.missing_dependency import skip_missing_dependency
+from tests.support.waiting import poll_until
 
 pytestmark = pytest.mark.timeout(600)
 
@@ -23,13 +22,13 @@ Expected = str | dict[str, Any]
 
 def files(language: str | None, /, **more: Any) -> Request:
     """A task of several files."""
-    found: Request = {"source": {"files": more.pop("files")}, **more}
-    return found | ({"language": language} if language else {})
+    request: Request = {"source": {"files": more.pop("files")}, **more}
+    return request | ({"language": language} if language else {})
 
 
 def archive(language: str, entries: dict[str, str]) -> Request:
     """A task whose source is a zip."""
-    packed = zipped({name: text.encode() for name, text in entries.items()})
+    packed = make_zip({name: text.encode() for name, text in entries.items()})
     return {"language": language, "source": {"zip": {"base64": base64.b64encode(packed).decode()}}}
 
 
@@ -316,8 +315,8 @@ LANGUAGES: dict[str, tuple[Request, Expected]] = {
     ),
 }
 
-_MARK = "\ufeff"
-MARKED: dict[str, str] = {
+_BOM = "\ufeff"
+CRLF_SOURCES: dict[str, str] = {
     "bash": "x=3\r\nif [ $x -gt 2 ]; then\r\n  echo 42\r\nfi\r\n",
     "c": '#include <stdio.h>\r\nint main() { puts("4\\\r\n2"); }\r\n',
     "csharp": "class A {\r\n  static void Main() { System.Console.WriteLine(42); }\r\n}\r\n",
@@ -334,8 +333,8 @@ MARKED: dict[str, str] = {
     "typescript": "console.log(\r\n  42)\r\n",
 }
 LANGUAGES |= {
-    f"{language} with the marks of windows": (program(language, _MARK + source), "42\n")
-    for language, source in MARKED.items()
+    f"{language} with the marks of windows": (program(language, _BOM + source), "42\n")
+    for language, source in CRLF_SOURCES.items()
 }
 
 ARCHIVES: dict[str, tuple[Request, Expected]] = {
@@ -380,32 +379,34 @@ CASES = LANGUAGES | ARCHIVES
 
 
 @pytest.fixture(scope="module")
-def sent(platform) -> dict[str, str]:
+def sent(server) -> dict[str, str]:
     """The ids of all tasks, by name."""
-    announced = until(lambda: platform.get("/api/v1/executors")[1]["items"], what="an executor")
-    there = announced[0]["languages"]
-    found = {}
+    announced = poll_until(
+        lambda: server.get("/api/v1/executors")[1]["items"], description="an executor"
+    )
+    languages = announced[0]["languages"]
+    task_ids = {}
     for name, (request, _) in CASES.items():
-        status, task = platform.post("/api/v1/tasks", request)
+        status, task = server.post("/api/v1/tasks", request)
         assert status == 201, (name, task)
-        if task["language"] in (None, *there):
-            found[name] = task["id"]
-    return found
+        if task["language"] in (None, *languages):
+            task_ids[name] = task["id"]
+    return task_ids
 
 
 @pytest.mark.parametrize("name", CASES)
-def test_a_program_as_people_write_it(name, sent, platform):
+def test_real_world_program(name, sent, server):
     if name not in sent:
-        absent("Its language is not here. make deps-system installs it.")
+        skip_missing_dependency("Its language is not here. make deps-system installs it.")
     task = {"done": False}
     while not task["done"]:  # they share a machine, so the last one may wait for minutes
-        _, task = platform.get(f"/api/v1/tasks/{sent[name]}?wait=60")
+        _, task = server.get(f"/api/v1/tasks/{sent[name]}?wait=60")
     expected = CASES[name][1]
     if isinstance(expected, str):
         expected = {"status": "success", "stdout": expected}
     assert {field: task.get(field) for field in expected} == expected, task
 
 
-def test_a_zip_without_the_file_that_runs_is_refused_before(platform):
-    status, error = platform.post("/api/v1/tasks", archive("python", {"app.py": "print(1)"}))
+def test_zip_without_entry_point_is_rejected_at_submission(server):
+    status, error = server.post("/api/v1/tasks", archive("python", {"app.py": "print(1)"}))
     assert (status, "main.py" in str(error)) == (422, True)

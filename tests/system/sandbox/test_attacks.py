@@ -8,50 +8,50 @@ from pathlib import Path
 import pytest
 
 from tests.integration.sandbox import test_attacks
-from tests.support import ordinary
+from tests.support import unprivileged
 from tests.support.paths import ROOT
 from tests.support.suites.sandbox_suite import (
-    Reused,
+    SingleUserProvider,
     bash,
-    opened,
+    open_sandbox,
 )
 from tests.system.sandbox.matrix import select_tests
 
 pytestmark = pytest.mark.timeout(600)  # one fixture runs all attacks
 
-globals().update(select_tests(test_attacks, "sandbox", "box"))
+globals().update(select_tests(test_attacks, "provider", "sandbox"))
 _only_what_is_so = test_attacks._only_what_is_so
 
 
 @pytest.fixture(scope="module", params=test_attacks.LEVELS)
-def sandbox(request):
+def provider(request):
     yield from test_attacks.open_level(request.param)
 
 
 @pytest.fixture(params=["fresh", "reused"])
-def box(sandbox, request):
+def sandbox(provider, request):
     if request.param == "reused":
-        sandbox = Reused(sandbox)
-        with opened(sandbox) as before:
+        provider = SingleUserProvider(provider)
+        with open_sandbox(provider) as before:
             bash(before, "echo x > x")
-    with opened(sandbox) as box:
+    with open_sandbox(provider) as box:
         yield box
 
 
 @pytest.fixture(scope="module")
 def as_a_user():
-    """The outcome of the tests above, run by an account without any rights. Boxes that come back differ
-    in nothing there, and each account has its own tests for what only root can prepare.
+    """The outcomes of the tests above, run by an unprivileged account. Reused sandboxes behave no
+    differently there, and what only root can prepare has its own tests.
     """
-    with ordinary.installed() as folder:
-        file = folder / Path(test_attacks.__file__).relative_to(ROOT)
-        yield ordinary.tests(folder, str(file), "-k", "bwrap or landlock")
+    with unprivileged.installed() as directory:
+        file = directory / Path(test_attacks.__file__).relative_to(ROOT)
+        yield unprivileged.run_tests(directory, str(file), "-k", "bwrap or landlock")
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="the integration tier has shown it")
 @pytest.mark.parametrize("kind", ["bwrap", "landlock"])
-def test_all_of_it_holds_for_an_ordinary_account_too(kind, as_a_user):
-    mine = {name: found for name, found in as_a_user.items() if f"[{kind}" in name}
+def test_attacks_also_fail_for_an_unprivileged_user(kind, as_a_user):
+    mine = {name: report for name, report in as_a_user.items() if f"[{kind}" in name}
     failed = {name: why for name, (outcome, why) in mine.items() if outcome == "failed"}
     assert not failed, "\n\n".join(failed.values())
     held = [name for name, (outcome, _) in mine.items() if outcome == "passed"]
@@ -60,12 +60,12 @@ def test_all_of_it_holds_for_an_ordinary_account_too(kind, as_a_user):
 
 STDIN_AS_A_USER = """
 import json, os, tempfile, threading
-from accord.sandbox.linux import LinuxSandbox
+from accord.sandbox.linux import LinuxSandboxProvider
 from accord.clock import SystemClock
 from accord.config import SandboxSettings
 from accord.core.model.limits import Limits
 from accord.ports.sandbox import Command
-made = LinuxSandbox(SandboxSettings(), SystemClock())
+made = LinuxSandboxProvider(SandboxSettings(), SystemClock())
 box = made.open(0, 1 << 20)
 with tempfile.TemporaryFile() as file:
     file.write(b"precious"); file.flush(); file.seek(0)
@@ -80,5 +80,5 @@ made.close()
 
 
 def test_a_file_of_the_same_user_given_as_stdin_cannot_be_changed():
-    with ordinary.installed() as folder:
-        assert ordinary.run(folder, STDIN_AS_A_USER) == "precious"
+    with unprivileged.installed() as directory:
+        assert unprivileged.run(directory, STDIN_AS_A_USER) == "precious"

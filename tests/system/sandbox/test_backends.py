@@ -1,4 +1,4 @@
-"""The choice of a backend and sandboxes without namespaces, where it takes root to show them."""
+"""Backend selection and sandboxes without namespaces: the cases that need root."""
 
 from __future__ import annotations
 
@@ -16,31 +16,33 @@ from accord.ports.sandbox import Mount
 from accord.sandbox.accounting import cgroup
 from accord.sandbox.guest import attacks
 from accord.sandbox.launch import backends
-from accord.sandbox.linux import LinuxSandbox
+from accord.sandbox.linux import LinuxSandboxProvider
 from tests.integration.sandbox import test_backends
-from tests.integration.sandbox.test_backends import make, needs_landlock, reached
-from tests.support import ordinary
-from tests.support.suites.sandbox_suite import DISK, bash, opened, python
+from tests.integration.sandbox.test_backends import make_provider, needs_landlock, probe_isolation
+from tests.support import unprivileged
+from tests.support.suites.sandbox_suite import DISK_BYTES, bash, open_sandbox, python
 from tests.support.uids import FIRST_UID
 
 no_user_namespaces = test_backends.no_user_namespaces
 scratch = test_backends.scratch
-needs_root = pytest.mark.skipif(not backends.may_mount(), reason="it takes root that may mount")
+needs_root = pytest.mark.skipif(
+    not backends.can_mount(), reason="needs root with permission to mount"
+)
 
 
 @needs_root
 def test_root_needs_no_user_namespaces(no_user_namespaces):
-    isolation, kind, missed = reached()
+    isolation, kind, missed = probe_isolation()
     assert (kind, list(missed)) == ("bwrap-root", ["bwrap"])
     assert isolation.level.startswith("bwrap+")
-    assert "share the user namespace of root" in isolation.why
+    assert "share the host's user namespace" in isolation.why
 
 
 @needs_root
-def test_boxes_have_their_folders_where_every_user_may_make_some(scratch):
+def test_scratch_directory_must_be_world_writable(scratch):
     scratch.chmod(0o755)
     with pytest.raises(SandboxError, match="chmod 1777"):
-        make(kind="unsafe-none", scratch=str(scratch))
+        make_provider(kind="unsafe-none", scratch=str(scratch))
 
 
 CONTAINER = f"""
@@ -48,12 +50,12 @@ import json, os
 os.setgroups([])
 os.setresgid(*[{FIRST_UID}] * 3)
 os.setresuid(*[{FIRST_UID}] * 3)
-from accord.sandbox.linux import LinuxSandbox
+from accord.sandbox.linux import LinuxSandboxProvider
 from accord.clock import SystemClock
 from accord.config import SandboxSettings
-from tests.support.suites.sandbox_suite import bash, opened
-made = LinuxSandbox(SandboxSettings(kind="landlock"), SystemClock())
-with opened(made) as box:
+from tests.support.suites.sandbox_suite import bash, open_sandbox
+made = LinuxSandboxProvider(SandboxSettings(kind="landlock"), SystemClock())
+with open_sandbox(made) as box:
     ended = bash(box, "for n in 1 2 3 4 5; do sleep 0.1 & done; wait; echo done", processes=8)
 made.close()
 print(json.dumps([ended.out.decode(), ended.err.decode()]))
@@ -68,32 +70,32 @@ def test_processes_of_the_same_uid_in_another_container_do_not_count():
     )
     container = ("unshare", "--pid", "--fork", "--mount-proc")
     with (
-        ordinary.installed() as folder,
+        unprivileged.installed() as directory,
         subprocess.Popen(
-            [ordinary.python(), "-uc", script],
+            [unprivileged.find_python(), "-uc", script],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=subprocess.DEVNULL,
             user=FIRST_UID,
-        ) as neighbour,
+        ) as neighbor,
     ):
-        assert neighbour.stdout is not None
-        assert neighbour.stdout.readline() == b"up\n"
-        assert ordinary.run(folder, CONTAINER, None, under=container) == ["done\n", ""]
-        neighbour.kill()
+        assert neighbor.stdout is not None
+        assert neighbor.stdout.readline() == b"up\n"
+        assert unprivileged.run(directory, CONTAINER, None, under=container) == ["done\n", ""]
+        neighbor.kill()
 
 
 @needs_landlock
 @needs_root
-def test_programs_change_no_file_of_their_uid_that_they_may_only_read(scratch):
-    """As it is with all toolchains and libraries of an ordinary user who runs the executor."""
-    kept = scratch / "kept"
-    kept.write_text("precious")
-    os.utime(kept, (5, 5))
-    os.chown(kept, FIRST_UID, FIRST_UID)
+def test_programs_cannot_change_metadata_of_read_only_files_they_own(scratch):
+    """This is the case for all toolchains and libraries of an unprivileged user who runs the executor."""
+    protected = scratch / "kept"
+    protected.write_text("precious")
+    os.utime(protected, (5, 5))
+    os.chown(protected, FIRST_UID, FIRST_UID)
     program = f"""
 import os
-for path in ("own", {str(kept)!r}):
+for path in ("own", {str(protected)!r}):
     if path == "own": open(path, "w").close()
     fd = os.open(path, os.O_RDONLY)
     for call in (lambda: os.fchmod(fd, 0o700), lambda: os.utime(fd, (7, 7)), lambda: os.chown(fd, -1, -1),
@@ -102,22 +104,22 @@ for path in ("own", {str(kept)!r}):
         except OSError as error: print(error.errno)
     print(oct(os.fstat(fd).st_mode), os.fstat(fd).st_mtime)
 """
-    made = make(kind="landlock")
+    provider = make_provider(kind="landlock")
     try:
-        box = made.open(0, DISK, [Mount(source=str(scratch))])
-        said = python(box, program).out.decode().split("\n")
+        box = provider.open(0, DISK_BYTES, [Mount(source=str(scratch))])
+        lines = python(box, program).out.decode().split("\n")
         box.close()
     finally:
-        made.close()
-        about = kept.stat()
-        kept.unlink()
-    assert said[:5] == ["None", "None", "1", "22", "0o100700 7.0"]
-    assert said[5:10] == ["1", "1", "1", "22", "0o100644 5.0"]
-    assert (about.st_mode, about.st_mtime) == (0o100644, 5)
+        provider.close()
+        stat = protected.stat()
+        protected.unlink()
+    assert lines[:5] == ["None", "None", "1", "22", "0o100700 7.0"]
+    assert lines[5:10] == ["1", "1", "1", "22", "0o100644 5.0"]
+    assert (stat.st_mode, stat.st_mtime) == (0o100644, 5)
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="an ordinary user has no control groups here")
-def test_without_the_controller_for_it_processors_are_not_shared_and_it_says_so():
+@pytest.mark.skipif(os.geteuid() != 0, reason="an ordinary user has no cgroups here")
+def test_missing_cpu_controller_is_reported():
     mounts = Path("/proc/self/mounts").read_text()
     without = "\n".join(
         line for line in mounts.splitlines() if "cpu" not in line.split(" ")[3].split(",")
@@ -125,42 +127,42 @@ def test_without_the_controller_for_it_processors_are_not_shared_and_it_says_so(
     own = Path("/proc/self/cgroup").read_text()
     try:
         groups = cgroup.CgroupV1(SystemClock(), without, own)
-    except cgroup.Unusable as error:
+    except cgroup.CgroupUnavailable as error:
         pytest.skip(str(error))
-    assert "different shares of the CPU" in groups.why
+    assert "different shares of the CPU" in groups.fallback_reason
     assert len(groups._bases) == 3
 
 
 @pytest.fixture
 def real_version2(monkeypatch):
-    """The real thing as far as it goes where its controllers are elsewhere: groups, their processes,
-    processor time and the kill are the kernel's; limits of memory and processes are left out.
+    """A real cgroup v2 whose controllers are mounted elsewhere. Groups, membership, CPU time and kill are
+    the kernel's; memory and process limits are skipped.
     """
-    mount = cgroup._mounted("cgroup2", "", Path("/proc/self/mounts").read_text())
-    if mount is None or not cgroup._writable(mount):
+    mount = cgroup._find_mount("cgroup2", "", Path("/proc/self/mounts").read_text())
+    if mount is None or not cgroup._can_create_cgroup(mount):
         pytest.skip("no group of version 2 can be made here")
-    write, read = cgroup._Group.write, cgroup._Group._read
+    write, read = cgroup._Cgroup.write, cgroup._Cgroup._read
 
-    def written(group, name, value):
+    def write_if_present(group, name, value):
         if name.startswith("cgroup.") or (group.path / name).exists():
             write(group, name, value)
 
-    def seen(group, name):
-        there = name != "memory.stat" or (group.path / name).exists()
-        return read(group, name) if there else b"anon 0\nshmem 0\n"
+    def read_or_default(group, name):
+        exists = name != "memory.stat" or (group.path / name).exists()
+        return read(group, name) if exists else b"anon 0\nshmem 0\n"
 
     monkeypatch.delitem(attacks.ATTACKS, "start more processes than it may")
-    monkeypatch.setattr(cgroup, "_v2_base", lambda _: mount)
-    monkeypatch.setattr(cgroup._Group, "write", written)
-    monkeypatch.setattr(cgroup._Group, "_read", seen)
+    monkeypatch.setattr(cgroup, "_prepare_v2_base", lambda _: mount)
+    monkeypatch.setattr(cgroup._Cgroup, "write", write_if_present)
+    monkeypatch.setattr(cgroup._Cgroup, "_read", read_or_default)
     return mount
 
 
-def test_a_command_runs_in_a_real_group_of_version_2(real_version2, monkeypatch):
+def test_command_runs_in_a_real_cgroup_v2(real_version2, monkeypatch):
     accounting = cgroup.CgroupV2(SystemClock(), real_version2)
     monkeypatch.setattr("accord.sandbox.linux.choose_accounting", lambda *_: accounting)
     groups: set[str] = set()
-    made = LinuxSandbox(SandboxSettings(kind="bwrap"), SystemClock(), FIRST_UID)
+    provider = LinuxSandboxProvider(SandboxSettings(kind="bwrap"), SystemClock(), FIRST_UID)
     attach = cgroup._V2Meter.attach
 
     def attached(meter, pid):
@@ -171,26 +173,26 @@ def test_a_command_runs_in_a_real_group_of_version_2(real_version2, monkeypatch)
 
     monkeypatch.setattr(cgroup._V2Meter, "attach", attached)
     try:
-        with opened(made) as box:
-            ran = python(box, "import os; os.fork()\nwhile True: pass", cpu=0.4).ran
+        with open_sandbox(provider) as box:
+            result = python(box, "import os; os.fork()\nwhile True: pass", cpu=0.4).ran
             assert bash(box, "echo few", open_files=8).out == b"few\n"
-        assert (ran.limit, made.isolation().level) == ("cpu", "bwrap+cgv2")
-        assert 0.4 <= ran.cpu_time < 4.0
+        assert (result.limit, provider.isolation().level) == ("cpu", "bwrap+cgv2")
+        assert 0.4 <= result.cpu_time < 4.0
         assert len(groups) == 3  # the self-test's, and these two
     finally:
-        made.close()
-    assert list(real_version2.glob(f"accord-{cgroup.owner_name()}-*")) == []
+        provider.close()
+    assert list(real_version2.glob(f"accord-{cgroup.unique_process_name()}-*")) == []
 
 
-def test_what_a_killed_executor_left_in_version_2_is_killed_at_once(real_version2):
-    namespace = cgroup.owner_name().split("-")[0]
-    left = real_version2 / f"accord-{namespace}-1-1-0-0"  # pid 1 did not start at tick 1
-    left.mkdir()
+def test_cgroup_v2_leftovers_of_a_killed_executor_are_killed(real_version2):
+    namespace = cgroup.unique_process_name().split("-")[0]
+    stale = real_version2 / f"accord-{namespace}-1-1-0-0"  # pid 1 did not start at tick 1
+    stale.mkdir()
     process = subprocess.Popen(["sleep", "60"])
-    (left / "cgroup.procs").write_text(str(process.pid))
+    (stale / "cgroup.procs").write_text(str(process.pid))
     cgroup.CgroupV2(SystemClock(), real_version2)
     assert process.wait(10) == -9
-    assert not left.exists()
+    assert not stale.exists()
 
 
 _NEIGHBOUR = """
@@ -207,19 +209,19 @@ _COUNT = """
 import os, sys
 from accord.sandbox.guest import landlock_init
 os.setresuid(*3 * [int(sys.argv[1])])
-print(landlock_init._threads_of(os.getuid()))
+print(landlock_init._count_user_threads(os.getuid()))
 """
 
 
 @needs_root
 def test_a_program_may_fork_although_its_uid_has_threads_in_another_container():
     uid = "53987"
-    neighbour = subprocess.Popen(
+    neighbor = subprocess.Popen(
         [sys.executable, "-c", _NEIGHBOUR, uid], stdin=subprocess.PIPE, stdout=subprocess.PIPE
     )
-    with neighbour:
-        assert neighbour.stdout
-        assert neighbour.stdout.readline() == b"there\n"
+    with neighbor:
+        assert neighbor.stdout
+        assert neighbor.stdout.readline() == b"there\n"
         container = ["unshare", "--pid", "--fork", "--mount-proc"]
         argv = [*container, sys.executable, "-c", _COUNT, uid]
         counted = int(subprocess.run(argv, capture_output=True, check=True).stdout)

@@ -1,4 +1,4 @@
-"""A task with many processes gets no more processor time than its neighbour."""
+"""A task with many processes gets no more CPU time than its neighbor."""
 
 from __future__ import annotations
 
@@ -6,8 +6,8 @@ import threading
 
 import pytest
 
-from tests.integration.sandbox.test_backends import make
-from tests.support.suites.sandbox_suite import DISK, execute
+from tests.integration.sandbox.test_backends import make_provider
+from tests.support.suites.sandbox_suite import DISK_BYTES, execute
 
 SPINNING = """
 import os
@@ -20,24 +20,24 @@ while True: pass
 
 
 @pytest.mark.parametrize("cgroup", ["auto", "poll"])
-def test_a_task_of_many_processes_does_not_starve_its_neighbour(cgroup):
-    """By processor time, of which each gets what the rest of the machine leaves the two. A starved one
-    gets less than a tenth.
+def test_task_with_many_processes_does_not_starve_its_neighbor(cgroup):
+    """Compares CPU time, since both share whatever the machine has left. A starved task gets less than a
+    tenth.
     """
-    made = make(cgroup=cgroup)
+    provider = make_provider(cgroup=cgroup)
     try:
-        made.isolation()
-        assert _share_of_the_first(made, "while True: pass", SPINNING) > 0.12
+        provider.isolation()
+        assert _cpu_time_ratio(provider, "while True: pass", SPINNING) > 0.12
     finally:
-        made.close()
+        provider.close()
 
 
-def _share_of_the_first(made, *programs):
-    """Its processor time by that of the second, both at once."""
+def _cpu_time_ratio(provider, *programs):
+    """Run both programs at once. Return the first one's CPU time divided by the second's."""
     used = {}
 
     def spin(slot, program):
-        box = made.open(slot, DISK)
+        box = provider.open(slot, DISK_BYTES)
         used[slot] = execute(box, "python3", "-c", program, wall=8.0, cpu=100.0).ran.cpu_time
         box.close()
 

@@ -1,4 +1,6 @@
-"""The promises of ports.sandbox at every accounting, in reused sandboxes, and as an ordinary user."""
+"""The sandbox port's contract with each accounting method, in reused sandboxes and as an unprivileged
+user.
+"""
 
 from __future__ import annotations
 
@@ -9,16 +11,16 @@ import pytest
 from accord.core.model.errors import SandboxError
 from accord.core.model.limits import MIB
 from accord.sandbox.launch import landlock
-from accord.sandbox.launch.backends import may_mount
+from accord.sandbox.launch.backends import can_mount
 from tests.integration.sandbox import test_reused_sandboxes
-from tests.integration.sandbox.test_sandbox import make
-from tests.support import ordinary
+from tests.integration.sandbox.test_sandbox import make_provider
+from tests.support import unprivileged
 from tests.support.suites.sandbox_suite import (
     EXCEPTIONS,
     PROMISES,
-    Reused,
+    SingleUserProvider,
     bash,
-    opened,
+    open_sandbox,
 )
 from tests.support.uids import FIRST_UID
 
@@ -26,33 +28,33 @@ pytestmark = pytest.mark.timeout(600)  # one fixture runs the whole suite
 
 
 @pytest.fixture(scope="module", params=["v2", "v1", "poll", "as root"])
-def sandbox(request):
+def provider(request):
     """As root the init has no native library, but forks."""
     as_root = {"kind": "bwrap-root"} if request.param == "as root" else {"cgroup": request.param}
     try:
-        made = make(**{"kind": "bwrap"} | as_root)
+        provider = make_provider(**{"kind": "bwrap"} | as_root)
     except SandboxError as error:
-        if request.param == "poll" or (request.param == "as root" and may_mount()):
+        if request.param == "poll" or (request.param == "as root" and can_mount()):
             raise
         pytest.skip(error.message)
-    yield made
-    made.close()
+    yield provider
+    provider.close()
 
 
 @pytest.mark.parametrize("promise", PROMISES)
-def test_it_promises_that(promise, sandbox):
-    PROMISES[promise](sandbox)
+def test_contract_holds(promise, provider):
+    PROMISES[promise](provider)
 
 
 RUN_ALL = f"""
 import json, resource
-from accord.sandbox.linux import LinuxSandbox
+from accord.sandbox.linux import LinuxSandboxProvider
 from accord.clock import SystemClock
 from accord.config import SandboxSettings
 from tests.support.suites.sandbox_suite import run_all
 resource.setrlimit(resource.RLIMIT_NOFILE, (1024, resource.getrlimit(resource.RLIMIT_NOFILE)[1]))
 settings = SandboxSettings(kind=KIND, archive_bytes={32 * MIB}, archive_entries=200)
-sandbox = LinuxSandbox(settings, SystemClock())
+sandbox = LinuxSandboxProvider(settings, SystemClock())
 found = run_all(sandbox)
 found["isolation"] = sandbox.isolation().level
 sandbox.close()
@@ -61,31 +63,31 @@ print(json.dumps(found))
 
 
 KINDS = {"bwrap": "bwrap+", "landlock": "landlock", "unsafe-none": "none"}
-"""With the level that they reach, or how it begins."""
+"""The isolation level, or its prefix, that each backend reaches."""
 
 
 @pytest.fixture(scope="module")
 def all_as_a_user():
-    """What became of each promise, by kind of box. They run side by side, since they mostly wait."""
-    with ordinary.installed() as folder, ThreadPoolExecutor() as threads:
+    """The outcome of each contract check, by backend. They run in parallel, since they mostly wait."""
+    with unprivileged.installed() as directory, ThreadPoolExecutor() as threads:
 
         def run(kind):
             uid = FIRST_UID + 100 + list(KINDS).index(kind)
             program = RUN_ALL.replace("KIND", repr(kind))
-            return ordinary.run(folder, program, uid, HOME="/nonexistent")
+            return unprivileged.run(directory, program, uid, HOME="/nonexistent")
 
         yield dict(zip(KINDS, threads.map(run, KINDS), strict=True))
 
 
 @pytest.fixture(params=KINDS)
 def as_a_user(request, all_as_a_user):
-    if request.param == "landlock" and landlock.landlock_version() < landlock.OLDEST_LANDLOCK:
+    if request.param == "landlock" and landlock.landlock_version() < landlock.MIN_LANDLOCK_VERSION:
         pytest.skip("this kernel has no such Landlock")
     return all_as_a_user[request.param]
 
 
 @pytest.mark.parametrize("promise", PROMISES)
-def test_it_promises_an_ordinary_user_that(promise, as_a_user):
+def test_contract_holds_for_an_unprivileged_user(promise, as_a_user):
     broken = as_a_user[promise]
     if promise in EXCEPTIONS.get(as_a_user["isolation"], ()):
         assert broken, "it is no exception any more"
@@ -93,25 +95,25 @@ def test_it_promises_an_ordinary_user_that(promise, as_a_user):
         assert not broken, broken
 
 
-def test_an_ordinary_user_gets_a_box(all_as_a_user):
-    found = {kind: found["isolation"] for kind, found in all_as_a_user.items()}
-    assert all(found[kind].startswith(level) for kind, level in KINDS.items()), found
+def test_unprivileged_user_gets_a_sandbox(all_as_a_user):
+    levels = {kind: levels["isolation"] for kind, levels in all_as_a_user.items()}
+    assert all(levels[kind].startswith(level) for kind, level in KINDS.items()), levels
 
 
 @pytest.fixture(scope="module", params=["v2", "v1", "poll"])
 def reused(request):
     try:
-        made = test_reused_sandboxes.make(request.param)
+        provider = test_reused_sandboxes.make_provider(request.param)
     except SandboxError as error:
-        if request.param == "poll":  # it needs no control groups
+        if request.param == "poll":  # it needs no cgroups
             raise
         pytest.skip(error.message)
-    yield Reused(made)
-    made.close()
+    yield SingleUserProvider(provider)
+    provider.close()
 
 
 @pytest.mark.parametrize("promise", PROMISES)
-def test_a_reused_box_promises_that(promise, reused):
-    with opened(reused) as box:
+def test_contract_holds_in_a_reused_sandbox(promise, reused):
+    with open_sandbox(reused) as box:
         bash(box, "echo x > x; echo y > /tmp/y; sleep 60 & echo z > /dev/shm/z")
     PROMISES[promise](reused)

@@ -4,28 +4,28 @@ from __future__ import annotations
 
 import pytest
 
-from accord.sandbox.launch.backends import may_mount
-from accord.sandbox.launch.landlock import OLDEST_LANDLOCK, landlock_version
+from accord.sandbox.launch.backends import can_mount
+from accord.sandbox.launch.landlock import MIN_LANDLOCK_VERSION, landlock_version
 from tests.integration.sandbox import test_reused_sandboxes
 from tests.system.sandbox.matrix import select_tests
 
-pytestmark = pytest.mark.skipif(not may_mount(), reason="it takes root that may mount")
+pytestmark = pytest.mark.skipif(not can_mount(), reason="needs root with permission to mount")
 
-globals().update(select_tests(test_reused_sandboxes, "sandbox", "any_kind"))
+globals().update(select_tests(test_reused_sandboxes, "provider", "any_kind"))
 as_new = test_reused_sandboxes.as_new
 
 
 @pytest.fixture(scope="module")
-def sandbox():
-    made = test_reused_sandboxes.make("auto", "bwrap-root")
-    yield made
-    made.close()
+def provider():
+    provider = test_reused_sandboxes.make_provider("auto", "bwrap-root")
+    yield provider
+    provider.close()
 
 
 @pytest.fixture(scope="module", params=["bwrap-root", "landlock"])
 def any_kind(request):
-    if request.param == "landlock" and landlock_version() < OLDEST_LANDLOCK:
+    if request.param == "landlock" and landlock_version() < MIN_LANDLOCK_VERSION:
         pytest.skip("this kernel has no such Landlock")
-    made = test_reused_sandboxes.make("auto", request.param)
-    yield made
-    made.close()
+    provider = test_reused_sandboxes.make_provider("auto", request.param)
+    yield provider
+    provider.close()

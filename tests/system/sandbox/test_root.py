@@ -12,7 +12,7 @@ import pytest
 from accord.core.model.limits import MIB
 from accord.ports.sandbox import Mount
 from accord.sandbox.accounting import cgroup
-from tests.integration.sandbox.test_sandbox import make
+from tests.integration.sandbox.test_sandbox import make_provider
 from tests.support.suites.sandbox_suite import (
     bash,
 )
@@ -21,13 +21,13 @@ from tests.support.uids import FIRST_UID
 
 @pytest.fixture(scope="module")
 def any_sandbox():
-    made = make()
-    yield made
-    made.close()
+    provider = make_provider()
+    yield provider
+    provider.close()
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="a user's own folder is open to the box's own uid")
-def test_a_writable_mount_is_for_those_who_may_write_there(tmp_path, any_sandbox):
+@pytest.mark.skipif(os.geteuid() != 0, reason="without root the sandbox has the user's uid")
+def test_writable_mount_is_written_with_the_sandbox_uid(tmp_path, any_sandbox):
     tmp_path.chmod(0o777)
     box = any_sandbox.open(0, MIB, [Mount(source=str(tmp_path), target="/opt/x", writable=True)])
     try:
@@ -39,9 +39,9 @@ def test_a_writable_mount_is_for_those_who_may_write_there(tmp_path, any_sandbox
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root has a uid for each slot")
 def test_each_slot_has_its_own_uid_and_no_rights(any_sandbox):
-    boxes = [any_sandbox.open(slot, MIB) for slot in (0, 1)]
+    sandboxes = [any_sandbox.open(slot, MIB) for slot in (0, 1)]
     try:
-        for slot, box in enumerate(boxes):
+        for slot, box in enumerate(sandboxes):
             status = Path(f"/proc/{box._started.pid}/status").read_text()
             uid = str(FIRST_UID + slot)
             assert f"Uid:\t{uid}\t{uid}\t{uid}\t{uid}\n" in status
@@ -51,16 +51,16 @@ def test_each_slot_has_its_own_uid_and_no_rights(any_sandbox):
             assert "NoNewPrivs:\t1\n" in status
             assert "Seccomp:\t2\n" in status
     finally:
-        for box in boxes:
+        for box in sandboxes:
             box.close()
 
 
 GROUPS = """
 from pathlib import Path
-from accord.sandbox.linux import LinuxSandbox
+from accord.sandbox.linux import LinuxSandboxProvider
 from accord.clock import SystemClock
 from accord.config import SandboxSettings
-made = LinuxSandbox(SandboxSettings(), SystemClock())
+made = LinuxSandboxProvider(SandboxSettings(), SystemClock())
 box = made.open(0, 1 << 20)
 status = [Path(f"/proc/{pid}/status").read_text() for pid in ("self", box._started.pid)]
 print([line for text in status for line in text.splitlines() if line.startswith("Groups")])
@@ -69,30 +69,30 @@ made.close()
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can leave its groups")
-def test_a_box_has_none_of_the_executors_groups():
+def test_sandbox_has_none_of_the_executors_groups():
     argv = [sys.executable, "-c", GROUPS]
-    done = subprocess.run(argv, extra_groups=[4242], capture_output=True, check=True, timeout=60)
-    assert done.stdout == b"['Groups:\\t4242 ', 'Groups:\\t ']\n"
+    result = subprocess.run(argv, extra_groups=[4242], capture_output=True, check=True, timeout=60)
+    assert result.stdout == b"['Groups:\\t4242 ', 'Groups:\\t ']\n"
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="an ordinary user has no control groups here")
-def test_groups_of_a_killed_executor_are_removed_and_those_of_a_live_one_kept():
-    made = make()
-    bases = getattr(made._accounting, "_bases", ())
+@pytest.mark.skipif(os.geteuid() != 0, reason="an ordinary user has no cgroups here")
+def test_cgroups_of_dead_executors_are_removed_and_live_ones_kept():
+    provider = make_provider()
+    bases = getattr(provider._accounting, "_bases", ())
     if not bases:
-        made.close()
-        pytest.skip(made.isolation().why)
-    namespace = cgroup.owner_name().split("-")[0]
+        provider.close()
+        pytest.skip(provider.isolation().why)
+    namespace = cgroup.unique_process_name().split("-")[0]
     dead = bases[0] / f"accord-{namespace}-1-1-0-0"  # pid 1 did not start at tick 1
-    live = bases[0] / f"accord-{namespace}-1-{cgroup.start_time(1)}-0-0"
+    live = bases[0] / f"accord-{namespace}-1-{cgroup.process_start_time(1)}-0-0"
     elsewhere = bases[0] / "accord-1-1-1-0-0"  # of another pid namespace: who knows
     try:
         for group in (dead, live, elsewhere):
             group.mkdir()
-        make().close()
+        make_provider().close()
         assert [group.exists() for group in (dead, live, elsewhere)] == [False, True, True]
     finally:
         for group in (dead, live, elsewhere):
             if group.exists():
                 group.rmdir()
-        made.close()
+        provider.close()

@@ -6,11 +6,11 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from accord.core.model.errors import Unavailable
-from accord.stores.etcd.client import Etcd
+from accord.stores.etcd.client import EtcdClient
 from accord.stores.etcd.registry import EtcdRegistry
-from tests.support.etcds import EtcdServer
+from tests.support.etcd_server import EtcdServer
 from tests.support.suites.registry_suite import MEMBER
-from tests.support.waiting import until
+from tests.support.waiting import poll_until
 
 
 @pytest.fixture
@@ -21,8 +21,8 @@ def own_server(tmp_path):
     server.stop()
 
 
-def test_a_server_that_comes_back_is_spoken_to_again(own_server):
-    client = Etcd(own_server.address)
+def test_client_reconnects_after_server_restart(own_server):
+    client = EtcdClient(own_server.address)
     client.put("test/a", b"1")
     own_server.signal(signal.SIGKILL)
     with pytest.raises(Unavailable, match="does not answer"):
@@ -36,18 +36,18 @@ CALLS = {
     "list": lambda e: e.list("a"),
     "put": lambda e: e.put("a", b"1"),
     "create": lambda e: e.create("a", b"1"),
-    "grant": lambda e: e.grant(5),
-    "keep": lambda e: e.keep(5),
-    "revoke": lambda e: e.revoke(5),
+    "grant": lambda e: e.grant_lease(5),
+    "keep": lambda e: e.renew_lease(5),
+    "revoke": lambda e: e.revoke_lease(5),
     "members": lambda e: e.members(),
     "add_learner": lambda e: e.add_learner("http://127.0.0.1:1"),
-    "remove": lambda e: e.remove(5),
+    "remove": lambda e: e.remove_member(5),
     "status": lambda e: e.status(),
 }
 
 
 def test_every_call_returns_though_the_server_is_frozen(own_server):
-    client = Etcd(own_server.address, timeout=0.5)
+    client = EtcdClient(own_server.address, timeout=0.5)
     client.get("a")
     own_server.signal(signal.SIGSTOP)
 
@@ -56,15 +56,15 @@ def test_every_call_returns_though_the_server_is_frozen(own_server):
             CALLS[call](client)
 
     with ThreadPoolExecutor(len(CALLS)) as threads:
-        asked = [threads.submit(fails, call) for call in CALLS]
-        for answer in asked:
-            answer.result(timeout=20)
+        futures = [threads.submit(fails, call) for call in CALLS]
+        for future in futures:
+            future.result(timeout=20)
     own_server.signal(signal.SIGCONT)
-    assert until(own_server.answers)
+    assert poll_until(own_server.is_responding)
 
 
-def test_an_outage_of_etcd_makes_nobody_vanish(own_server):
-    registry = EtcdRegistry(Etcd(own_server.address))
+def test_etcd_outage_keeps_members_and_leader(own_server):
+    registry = EtcdRegistry(EtcdClient(own_server.address))
     registry.announce(MEMBER, 5)
     term = registry.campaign("j1", 5)
     assert term is not None

@@ -9,17 +9,17 @@ import pytest
 
 from accord.judicator.service import JudicatorService
 from accord.stores.mongodb.store import MongoStore
-from tests.integration.judicator.test_judicator import served
-from tests.support import servers
+from tests.integration.judicator.test_judicator import run_service
+from tests.support import mongodb_server
 from tests.support.clock import FakeClock
 from tests.support.memory.blobs import MemoryBlobs
-from tests.support.servers import ReplicaSet
+from tests.support.mongodb_server import ReplicaSet
 from tests.support.suites.judicator_suite import JudicatorSuite
 
 
 @pytest.fixture(scope="module")
 def replica_set() -> Iterator[ReplicaSet]:
-    with servers.replica_set(members=1) as started:
+    with mongodb_server.replica_set(members=1) as started:
         yield started
 
 
@@ -37,4 +37,4 @@ class TestOverMongo(JudicatorSuite):
         client = replica_set.client
         store = MongoStore(client, clock, database="judicator", server_time=clock.now)
         blobs = MemoryBlobs(clock)
-        yield from served(store, blobs, clock, tmp_path / "uploads")
+        yield from run_service(store, blobs, clock, tmp_path / "uploads")

@@ -1,4 +1,4 @@
-"""What the mongodb service decides by itself: which lines matter, who hangs, who is dead, who fits in."""
+"""The mongodb service without a server: log parsing, hang detection, dead members and host checks."""
 
 import json
 import logging
@@ -7,20 +7,24 @@ from typing import Any
 
 import pytest
 
-from accord.boot.child_server import MongodOutput
+from accord.boot.child_server import MongodLogForwarder
 from accord.boot.mongodb import MongodLocation
-from accord.boot.mongodb.membership import Membership, SilentMembers, check_host
+from accord.boot.mongodb.membership import (
+    MemberDowntimeTracker,
+    MembershipReconciler,
+    check_loopback_consistency,
+)
 from accord.boot.mongodb.service import HangDetector
 from accord.clock import SystemClock
 from accord.config import MongodbSettings, NodeSettings, Settings
 from accord.core.model.errors import Invalid, Unavailable
-from accord.stores.mongodb.client import shared_key
+from accord.stores.mongodb.client import load_shared_key
 from tests.support.clock import FakeClock
 
 
 def a_line(severity="I", component="REPL", number=1, message="It is so", **details) -> bytes:
-    told = {"s": severity, "c": component, "id": number, "msg": message, "attr": details}
-    return json.dumps(told).encode()
+    entry = {"s": severity, "c": component, "id": number, "msg": message, "attr": details}
+    return json.dumps(entry).encode()
 
 
 @pytest.fixture
@@ -40,78 +44,84 @@ def logged(caplog):
         (a_line("D2"), logging.DEBUG),
     ],
 )
-def test_a_line_of_mongod_is_logged_at_its_level_and_noise_below_it(logged, line, level):
-    MongodOutput().log(line)
+def test_mongod_log_level_is_kept_and_noise_is_demoted_to_debug(logged, line, level):
+    MongodLogForwarder().log(line)
     (record,) = logged.records
     assert (record.levelno, record.getMessage()) == (level, "It is so")
     assert vars(record)["component"]
 
 
-def test_what_users_store_does_not_get_into_the_log(logged):
-    MongodOutput().log(a_line("W", "COMMAND", command={"insert": "tasks", "source": "print(1)"}))
+def test_user_data_is_not_logged(logged):
+    MongodLogForwarder().log(
+        a_line("W", "COMMAND", command={"insert": "tasks", "source": "print(1)"})
+    )
     assert "print(1)" not in str(vars(logged.records[0]))
 
 
-def test_the_last_complaint_says_why_mongod_ended(logged):
-    output = MongodOutput()
+def test_last_error_line_explains_why_mongod_exited(logged):
+    output = MongodLogForwarder()
     output.log(a_line("E", "CONTROL", message="No listener", error="Address already in use"))
     output.log(a_line("I", message="Now exiting"))
-    assert output.complaint == "No listener Address already in use"
+    assert output.last_error == "No listener Address already in use"
     output.log(b"Error parsing command line: unrecognised option")
-    assert "unrecognised" in output.complaint
+    assert "unrecognised" in output.last_error
     output.log(b'["no", "object"]')
     assert logged.records[-1].levelno == logging.WARNING
 
 
-def test_only_a_mongod_that_answered_before_can_hang():
+def test_hang_is_detected_only_after_a_first_response():
     clock = FakeClock()
-    pulse = HangDetector(clock, 10.0)
-    for _ in range(20):  # it reads its journal
+    detector = HangDetector(clock, 10.0)
+    for _ in range(20):  # mongod is replaying its journal
         clock.advance(5.0)
-        assert not pulse.note(answered=False)
-    assert not pulse.note(answered=True)
+        assert not detector.record_probe(responded=False)
+    assert not detector.record_probe(responded=True)
     clock.advance(100.0)  # the machine slept
-    assert not pulse.note(answered=False)
-    assert not pulse.note(answered=False)
-    assert pulse.note(answered=False)
-    assert not pulse.note(answered=True)
+    assert not detector.record_probe(responded=False)
+    assert not detector.record_probe(responded=False)
+    assert detector.record_probe(responded=False)
+    assert not detector.record_probe(responded=True)
 
 
-def test_a_member_is_dead_after_the_whole_time_of_silence():
+def test_member_is_dead_after_the_full_silence_timeout():
     clock = FakeClock()
-    silence = SilentMembers(clock, 60.0)
-    assert not silence.longest({"a:1", "b:1"})
+    silence = MemberDowntimeTracker(clock, 60.0)
+    assert not silence.find_dead({"a:1", "b:1"})
     clock.advance(59.0)
-    assert not silence.longest({"a:1"})
+    assert not silence.find_dead({"a:1"})
     clock.advance(1.0)
-    assert silence.longest({"a:1", "b:1"}) == {"a:1"}, "b answered meanwhile"
-    silence.forget()
-    assert not silence.longest({"a:1"})
+    assert silence.find_dead({"a:1", "b:1"}) == {"a:1"}, "b responded in between"
+    silence.reset()
+    assert not silence.find_dead({"a:1"})
 
 
-def test_the_membership_is_seen_to_again_whatever_went_wrong(monkeypatch):
-    looks = iter([KeyError("votingMembersCount"), Unavailable(), None])
-    seen = threading.Event()
+def test_membership_loop_survives_any_error(monkeypatch):
+    errors = iter([KeyError("votingMembersCount"), Unavailable(), None])
+    succeeded = threading.Event()
 
-    def look(_: Membership) -> bool:
-        error = next(looks, None)
+    def check(_: MembershipReconciler) -> bool:
+        error = next(errors, None)
         if error:
             raise error
-        seen.set()
+        succeeded.set()
         return True
 
-    monkeypatch.setattr(Membership, "_look", look)
-    others: Any = None  # asked by nobody here
-    membership = Membership(a_location("127.0.0.1"), others, others, SystemClock(), others, 60.0)
+    monkeypatch.setattr(MembershipReconciler, "_run_pass", check)
+    unused: Any = None  # unused in this test
+    membership = MembershipReconciler(
+        a_location("127.0.0.1"), unused, unused, SystemClock(), unused, 60.0
+    )
     membership.start()
-    assert seen.wait(20.0)
+    assert succeeded.wait(20.0)
     membership.stop()
-    assert membership.fault is None
+    assert membership.fatal_error is None
 
 
 def a_location(host: str, **changes) -> MongodLocation:
     node = NodeSettings(role="judicator", name="a", host=host)
-    return MongodLocation.of(Settings(data="d", node=node, mongodb=MongodbSettings(**changes)))
+    return MongodLocation.from_settings(
+        Settings(data="d", node=node, mongodb=MongodbSettings(**changes))
+    )
 
 
 @pytest.mark.parametrize(
@@ -122,20 +132,20 @@ def a_location(host: str, **changes) -> MongodLocation:
         ("a.example", "a.example:27017", "127.0.0.1:27017"),
     ],
 )
-def test_a_node_knows_its_address_for_others_and_for_itself(host, address, local):
+def test_location_has_advertised_and_local_addresses(host, address, local):
     location = a_location(host)
-    assert (location.address, location.local) == (address, local)
+    assert (location.address, location.local_address) == (address, local)
 
 
 def test_loopback_and_real_hosts_do_not_mix():
-    check_host(a_location("127.0.0.1"), {"b": "localhost:27018"})
-    check_host(a_location("a.example"), {"b": "b.example:27017"})
+    check_loopback_consistency(a_location("127.0.0.1"), {"b": "localhost:27018"})
+    check_loopback_consistency(a_location("a.example"), {"b": "b.example:27017"})
     for own, other in (("127.0.0.1", "b.example:1"), ("a.example", "[::1]:1")):
         with pytest.raises(Invalid, match=r"node\.host"):
-            check_host(a_location(own), {"b": other})
+            check_loopback_consistency(a_location(own), {"b": other})
 
 
-def test_too_small_a_cache_is_refused_before_mongod_does():
+def test_too_small_cache_is_rejected_before_mongod_starts():
     with pytest.raises(Invalid, match=r"mongodb\.cache"):
         a_location("127.0.0.1", cache=0.1)
 
@@ -143,10 +153,10 @@ def test_too_small_a_cache_is_refused_before_mongod_does():
 def test_a_key_file_is_read_as_mongod_reads_it(tmp_path):
     file = tmp_path / "key"
     file.write_text("abc def\nghi=\n")
-    assert shared_key(None, str(file)) == "abcdefghi="  # type: ignore[arg-type]  # etcd is not asked
+    assert load_shared_key(None, str(file)) == "abcdefghi="  # type: ignore[arg-type]  # etcd is not asked
     for bad in ("short", "no-dash-allowed"):
         file.write_text(bad)
         with pytest.raises(Invalid, match="openssl rand"):
-            shared_key(None, str(file))  # type: ignore[arg-type]  # see above
+            load_shared_key(None, str(file))  # type: ignore[arg-type]  # see above
     with pytest.raises(Invalid, match="cannot be read"):
-        shared_key(None, str(tmp_path / "absent"))  # type: ignore[arg-type]  # see above
+        load_shared_key(None, str(tmp_path / "absent"))  # type: ignore[arg-type]  # see above

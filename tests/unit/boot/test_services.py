@@ -1,4 +1,4 @@
-"""What Boot holds for hung on a node of a cluster: never a service that waits for another."""
+"""Boot's health checks on a cluster node. A service that is waiting for another one is not hung."""
 
 from __future__ import annotations
 
@@ -10,40 +10,47 @@ from pathlib import Path
 
 import pytest
 
-from accord.boot.data_dir import Layout
-from accord.boot.process import Service
-from accord.boot.services import SILENCE, Signs, environment, node_services
+from accord.boot.data_dir import DataLayout
+from accord.boot.process import ServiceSpec
+from accord.boot.services import (
+    HEARTBEAT_TIMEOUT_SECONDS,
+    HeartbeatMonitor,
+    node_services,
+    service_environment,
+)
 from accord.config import GatewaySettings, NodeSettings, Settings
 from accord.core.model.errors import Invalid, Unavailable
 from tests.support.clock import FakeClock
 
-LATE = Unavailable(tried="127.0.0.1:7001: timed out")
+TIMEOUT_ERROR = Unavailable(tried="127.0.0.1:7001: timed out")
 
 
-class WithoutStore:
-    """A judicator whose store is away: what needs it is answered too late."""
+class JudicatorWithoutStore:
+    """A judicator whose store is down, so calls that need the store time out."""
 
     gone = False
 
     def ping(self) -> None:
-        raise LATE
+        raise TIMEOUT_ERROR
 
     def blob_size(self, _digest: str) -> None:
-        raise LATE if self.gone else Invalid
+        raise TIMEOUT_ERROR if self.gone else Invalid
 
 
-def last(folder: Path, role: str, judicator: object = None, port: int = 7000) -> Service:
-    """The service of a node for which it is there."""
+def main_service(
+    directory: Path, role: str, judicator: object = None, port: int = 7000
+) -> ServiceSpec:
+    """Return the service that implements the node's role."""
     settings = Settings(
         node=NodeSettings(role=role, name="a", host="127.0.0.1"),
         gateway=GatewaySettings(host="127.0.0.1", port=port),
     )
-    return node_services(settings, Layout(folder), judicator)[-1]  # type: ignore[arg-type]  # what is asked of it
+    return node_services(settings, DataLayout(directory), judicator)[-1]  # type: ignore[arg-type]  # a partial fake
 
 
-def test_a_judicator_is_not_killed_over_its_store(tmp_path):
-    judicator = WithoutStore()
-    service = last(tmp_path, "judicator", judicator)
+def test_judicator_stays_healthy_while_its_store_is_down(tmp_path):
+    judicator = JudicatorWithoutStore()
+    service = main_service(tmp_path, "judicator", judicator)
     assert service.healthy
     assert not service.ready()
     assert service.healthy()
@@ -53,13 +60,13 @@ def test_a_judicator_is_not_killed_over_its_store(tmp_path):
 
 @pytest.fixture
 def port() -> Iterator[int]:
-    """Of a gateway that waits for judicators where it is asked about them."""
-    over = threading.Event()
+    """The port of a fake gateway whose API requests block, as if waiting for a judicator."""
+    release = threading.Event()
 
     class Handler(BaseHTTPRequestHandler):
         def do_GET(self) -> None:
             if self.path.startswith("/api"):
-                over.wait(30)
+                release.wait(30)
             self.send_response(200)
             self.end_headers()
 
@@ -70,26 +77,26 @@ def port() -> Iterator[int]:
     thread = threading.Thread(target=server.serve_forever, args=(0.05,))
     thread.start()
     yield server.server_address[1]
-    over.set()
+    release.set()
     server.shutdown()
     thread.join()
     server.server_close()
 
 
-def test_an_executor_lives_as_long_as_it_says_so_whatever_clocks_say(tmp_path):
-    clock, sign = FakeClock(), tmp_path / "sign"
-    signs = Signs(sign, clock)
-    assert not signs.go_on()
-    for at in (1000, 5000, 2000):  # the machine's clock is set forward, and back
-        sign.touch()
-        os.utime(sign, (at, at))
-        assert signs.go_on()
-        clock.advance(SILENCE - 1)
-        assert signs.go_on()
+def test_executor_heartbeat_is_immune_to_wall_clock_jumps(tmp_path):
+    clock, heartbeat_file = FakeClock(), tmp_path / "sign"
+    heartbeat = HeartbeatMonitor(heartbeat_file, clock)
+    assert not heartbeat.is_alive()
+    for mtime in (1000, 5000, 2000):  # the machine's clock is set forward, and back
+        heartbeat_file.touch()
+        os.utime(heartbeat_file, (mtime, mtime))
+        assert heartbeat.is_alive()
+        clock.advance(HEARTBEAT_TIMEOUT_SECONDS - 1)
+        assert heartbeat.is_alive()
     clock.advance(1)
-    assert not signs.go_on()
+    assert not heartbeat.is_alive()
 
 
-def test_services_give_up_a_name_soon_unless_the_machine_has_a_rule_of_its_own():
-    assert environment({"ACCORD_TOKEN": "x"}) == {"RES_OPTIONS": "timeout:1 attempts:2"}
-    assert environment({"RES_OPTIONS": "rotate"}) == {"RES_OPTIONS": "rotate"}
+def test_services_get_short_dns_timeouts_unless_already_configured():
+    assert service_environment({"ACCORD_TOKEN": "x"}) == {"RES_OPTIONS": "timeout:1 attempts:2"}
+    assert service_environment({"RES_OPTIONS": "rotate"}) == {"RES_OPTIONS": "rotate"}

@@ -1,4 +1,4 @@
-"""The judge's own functions: forms of outputs, and first differences from the expected one."""
+"""The built-in checker: output format checks, and the first difference from the expected output."""
 
 from __future__ import annotations
 
@@ -9,16 +9,16 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from accord.checker.formats import FORMS
-from accord.checker.main import judged
+from accord.checker.formats import FORMAT_CHECKERS
+from accord.checker.main import run_checks
 from accord.core.grading import compare
-from accord.core.grading.diff import ANSWERS, difference
-from accord.core.model.spec import Answer, Form, type_of
+from accord.core.grading.diff import DIFF_FUNCTIONS, first_difference
+from accord.core.model.spec import ExpectedOutput, FormatCheck, type_tag
 
 
-def test_what_may_be_asked_for_is_what_the_judge_knows():
-    assert {*FORMS, "program"} == {type_of(form) for form in get_args(Form)}
-    assert {*ANSWERS, "program"} == {type_of(answer) for answer in get_args(Answer)}
+def test_checker_implements_every_check_type_in_the_spec():
+    assert {*FORMAT_CHECKERS, "program"} == {type_tag(form) for form in get_args(FormatCheck)}
+    assert {*DIFF_FUNCTIONS, "program"} == {type_tag(answer) for answer in get_args(ExpectedOutput)}
 
 
 PAGES = b"page1.png page2.png\npage3.png\n"
@@ -44,12 +44,12 @@ PAGES = b"page1.png page2.png\npage3.png\n"
         ("encoding", {"name": "latin-1"}, b"\xe9"),
     ],
 )
-def test_what_has_the_form_passes(type_, options, output):
-    assert FORMS[type_](options, output) is None
+def test_well_formed_output_passes(type_, options, output):
+    assert FORMAT_CHECKERS[type_](options, output) is None
 
 
 @pytest.mark.parametrize(
-    ("type_", "options", "output", "where", "said"),
+    ("type_", "options", "output", "where", "message"),
     [
         ("json", {}, b"NaN", "", "NaN"),
         ("json", {}, b"\xff", "line 1", "utf-8"),
@@ -83,11 +83,11 @@ def test_what_has_the_form_passes(type_, options, output):
         ("encoding", {"name": "ascii"}, b"a\n\xc3\xa9", "line 2", "ascii"),
     ],
 )
-def test_what_has_not_the_form_is_told_with_its_place(type_, options, output, where, said):
-    found = FORMS[type_](options, output)
-    assert found is not None
-    assert found.get("where", "") == where
-    assert said in found["message"]
+def test_malformed_output_is_reported_with_its_location(type_, options, output, where, message):
+    feedback = FORMAT_CHECKERS[type_](options, output)
+    assert feedback is not None
+    assert feedback.get("where", "") == where
+    assert message in feedback["message"]
 
 
 @pytest.mark.parametrize(
@@ -104,10 +104,10 @@ def test_what_has_not_the_form_is_told_with_its_place(type_, options, output, wh
         ("json", {"schema": {"$schema": []}}),
     ],
 )
-def test_a_check_that_makes_no_sense_is_its_authors_fault(type_, options, tmp_path):
+def test_invalid_check_is_blamed_on_its_author(type_, options, tmp_path):
     (tmp_path / "o").write_bytes(b"[1]")
-    found = judged([{"type": type_, "options": options, "output": "o"}], tmp_path)
-    assert found["invalid"]
+    feedback = run_checks([{"type": type_, "options": options, "output": "o"}], tmp_path)
+    assert feedback["invalid"]
 
 
 @pytest.mark.parametrize(
@@ -131,15 +131,15 @@ def test_a_check_that_makes_no_sense_is_its_authors_fault(type_, options, tmp_pa
         ("lines", b"\xff", b"\xfe", "line 1", (r"\xff", r"\xfe")),
     ],
 )
-def test_the_first_difference_is_told(type_, expected, found, where, pair):
-    told = difference(type_, {}, expected, found)
-    assert told is not None
-    assert (told["where"], (told.get("expected"), told.get("found"))) == (where, pair)
+def test_first_difference_is_reported(type_, expected, found, where, pair):
+    feedback = first_difference(type_, {}, expected, found)
+    assert feedback is not None
+    assert (feedback["where"], (feedback.get("expected"), feedback.get("found"))) == (where, pair)
 
 
 @pytest.mark.parametrize("depth", [1, 400])
-def test_what_is_told_of_an_output_can_be_stored_whatever_its_keys_are(depth, tmp_path):
-    """Else the executor would be blamed for what a program printed."""
+def test_feedback_is_small_and_encodable_for_any_json_keys(depth, tmp_path):
+    """Otherwise the executor would be blamed for what a program printed."""
     key = json.dumps("\ud800" + "long" * 25_000 if depth == 1 else "\ud800")
     value = f'{{"a": {{{key}: ' * depth + "%s" + "}}" * depth
     tree = {"$defs": {"a": {"type": "object", "additionalProperties": {"$ref": "#/$defs/a"}}}}
@@ -149,22 +149,22 @@ def test_what_is_told_of_an_output_can_be_stored_whatever_its_keys_are(depth, tm
         {"type": "json", "options": {"schema": {**tree, "$ref": "#/$defs/a"}}},
         {"type": "json", "options": {}, "answer": "answer"},
     ):
-        found = judged([{**check, "output": "o"}], tmp_path)
-        assert found["message"]
-        assert len(json.dumps(found, ensure_ascii=False).encode()) < 1000
+        feedback = run_checks([{**check, "output": "o"}], tmp_path)
+        assert feedback["message"]
+        assert len(json.dumps(feedback, ensure_ascii=False).encode()) < 1000
 
 
-TEXTS = st.lists(
+OUTPUTS = st.lists(
     st.sampled_from([b"1", b"1.0", b"a", b" ", b"\n", b"[", b"]", b","]), max_size=12
 ).map(b"".join)
 
 
-@given(type_=st.sampled_from(["lines", "tokens", "numbers"]), one=TEXTS, other=TEXTS)
-def test_a_difference_is_found_exactly_where_texts_do_not_agree(type_, one, other):
-    same = compare.same_by(type_, {})(one, other)
-    assert (difference(type_, {}, one, other) is None) is same
+@given(type_=st.sampled_from(["lines", "tokens", "numbers"]), one=OUTPUTS, other=OUTPUTS)
+def test_difference_is_reported_exactly_when_the_comparator_disagrees(type_, one, other):
+    same = compare.get_comparator(type_, {})(one, other)
+    assert (first_difference(type_, {}, one, other) is None) is same
 
 
-@given(one=TEXTS, other=TEXTS)
-def test_bytes_differ_or_are_the_same(one, other):
-    assert (difference("exact", {}, one, other) is None) == (one == other)
+@given(one=OUTPUTS, other=OUTPUTS)
+def test_exact_check_is_byte_equality(one, other):
+    assert (first_difference("exact", {}, one, other) is None) == (one == other)

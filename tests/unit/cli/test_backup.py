@@ -1,4 +1,4 @@
-"""Backups by the command line, of a platform of one machine."""
+"""Backup and restore of a single-machine server through the CLI."""
 
 from __future__ import annotations
 
@@ -6,34 +6,36 @@ from pathlib import Path
 
 import pytest
 
-from accord.boot.data_dir import Layout
+from accord.boot.data_dir import DataLayout
 from accord.cli.errors import CliError
 from accord.config import Settings
 from accord.core.model.errors import Corrupt, Invalid, Unavailable
 from accord.core.model.ids import TaskId
 from accord.entrypoints.cli import build_app
-from accord.stores.factory import opened
+from accord.stores.factory import open_storage
 from tests.support.samples import succeeded, task, task_id
 
-NUMBER = 1200
+TASK_COUNT = 1200
 
 
 def accord(*arguments: object) -> None:
     """Run a command in this process."""
-    build_app()([str(one) for one in arguments], prog_name="accord", standalone_mode=False)
+    build_app()(
+        [str(argument) for argument in arguments], prog_name="accord", standalone_mode=False
+    )
 
 
-def kept(data: Path) -> set[TaskId]:
-    """The tasks that a platform in that directory would find."""
-    with opened(Settings(data=str(data))) as (store, _):
-        return set(store.get([task_id(n) for n in range(NUMBER + 2)]))
+def stored_task_ids(data: Path) -> set[TaskId]:
+    """Return the ids of the tasks stored in that data directory."""
+    with open_storage(Settings(data=str(data))) as (store, _):
+        return set(store.get([task_id(n) for n in range(TASK_COUNT + 2)]))
 
 
 @pytest.fixture
 def backup(tmp_path: Path) -> Path:
-    """Of a platform with tasks and a file."""
-    with opened(Settings(data=str(tmp_path / "old"))) as (store, blobs):
-        store.add([task(n) if n % 2 else succeeded(n) for n in range(NUMBER)])
+    """A backup of a server with tasks and one blob."""
+    with open_storage(Settings(data=str(tmp_path / "old"))) as (store, blobs):
+        store.add([task(n) if n % 2 else succeeded(n) for n in range(TASK_COUNT)])
         blobs.put([b"x" * 100_000])
     file = tmp_path / "accord.tar.gz"
     accord("backup", file, "--data", tmp_path / "old")
@@ -47,45 +49,45 @@ def test_a_backup_is_restored_on_another_machine(backup, tmp_path, capsys):
     assert not new.exists()
     accord("restore", backup, "--data", new)
     assert "is restored: 1,200 tasks, 0 batches and 1 files" in capsys.readouterr().out
-    assert kept(new) == kept(tmp_path / "old")
-    with opened(Settings(data=str(new))) as (store, blobs):
+    assert stored_task_ids(new) == stored_task_ids(tmp_path / "old")
+    with open_storage(Settings(data=str(new))) as (store, blobs):
         assert len(list(blobs.digests())) == 1
-        store.add([task(NUMBER)])
-    assert task_id(NUMBER) in kept(new)
+        store.add([task(TASK_COUNT)])
+    assert task_id(TASK_COUNT) in stored_task_ids(new)
     assert backup.stat().st_mode & 0o077 == 0
     assert [*tmp_path.glob("*.part"), *(new / "store").glob("restored")] == []
 
 
-def test_nothing_that_is_there_is_replaced_unasked(backup, tmp_path):
-    with opened(Settings(data=str(tmp_path / "new"))) as (store, _):
-        store.add([task(NUMBER + 1)])
+def test_restore_does_not_overwrite_without_force(backup, tmp_path):
+    with open_storage(Settings(data=str(tmp_path / "new"))) as (store, _):
+        store.add([task(TASK_COUNT + 1)])
     with pytest.raises(Invalid, match="--force"):
         accord("restore", backup, "--data", tmp_path / "new")
-    assert kept(tmp_path / "new") == {task_id(NUMBER + 1)}
+    assert stored_task_ids(tmp_path / "new") == {task_id(TASK_COUNT + 1)}
     accord("restore", backup, "--data", tmp_path / "new", "--force")
-    assert kept(tmp_path / "new") == kept(tmp_path / "old")
+    assert stored_task_ids(tmp_path / "new") == stored_task_ids(tmp_path / "old")
 
 
 def test_a_broken_file_changes_nothing(backup, tmp_path):
     backup.write_bytes(backup.read_bytes()[:-5000])
-    with pytest.raises(Corrupt, match="Take another"):
+    with pytest.raises(Corrupt, match="Use another"):
         accord("restore", backup, "--data", tmp_path / "old", "--force")
-    assert len(kept(tmp_path / "old")) == NUMBER
+    assert len(stored_task_ids(tmp_path / "old")) == TASK_COUNT
 
 
-def test_a_restore_that_breaks_off_leaves_what_was_there(backup, tmp_path, monkeypatch):
+def test_interrupted_restore_preserves_existing_data(backup, tmp_path, monkeypatch):
     def break_off(*_: object) -> None:
         raise Unavailable
 
-    monkeypatch.setattr("accord.stores.backup.restore", break_off)
+    monkeypatch.setattr("accord.stores.backup.restore_backup", break_off)
     with pytest.raises(Unavailable):
         accord("restore", backup, "--data", tmp_path / "old", "--force")
-    assert len(kept(tmp_path / "old")) == NUMBER
+    assert len(stored_task_ids(tmp_path / "old")) == TASK_COUNT
 
 
-def test_no_restore_under_a_running_platform(backup, tmp_path):
-    layout = Layout(tmp_path / "old")
-    layout.make()
+def test_restore_is_refused_while_the_server_runs(backup, tmp_path):
+    layout = DataLayout(tmp_path / "old")
+    layout.create_dirs()
     lock = layout.lock("boot")
     assert lock.acquire()
     with pytest.raises(CliError, match="Stop it first"):

@@ -15,16 +15,16 @@ from accord.cli import errors
 from accord.core.lifecycle.certificate import canonical, fingerprint, statement_of, to_pem, written
 from accord.core.lifecycle.validator import validate
 from accord.core.model.policy import Policy
-from accord.core.model.result import Verdict, content
+from accord.core.model.result import Verdict, inline_content
 from accord.core.model.spec import NumbersComparator
 from accord.entrypoints import cli
 from accord.judicator.signing import StoreSigner
-from tests.support.builders import NOW, a_result, a_task, a_task_of, over
+from tests.support.builders import NOW, a_finished_replica, a_result, a_task, a_task_of
 from tests.support.clock import FakeClock
 from tests.support.memory.store import MemoryStore
 
 SIGNER = StoreSigner(MemoryStore(FakeClock()))
-KEPT = {"out/\x1b[31m.csv": content(b"1,2\n")}
+KEPT = {"out/\x1b[31m.csv": inline_content(b"1,2\n")}
 
 
 def certificate(task, signer=SIGNER):
@@ -43,7 +43,7 @@ AGREED = certificate(
         comparator=NumbersComparator(rel=1e-6),
         done_time=NOW + 5,
         replicas=tuple(
-            over(n, result=a_result(text, kept=KEPT), executor=f"e{n}")
+            a_finished_replica(n, result=a_result(text, kept=KEPT), executor=f"e{n}")
             for n, text in enumerate((b"7\n", b"8\n", b"7.0\n"))
         ),
     )
@@ -68,7 +68,7 @@ def verify(folder, monkeypatch, capsys):
 
     def call(*argv):
         monkeypatch.setattr(sys, "argv", ["accord", "verify", *argv])
-        code = errors.guarded(cli.run)
+        code = errors.run_with_error_handling(cli.run)
         return code, *capsys.readouterr()
 
     return call
@@ -96,19 +96,21 @@ def test_a_valid_one_is_told_to_a_person(verify):
     assert told["decided"] == "2023-11-14 22:13:25 UTC"
     assert told["issued"] == "2023-11-14 22:14:20 UTC"
     assert fingerprint(SIGNER.public_key) in out
-    assert content(b"7\n").digest in out
+    assert inline_content(b"7\n").digest in out
     assert "\x1b" not in out  # a program names its files as it likes
 
 
 def test_one_that_nobody_confirmed_says_so(verify, folder):
-    (folder / "one.json").write_bytes(certificate(a_task(replicas=(over(),))))
+    (folder / "one.json").write_bytes(certificate(a_task(replicas=(a_finished_replica(),))))
     code, out, _ = verify("one.json", *KEY)
     assert code == 0
     assert "no other result confirms it" in out
 
 
 def test_what_people_and_executors_are_called_does_not_steer_the_terminal(verify, folder):
-    (folder / "c.json").write_bytes(certificate(a_task(replicas=(over(),), name="\x1b[2J")))
+    (folder / "c.json").write_bytes(
+        certificate(a_task(replicas=(a_finished_replica(),), name="\x1b[2J"))
+    )
     code, out, _ = verify("c.json", *KEY)
     assert code == 0
     assert r"\x1b[2J" in out
@@ -147,7 +149,7 @@ def test_what_was_changed_is_refused(verify, folder):
 
 def test_what_another_cluster_signed_is_refused_and_both_keys_are_named(verify, folder):
     stranger = StoreSigner(MemoryStore(FakeClock()))
-    (folder / "c.json").write_bytes(certificate(a_task(replicas=(over(),)), stranger))
+    (folder / "c.json").write_bytes(certificate(a_task(replicas=(a_finished_replica(),)), stranger))
     keys = (fingerprint(SIGNER.public_key), fingerprint(stranger.public_key))
     told(verify("c.json", *KEY), 1, *keys)
 
@@ -179,8 +181,10 @@ def test_an_output_is_compared_with_the_certified_one(verify, folder):
         verify("c.json", *KEY, "--output", "bad"),
         1,
         "bad is not the certified output",
-        content(b"7\n").digest,
+        inline_content(b"7\n").digest,
     )
     broken = a_result(verdict=Verdict.COMPILE_ERROR, execute=None)
-    (folder / "c.json").write_bytes(certificate(a_task(replicas=(over(result=broken),))))
+    (folder / "c.json").write_bytes(
+        certificate(a_task(replicas=(a_finished_replica(result=broken),)))
+    )
     told(verify("c.json", *KEY, "--output", "good"), 1, "did not run")

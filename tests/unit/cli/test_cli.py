@@ -1,4 +1,4 @@
-"""The command line at its edges, without a platform."""
+"""Edge cases of the CLI, without a server."""
 
 from __future__ import annotations
 
@@ -15,9 +15,9 @@ from examples.run import load_examples
 from accord import __version__
 from accord.cli import connection, errors
 from accord.cli.errors import CliError
-from accord.cli.options import checked, seconds, size, typed
+from accord.cli.options import checking_fields, parse_duration, parse_size, parse_typed_object
 from accord.cli.output import print_table
-from accord.cli.user.tasks import agreement, await_, replica_row
+from accord.cli.user.tasks import format_agreement, replica_row, wait_for_task
 from accord.client import Client, Executor, Task, Unauthenticated
 from accord.entrypoints import cli
 
@@ -33,7 +33,7 @@ def accord(monkeypatch, capsys, tmp_path):
 
     def call(*argv):
         monkeypatch.setattr(sys, "argv", ["accord", *argv])
-        code = errors.guarded(cli.run)
+        code = errors.run_with_error_handling(cli.run)
         return code, *capsys.readouterr()
 
     return call
@@ -46,12 +46,12 @@ COMMANDS = [
 ]  # fmt: skip
 
 
-def test_the_version_is_told(accord):
+def test_version_is_printed(accord):
     assert accord("--version") == (0, f"accord {__version__}\n", "")
     assert accord("version") == (0, f"accord {__version__}\n", "")
 
 
-def test_help_names_every_command_and_hides_the_inner_ones(accord):
+def test_help_lists_every_command_and_hides_internal_ones(accord):
     code, out, _ = accord("--help")
     assert code == 0
     for command in COMMANDS:
@@ -117,7 +117,7 @@ def test_ctrl_c_is_no_error_message(monkeypatch, accord):
     assert accord("list") == (130, "", "")
 
 
-def test_tokens_are_made_listed_and_revoked_without_a_platform(accord):
+def test_tokens_are_created_listed_and_revoked_without_a_server(accord):
     code, secret, _ = accord("token", "create", "--user", "ada", "--role", "admin")
     assert code == 0
     assert len(secret.strip()) >= 27  # 160 bits in base64
@@ -129,10 +129,10 @@ def test_tokens_are_made_listed_and_revoked_without_a_platform(accord):
     assert json.loads(accord("token", "list", "--json")[1])[0]["state"] == "revoked"
 
 
-def open_to_others(data):
-    """The folders of a data directory, and the files in them, that other accounts can open."""
-    found = (data, *data.glob("*/"), *data.glob("*/*"))
-    return {path.name for path in found if path.stat().st_mode & 0o077}
+def accessible_to_others(data):
+    """Return the names in a data directory that other accounts can open."""
+    paths = (data, *data.glob("*/"), *data.glob("*/*"))
+    return {path.name for path in paths if path.stat().st_mode & 0o077}
 
 
 @pytest.fixture
@@ -150,10 +150,10 @@ def test_the_first_command_makes_the_data_private(accord, tmp_path, there, first
     data = tmp_path / "above" / "data"
     if there:
         data.mkdir(parents=True)
-        assert open_to_others(data) == {"data"}
+        assert accessible_to_others(data) == {"data"}
     assert accord(*first, "--data", str(data))[0] == 0
     assert any(data.iterdir())
-    assert open_to_others(data) == set()
+    assert accessible_to_others(data) == set()
 
 
 @pytest.mark.usefixtures("usual_umask")
@@ -171,25 +171,25 @@ def test_any_command_makes_data_private_that_others_can_read(
     )
     for path in (data, *data.rglob("*")):
         path.chmod(0o755)
-    assert open_to_others(data) == {"data", "store", "run", "logs", "accord.db"}
+    assert accessible_to_others(data) == {"data", "store", "run", "logs", "accord.db"}
     assert accord(*command, "--data", str(data))[0] == code
-    assert open_to_others(data) == set()
+    assert accessible_to_others(data) == set()
 
 
 @pytest.mark.usefixtures("usual_umask")
-def test_a_folder_that_all_accounts_share_stays_open_but_not_what_is_in_it(accord, tmp_path):
+def test_shared_directory_stays_open_but_its_contents_are_private(accord, tmp_path):
     shared = tmp_path / "tmp"
     shared.mkdir()
     shared.chmod(0o1777)
     assert accord("token", "create", "--user", "ada", "--data", str(shared))[0] == 0
-    assert open_to_others(shared) == {"tmp"}
+    assert accessible_to_others(shared) == {"tmp"}
 
 
-def test_the_secret_is_not_kept(accord, tmp_path):
+def test_token_secret_is_not_stored(accord, tmp_path):
     secret = accord("token", "create", "--user", "ada")[1].strip().encode()
-    kept = b"".join(p.read_bytes() for p in (tmp_path / "share").rglob("*") if p.is_file())
-    assert b"ada" in kept
-    assert secret not in kept
+    stored = b"".join(p.read_bytes() for p in (tmp_path / "share").rglob("*") if p.is_file())
+    assert b"ada" in stored
+    assert secret not in stored
 
 
 @pytest.mark.parametrize(
@@ -200,7 +200,7 @@ def test_the_secret_is_not_kept(accord, tmp_path):
         (("up", "--host", "192.0.2.1"), "accord token create"),
     ],
 )
-def test_what_cannot_be_done_says_what_to_do(accord, argv, says):
+def test_errors_suggest_a_fix(accord, argv, says):
     code, _, err = accord(*argv)
     assert code == 1
     assert says in err
@@ -225,22 +225,22 @@ def test_what_cannot_be_done_says_what_to_do(accord, argv, says):
     ],
     ids=str,
 )
-def test_what_is_wrong_with_a_quorum_is_one_line(accord, command, options, says):
+def test_invalid_quorum_option_is_a_one_line_error(accord, command, options, says):
     code, out, err = accord(*command, "-l", "python", *options)
     assert (code != 0, out, err.count("\n")) == (True, "", 1)
     assert says in err
 
 
-def test_a_comparator_may_lie_in_a_file_that_must_hold_an_object(accord, tmp_path):
+def test_comparator_file_must_contain_a_json_object(accord, tmp_path):
     file = tmp_path / "judge.json"
     file.write_text('{"type": "json"}')
-    assert typed("--comparator", str(file), []) == {"type": "json"}
+    assert parse_typed_object("--comparator", str(file), []) == {"type": "json"}
     file.write_text("[]")
     with pytest.raises(CliError, match="JSON object"):
-        typed("--comparator", str(file), [])
+        parse_typed_object("--comparator", str(file), [])
 
 
-def test_a_batch_says_once_how_often_its_tasks_run(accord, tmp_path):
+def test_batch_rejects_conflicting_redundancy(accord, tmp_path):
     (tmp_path / "t.json").write_text('{"execute": {"command": "x"}, "redundancy": {}}')
     once = ("batch", "submit", "--param", "n=1..2", "--quorum", "2")
     code, _, err = accord(*once, "--template", str(tmp_path / "t.json"))
@@ -250,7 +250,7 @@ def test_a_batch_says_once_how_often_its_tasks_run(accord, tmp_path):
     assert (code, "quorum" in err) == (2, True)
 
 
-SHOWN = {
+TASK_JSON = {
     "id": "01X",
     "quorum": 2,
     "replicas": [
@@ -264,8 +264,8 @@ SHOWN = {
 }  # fmt: skip
 
 
-def test_replicas_are_shown_with_what_became_of_each():
-    task = Task.from_json(SHOWN)
+def test_replicas_are_shown_with_their_outcome():
+    task = Task.from_json(TASK_JSON)
     assert [tuple(map(str, row))[:6] for row in map(replica_row, task.replicas)] == [
         ("0 *", "a of ada", "success", "", "agrees", "0123456789ab"),
         ("1", "b", "success", "", "differs", ""),
@@ -273,9 +273,9 @@ def test_replicas_are_shown_with_what_became_of_each():
         ("3", "d", "running", "", "", ""),
         ("4", "", "success", "", "not checked", ""),
     ]
-    assert agreement(task) == "1 of 3 agree"
-    assert agreement(Task.from_json({"id": "01X", "quorum": 3})) == "2 of 3 must agree"
-    assert agreement(Task.from_json({"id": "01X"})) == ""
+    assert format_agreement(task) == "1 of 3 agree"
+    assert format_agreement(Task.from_json({"id": "01X", "quorum": 3})) == "2 of 3 must agree"
+    assert format_agreement(Task.from_json({"id": "01X"})) == ""
 
 
 @pytest.mark.parametrize("text", ['title = "x"\nsurprise = 1\n', 'title = "x"\n[batch]\n', "="])
@@ -288,38 +288,36 @@ def test_a_bad_example_names_its_file(tmp_path, text):
 
 @pytest.mark.parametrize(
     ("variable", "code", "told"),
-    [("NODE_AUTHORITY", 69, "does not work yet"), ("NODE_JOIN", 1, "no judicator")],
+    [("NODE_AUTHORITY", 69, "is not ready yet"), ("NODE_JOIN", 1, "not a judicator")],
 )
-def test_a_container_that_cannot_keep_a_token_prints_none(
-    accord, monkeypatch, variable, code, told
-):
-    monkeypatch.setattr(connection, "STARTING", 0.0)
+def test_container_that_cannot_store_a_token_prints_none(accord, monkeypatch, variable, code, told):
+    monkeypatch.setattr(connection, "NODE_START_TIMEOUT_SECONDS", 0.0)
     monkeypatch.setenv(f"ACCORD_{variable}", "/srv/given")
-    ended, out, err = accord("token", "create", "--user", "ada")
-    assert (ended, out) == (code, "")
+    exit_code, out, err = accord("token", "create", "--user", "ada")
+    assert (exit_code, out) == (code, "")
     assert told in err
 
 
 @pytest.mark.parametrize("text", ["", "-1", "1X", "1.5G", "M", "1 2"])
-def test_what_is_no_size_is_refused(text):
+def test_invalid_size_is_rejected(text):
     with pytest.raises(Exception, match="not a size"):
-        size(text)
+        parse_size(text)
 
 
 @pytest.mark.parametrize("text", ["", "-1", "1y", "inf", "nan", "1e9"])
-def test_what_is_no_time_is_refused(text):
+def test_invalid_duration_is_rejected(text):
     with pytest.raises(Exception, match="not a time"):
-        seconds(text)
+        parse_duration(text)
 
 
-def test_a_table_never_steers_the_terminal_or_is_taken_for_markup(capsys):
+def test_table_escapes_control_codes_and_ignores_markup(capsys):
     print_table(["name"], [["\x1b[31m[bold]red[/bold]\r\n"]])
     out = capsys.readouterr().out
     assert "\x1b" not in out
     assert "\\x1b[31m[bold]red[/bold]\\r\\n" in out
 
 
-def test_users_are_given_weights_without_a_platform(accord):
+def test_user_weights_are_set_without_a_server(accord):
     assert accord("token", "create", "--user", "ada")[0] == 0
     assert accord("user", "weight", "ada", "2.5")[0] == 0
     assert accord("user", "weight", "local", "0.5")[0] == 0
@@ -334,7 +332,7 @@ def test_users_are_given_weights_without_a_platform(accord):
     assert (code != 0, "between 0.001 and 1000" in err) == (True, True)
 
 
-def test_a_token_that_is_not_there_is_looked_for_in_the_list(accord):
+def test_revoking_an_unknown_token_suggests_token_list(accord):
     assert accord("token", "create", "--user", "ada")[0] == 0
     code, _, err = accord("token", "revoke", "nope")
     assert code == 1
@@ -342,15 +340,15 @@ def test_a_token_that_is_not_there_is_looked_for_in_the_list(accord):
 
 
 @pytest.mark.parametrize("verb", [("list",), ("revoke", "t1")])
-def test_tokens_of_a_platform_that_is_not_there_make_no_platform(accord, tmp_path, verb):
+def test_token_commands_do_not_create_a_missing_data_directory(accord, tmp_path, verb):
     code, out, err = accord("token", *verb, "--data", str(tmp_path / "typo"))
     assert (code, out) == (1, "")
-    assert "There is no platform in" in err
+    assert "There is no Accord server in" in err
     assert not (tmp_path / "typo").exists()
 
 
-def test_the_list_of_executors_tells_credit_and_what_keeps_work_from_them(accord, monkeypatch):
-    found = {
+def test_executor_list_shows_credit_stalls_and_quarantine(accord, monkeypatch):
+    payload = {
         "name": "lab-3",
         "state": "online",
         "credit": 12.34,
@@ -358,7 +356,7 @@ def test_the_list_of_executors_tells_credit_and_what_keeps_work_from_them(accord
         "reliability": [{"note": ""}, {"note": "quarantined for \x1b[31mseti"}],
     }
     monkeypatch.setattr(Client, "health", lambda _: {"status": "ok"})
-    monkeypatch.setattr(Client, "executors", lambda _: [Executor.from_json(found)])
+    monkeypatch.setattr(Client, "executors", lambda _: [Executor.from_json(payload)])
     code, out, _ = accord("executors", "--url", "http://127.0.0.1:9")
     assert code == 0
     assert "12.3" in out
@@ -367,9 +365,9 @@ def test_the_list_of_executors_tells_credit_and_what_keeps_work_from_them(accord
     assert accord("executors", "--json", "--url", "http://127.0.0.1:9")[1].count("note") == 2
 
 
-def test_storage_tells_what_is_used_and_what_to_do(accord, monkeypatch):
+def test_storage_shows_usage_and_the_warning(accord, monkeypatch):
     sizes = {"used": 900 << 20, "limit": 1 << 30, "tasks": 1 << 20, "files": 899 << 20}
-    found = {
+    payload = {
         "user": "ada",
         "warning": "You have stored too much.",
         "items": [{"user": "ada", "uploads": 0, **sizes}],
@@ -378,7 +376,7 @@ def test_storage_tells_what_is_used_and_what_to_do(accord, monkeypatch):
         "disk_reserve": 200 << 20,
     }
     monkeypatch.setattr(Client, "health", lambda _: {"status": "ok"})
-    monkeypatch.setattr(Client, "storage", lambda _: found)
+    monkeypatch.setattr(Client, "storage", lambda _: payload)
     code, out, _ = accord("storage", "--url", "http://127.0.0.1:9")
     assert code == 0
     assert "900 MiB  1 GiB" in out
@@ -387,19 +385,19 @@ def test_storage_tells_what_is_used_and_what_to_do(accord, monkeypatch):
 
 
 @pytest.mark.parametrize("asked", [(), ("01J", "--done")])
-def test_what_is_purged_is_named_or_all_that_is_done(accord, asked):
+def test_purge_takes_either_ids_or_done(accord, asked):
     code, _, err = accord("purge", *asked)
     assert (code, "--done" in err) == (2, True)
 
 
-def test_an_executor_is_steered_in_one_way(accord):
+def test_executor_actions_are_mutually_exclusive(accord):
     code, _, err = accord("executors", "--drain", "a", "--release", "a")
     assert code == 2
     assert "only one of --drain" in err
 
 
-def test_where_a_token_is_wanted_its_two_ways_are_told(capsys):
-    assert errors.report(Unauthenticated("A valid token is needed.")) == 1
+def test_authentication_error_names_both_ways_to_pass_a_token(capsys):
+    assert errors.report_error(Unauthenticated("A valid token is needed.")) == 1
     err = capsys.readouterr().err
     assert "ACCORD_TOKEN" in err
     assert "--token" in err
@@ -412,39 +410,41 @@ class Terminal(io.StringIO):
         return True
 
 
-def test_on_a_narrow_terminal_one_column_gives_way_and_no_id_is_cut(monkeypatch):
+def test_narrow_terminal_shrinks_one_column_and_never_truncates_ids(monkeypatch):
     monkeypatch.setenv("COLUMNS", "60")
     terminal = Terminal()
     monkeypatch.setattr(sys, "stdout", terminal)
-    print_table(["id", "name", "verdict"], [["0" * 26, "n" * 80, "compile_error"]], yielding="name")
-    shown = terminal.getvalue()
-    assert "0" * 26 in shown
-    assert "compile_error" in shown
-    assert max(map(len, re.sub(r"\x1b\[[0-9;]*m", "", shown).splitlines())) == 60
+    print_table(
+        ["id", "name", "verdict"], [["0" * 26, "n" * 80, "compile_error"]], shrink_column="name"
+    )
+    output = terminal.getvalue()
+    assert "0" * 26 in output
+    assert "compile_error" in output
+    assert max(map(len, re.sub(r"\x1b\[[0-9;]*m", "", output).splitlines())) == 60
 
 
-def test_what_is_no_terminal_gets_every_column_whole(capsys):
+def test_piped_table_is_not_truncated(capsys):
     print_table(["id", "name"], [["0" * 26, "n" * 900]])
     assert f"{'0' * 26}  {'n' * 900}" in capsys.readouterr().out
 
 
-def test_who_no_longer_waits_for_a_task_is_told_its_id(capsys):
+def test_interrupted_wait_prints_the_task_id(capsys):
     class Interrupted(Client):
-        def wait(self, id_, timeout=None):
+        def wait(self, task_id, timeout=None):
             raise KeyboardInterrupt
 
     with pytest.raises(KeyboardInterrupt):
-        await_(Interrupted("http://127.0.0.1"), "01X")
+        wait_for_task(Interrupted("http://127.0.0.1"), "01X")
     assert "accord cancel 01X" in capsys.readouterr().err
 
 
 # -- checks ----------------------------------------------------------------------------------
 
 
-def test_the_cases_of_a_folder_are_taken_by_their_names(tmp_path):
+def test_cases_are_loaded_from_a_directory_by_name(tmp_path):
     for name, text in {"10.in": "c", "2.in": "b", "2.out": "B", "x.in": "d", "x.ans": "D"}.items():
         (tmp_path / name).write_text(text)
-    assert checked(cases=tmp_path, unanswered=True, stop_at_failure=True) == {
+    assert checking_fields(cases=tmp_path, unanswered=True, stop_at_failure=True) == {
         "cases": [
             {"name": "2", "stdin": b"b", "expected": b"B"},
             {"name": "10", "stdin": b"c"},
@@ -454,13 +454,13 @@ def test_the_cases_of_a_folder_are_taken_by_their_names(tmp_path):
     }
 
 
-def test_what_is_expected_and_its_form_may_be_written_short_or_as_json(tmp_path):
-    answer = tmp_path / "1.out"
-    answer.write_text("3\n")
+def test_expected_output_and_format_may_be_short_or_json(tmp_path):
+    expected_file = tmp_path / "1.out"
+    expected_file.write_text("3\n")
     schema = tmp_path / "schema.json"
     schema.write_text('{"type": "json", "schema": true}')
-    found = checked(answer, '{"type": "numbers", "abs": 1}', ["url", str(schema)])
-    assert found == {
+    fields = checking_fields(expected_file, '{"type": "numbers", "abs": 1}', ["url", str(schema)])
+    assert fields == {
         "expected": {"type": "numbers", "abs": 1, "text": b"3\n"},
         "check": [{"type": "url"}, {"type": "json", "schema": True}],
     }

@@ -1,6 +1,4 @@
-"""The executor against a real judicator: what was promised holds over lost answers, restarts,
-outages, cancellations and stops.
-"""
+"""The executor against a real judicator: lost responses, restarts, outages, cancellations and shutdown."""
 
 from __future__ import annotations
 
@@ -16,26 +14,26 @@ from accord.core.lifecycle.status import Status, status_of
 from accord.core.model.errors import NameTaken, SandboxError
 from accord.core.model.ids import TaskId
 from accord.core.model.replica import Outcome, Phase, ReplicaState
-from accord.core.model.result import ErrorClass, Verdict, content
+from accord.core.model.result import ErrorClass, Verdict, inline_content
 from accord.core.model.spec import Source
-from accord.core.scheduling.executor import MOST_AHEAD, ExecutorState, Isolation
-from accord.ports.reports import Orders, Report
+from accord.core.scheduling.executor import MAX_PREFETCH_PER_SLOT, ExecutorState, Isolation
+from accord.ports.reports import Report, ReportResponse
 from accord.ports.sandbox import Command
 from tests.support.builders import a_compile_step, a_spec, a_step
-from tests.support.scripted_sandbox import Act, ScriptedSandbox
-from tests.support.virtual_platform import PATIENCE, Platform, once
+from tests.support.scripted_sandbox import ScriptedProgram, ScriptedSandboxProvider
+from tests.support.virtual_cluster import TIMEOUT_SECONDS, VirtualCluster, once
 
-HELLO = Act(stdout=b"hello\n")
+HELLO = ScriptedProgram(stdout=b"hello\n")
 
 
 @pytest.fixture
-def platform(tmp_path) -> Iterator[Platform]:
-    made = Platform(tmp_path)
-    yield made
-    made.close()
+def cluster(tmp_path) -> Iterator[VirtualCluster]:
+    instance = VirtualCluster(tmp_path)
+    yield instance
+    instance.close()
 
 
-def runs_of(sandbox: ScriptedSandbox, program: str) -> int:
+def runs_of(sandbox: ScriptedSandboxProvider, program: str) -> int:
     return sum(argv[0] == program for argv in sandbox.runs)
 
 
@@ -43,269 +41,277 @@ def a_program(*command: str, **changes: Any) -> dict[str, Any]:
     return {"spec": a_spec(execute=a_step(command=command), **changes)}
 
 
-def holding() -> tuple[Act, threading.Event]:
+def blocking_act() -> tuple[ScriptedProgram, threading.Event]:
     """A program that runs until the event is set."""
     release = threading.Event()
-    return Act(stdout=b"done\n", until=release), release
+    return ScriptedProgram(stdout=b"done\n", until=release), release
 
 
 # -- the plain path ----------------------------------------------------------------------
 
 
-def test_a_task_is_run_and_its_result_read_back(platform):
-    platform.executor({"/bin/echo": HELLO})
-    task = platform.done(platform.add())
+def test_a_task_is_run_and_its_result_read_back(cluster):
+    cluster.executor({"/bin/echo": HELLO})
+    task = cluster.done(cluster.add())
     assert status_of(task) is Status.SUCCESS
     assert task.replicas[0].result is not None
     assert task.replicas[0].result.execute.stdout.inline == b"hello\n"
 
 
-def test_what_was_stored_is_no_longer_spooled(platform):
-    line = platform.line()
-    platform.executor({"/bin/echo": HELLO}, pushes=line)
-    id_ = platform.add()
-    platform.done(id_)
-    line.wait_for(lambda: any((id_, 0) in orders.stored for _, orders in line.answered))
-    platform.close()
-    assert list((platform.root / "e1" / "spool").iterdir()) == []
+def test_stored_result_is_removed_from_the_spool(cluster):
+    line = cluster.line()
+    cluster.executor({"/bin/echo": HELLO}, pushes=line)
+    task_id = cluster.add()
+    cluster.done(task_id)
+    line.wait_for(lambda: any((task_id, 0) in orders.stored for _, orders in line.answered))
+    cluster.close()
+    assert list((cluster.root / "e1" / "spool").iterdir()) == []
 
 
-def test_work_that_comes_while_all_slots_are_busy_starts_when_one_comes_free(platform):
-    act, release = holding()
-    polls = platform.line()
-    _, sandbox = platform.executor({"slow": act, "/bin/echo": HELLO}, polls=polls, poll=PATIENCE)
-    first = platform.add(**a_program("slow"))
+def test_work_that_comes_while_all_slots_are_busy_starts_when_one_comes_free(cluster):
+    act, release = blocking_act()
+    polls = cluster.line()
+    _, sandbox = cluster.executor(
+        {"slow": act, "/bin/echo": HELLO}, polls=polls, poll=TIMEOUT_SECONDS
+    )
+    first = cluster.add(**a_program("slow"))
     sandbox.wait_for(lambda s: runs_of(s, "slow") == 1)
     polls.wait_for(lambda: polls.sent[-1].vacant == 0)
-    second = platform.add()
+    second = cluster.add()
     release.set()
-    platform.done(first)
-    platform.done(second)  # would take half a minute if the held poll were not superseded
+    cluster.done(first)
+    cluster.done(second)  # would take half a minute if the held poll were not superseded
 
 
-def test_two_slots_run_two_at_once(platform):
-    act, release = holding()
-    _, sandbox = platform.executor({"slow": act}, slots=2)
-    ids = [platform.add(**a_program("slow")) for _ in range(3)]
+def test_two_slots_run_two_at_once(cluster):
+    act, release = blocking_act()
+    _, sandbox = cluster.executor({"slow": act}, slots=2)
+    ids = [cluster.add(**a_program("slow")) for _ in range(3)]
     sandbox.wait_for(lambda s: runs_of(s, "slow") == 2)
     release.set()
-    assert {status_of(platform.done(id_)) for id_ in ids} == {Status.SUCCESS}
+    assert {status_of(cluster.done(task_id)) for task_id in ids} == {Status.SUCCESS}
     assert {box.slot for box in sandbox.boxes} == {0, 1}
 
 
-def test_many_tasks_each_run_once(platform):
-    def echo(command: Command) -> Act:
-        return Act(stdout=command.argv[1].encode())
+def test_many_tasks_each_run_once(cluster):
+    def echo(command: Command) -> ScriptedProgram:
+        return ScriptedProgram(stdout=command.argv[1].encode())
 
-    _, sandbox = platform.executor({"say": echo}, slots=2)
-    ids = [platform.add(**a_program("say", str(n))) for n in range(60)]
-    outputs = [platform.done(id_).replicas[0].result.execute.stdout.inline for id_ in ids]
+    _, sandbox = cluster.executor({"say": echo}, slots=2)
+    ids = [cluster.add(**a_program("say", str(n))) for n in range(60)]
+    outputs = [cluster.done(task_id).replicas[0].result.execute.stdout.inline for task_id in ids]
     assert outputs == [str(n).encode() for n in range(60)]
     assert runs_of(sandbox, "say") == 60
 
 
-def far_away(report: Report, orders: Orders) -> Orders:
-    """The answer of a judicator that seems to be a second away."""
+def add_latency(report: Report, orders: ReportResponse) -> ReportResponse:
+    """Make the response look as if the round trip took one second."""
     return msgspec.structs.replace(orders, held=orders.held - 1.0)
 
 
-def test_where_runs_are_short_one_poll_brings_several_and_one_push_delivers_several(platform):
-    polls, pushes = platform.line(), platform.line()
-    polls.altered = far_away
-    ids = [platform.add() for _ in range(60)]
-    _, sandbox = platform.executor({"/bin/echo": HELLO}, slots=4, polls=polls, pushes=pushes)
-    assert {status_of(platform.done(id_)) for id_ in ids} == {Status.SUCCESS}
+def test_short_runs_are_batched_in_polls_and_pushes(cluster):
+    polls, pushes = cluster.line(), cluster.line()
+    polls.altered = add_latency
+    ids = [cluster.add() for _ in range(60)]
+    _, sandbox = cluster.executor({"/bin/echo": HELLO}, slots=4, polls=polls, pushes=pushes)
+    assert {status_of(cluster.done(task_id)) for task_id in ids} == {Status.SUCCESS}
     assert runs_of(sandbox, "/bin/echo") == 60
-    brought = [len(orders.assign) for _, orders in polls.answered if orders.assign]
-    assert sum(brought) == 60
-    assert max(brought) > 4
-    assert len(brought) <= 30
+    batch_sizes = [len(orders.assign) for _, orders in polls.answered if orders.assign]
+    assert sum(batch_sizes) == 60
+    assert max(batch_sizes) > 4
+    assert len(batch_sizes) <= 30
     assert sum(bool(report.complete) for report, _ in pushes.answered) < 60
 
 
-def test_no_more_waits_than_is_asked_ahead_and_what_waits_is_handed_back_on_drain(platform):
-    act, release = holding()
-    polls = platform.line()
-    polls.altered = far_away
+def test_prefetch_is_limited_and_handed_back_on_drain(cluster):
+    act, release = blocking_act()
+    polls = cluster.line()
+    polls.altered = add_latency
     acts = {"/bin/echo": HELLO, "slow": act}
-    executor, sandbox = platform.executor(acts, slots=2, polls=polls, drain=PATIENCE)
+    executor, sandbox = cluster.executor(acts, slots=2, polls=polls, drain=TIMEOUT_SECONDS)
     for _ in range(4):
-        platform.done(platform.add())
-    slow = [platform.add(**a_program("slow")) for _ in range(2)]
+        cluster.done(cluster.add())
+    slow = [cluster.add(**a_program("slow")) for _ in range(2)]
     sandbox.wait_for(lambda s: runs_of(s, "slow") == 2)
-    most = 2 * MOST_AHEAD
-    rest = [platform.add() for _ in range(most + 3)]
-    polls.wait_for(lambda: len({held.task for held in polls.sent[-1].holds} & {*rest}) == most)
-    waiting = {held.task for held in executor._jobs.holds()} - {*slow}
-    assert len(waiting) == most
+    max_prefetch = 2 * MAX_PREFETCH_PER_SLOT
+    rest = [cluster.add() for _ in range(max_prefetch + 3)]
+    polls.wait_for(
+        lambda: len({held.task for held in polls.sent[-1].holds} & {*rest}) == max_prefetch
+    )
+    waiting = {held.task for held in executor._jobs.held_replicas()} - {*slow}
+    assert len(waiting) == max_prefetch
     stopping = threading.Thread(target=executor.stop)
     stopping.start()
-    for id_ in waiting:
-        platform.handed_back(id_)
+    for task_id in waiting:
+        cluster.wait_handed_back(task_id)
     release.set()
-    stopping.join(PATIENCE)
-    assert {status_of(platform.done(id_)) for id_ in slow} == {Status.SUCCESS}
-    assert [platform.judicator.get(id_).status for id_ in rest] == [Status.PENDING] * len(rest)
+    stopping.join(TIMEOUT_SECONDS)
+    assert {status_of(cluster.done(task_id)) for task_id in slow} == {Status.SUCCESS}
+    assert [cluster.judicator.get(task_id).status for task_id in rest] == [Status.PENDING] * len(
+        rest
+    )
     assert runs_of(sandbox, "/bin/echo") == 4
 
 
-def test_long_runs_are_not_asked_ahead_for(platform, monkeypatch):
-    monkeypatch.setattr("accord.core.scheduling.executor.SHORT", 0.0)  # so every run is long
-    polls = platform.line()
+def test_long_runs_are_not_prefetched(cluster, monkeypatch):
+    monkeypatch.setattr(
+        "accord.core.scheduling.executor.SHORT_RUN_SECONDS", 0.0
+    )  # all runs are long
+    polls = cluster.line()
     polls.altered = lambda report, orders: msgspec.structs.replace(orders, held=orders.held + 1.0)
-    platform.executor({"/bin/echo": HELLO}, slots=2, polls=polls)
-    for id_ in [platform.add() for _ in range(20)]:
-        platform.done(id_)
+    cluster.executor({"/bin/echo": HELLO}, slots=2, polls=polls)
+    for task_id in [cluster.add() for _ in range(20)]:
+        cluster.done(task_id)
     assert max(report.vacant for report in polls.sent) == 2
 
 
-def test_inputs_and_long_outputs_travel_as_blobs(platform):
+def test_inputs_and_long_outputs_travel_as_blobs(cluster):
     long = bytes(range(256)) * 2000
-    acts = {"cat": Act(echo_stdin=True, files={"out.bin": long[:70_000]})}
-    platform.executor(acts)
+    acts = {"cat": ScriptedProgram(echo_stdin=True, files={"out.bin": long[:70_000]})}
+    cluster.executor(acts)
     upload = "upload-1"
-    platform.judicator.write_blob(upload, 0, long)
-    digest, size = platform.judicator.commit_blob(upload, "alice")
-    blob = type(content(b""))(digest=digest, size=size)
+    cluster.judicator.write_blob(upload, 0, long)
+    digest, size = cluster.judicator.commit_blob(upload, "alice")
+    blob = type(inline_content(b""))(digest=digest, size=size)
     step = a_step(command=("cat",), stdin=blob)
-    task = platform.done(platform.add(spec=a_spec(execute=step, outputs=("*.bin",))))
+    task = cluster.done(cluster.add(spec=a_spec(execute=step, outputs=("*.bin",))))
     result = task.replicas[0].result
     assert result.execute.stdout.digest == digest
     kept = result.kept["out.bin"]
-    assert platform.judicator.read_blob(kept.digest, 0, 1 << 20) == long[:70_000]
+    assert cluster.judicator.read_blob(kept.digest, 0, 1 << 20) == long[:70_000]
 
 
-def test_a_bad_archive_fails_the_task_with_its_message(platform):
-    platform.executor({"/bin/echo": HELLO})
-    spec = a_spec(source=Source(zip=content(b"PK no zip")))
-    task = platform.done(platform.add(spec=spec))
+def test_a_bad_archive_fails_the_task_with_its_message(cluster):
+    cluster.executor({"/bin/echo": HELLO})
+    spec = a_spec(source=Source(zip=inline_content(b"PK no zip")))
+    task = cluster.done(cluster.add(spec=spec))
     assert status_of(task) is Status.FAILED
     assert task.replicas[0].error_class is ErrorClass.BAD_INPUT
     assert "no zip" in task.replicas[0].message
     assert len(task.replicas) == 1
 
 
-def test_a_compile_error_is_a_result(platform):
-    platform.executor({"gcc": Act(exit_code=1, stderr=b"error\n")})
-    task = platform.done(platform.add(spec=a_spec(compile=a_compile_step())))
+def test_a_compile_error_is_a_result(cluster):
+    cluster.executor({"gcc": ScriptedProgram(exit_code=1, stderr=b"error\n")})
+    task = cluster.done(cluster.add(spec=a_spec(compile=a_compile_step())))
     assert status_of(task) is Status.COMPILE_FAILED
     assert task.replicas[0].result.compile.stderr.inline == b"error\n"
 
 
-# -- lost answers ------------------------------------------------------------------------
+# -- lost responses----------------------------------------------------------------------
 
 
-def test_an_assignment_lost_on_its_way_is_sent_again_and_run_once(platform):
-    polls = platform.line()
+def test_an_assignment_lost_on_its_way_is_sent_again_and_run_once(cluster):
+    polls = cluster.line()
     polls.lost = once(lambda report, orders: bool(orders.assign))
-    _, sandbox = platform.executor({"/bin/echo": HELLO}, polls=polls)
-    task = platform.done(platform.add())
+    _, sandbox = cluster.executor({"/bin/echo": HELLO}, polls=polls)
+    task = cluster.done(cluster.add())
     assert status_of(task) is Status.SUCCESS
     assert sum(bool(orders.assign) for _, orders in polls.answered) == 2
     assert runs_of(sandbox, "/bin/echo") == 1
 
 
-def test_a_result_whose_acknowledgement_was_lost_is_repeated_and_taken_once(platform):
-    pushes = platform.line()
+def test_a_result_whose_acknowledgement_was_lost_is_repeated_and_taken_once(cluster):
+    pushes = cluster.line()
     pushes.lost = once(lambda report, orders: bool(report.complete))
-    _, sandbox = platform.executor({"/bin/echo": HELLO}, pushes=pushes)
-    id_ = platform.add()
-    task = platform.done(id_)
+    _, sandbox = cluster.executor({"/bin/echo": HELLO}, pushes=pushes)
+    task_id = cluster.add()
+    task = cluster.done(task_id)
     pushes.wait_for(lambda: sum(bool(r.complete) for r, _ in pushes.answered) == 2)
-    version = platform.judicator.get(id_).task.version
+    version = cluster.judicator.get(task_id).task.version
     assert version == task.version
     assert runs_of(sandbox, "/bin/echo") == 1
 
 
-def test_a_result_that_the_store_failed_on_is_repeated(platform):
-    pushes = platform.line()
+def test_a_result_that_the_store_failed_on_is_repeated(cluster):
+    pushes = cluster.line()
     failed = once(lambda report, orders: bool(report.complete))
 
     def cut(report: Report) -> Report:
-        if failed(report, Orders(sequence=0)):
+        if failed(report, ReportResponse(sequence=0)):
             return msgspec.structs.replace(report, complete=())
         return report
 
     pushes.cut = cut
-    _, sandbox = platform.executor({"/bin/echo": HELLO}, pushes=pushes)
-    assert status_of(platform.done(platform.add())) is Status.SUCCESS
+    _, sandbox = cluster.executor({"/bin/echo": HELLO}, pushes=pushes)
+    assert status_of(cluster.done(cluster.add())) is Status.SUCCESS
     assert runs_of(sandbox, "/bin/echo") == 1
 
 
-def test_an_assignment_that_a_newer_poll_did_not_name_is_not_run_once_it_is_cancelled(platform):
-    """The judicator concludes from the newer poll that it never arrived, and that it is dead."""
-    act, release = holding()
-    polls = platform.line()
+def test_cancelled_assignment_overtaken_by_a_newer_poll_is_not_run(cluster):
+    """The newer poll does not list it, so the judicator concludes that it never arrived."""
+    act, release = blocking_act()
+    polls = cluster.line()
     overtaken, on_its_way = threading.Event(), threading.Event()
 
-    def altered(report: Report, orders: Orders) -> Orders:
+    def altered(report: Report, orders: ReportResponse) -> ReportResponse:
         late = any(a.task.spec.execute.command == ("/bin/echo", "hello") for a in orders.assign)
         if late and not on_its_way.is_set():
             on_its_way.set()
-            assert overtaken.wait(PATIENCE)
+            assert overtaken.wait(TIMEOUT_SECONDS)
         return orders
 
     polls.altered = altered
-    _, sandbox = platform.executor(
-        {"slow": act, "/bin/echo": HELLO}, polls=polls, slots=2, poll=PATIENCE
+    _, sandbox = cluster.executor(
+        {"slow": act, "/bin/echo": HELLO}, polls=polls, slots=2, poll=TIMEOUT_SECONDS
     )
-    first = platform.add(**a_program("slow"))
+    first = cluster.add(**a_program("slow"))
     sandbox.wait_for(lambda s: runs_of(s, "slow") == 1)
     polls.wait_for(lambda: polls.sent[-1].vacant == 1)
-    late = platform.add()
-    assert on_its_way.wait(PATIENCE)
-    platform.judicator.cancel(late)
+    late = cluster.add()
+    assert on_its_way.wait(TIMEOUT_SECONDS)
+    cluster.judicator.cancel(late)
     release.set()
-    platform.done(first)
-    assert status_of(platform.done(late)) is Status.CANCELLED
+    cluster.done(first)
+    assert status_of(cluster.done(late)) is Status.CANCELLED
     overtaken.set()
-    platform.done(platform.add(**a_program("slow")))
+    cluster.done(cluster.add(**a_program("slow")))
     assert runs_of(sandbox, "/bin/echo") == 0
 
 
-def test_every_report_repeated_changes_nothing(platform):
-    pushes = platform.line()
+def test_every_report_repeated_changes_nothing(cluster):
+    pushes = cluster.line()
     pushes.twice = True
-    _, sandbox = platform.executor({"/bin/echo": HELLO}, pushes=pushes)
-    ids = [platform.add() for _ in range(10)]
-    for id_ in ids:
-        assert len(platform.done(id_).replicas) == 1
+    _, sandbox = cluster.executor({"/bin/echo": HELLO}, pushes=pushes)
+    ids = [cluster.add() for _ in range(10)]
+    for task_id in ids:
+        assert len(cluster.done(task_id).replicas) == 1
     assert runs_of(sandbox, "/bin/echo") == 10
 
 
-def test_half_of_all_answers_lost_loses_and_doubles_nothing(platform):
+def test_losing_half_the_responses_loses_and_duplicates_nothing(cluster):
     count = iter(range(1_000_000))
-    lines = [platform.line(), platform.line()]
+    lines = [cluster.line(), cluster.line()]
     for line in lines:
         line.lost = lambda report, orders: next(count) % 2 == 0
-    _, sandbox = platform.executor({"/bin/echo": HELLO}, slots=2, polls=lines[0], pushes=lines[1])
-    ids = [platform.add() for _ in range(20)]
-    assert [status_of(platform.done(id_)) for id_ in ids] == [Status.SUCCESS] * 20
+    _, sandbox = cluster.executor({"/bin/echo": HELLO}, slots=2, polls=lines[0], pushes=lines[1])
+    ids = [cluster.add() for _ in range(20)]
+    assert [status_of(cluster.done(task_id)) for task_id in ids] == [Status.SUCCESS] * 20
     assert runs_of(sandbox, "/bin/echo") == 20
 
 
-def test_results_that_end_while_a_push_is_under_way_go_together_with_the_next(platform):
-    act, release = holding()
-    pushes = platform.line()
+def test_results_finished_during_a_push_are_batched_in_the_next(cluster):
+    act, release = blocking_act()
+    pushes = cluster.line()
     under_way, go_on = threading.Event(), threading.Event()
 
-    def altered(report: Report, orders: Orders) -> Orders:
+    def altered(report: Report, orders: ReportResponse) -> ReportResponse:
         if report.complete and not under_way.is_set():
             under_way.set()
-            assert go_on.wait(PATIENCE)
+            assert go_on.wait(TIMEOUT_SECONDS)
         return orders
 
     pushes.altered = altered
-    executor, sandbox = platform.executor({"/bin/echo": HELLO, "slow": act}, slots=4, pushes=pushes)
-    slow = [platform.add(**a_program("slow")) for _ in range(3)]
+    executor, sandbox = cluster.executor({"/bin/echo": HELLO, "slow": act}, slots=4, pushes=pushes)
+    slow = [cluster.add(**a_program("slow")) for _ in range(3)]
     sandbox.wait_for(lambda s: runs_of(s, "slow") == 3)
-    first = platform.add()
-    assert under_way.wait(PATIENCE)
+    first = cluster.add()
+    assert under_way.wait(TIMEOUT_SECONDS)
     release.set()
-    assert executor._jobs.wait_for_runs(PATIENCE)
+    assert executor._jobs.wait_for_runs(TIMEOUT_SECONDS)
     go_on.set()
-    for id_ in [first, *slow]:
-        platform.done(id_)
+    for task_id in [first, *slow]:
+        cluster.done(task_id)
     carried = [{f.task for f in report.complete} for report, _ in pushes.answered]
     assert [tasks for tasks in carried if tasks] == [{first}, {*slow}]
 
@@ -313,79 +319,79 @@ def test_results_that_end_while_a_push_is_under_way_go_together_with_the_next(pl
 # -- outages and restarts ----------------------------------------------------------------
 
 
-def test_a_judicator_that_is_away_gets_the_result_when_it_is_back(platform):
-    act, release = holding()
-    polls, pushes = platform.line(), platform.line()
-    _, sandbox = platform.executor({"slow": act}, polls=polls, pushes=pushes)
-    id_ = platform.add(**a_program("slow"))
+def test_result_is_delivered_after_a_judicator_outage(cluster):
+    act, release = blocking_act()
+    polls, pushes = cluster.line(), cluster.line()
+    _, sandbox = cluster.executor({"slow": act}, polls=polls, pushes=pushes)
+    task_id = cluster.add(**a_program("slow"))
     sandbox.wait_for(lambda s: runs_of(s, "slow") == 1)
     polls.away = pushes.away = True
     release.set()
     pushes.wait_for(lambda: pushes.failed >= 2)
     pushes.away = polls.away = False
-    assert status_of(platform.done(id_)) is Status.SUCCESS
+    assert status_of(cluster.done(task_id)) is Status.SUCCESS
     assert runs_of(sandbox, "slow") == 1
 
 
-def test_a_result_with_long_output_is_delivered_by_the_next_process(platform):
+def test_a_result_with_long_output_is_delivered_by_the_next_process(cluster):
     long = b"0123456789" * 20_000
-    pushes = platform.line()
+    pushes = cluster.line()
     release = threading.Event()
-    acts = {"slow": Act(stdout=long, until=release)}
-    executor, sandbox = platform.executor(acts, pushes=pushes, delivery=0.0, drain=PATIENCE)
-    id_ = platform.add(**a_program("slow"))
+    acts = {"slow": ScriptedProgram(stdout=long, until=release)}
+    executor, sandbox = cluster.executor(acts, pushes=pushes, delivery=0.0, drain=TIMEOUT_SECONDS)
+    task_id = cluster.add(**a_program("slow"))
     sandbox.wait_for(lambda s: runs_of(s, "slow") == 1)
     pushes.away = True
     release.set()
     executor.stop()
-    assert platform.judicator.get(id_).status is Status.RUNNING
-    _, second = platform.executor({})
-    task = platform.done(id_)
+    assert cluster.judicator.get(task_id).status is Status.RUNNING
+    _, second = cluster.executor({})
+    task = cluster.done(task_id)
     assert status_of(task) is Status.SUCCESS
     assert len(task.replicas) == 1
     assert task.replicas[0].result.execute.stdout.digest == hashlib.sha256(long).hexdigest()
     assert runs_of(second, "slow") == 0
 
 
-def test_a_restarted_executor_s_lost_runs_are_lost_at_once(platform):
-    act, release = holding()
-    polls, pushes = platform.line(), platform.line()
-    _, sandbox = platform.executor({"slow": act}, polls=polls, pushes=pushes, delivery=0.0)
-    id_ = platform.add(**a_program("slow"))
+def test_a_restarted_executor_s_lost_runs_are_lost_at_once(cluster):
+    act, release = blocking_act()
+    polls, pushes = cluster.line(), cluster.line()
+    _, sandbox = cluster.executor({"slow": act}, polls=polls, pushes=pushes, delivery=0.0)
+    task_id = cluster.add(**a_program("slow"))
     sandbox.wait_for(lambda s: runs_of(s, "slow") == 1)
     polls.away = pushes.away = True  # as if it had been killed
-    data = platform.root / "e1" / "instance_key"
-    (platform.root / "e2").mkdir()
-    (platform.root / "e2" / "instance_key").write_bytes(data.read_bytes())
-    platform.executor({"slow": Act(stdout=b"second\n")}, data="e2")
-    task = platform.done(id_)
+    data = cluster.root / "e1" / "instance_key"
+    (cluster.root / "e2").mkdir()
+    (cluster.root / "e2" / "instance_key").write_bytes(data.read_bytes())
+    cluster.executor({"slow": ScriptedProgram(stdout=b"second\n")}, data="e2")
+    task = cluster.done(task_id)
     release.set()
     assert [r.outcome for r in task.replicas] == [Outcome.DETACHED, Outcome.SUCCESS]
 
 
-def test_a_registration_that_the_judicator_forgot_is_introduced_again(platform):
-    platform.executor({"/bin/echo": HELLO}, poll=0.1)
-    platform.done(platform.add())
-    platform.store.forget_executor(platform.judicator.executors()[0].name)
-    platform.judicator.shared.executors.refresh()  # as its housekeeping does from time to time
-    assert status_of(platform.done(platform.add())) is Status.SUCCESS
+def test_forgotten_executor_registers_again(cluster):
+    cluster.executor({"/bin/echo": HELLO}, poll=0.1)
+    cluster.done(cluster.add())
+    cluster.store.forget_executor(cluster.judicator.executors()[0].name)
+    cluster.judicator.context.executors.refresh()  # as its housekeeping does from time to time
+    assert status_of(cluster.done(cluster.add())) is Status.SUCCESS
 
 
-def test_a_damaged_output_in_the_spool_makes_the_task_run_again(platform):
+def test_a_damaged_output_in_the_spool_makes_the_task_run_again(cluster):
     long = b"x" * 100_000
     release = threading.Event()
-    pushes = platform.line()
-    acts = {"slow": Act(stdout=long, until=release)}
-    executor, sandbox = platform.executor(acts, pushes=pushes, delivery=0.0, drain=PATIENCE)
-    id_ = platform.add(**a_program("slow"))
+    pushes = cluster.line()
+    acts = {"slow": ScriptedProgram(stdout=long, until=release)}
+    executor, sandbox = cluster.executor(acts, pushes=pushes, delivery=0.0, drain=TIMEOUT_SECONDS)
+    task_id = cluster.add(**a_program("slow"))
     sandbox.wait_for(lambda s: runs_of(s, "slow") == 1)
     pushes.away = True
     release.set()
     executor.stop()
-    (stream,) = (platform.root / "e1" / "spool").glob("*/stdout")
+    (stream,) = (cluster.root / "e1" / "spool").glob("*/stdout")
     stream.write_bytes(b"y" * 100_000)
-    platform.executor({"slow": Act(stdout=long)})
-    task = platform.done(id_)
+    cluster.executor({"slow": ScriptedProgram(stdout=long)})
+    task = cluster.done(task_id)
     assert [r.outcome for r in task.replicas] == [Outcome.CLIENT_ERROR, Outcome.SUCCESS]
     assert "damaged" in task.replicas[0].message
 
@@ -393,225 +399,225 @@ def test_a_damaged_output_in_the_spool_makes_the_task_run_again(platform):
 # -- cancellation ------------------------------------------------------------------------
 
 
-def test_a_running_task_is_killed_and_its_box_seen_empty_before_it_is_cancelled(platform):
-    act, _ = holding()
-    _, sandbox = platform.executor({"slow": act}, poll=PATIENCE)
-    id_ = platform.add(**a_program("slow"))
+def test_task_is_cancelled_only_after_its_sandbox_is_closed(cluster):
+    act, _ = blocking_act()
+    _, sandbox = cluster.executor({"slow": act}, poll=TIMEOUT_SECONDS)
+    task_id = cluster.add(**a_program("slow"))
     sandbox.wait_for(lambda s: runs_of(s, "slow") == 1)
-    platform.judicator.cancel(id_)
-    task = platform.done(id_)
+    cluster.judicator.cancel(task_id)
+    task = cluster.done(task_id)
     assert status_of(task) is Status.CANCELLED
     assert task.replicas[0].killed_at is not None
     assert sandbox.boxes[-1].closed
 
 
-def test_a_cancel_between_compile_and_execute_is_obeyed(platform):
+def test_a_cancel_between_compile_and_execute_is_obeyed(cluster):
     compiled = threading.Event()
-    _, sandbox = platform.executor({"gcc": Act(until=compiled), "/bin/echo": HELLO})
-    id_ = platform.add(spec=a_spec(compile=a_compile_step()))
+    _, sandbox = cluster.executor({"gcc": ScriptedProgram(until=compiled), "/bin/echo": HELLO})
+    task_id = cluster.add(spec=a_spec(compile=a_compile_step()))
     sandbox.wait_for(lambda s: runs_of(s, "gcc") == 1)
-    platform.judicator.cancel(id_)
+    cluster.judicator.cancel(task_id)
     sandbox.wait_for(lambda s: s.boxes[-1].kills > 0)
     compiled.set()
-    assert status_of(platform.done(id_)) is Status.CANCELLED
+    assert status_of(cluster.done(task_id)) is Status.CANCELLED
     assert runs_of(sandbox, "/bin/echo") == 0
 
 
-def test_a_cancelled_run_that_still_lives_keeps_its_slot(platform):
+def test_a_cancelled_run_that_still_lives_keeps_its_slot(cluster):
     closing, closed = threading.Event(), threading.Event()
 
-    class Slow(ScriptedSandbox):
+    class Slow(ScriptedSandboxProvider):
         def on_close(self) -> None:
             closing.set()
-            assert closed.wait(PATIENCE)
+            assert closed.wait(TIMEOUT_SECONDS)
             super().on_close()
 
-    act, _ = holding()
+    act, _ = blocking_act()
     sandbox = Slow({"slow": act, "/bin/echo": HELLO})
-    executor, _ = platform.executor(sandbox)
-    id_ = platform.add(**a_program("slow"))
+    executor, _ = cluster.executor(sandbox)
+    task_id = cluster.add(**a_program("slow"))
     sandbox.wait_for(lambda s: runs_of(s, "slow") == 1)
-    platform.judicator.cancel(id_)
-    assert closing.wait(PATIENCE)
-    assert executor._jobs.vacant() == 0
-    assert platform.judicator.get(id_).status is Status.CANCELLING
-    second = platform.add()
+    cluster.judicator.cancel(task_id)
+    assert closing.wait(TIMEOUT_SECONDS)
+    assert executor._jobs.vacant_slots() == 0
+    assert cluster.judicator.get(task_id).status is Status.CANCELLING
+    second = cluster.add()
     closed.set()
-    assert status_of(platform.done(id_)) is Status.CANCELLED
-    assert status_of(platform.done(second)) is Status.SUCCESS
+    assert status_of(cluster.done(task_id)) is Status.CANCELLED
+    assert status_of(cluster.done(second)) is Status.SUCCESS
 
 
-def test_a_box_that_cannot_be_emptied_takes_its_slot_out_of_service(platform):
-    executor, sandbox = platform.executor({"/bin/echo": HELLO})
+def test_sandbox_cleanup_failure_disables_the_slot(cluster):
+    executor, sandbox = cluster.executor({"/bin/echo": HELLO})
     sandbox.close_fails = SandboxError("A process does not die.")
-    id_ = platform.add()
-    assert executor.wait(PATIENCE)
+    task_id = cluster.add()
+    assert executor.wait(TIMEOUT_SECONDS)
     assert executor.failure is not None
-    assert "All slots have boxes" in executor.failure
+    assert "No slot's sandbox can be cleaned up" in executor.failure
     executor.stop()
-    replica = platform.judicator.get(id_).task.replicas[0]
+    replica = cluster.judicator.get(task_id).task.replicas[0]
     assert replica.state is ReplicaState.IN_PROGRESS or replica.outcome is Outcome.CLIENT_ERROR
     assert runs_of(sandbox, "/bin/echo") == 1
 
 
-def test_with_one_slot_of_two_out_of_service_work_goes_on_in_the_other(platform):
+def test_with_one_slot_of_two_out_of_service_work_goes_on_in_the_other(cluster):
     bad = SandboxError("A process does not die.")
-    _, sandbox = platform.executor({"/bin/echo": HELLO}, slots=2)
+    _, sandbox = cluster.executor({"/bin/echo": HELLO}, slots=2)
     sandbox.close_fails = bad
-    first = platform.add()
+    first = cluster.add()
     sandbox.wait_for(lambda s: any(b.closed for b in s.boxes))
     sandbox.close_fails = None
-    ids = [platform.add() for _ in range(4)]
-    assert [status_of(platform.done(i)) for i in [first, *ids]] == [Status.SUCCESS] * 5
+    ids = [cluster.add() for _ in range(4)]
+    assert [status_of(cluster.done(i)) for i in [first, *ids]] == [Status.SUCCESS] * 5
 
 
 # -- stopping ----------------------------------------------------------------------------
 
 
-def test_a_stop_lets_short_runs_finish_and_delivers_them(platform):
-    act, release = holding()
-    executor, sandbox = platform.executor({"slow": act}, drain=PATIENCE)
-    id_ = platform.add(**a_program("slow"))
+def test_a_stop_lets_short_runs_finish_and_delivers_them(cluster):
+    act, release = blocking_act()
+    executor, sandbox = cluster.executor({"slow": act}, drain=TIMEOUT_SECONDS)
+    task_id = cluster.add(**a_program("slow"))
     sandbox.wait_for(lambda s: runs_of(s, "slow") == 1)
     stopping = threading.Thread(target=executor.stop)
     stopping.start()
     release.set()
-    stopping.join(PATIENCE)
-    assert status_of(platform.judicator.get(id_).task) is Status.SUCCESS
+    stopping.join(TIMEOUT_SECONDS)
+    assert status_of(cluster.judicator.get(task_id).task) is Status.SUCCESS
 
 
-def test_a_stop_kills_what_does_not_finish_and_has_it_tried_elsewhere(platform):
-    act, _ = holding()
-    executor, sandbox = platform.executor({"slow": act})
-    id_ = platform.add(**a_program("slow"))
+def test_stop_kills_unfinished_runs_which_are_retried_elsewhere(cluster):
+    act, _ = blocking_act()
+    executor, sandbox = cluster.executor({"slow": act})
+    task_id = cluster.add(**a_program("slow"))
     sandbox.wait_for(lambda s: runs_of(s, "slow") == 1)
     executor.stop()
-    task = platform.judicator.get(id_).task
+    task = cluster.judicator.get(task_id).task
     assert task.replicas[0].outcome is Outcome.ABORTED
     assert "stopped" in task.replicas[0].message
     assert all(box.closed for box in sandbox.boxes)
-    platform.executor({"slow": Act(stdout=b"again\n")}, name="e2", data="e2")
-    assert status_of(platform.done(id_)) is Status.SUCCESS
+    cluster.executor({"slow": ScriptedProgram(stdout=b"again\n")}, name="e2", data="e2")
+    assert status_of(cluster.done(task_id)) is Status.SUCCESS
 
 
-def test_a_stop_waits_no_longer_than_the_limit_and_finishes_what_can_be(platform):
-    act, _ = holding()
-    short, release = holding()
-    executor, sandbox = platform.executor({"slow": act, "short": short}, slots=2, drain=0.5)
-    slow, quick = platform.add(**a_program("slow")), platform.add(**a_program("short"))
+def test_a_stop_waits_no_longer_than_the_limit_and_finishes_what_can_be(cluster):
+    act, _ = blocking_act()
+    short, release = blocking_act()
+    executor, sandbox = cluster.executor({"slow": act, "short": short}, slots=2, drain=0.5)
+    slow, quick = cluster.add(**a_program("slow")), cluster.add(**a_program("short"))
     sandbox.wait_for(lambda s: len(s.runs) == 2)
     stopping = threading.Thread(target=executor.stop)
     stopping.start()
     release.set()
-    assert status_of(platform.done(quick)) is Status.SUCCESS
-    stopping.join(PATIENCE)
+    assert status_of(cluster.done(quick)) is Status.SUCCESS
+    stopping.join(TIMEOUT_SECONDS)
     assert not stopping.is_alive()
-    assert "stopped" in platform.judicator.get(slow).task.replicas[0].message
+    assert "stopped" in cluster.judicator.get(slow).task.replicas[0].message
 
 
-def test_what_is_spooled_is_named_by_the_next_process_and_delivered_once(platform):
-    pushes, replay = platform.line(), platform.line()
-    acts = {"say": lambda command: Act(stdout=command.argv[1].encode())}
-    executor, sandbox = platform.executor(
-        acts, slots=2, pushes=pushes, delivery=0.0, drain=PATIENCE
+def test_spooled_results_are_delivered_once_after_a_restart(cluster):
+    pushes, replay = cluster.line(), cluster.line()
+    acts = {"say": lambda command: ScriptedProgram(stdout=command.argv[1].encode())}
+    executor, sandbox = cluster.executor(
+        acts, slots=2, pushes=pushes, delivery=0.0, drain=TIMEOUT_SECONDS
     )
     pushes.lost = lambda report, orders: bool(report.complete)
     pushes.cut = lambda report: msgspec.structs.replace(report, complete=())
-    ids = [platform.add(**a_program("say", str(n))) for n in range(6)]
+    ids = [cluster.add(**a_program("say", str(n))) for n in range(6)]
     sandbox.wait_for(lambda s: len(s.runs) == 6)
     executor.stop()
-    spool = platform.root / "e1" / "spool"
+    spool = cluster.root / "e1" / "spool"
     assert len(list(spool.glob("*.result"))) == 6
-    polls = platform.line()
-    _, second = platform.executor(acts, polls=polls, pushes=replay)
-    outputs = [platform.done(id_).replicas[0].result.execute.stdout.inline for id_ in ids]
+    polls = cluster.line()
+    _, second = cluster.executor(acts, polls=polls, pushes=replay)
+    outputs = [cluster.done(task_id).replicas[0].result.execute.stdout.inline for task_id in ids]
     assert outputs == [str(n).encode() for n in range(6)]
     assert {held.task for held in polls.sent[0].holds} == {*ids}
     replay.wait_for(lambda: {k for _, o in replay.answered for k, _ in o.stored} == {*ids})
     assert second.runs == []
 
 
-def test_a_draining_executor_takes_no_work(platform):
-    polls = platform.line()
-    executor, sandbox = platform.executor({"/bin/echo": HELLO}, polls=polls, poll=0.1)
-    assert executor.drain(PATIENCE)
+def test_a_draining_executor_takes_no_work(cluster):
+    polls = cluster.line()
+    executor, sandbox = cluster.executor({"/bin/echo": HELLO}, polls=polls, poll=0.1)
+    assert executor.drain(TIMEOUT_SECONDS)
     polls.wait_for(lambda: any(r.draining for r, _ in polls.answered))
-    id_ = platform.add()
+    task_id = cluster.add()
     executor.stop()
-    assert platform.judicator.get(id_).status is Status.PENDING
+    assert cluster.judicator.get(task_id).status is Status.PENDING
     assert runs_of(sandbox, "/bin/echo") == 0
-    assert platform.judicator.executors()[0].state is ExecutorState.DRAINING
+    assert cluster.judicator.executors()[0].state is ExecutorState.DRAINING
 
 
-def test_a_stop_with_the_judicator_away_ends_and_keeps_the_result(platform):
-    polls, pushes = platform.line(), platform.line()
-    executor, sandbox = platform.executor(
-        {"/bin/echo": HELLO}, polls=polls, pushes=pushes, delivery=0.0, drain=PATIENCE
+def test_stop_during_an_outage_keeps_the_result_spooled(cluster):
+    polls, pushes = cluster.line(), cluster.line()
+    executor, sandbox = cluster.executor(
+        {"/bin/echo": HELLO}, polls=polls, pushes=pushes, delivery=0.0, drain=TIMEOUT_SECONDS
     )
     pushes.away = True
-    platform.add()
+    cluster.add()
     sandbox.wait_for(lambda s: runs_of(s, "/bin/echo") == 1)
     polls.away = True
     executor.stop()
-    assert len(list((platform.root / "e1" / "spool").glob("*.result"))) == 1
+    assert len(list((cluster.root / "e1" / "spool").glob("*.result"))) == 1
 
 
-def test_start_and_stop_may_come_twice_and_in_any_order(platform):
-    executor, sandbox = platform.executor({"/bin/echo": HELLO})
+def test_start_and_stop_may_come_twice_and_in_any_order(cluster):
+    executor, sandbox = cluster.executor({"/bin/echo": HELLO})
     executor.start()
     executor.stop()
     executor.stop()
     assert sandbox.closed
     assert executor.wait(0)
-    never, _ = platform.executor({}, data="e2", start=False)
+    never, _ = cluster.executor({}, data="e2", start=False)
     never.stop()
     never.stop()
     never.start()
     assert never.wait(0)
 
 
-# -- who may run -------------------------------------------------------------------------
+# -- startup checks ----------------------------------------------------------------------
 
 
-def test_a_second_process_on_the_same_data_is_refused(platform):
-    platform.executor({})
-    second, _ = platform.executor({}, start=False)
+def test_a_second_process_on_the_same_data_is_refused(cluster):
+    cluster.executor({})
+    second, _ = cluster.executor({}, start=False)
     with pytest.raises(NameTaken, match="Another executor runs on"):
         second.start()
 
 
-def test_an_executor_whose_name_is_taken_stops_with_a_clear_reason(platform):
-    polls = platform.line()
-    platform.executor({"/bin/echo": HELLO}, polls=polls)
+def test_an_executor_whose_name_is_taken_stops_with_a_clear_reason(cluster):
+    polls = cluster.line()
+    cluster.executor({"/bin/echo": HELLO}, polls=polls)
     polls.wait_for(lambda: bool(polls.answered))
-    clone, sandbox = platform.executor({"/bin/echo": HELLO}, data="e2", name="e1")
-    assert clone.wait(PATIENCE)
+    clone, sandbox = cluster.executor({"/bin/echo": HELLO}, data="e2", name="e1")
+    assert clone.wait(TIMEOUT_SECONDS)
     assert clone.failure is not None
     assert "e1" in clone.failure
-    platform.done(platform.add())
+    cluster.done(cluster.add())
     assert runs_of(sandbox, "/bin/echo") == 0
 
 
-def test_a_box_that_does_not_hold_runs_nothing(platform):
+def test_failed_isolation_check_prevents_startup(cluster):
     checks = {"fork": "held", "network": "not run: no control", "shadow": "read /etc/shadow"}
-    sandbox = ScriptedSandbox({}, Isolation(level="bwrap+cgv2", checks=checks))
-    executor, _ = platform.executor(sandbox, start=False)
+    sandbox = ScriptedSandboxProvider({}, Isolation(level="bwrap+cgv2", checks=checks))
+    executor, _ = cluster.executor(sandbox, start=False)
     with pytest.raises(SandboxError, match="shadow: read /etc/shadow"):
         executor.start()
-    assert platform.judicator.executors() == []
+    assert cluster.judicator.executors() == []
 
 
-def test_the_heart_beats_each_third_of_a_lease_with_nothing_to_tell(platform):
-    polls, pushes = platform.line(), platform.line()
-    platform.executor({}, polls=polls, pushes=pushes, lease=0.15, poll=PATIENCE)
+def test_idle_executor_sends_a_heartbeat_every_third_of_a_lease(cluster):
+    polls, pushes = cluster.line(), cluster.line()
+    cluster.executor({}, polls=polls, pushes=pushes, lease=0.15, poll=TIMEOUT_SECONDS)
     pushes.wait_for(lambda: len(pushes.answered) >= 3)  # not held up by the first poll either
     assert polls.sent[0].hello is not None
     assert all(not (r.complete or r.progress or r.output) for r, _ in pushes.answered)
 
 
-def test_polls_that_are_answered_are_signs_of_life_enough(platform):
-    polls, pushes = platform.line(), platform.line()
-    platform.executor({}, polls=polls, pushes=pushes, lease=3 * PATIENCE, poll=0.01)
+def test_completed_polls_replace_heartbeats(cluster):
+    polls, pushes = cluster.line(), cluster.line()
+    cluster.executor({}, polls=polls, pushes=pushes, lease=3 * TIMEOUT_SECONDS, poll=0.01)
     polls.wait_for(lambda: len(polls.answered) >= 30)
     assert not pushes.sent
 
@@ -619,65 +625,68 @@ def test_polls_that_are_answered_are_signs_of_life_enough(platform):
 # -- live output and phases --------------------------------------------------------------
 
 
-def followed(
-    platform: Platform, id_: TaskId, enough: Callable[[dict[str, bytes]], bool], number: int = 0
+def follow_until(
+    cluster: VirtualCluster,
+    task_id: TaskId,
+    enough: Callable[[dict[str, bytes]], bool],
+    number: int = 0,
 ) -> None:
-    """Follow the live output of a replica until there is enough of it."""
-    seen: dict[str, bytes] = {}
+    """Follow a replica's live output until ``enough`` accepts it."""
+    streams: dict[str, bytes] = {}
     cursor = ""
-    while not enough(seen):
-        news = platform.judicator.follow(id_, cursor, PATIENCE)
-        assert not news.done, "the output was to be seen while the program ran"
-        cursor = news.cursor
-        for chunk in news.chunks:
+    while not enough(streams):
+        updates = cluster.judicator.follow(task_id, cursor, TIMEOUT_SECONDS)
+        assert not updates.done, "the output was to be seen while the program ran"
+        cursor = updates.cursor
+        for chunk in updates.chunks:
             if chunk.number != number:
                 continue
-            there = seen.get(chunk.stream, b"")
-            assert chunk.offset == len(there)
-            seen[chunk.stream] = there + chunk.data
+            received = streams.get(chunk.stream, b"")
+            assert chunk.offset == len(received)
+            streams[chunk.stream] = received + chunk.data
 
 
 @pytest.mark.parametrize("drops", [False, True])
-def test_live_output_is_exact_while_the_program_runs(platform, drops):
+def test_live_output_is_exact_while_the_program_runs(cluster, drops):
     data = bytes(i % 251 for i in range(300_000))
     release = threading.Event()
-    pushes = platform.line()
+    pushes = cluster.line()
     if drops:
         count = iter(range(1_000_000))
         pushes.lost = lambda report, orders: bool(report.output) and next(count) % 2 == 0
-    pieces = [data[i : i + 7_001] for i in range(0, len(data), 7_001)]
-    act = Act(stderr=b"err\n", pieces=lambda: pieces, until=release)
-    platform.executor({"talk": act}, pushes=pushes)
-    id_ = platform.add(**a_program("talk"))
-    want = {"stdout": data, "stderr": b"err\n"}
-    followed(platform, id_, lambda seen: seen == want)
+    chunks = [data[i : i + 7_001] for i in range(0, len(data), 7_001)]
+    act = ScriptedProgram(stderr=b"err\n", chunks=lambda: chunks, until=release)
+    cluster.executor({"talk": act}, pushes=pushes)
+    task_id = cluster.add(**a_program("talk"))
+    expected = {"stdout": data, "stderr": b"err\n"}
+    follow_until(cluster, task_id, lambda seen: seen == expected)
     release.set()
-    platform.done(id_)
+    cluster.done(task_id)
 
 
-def test_live_output_that_was_stored_outlives_its_executor(platform):
-    polls, pushes = platform.line(), platform.line()
+def test_live_output_that_was_stored_outlives_its_executor(cluster):
+    polls, pushes = cluster.line(), cluster.line()
     release = threading.Event()
-    acts = {"talk": Act(stdout=b"lost \xff\n", until=release)}
-    platform.executor(acts, polls=polls, pushes=pushes, delivery=0.0)
-    id_ = platform.add(**a_program("talk"))
-    followed(platform, id_, lambda seen: seen == {"stdout": b"lost \xff\n"})
+    acts = {"talk": ScriptedProgram(stdout=b"lost \xff\n", until=release)}
+    cluster.executor(acts, polls=polls, pushes=pushes, delivery=0.0)
+    task_id = cluster.add(**a_program("talk"))
+    follow_until(cluster, task_id, lambda seen: seen == {"stdout": b"lost \xff\n"})
     polls.away = pushes.away = True  # as if it had been killed
-    followed(platform, id_, lambda seen: seen == {"stdout": b"lost \xff\n"})
-    data = platform.root / "e1" / "instance_key"
-    (platform.root / "e2").mkdir()
-    (platform.root / "e2" / "instance_key").write_bytes(data.read_bytes())
+    follow_until(cluster, task_id, lambda seen: seen == {"stdout": b"lost \xff\n"})
+    data = cluster.root / "e1" / "instance_key"
+    (cluster.root / "e2").mkdir()
+    (cluster.root / "e2" / "instance_key").write_bytes(data.read_bytes())
     second = threading.Event()
-    platform.executor({"talk": Act(stdout=b"again\n", until=second)}, data="e2")
-    followed(platform, id_, lambda seen: seen == {"stdout": b"again\n"}, number=1)
+    cluster.executor({"talk": ScriptedProgram(stdout=b"again\n", until=second)}, data="e2")
+    follow_until(cluster, task_id, lambda seen: seen == {"stdout": b"again\n"}, number=1)
     release.set()
     second.set()
-    assert platform.done(id_).replicas[1].result.execute.stdout.inline == b"again\n"
+    assert cluster.done(task_id).replicas[1].result.execute.stdout.inline == b"again\n"
 
 
-def test_live_output_that_was_not_stored_is_sent_again(platform):
+def test_live_output_that_was_not_stored_is_sent_again(cluster):
     release = threading.Event()
-    pushes = platform.line()
+    pushes = cluster.line()
     unstored = threading.Event()
 
     def cut(report: Report) -> Report:
@@ -685,113 +694,113 @@ def test_live_output_that_was_not_stored_is_sent_again(platform):
             return msgspec.structs.replace(report, output=())
         return report
 
-    def altered(report: Report, orders: Orders) -> Orders:
+    def altered(report: Report, orders: ReportResponse) -> ReportResponse:
         if report.output and not unstored.is_set():
             unstored.set()
             return msgspec.structs.replace(orders, output_stored=False)
         return orders
 
     pushes.cut, pushes.altered = cut, altered
-    platform.executor({"talk": Act(stdout=b"hello\n", until=release)}, pushes=pushes)
-    id_ = platform.add(**a_program("talk"))
-    followed(platform, id_, lambda seen: seen == {"stdout": b"hello\n"})
+    cluster.executor({"talk": ScriptedProgram(stdout=b"hello\n", until=release)}, pushes=pushes)
+    task_id = cluster.add(**a_program("talk"))
+    follow_until(cluster, task_id, lambda seen: seen == {"stdout": b"hello\n"})
     release.set()
-    platform.done(id_)
+    cluster.done(task_id)
 
 
-def test_a_push_carries_little_output_and_not_often(platform):
+def test_output_per_push_is_limited(cluster):
     data = b"x" * (1 << 20)
     release = threading.Event()
-    pushes = platform.line()
-    act = Act(pieces=lambda: [data] * 8, until=release)
-    platform.executor({"flood": act}, pushes=pushes)
-    id_ = platform.add(**a_program("flood"))
+    pushes = cluster.line()
+    act = ScriptedProgram(chunks=lambda: [data] * 8, until=release)
+    cluster.executor({"flood": act}, pushes=pushes)
+    task_id = cluster.add(**a_program("flood"))
     pushes.wait_for(lambda: sum(len(r.output) for r, _ in pushes.answered) >= 3)
     release.set()
-    task = platform.done(id_)
+    task = cluster.done(task_id)
     chunks = [c for r, _ in pushes.answered for c in r.output]
     assert max(len(c.data) for c in chunks) <= 64 << 10
     assert task.replicas[0].result.execute.stdout.size == 8 << 20
 
 
-def test_a_program_that_is_over_at_once_costs_one_push(platform):
-    pushes = platform.line()
-    platform.executor({"/bin/echo": HELLO}, pushes=pushes)
-    platform.done(platform.add())
+def test_short_program_costs_one_push(cluster):
+    pushes = cluster.line()
+    cluster.executor({"/bin/echo": HELLO}, pushes=pushes)
+    cluster.done(cluster.add())
     carried = [r for r, _ in pushes.answered if r.complete or r.output or r.progress]
     assert len(carried) == 1
 
 
-def test_the_phases_of_a_long_run_are_seen(platform):
+def test_phases_of_a_long_run_are_reported(cluster):
     compiled, ran = threading.Event(), threading.Event()
-    acts = {"gcc": Act(until=compiled), "/bin/echo": Act(until=ran)}
-    platform.executor(acts)
-    id_ = platform.add(spec=a_spec(compile=a_compile_step()))
-    seen: list[Phase] = []
+    acts = {"gcc": ScriptedProgram(until=compiled), "/bin/echo": ScriptedProgram(until=ran)}
+    cluster.executor(acts)
+    task_id = cluster.add(spec=a_spec(compile=a_compile_step()))
+    phases: list[Phase] = []
     cursor = ""
-    while seen[-1:] != [Phase.RUNNING]:
-        news = platform.judicator.follow(id_, cursor, PATIENCE)
-        cursor = news.cursor
-        if news.view and (phase := news.view.phases.get(0)) and phase not in seen:
-            seen.append(phase)
+    while phases[-1:] != [Phase.RUNNING]:
+        updates = cluster.judicator.follow(task_id, cursor, TIMEOUT_SECONDS)
+        cursor = updates.cursor
+        if updates.view and (phase := updates.view.phases.get(0)) and phase not in phases:
+            phases.append(phase)
             if phase is Phase.COMPILING:
                 compiled.set()
     ran.set()
-    assert status_of(platform.done(id_)) is Status.SUCCESS
-    assert seen[-2:] == [Phase.COMPILING, Phase.RUNNING]
+    assert status_of(cluster.done(task_id)) is Status.SUCCESS
+    assert phases[-2:] == [Phase.COMPILING, Phase.RUNNING]
 
 
 # -- its own faults ----------------------------------------------------------------------
 
 
-def test_a_fault_of_a_slot_is_reported_and_the_slot_goes_on(platform, monkeypatch):
+def test_a_fault_of_a_slot_is_reported_and_the_slot_goes_on(cluster, monkeypatch):
     broken = threading.Event()
 
-    def breaks(command: Command) -> Act:
+    def breaks(command: Command) -> ScriptedProgram:
         if broken.is_set():
             return HELLO
         broken.set()
         raise RuntimeError("a fault of our own")
 
-    platform.executor({"/bin/echo": breaks})
-    task = platform.done(platform.add())
+    cluster.executor({"/bin/echo": breaks})
+    task = cluster.done(cluster.add())
     assert [r.outcome for r in task.replicas] == [Outcome.CLIENT_ERROR, Outcome.SUCCESS]
     assert task.replicas[0].error_class is ErrorClass.INTERNAL_FAIL
     assert "a fault of our own" in task.replicas[0].message
 
 
-def test_an_end_that_cannot_be_written_down_is_a_fault_and_frees_the_slot(platform):
+def test_unserializable_result_is_an_error_and_frees_the_slot(cluster):
     broken = threading.Event()
 
-    def breaks(command: Command) -> Act:
+    def breaks(command: Command) -> ScriptedProgram:
         if broken.is_set():
             return HELLO
         broken.set()
         raise RuntimeError("a name that is no text: \udcff")
 
-    platform.executor({"/bin/echo": breaks})
-    task = platform.done(platform.add())
+    cluster.executor({"/bin/echo": breaks})
+    task = cluster.done(cluster.add())
     assert [r.outcome for r in task.replicas] == [Outcome.CLIENT_ERROR, Outcome.SUCCESS]
     assert "UnicodeEncodeError" in task.replicas[0].message
 
 
-def test_a_fault_of_a_link_does_not_end_it(platform):
-    pushes = platform.line()
+def test_report_loop_survives_an_internal_error(cluster):
+    pushes = cluster.line()
     failed = once(lambda report, orders: bool(report.complete))
 
-    def lost(report: Report, orders: Orders) -> bool:
+    def lost(report: Report, orders: ReportResponse) -> bool:
         if failed(report, orders):
             raise RuntimeError("a fault of our own")
         return False
 
     pushes.lost = lost
-    platform.executor({"/bin/echo": HELLO}, pushes=pushes)
-    platform.done(platform.add())
+    cluster.executor({"/bin/echo": HELLO}, pushes=pushes)
+    cluster.done(cluster.add())
     pushes.wait_for(lambda: sum(bool(r.complete) for r, _ in pushes.answered) == 2)
 
 
-def test_verdicts_reach_the_task(platform):
-    platform.executor({"/bin/echo": Act(signal=9, limit="memory")})
-    task = platform.done(platform.add())
+def test_verdicts_reach_the_task(cluster):
+    cluster.executor({"/bin/echo": ScriptedProgram(signal=9, limit="memory")})
+    task = cluster.done(cluster.add())
     assert status_of(task) is Status.RUN_FAILED
     assert task.replicas[0].verdict is Verdict.MEMORY_LIMIT

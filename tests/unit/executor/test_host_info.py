@@ -1,4 +1,4 @@
-"""What an executor is on its machine: one key, one lock, one name."""
+"""An executor's identity on its machine: instance key, directory lock and name."""
 
 from __future__ import annotations
 
@@ -16,20 +16,20 @@ from tests.support.clock import FakeIds
 
 def test_the_key_is_made_once_and_only_its_owner_reads_it(tmp_path):
     ids = FakeIds()
-    first = host_info.instance_key(tmp_path, ids)
-    assert host_info.instance_key(tmp_path, ids) == first
+    first = host_info.load_instance_key(tmp_path, ids)
+    assert host_info.load_instance_key(tmp_path, ids) == first
     assert stat.S_IMODE((tmp_path / "instance_key").stat().st_mode) == 0o600
 
 
-def test_a_crash_while_the_key_was_made_leaves_no_half_of_it(tmp_path):
+def test_partially_written_key_is_ignored(tmp_path):
     (tmp_path / "instance_key.new").write_text("ha")
-    assert host_info.instance_key(tmp_path, FakeIds()) != "ha"
+    assert host_info.load_instance_key(tmp_path, FakeIds()) != "ha"
 
 
-def test_an_empty_key_is_told_with_what_to_do(tmp_path):
+def test_empty_key_error_explains_the_fix(tmp_path):
     (tmp_path / "instance_key").write_text("")
     with pytest.raises(Corrupt, match="Remove it"):
-        host_info.instance_key(tmp_path, FakeIds())
+        host_info.load_instance_key(tmp_path, FakeIds())
 
 
 def test_a_directory_serves_one_process_at_a_time(tmp_path):
@@ -54,7 +54,7 @@ def test_the_name_is_the_configured_one_else_the_host_s(monkeypatch):
 
 
 def test_the_benchmark_is_the_configured_one_else_measured_once():
-    def told(**settings):
+    def benchmark_of(**settings):
         return host_info.executor_info(
             ExecutorSettings(name="one", **settings),
             key="k",
@@ -63,12 +63,12 @@ def test_the_benchmark_is_the_configured_one_else_measured_once():
             isolation=Isolation(level="bwrap+cgv2"),
         ).benchmark
 
-    assert told(benchmark=3.5) == 3.5
-    assert 0.01 < told() < 100
-    assert told() == told() == host_info.measured()
+    assert benchmark_of(benchmark=3.5) == 3.5
+    assert 0.01 < benchmark_of() < 100
+    assert benchmark_of() == benchmark_of() == host_info.measure_core_speed()
 
 
-def test_what_it_says_of_itself_is_of_this_machine():
+def test_executor_info_describes_this_machine():
     info = host_info.executor_info(
         ExecutorSettings(name="one", slots=3, tags=("gpu",), owner="me"),
         key="k",
@@ -82,4 +82,4 @@ def test_what_it_says_of_itself_is_of_this_machine():
     assert "Linux" in info.os
     assert info.cpu
     assert info.version
-    assert host_info.slots(ExecutorSettings()) == host_info.cores()
+    assert host_info.slot_count(ExecutorSettings()) == host_info.core_count()

@@ -1,4 +1,4 @@
-"""What an executor holds: each replica once, from its assignment until its end is stored."""
+"""The job table holds each replica once, from its assignment until its result is stored."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import pytest
 from accord.core.model.ids import RegistrationId
 from accord.core.model.replica import Phase
 from accord.executor.job_table import JobTable
-from accord.ports.reports import Assignment, Finished
+from accord.ports.reports import Assignment, FinishedReplica
 from tests.support.builders import a_result, a_task, a_task_id
 from tests.support.clock import FakeClock
 
@@ -23,71 +23,71 @@ def an_assignment(number: int = 1) -> Assignment:
     return Assignment(task=a_task(id=a_task_id(number)), number=0, registration=S1)
 
 
-def finished(number: int = 1) -> Finished:
-    return Finished(task=a_task_id(number), number=0, registration=S1, end=a_result())
+def finished(number: int = 1) -> FinishedReplica:
+    return FinishedReplica(task=a_task_id(number), number=0, registration=S1, end=a_result())
 
 
 def test_an_assignment_that_comes_twice_is_taken_once(jobs):
     assert jobs.assign([an_assignment()]) == 1
     assert jobs.assign([an_assignment()]) == 0
-    assert jobs.vacant() == 1
+    assert jobs.vacant_slots() == 1
     jobs.take()
     assert jobs.assign([an_assignment()]) == 0
 
 
-def test_a_belated_assignment_of_what_is_stored_already_is_not_run_again(jobs):
+def test_late_assignment_of_a_stored_replica_is_ignored(jobs):
     jobs.assign([an_assignment()])
     jobs.finish(jobs.take(), finished(), None)
     jobs.settle((a_task_id(1), 0))
     assert jobs.assign([an_assignment()]) == 0
-    assert jobs.vacant() == 2
+    assert jobs.vacant_slots() == 2
 
 
-def test_everything_is_named_until_it_is_stored(jobs):
+def test_replicas_are_listed_until_stored(jobs):
     jobs.assign([an_assignment(1), an_assignment(2)])
     job = jobs.take()
-    jobs.enter(job, Phase.RUNNING)
-    assert [(h.task, h.phase) for h in jobs.holds()] == [
+    jobs.enter_phase(job, Phase.RUNNING)
+    assert [(h.task, h.phase) for h in jobs.held_replicas()] == [
         (a_task_id(1), Phase.RUNNING),
         (a_task_id(2), None),
     ]
     jobs.finish(job, finished(), None)
-    assert len(jobs.holds()) == 2
+    assert len(jobs.held_replicas()) == 2
     jobs.settle(job.key)
-    assert [h.task for h in jobs.holds()] == [a_task_id(2)]
+    assert [h.task for h in jobs.held_replicas()] == [a_task_id(2)]
 
 
-def test_what_comes_while_draining_is_handed_back_and_what_waits_too(jobs):
+def test_drain_hands_back_queued_and_new_assignments(jobs):
     jobs.assign([an_assignment(1)])
     jobs.drain()
     jobs.assign([an_assignment(2)])
-    ends = [job.finished for job in jobs.all()]
+    ends = [job.finished for job in jobs.all_jobs()]
     assert [(e.end, e.killed, e.started) for e in ends] == [(None, False, False)] * 2
-    assert jobs.vacant() == 0
+    assert jobs.vacant_slots() == 0
 
 
-def test_a_waiting_replica_is_cancelled_without_a_box(jobs):
+def test_queued_replica_is_cancelled_without_a_sandbox(jobs):
     jobs.assign([an_assignment()])
     assert jobs.cancel([(a_task_id(1), 0)], S1) == 1
     assert jobs.cancel([(a_task_id(1), 0)], S1) == 0
-    (job,) = jobs.all()
+    (job,) = jobs.all_jobs()
     assert (job.finished.killed, job.finished.started) == (True, False)
-    assert jobs.vacant() == 2
+    assert jobs.vacant_slots() == 2
 
 
-def test_a_cancelled_replica_that_never_came_is_told_as_killed_and_not_taken_later(jobs):
+def test_cancel_of_an_unknown_replica_reports_it_killed_and_blocks_it(jobs):
     assert jobs.cancel([(a_task_id(1), 0)], S1) == 1
-    (job,) = jobs.all()
+    (job,) = jobs.all_jobs()
     assert (job.finished.registration, job.finished.killed) == (S1, True)
     jobs.settle(job.key)
     assert jobs.assign([an_assignment()]) == 0
     assert jobs.cancel([job.key], S1) == 0
-    assert jobs.all() == []
+    assert jobs.all_jobs() == []
 
 
 def test_a_full_spool_asks_for_no_work():
     full = [True]
     jobs = JobTable(FakeClock(), 2, lambda: full[0])
-    seen = [jobs.vacant()]
+    vacancies = [jobs.vacant_slots()]
     full[0] = False
-    assert [*seen, jobs.vacant()] == [0, 2]
+    assert [*vacancies, jobs.vacant_slots()] == [0, 2]

@@ -1,4 +1,4 @@
-"""Tasks with network: asked for where that is allowed, run where it is given, never unguarded."""
+"""Network access for tasks: it needs the cluster's permission and a guarded executor that offers it."""
 
 from __future__ import annotations
 
@@ -15,50 +15,52 @@ from accord.core.model.policy import Policy
 from accord.core.model.result import ErrorClass
 from accord.ports.sandbox import Command
 from tests.support.builders import a_spec
-from tests.support.scripted_sandbox import Act
-from tests.support.virtual_platform import Platform
+from tests.support.scripted_sandbox import ScriptedProgram
+from tests.support.virtual_cluster import VirtualCluster
 
 WITH_NETWORK = a_spec(network=True)
 
 
-def guarded(command: Command) -> Act:
-    """The box tries what it is to try, and reaches nothing."""
-    return Act(stdout=b"tried\n")
+def guarded(command: Command) -> ScriptedProgram:
+    """The guard's probe reaches none of its targets."""
+    return ScriptedProgram(stdout=b"tried\n")
 
 
-def unguarded(command: Command) -> Act:
-    return Act(stdout=b"".join(a.encode() + b"\n" for a in command.argv[4:]) + b"tried\n")
+def unguarded(command: Command) -> ScriptedProgram:
+    return ScriptedProgram(
+        stdout=b"".join(a.encode() + b"\n" for a in command.argv[4:]) + b"tried\n"
+    )
 
 
-ACTS = {"/bin/echo": Act(stdout=b"hello\n"), "python3": guarded}
+ACTS = {"/bin/echo": ScriptedProgram(stdout=b"hello\n"), "python3": guarded}
 
 
 @pytest.fixture
-def platform(tmp_path) -> Iterator[Platform]:
-    made = Platform(tmp_path, Policy(network_allowed=True))
-    yield made
-    made.close()
+def cluster(tmp_path) -> Iterator[VirtualCluster]:
+    instance = VirtualCluster(tmp_path, Policy(network_allowed=True))
+    yield instance
+    instance.close()
 
 
-def test_nobody_may_ask_for_the_network_by_default(tmp_path):
-    platform = Platform(tmp_path)
+def test_network_is_forbidden_by_default(tmp_path):
+    cluster = VirtualCluster(tmp_path)
     with (
-        contextlib.closing(platform),
-        pytest.raises(Invalid, match="may not use the network") as no,
+        contextlib.closing(cluster),
+        pytest.raises(Invalid, match="may not use the network") as raised,
     ):
-        platform.add(spec=WITH_NETWORK)
-    assert no.value.fields["field"] == "network"
+        cluster.add(spec=WITH_NETWORK)
+    assert raised.value.fields["field"] == "network"
 
 
-def test_while_no_executor_gives_it_the_task_waits_and_says_for_what(platform):
-    platform.executor(ACTS)
-    id_ = platform.add(spec=WITH_NETWORK)
-    assert platform.judicator.get(id_).status is Status.PENDING
-    assert "No executor has network" in platform.judicator.explain(id_)
+def test_task_stays_pending_until_an_executor_offers_network(cluster):
+    cluster.executor(ACTS)
+    task_id = cluster.add(spec=WITH_NETWORK)
+    assert cluster.judicator.get(task_id).status is Status.PENDING
+    assert "No executor has network" in cluster.judicator.explain(task_id)
 
 
-def test_an_executor_without_network_gives_none_whatever_it_is_sent(platform):
-    polls = platform.line()
+def test_executor_without_network_rejects_a_network_assignment(cluster):
+    polls = cluster.line()
 
     def altered(report, orders):
         sent = tuple(
@@ -73,11 +75,11 @@ def test_an_executor_without_network_gives_none_whatever_it_is_sent(platform):
         return msgspec.structs.replace(orders, assign=sent)
 
     polls.altered = altered
-    _, sandbox = platform.executor(ACTS, polls=polls)
-    id_ = platform.add(spec=a_spec())
+    _, sandbox = cluster.executor(ACTS, polls=polls)
+    task_id = cluster.add(spec=a_spec())
     sandbox.wait_for(lambda _: True)
-    polls.wait_for(lambda: bool(platform.judicator.get(id_).task.replicas[0].outcome))
-    replica = platform.judicator.get(id_).task.replicas[0]
+    polls.wait_for(lambda: bool(cluster.judicator.get(task_id).task.replicas[0].outcome))
+    replica = cluster.judicator.get(task_id).task.replicas[0]
     assert replica.error_class is ErrorClass.INTERNAL_FAIL
     assert "the network is off on this executor" in replica.message
     assert not any(box.network for box in sandbox.boxes)
@@ -86,7 +88,7 @@ def test_an_executor_without_network_gives_none_whatever_it_is_sent(platform):
 # -- the guard ---------------------------------------------------------------------------
 
 
-def test_it_starts_where_the_administrator_says_so_all_the_same(platform):
-    boxes = SandboxSettings(network=True, network_unguarded=True)
-    platform.executor(ACTS | {"python3": unguarded}, boxes=boxes)
-    assert status_of(platform.done(platform.add(spec=WITH_NETWORK))) is Status.SUCCESS
+def test_network_unguarded_setting_skips_the_guard(cluster):
+    settings = SandboxSettings(network=True, network_unguarded=True)
+    cluster.executor(ACTS | {"python3": unguarded}, boxes=settings)
+    assert status_of(cluster.done(cluster.add(spec=WITH_NETWORK))) is Status.SUCCESS

@@ -1,4 +1,4 @@
-"""What the executor refuses before it makes the first box."""
+"""Settings that the executor rejects before it creates a sandbox."""
 
 from __future__ import annotations
 
@@ -8,11 +8,11 @@ import pytest
 
 from accord.config import ExecutorSettings, LanguageSettings, SandboxSettings, Settings
 from accord.core.model.errors import SandboxError
-from accord.executor.probe import make_sandbox
+from accord.executor.probe import create_sandbox_provider
 from accord.ports.sandbox import Mount
 
 
-def test_no_mount_shows_programs_the_data_directory(tmp_path: Path) -> None:
+def test_mount_that_exposes_the_data_directory_is_rejected(tmp_path: Path) -> None:
     data = tmp_path / "home" / "data"
     data.mkdir(parents=True)
     (tmp_path / "link").symlink_to(tmp_path / "home")
@@ -23,4 +23,4 @@ def test_no_mount_shows_programs_the_data_directory(tmp_path: Path) -> None:
             Settings(data=str(data), executor=ExecutorSettings(languages=(language,))),
         ):
             with pytest.raises(SandboxError, match="smaller folder"):
-                make_sandbox(settings)
+                create_sandbox_provider(settings)

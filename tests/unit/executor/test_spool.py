@@ -1,4 +1,4 @@
-"""The spool keeps what was put, over a crash at any moment, and survives what it cannot read."""
+"""The spool keeps its entries across a crash at any moment and tolerates corrupt ones."""
 
 from __future__ import annotations
 
@@ -11,31 +11,31 @@ from accord.core.model.errors import Corrupt, Invalid
 from accord.core.model.ids import Digest, RegistrationId, TaskId
 from accord.core.model.result import Content
 from accord.executor.spool import Spool, decode_entry
-from accord.ports.reports import Finished
+from accord.ports.reports import FinishedReplica
 from tests.support.builders import a_result, a_step_result, a_task_id
 
 
-def a_finished(number: int = 1, replica: int = 0) -> Finished:
-    return Finished(
+def a_finished(number: int = 1, replica: int = 0) -> FinishedReplica:
+    return FinishedReplica(
         task=a_task_id(number), number=replica, registration=RegistrationId("s1"), end=a_result()
     )
 
 
-def with_file(spool: Spool, data: bytes) -> tuple[Finished, dict[Digest, Path]]:
+def with_file(spool: Spool, data: bytes) -> tuple[FinishedReplica, dict[Digest, Path]]:
     finished = a_finished()
     digest = Digest(hashlib.sha256(data).hexdigest())
-    path = spool.folder((finished.task, 0)) / "stdout"
+    path = spool.replica_directory((finished.task, 0)) / "stdout"
     path.parent.mkdir()
     path.write_bytes(data)
     step = a_step_result()
     step = type(step)(exit_code=0, stdout=Content(digest=digest, size=len(data)))
     end = type(a_result())(verdict=a_result().verdict, execute=step)
-    return Finished(task=finished.task, number=0, registration=finished.registration, end=end), {
-        digest: path
-    }
+    return FinishedReplica(
+        task=finished.task, number=0, registration=finished.registration, end=end
+    ), {digest: path}
 
 
-def test_what_was_put_is_there_after_a_restart(tmp_path):
+def test_entries_survive_a_restart(tmp_path):
     spool = Spool(tmp_path / "spool")
     spool.put(a_finished(2), {})
     spool.put(a_finished(1), {})
@@ -43,7 +43,7 @@ def test_what_was_put_is_there_after_a_restart(tmp_path):
     assert [entry.finished for entry in restored] == [a_finished(1), a_finished(2)]
 
 
-def test_what_was_removed_is_gone(tmp_path):
+def test_removed_entry_leaves_no_files(tmp_path):
     spool = Spool(tmp_path / "spool")
     finished, files = with_file(spool, b"x" * 100_000)
     entry = spool.put(finished, files)
@@ -57,10 +57,10 @@ def test_long_outputs_are_kept_with_their_result(tmp_path):
     spool = Spool(tmp_path / "spool")
     finished, files = with_file(spool, b"y" * 100_000)
     spool.put(finished, files)
-    again = Spool(tmp_path / "spool")
-    (entry,) = again.restore()
+    reopened = Spool(tmp_path / "spool")
+    (entry,) = reopened.restore()
     (name,) = entry.files.values()
-    assert again.file(entry.key, name).read_bytes() == b"y" * 100_000
+    assert reopened.file_path(entry.key, name).read_bytes() == b"y" * 100_000
 
 
 def test_every_torn_prefix_of_an_entry_is_set_aside_and_the_rest_is_delivered(tmp_path):
@@ -94,11 +94,11 @@ def test_an_entry_whose_file_is_missing_is_set_aside(tmp_path):
     assert Spool(tmp_path / "spool").restore() == []
 
 
-def test_what_a_killed_run_left_is_cleared(tmp_path):
+def test_leftovers_of_a_killed_run_are_removed(tmp_path):
     spool = Spool(tmp_path / "spool")
-    folder = spool.folder((a_task_id(5), 0))
-    folder.mkdir()
-    (folder / "stdout").write_bytes(b"half")
+    directory = spool.replica_directory((a_task_id(5), 0))
+    directory.mkdir()
+    (directory / "stdout").write_bytes(b"half")
     assert Spool(tmp_path / "spool").restore() == []
     assert list((tmp_path / "spool").iterdir()) == []
 
@@ -113,26 +113,26 @@ def test_torn_entries_do_not_pile_up(tmp_path):
 
 def test_it_is_full_by_count_and_by_bytes(tmp_path):
     few = Spool(tmp_path / "few", max_entries=1)
-    before = few.full
+    before = few.is_full
     few.put(a_finished(), {})
-    assert (before, few.full) == (False, True)
+    assert (before, few.is_full) == (False, True)
     assert Spool(tmp_path / "few", max_entries=1).restore()
     small = Spool(tmp_path / "small", max_bytes=50_000)
     finished, files = with_file(small, b"x" * 60_000)
     entry = small.put(finished, files)
-    before = small.full
+    before = small.is_full
     small.remove(entry.key)
-    assert (before, small.full) == (True, False)
+    assert (before, small.is_full) == (True, False)
 
 
-def test_a_restored_spool_counts_towards_the_bound(tmp_path):
+def test_restored_entries_count_toward_the_limit(tmp_path):
     Spool(tmp_path / "spool").put(a_finished(), {})
-    again = Spool(tmp_path / "spool", max_entries=1)
-    again.restore()
-    assert again.full
+    reopened = Spool(tmp_path / "spool", max_entries=1)
+    reopened.restore()
+    assert reopened.is_full
 
 
 @pytest.mark.parametrize("id_", ["../../etc", "", "short", "01ARZ3NDEKTSV4RRFFQ69G5FA/"])
-def test_an_id_never_names_a_path_elsewhere(tmp_path, id_):
+def test_task_id_cannot_escape_the_spool(tmp_path, id_):
     with pytest.raises(Invalid):
-        Spool(tmp_path / "spool").folder((TaskId(id_), 0))
+        Spool(tmp_path / "spool").replica_directory((TaskId(id_), 0))

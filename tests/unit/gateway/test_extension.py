@@ -9,7 +9,7 @@ import pytest
 
 from accord.clock import SystemClock, SystemIds
 from accord.core.model.errors import Invalid
-from accord.core.model.result import CaseResult, Result, StepResult, Verdict, content
+from accord.core.model.result import CaseResult, Result, StepResult, Verdict, inline_content
 from accord.core.model.user import Role
 from accord.gateway.app import make_app
 from tests.support.site import Site, a_site
@@ -57,7 +57,7 @@ def test_without_apps_a_teacher_starts_at_a_page_of_the_kernel(kernel):
     assert read_menu(kernel, teacher) == "Run, Tasks"
 
 
-def test_the_items_of_apps_have_their_places_in_the_menu(guarded):
+def test_app_menu_items_are_in_order(guarded):
     assert read_menu(guarded, guarded.token("root", Role.ADMIN)) == (
         "Run, Tasks, Batches, Dead letters, Problems, Courses, Executors, Pools, Judicators, Users, "
         "Storage, API"
@@ -67,7 +67,7 @@ def test_the_items_of_apps_have_their_places_in_the_menu(guarded):
 
 
 @pytest.mark.parametrize("path", ["/problems", "/courses", "/pools"])
-def test_the_pages_of_apps_send_strangers_to_sign_in(guarded, path):
+def test_app_pages_redirect_anonymous_clients_to_sign_in(guarded, path):
     assert guarded.get(path).location == f"/sign-in?next={path}"
 
 
@@ -87,7 +87,7 @@ def test_without_the_app_a_submission_to_a_problem_is_rejected(kernel):
     assert kernel.get("/api/v1/tasks", token=user).json["total"] == 0
 
 
-def test_a_compatible_api_that_no_app_provides_stops_the_start(tmp_path):
+def test_startup_fails_if_no_app_provides_a_compatible_api(tmp_path):
     with (
         pytest.raises(Invalid, match="no installed app provides 'judge0'"),
         a_site(tmp_path, apps=False, doors=("judge0",)),
@@ -106,7 +106,7 @@ def test_without_the_app_only_the_owner_of_hidden_cases_and_admins_see_them(guar
     result = Result(
         verdict=Verdict.OK,
         points=1.0,
-        execute=StepResult(exit_code=0, stdout=content(b"SECRET")),
+        execute=StepResult(exit_code=0, stdout=inline_content(b"SECRET")),
         cases=(CaseResult(verdict=Verdict.OK, exit_code=0, stdout=(0, 6)),),
     )
     guarded.executor.finish(guarded.executor.take(), result)

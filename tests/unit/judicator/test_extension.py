@@ -9,30 +9,30 @@ import msgspec
 from accord.core.lifecycle.status import Status
 from accord.core.model.ids import TokenId, UserName
 from accord.core.model.policy import Policy
-from accord.core.model.user import Role, Token, hash_of
-from accord.judicator.extension import Extend, JudicatorExtension
-from tests.support.judicator_world import World
+from accord.core.model.user import Role, Token, hash_token
+from accord.judicator.extension import ExtensionFactory, JudicatorExtension
+from tests.support.judicator_harness import JudicatorHarness
 
 SAM = UserName("sam")
 
 
-def world_with(spool: Path, *extensions: JudicatorExtension) -> World:
-    world = World(spool)
+def world_with(spool: Path, *extensions: JudicatorExtension) -> JudicatorHarness:
+    world = JudicatorHarness(spool)
     world.policy = Policy(unsendable_after=10.0)
     world.new_judicator(apps=[app_of(extension) for extension in extensions])
     return world
 
 
-def app_of(extension: JudicatorExtension) -> Extend:
+def app_of(extension: JudicatorExtension) -> ExtensionFactory:
     return lambda _kernel: extension
 
 
-def authenticate(world: World, course: str = "") -> Token | None:
+def authenticate(world: JudicatorHarness, course: str = "") -> Token | None:
     token = Token(
         id=TokenId("t1"),
         user=SAM,
         role=Role.SUBMITTER,
-        hash=hash_of("secret"),
+        hash=hash_token("secret"),
         created=0.0,
         course=course,
     )
@@ -61,14 +61,14 @@ def test_any_extension_can_restrict_or_refuse_a_token(tmp_path: Path) -> None:
     assert authenticate(world_with(tmp_path, refusing, accepting)) is None
     token = authenticate(world_with(tmp_path, restricting, accepting))
     assert token is not None
-    assert not token.sees_machines
+    assert not token.can_see_machines
 
 
 def test_the_file_deleter_keeps_the_blob_roots(tmp_path: Path) -> None:
     world = world_with(tmp_path, JudicatorExtension(blob_roots=lambda: [root]))
     root, size = world.blobs.put([b"needed"])
     garbage, _ = world.blobs.put([b"not needed"])
-    world.clock.advance(2 * world.judicator.shared.settings.blob_grace)
+    world.clock.advance(2 * world.judicator.context.settings.blob_grace)
     world.work()
     assert (world.blobs.size(root), world.blobs.size(garbage)) == (size, None)
 
@@ -95,7 +95,7 @@ def test_a_forecast_explains_the_wait_and_keeps_the_task_from_failing(tmp_path: 
 
 class CountingJob:
     name = "count"
-    every = 0.0
+    interval_seconds = 0.0
     passes = 0
 
     def run(self, now: float) -> int:
@@ -106,8 +106,8 @@ class CountingJob:
 def test_each_leader_job_has_its_own_loop_and_runs_only_on_the_leader(tmp_path: Path) -> None:
     jobs = [CountingJob(), CountingJob()]
     leader = world_with(tmp_path, JudicatorExtension(leader_jobs=jobs)).judicator.leader
-    leader.extension_loops[0].step()
+    leader.extension_runners[0].step()
     assert [job.passes for job in jobs] == [0, 0]
-    leader.leadership.step()
-    leader.extension_loops[0].step()
+    leader.elector.step()
+    leader.extension_runners[0].step()
     assert [job.passes for job in jobs] == [1, 0]

@@ -1,4 +1,4 @@
-"""A judicator's main waits for the servers below it, and leaves nothing of its attempts."""
+"""At startup the judicator waits for its backing servers and closes what failed attempts opened."""
 
 from __future__ import annotations
 
@@ -12,43 +12,43 @@ from accord.entrypoints import judicator
 from accord.stores.mongodb import blobs, store
 
 
-class Opened:
-    """Something that is to be closed."""
+class FakeResource:
+    """Records whether it was closed."""
 
     def __init__(self, *_: object) -> None:
         self.closed = False
-        everything.append(self)
+        resources.append(self)
 
     def close(self) -> None:
         self.closed = True
 
 
-everything: list[Opened] = []
+resources: list[FakeResource] = []
 
 
 @pytest.mark.parametrize("missing", ["store", "blobs"])
 def test_an_attempt_that_found_no_primary_leaves_nothing_open(monkeypatch, missing):
-    everything.clear()
+    resources.clear()
     attempts = {"store": 0, "blobs": 0}
 
     def opening(name: str):
-        def attempt(*_: object) -> Opened:
+        def attempt(*_: object) -> FakeResource:
             attempts[name] += 1
             if name == missing and attempts[name] < 3:
                 raise Unavailable
-            return Opened()
+            return FakeResource()
 
         return attempt
 
-    monkeypatch.setattr(judicator, "mongo_client", Opened)
-    monkeypatch.setattr(judicator, "_PAUSE", 0.0)
+    monkeypatch.setattr(judicator, "mongo_client", FakeResource)
+    monkeypatch.setattr(judicator, "_STORE_RETRY_INTERVAL_SECONDS", 0.0)
     monkeypatch.setattr(store, "MongoStore", opening("store"))
-    monkeypatch.setattr(blobs, "GridBlobs", opening("blobs"))
+    monkeypatch.setattr(blobs, "GridFsBlobStore", opening("blobs"))
     settings = Settings(node=NodeSettings(role="judicator", name="a", host="127.0.0.1", tls=False))
-    base = judicator._cluster(settings, threading.Event())
+    base = judicator._open_cluster_backends(settings, threading.Event())
     assert base
     needed: list[object] = [base.store, base.blobs]
-    assert needed == everything[-2:]
-    assert not any(one.closed for one in everything[-3:])
-    assert all(one.closed for one in everything[:-3])
-    assert len(everything) > 3
+    assert needed == resources[-2:]
+    assert not any(resource.closed for resource in resources[-3:])
+    assert all(resource.closed for resource in resources[:-3])
+    assert len(resources) > 3

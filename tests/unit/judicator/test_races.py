@@ -1,4 +1,4 @@
-"""What happens between a look and a wait, between a read and a write, and on a failing store."""
+"""Races between a check and a wait or a read and a write, and store failures."""
 
 from __future__ import annotations
 
@@ -16,18 +16,24 @@ from accord.core.lifecycle.status import Status
 from accord.core.model.errors import AlreadyDone, NotRegistered, Superseded, Unavailable
 from accord.core.model.ids import TaskId
 from accord.core.model.result import ErrorClass, Failure
-from accord.core.model.task import INLINE_DOCUMENT, INLINE_STREAM, Task
+from accord.core.model.task import MAX_INLINE_STREAM_BYTES, MAX_INLINE_TOTAL_BYTES, Task
 from accord.core.scheduling.executor import ExecutorState
-from accord.judicator.state.task_updater import ATTEMPTS
-from accord.ports.reports import Finished, Orders
+from accord.judicator.state.task_updater import MAX_CAS_ATTEMPTS
+from accord.ports.reports import FinishedReplica, ReportResponse
 from accord.ports.store import Chunk
-from tests.support.judicator_parts import LONG, Call, Machine, a_new, a_result
-from tests.support.judicator_world import World
+from tests.support.judicator_harness import JudicatorHarness
+from tests.support.judicator_helpers import (
+    LONG_POLL_SECONDS,
+    BackgroundCall,
+    FakeExecutor,
+    a_result,
+    a_task_request,
+)
 from tests.support.memory.store import MemoryStore
 
 
-class Hooked(MemoryStore):
-    """A store in which a test may stand between two calls."""
+class HookedStore(MemoryStore):
+    """Runs one-shot hooks before or after its calls."""
 
     def __init__(self, clock: Any) -> None:
         super().__init__(clock)
@@ -37,31 +43,31 @@ class Hooked(MemoryStore):
         self.losing = 0
         self.applied: list[int] = []
 
-    def _pass(self, hooks: dict[str, Callable[[], None]], name: str) -> None:
+    def _run_hook(self, hooks: dict[str, Callable[[], None]], name: str) -> None:
         hook = hooks.pop(name, None)
         if hook is not None:
             hook()
 
     def queues(self) -> dict[str, TaskId]:
-        found = super().queues()
-        self._pass(self.after, "queues")
-        return found
+        result = super().queues()
+        self._run_hook(self.after, "queues")
+        return result
 
-    def claimable(
-        self, keys: Collection[str], limit: int, skip: Sequence[TaskId] = ()
+    def claimable_tasks(
+        self, queues: Collection[str], limit: int, skip: Sequence[TaskId] = ()
     ) -> list[Task]:
-        found = super().claimable(keys, limit, skip)
-        self._pass(self.after, "claimable")
-        return found
+        result = super().claimable_tasks(queues, limit, skip)
+        self._run_hook(self.after, "claimable")
+        return result
 
     def get(self, ids: Sequence[TaskId]) -> dict[TaskId, Task]:
         self.gets += 1
-        found = super().get(ids)
-        self._pass(self.after, "get")
-        return found
+        result = super().get(ids)
+        self._run_hook(self.after, "get")
+        return result
 
     def apply(self, changed: Sequence[Task]) -> list[bool]:
-        self._pass(self.before, "apply")
+        self._run_hook(self.before, "apply")
         self.applied.append(len(changed))
         if self.losing and changed:
             self.losing -= 1
@@ -69,17 +75,17 @@ class Hooked(MemoryStore):
         return super().apply(changed)
 
     def append_output(self, chunks: Sequence[Chunk]) -> None:
-        self._pass(self.before, "append_output")
+        self._run_hook(self.before, "append_output")
         super().append_output(chunks)
 
 
-def away() -> None:
+def raise_unavailable() -> None:
     raise Unavailable
 
 
 @pytest.fixture
-def world(tmp_path: Path) -> Iterator[World]:
-    world = World(tmp_path / "uploads", Hooked)
+def world(tmp_path: Path) -> Iterator[JudicatorHarness]:
+    world = JudicatorHarness(tmp_path / "uploads", HookedStore)
     world.judicator.start()
     yield world
     world.judicator.stop()
@@ -88,90 +94,92 @@ def world(tmp_path: Path) -> Iterator[World]:
 # -- no wake-up is lost ------------------------------------------------------------------
 
 
-def test_work_that_comes_after_a_poll_looked_and_before_it_waits_is_given(world: World) -> None:
+def test_task_added_between_check_and_wait_is_assigned(world: JudicatorHarness) -> None:
     machine = world.machine()
     world.store.after["queues"] = world.add
-    poll = Call(partial(machine.poll, vacant=1, wait=LONG))
-    assert len(poll.answer().assign) == 1
+    poll = BackgroundCall(partial(machine.poll, vacant=1, wait=LONG_POLL_SECONDS))
+    assert len(poll.result().assign) == 1
 
 
-def test_a_cancellation_that_comes_after_a_poll_looked_is_told(world: World) -> None:
+def test_cancellation_between_check_and_wait_is_delivered(world: JudicatorHarness) -> None:
     machine = world.machine()
     task = world.add()
     machine.take()
-    # A poll looks for work after it has compared what both sides hold.
+    # A poll checks for work after it has compared what both sides hold.
     world.store.after["queues"] = partial(world.judicator.cancel, task.id)
-    poll = Call(partial(machine.poll, vacant=1, wait=LONG))
-    assert poll.answer().cancel == ((task.id, 0),)
+    poll = BackgroundCall(partial(machine.poll, vacant=1, wait=LONG_POLL_SECONDS))
+    assert poll.result().cancel == ((task.id, 0),)
 
 
-def test_an_end_that_comes_after_a_reader_looked_and_before_it_waits_is_told(
-    world: World,
+def test_result_between_check_and_wait_wakes_the_reader(
+    world: JudicatorHarness,
 ) -> None:
     machine = world.machine()
     task = world.add()
-    (given,) = machine.take()
-    world.store.after["get"] = partial(machine.finish, given)
-    reader = Call(partial(world.judicator.get, task.id, LONG))
-    assert reader.answer().status is Status.SUCCESS
+    (assigned,) = machine.take()
+    world.store.after["get"] = partial(machine.finish, assigned)
+    reader = BackgroundCall(partial(world.judicator.get, task.id, LONG_POLL_SECONDS))
+    assert reader.result().status is Status.SUCCESS
 
 
-def test_where_notices_were_dropped_everybody_looks(world: World, tmp_path: Path) -> None:
-    class Small(Hooked):
+def test_dropped_notices_wake_all_polls(world: JudicatorHarness, tmp_path: Path) -> None:
+    class Small(HookedStore):
         def __init__(self, clock: Any) -> None:
             super().__init__(clock)
             self._feeds._capacity = 1  # every second notice is one too many
 
-    small = World(tmp_path / "small", Small)
+    small = JudicatorHarness(tmp_path / "small", Small)
     small.judicator.start()
     machine = small.machine()
-    poll = Call(partial(machine.poll, vacant=3, wait=LONG))
-    small.clock.wait_for_wait(LONG)
-    small.judicator.add([a_new() for _ in range(3)])
-    assert len(poll.answer().assign) == 3
+    poll = BackgroundCall(partial(machine.poll, vacant=3, wait=LONG_POLL_SECONDS))
+    small.clock.wait_for_wait(LONG_POLL_SECONDS)
+    small.judicator.add([a_task_request() for _ in range(3)])
+    assert len(poll.result().assign) == 3
     small.judicator.stop()
 
 
-# -- who is woken ------------------------------------------------------------------------
+# -- wake-ups --- ------------------------------------------------------------------------
 
 
-def test_five_hundred_readers_are_not_woken_for_another_task(world: World) -> None:
+def test_five_hundred_readers_are_not_woken_for_another_task(world: JudicatorHarness) -> None:
     machine = world.machine()
     mine, other = world.add(), world.add()
-    (first, second) = machine.take(2)  # before, since the readers of a task hear of that
-    readers = [Call(partial(world.judicator.get, mine.id, LONG)) for _ in range(500)]
+    (first, second) = machine.take(2)  # first, because a claim wakes the task's readers
+    readers = [
+        BackgroundCall(partial(world.judicator.get, mine.id, LONG_POLL_SECONDS)) for _ in range(500)
+    ]
     world.clock.wait_for_waiters(500)
-    looks = world.store.gets
+    gets_before = world.store.gets
     machine.finish(second)
-    assert world.judicator.get(other.id, LONG).status is Status.SUCCESS
-    assert world.store.gets - looks < 20
+    assert world.judicator.get(other.id, LONG_POLL_SECONDS).status is Status.SUCCESS
+    assert world.store.gets - gets_before < 20
     machine.finish(first)
-    assert all(reader.answer().status is Status.SUCCESS for reader in readers)
+    assert all(reader.result().status is Status.SUCCESS for reader in readers)
 
 
-def test_work_that_had_better_go_elsewhere_wakes_the_one_that_it_had_better_go_to(
-    world: World,
+def test_retry_wakes_the_executor_that_has_not_failed_it(
+    world: JudicatorHarness,
 ) -> None:
     bad, good = world.machine("bad"), world.machine("good")
     world.add()
     fault = Failure(error_class=ErrorClass.INTERNAL_FAIL, message="The disk is full.")
     bad.finish(bad.take()[0], end=fault)
     polls = [
-        Call(partial(machine.poll, vacant=1, wait=LONG + n))
+        BackgroundCall(partial(machine.poll, vacant=1, wait=LONG_POLL_SECONDS + n))
         for n, machine in enumerate((bad, good))
     ]
-    world.clock.wait_for_wait(LONG)
-    world.clock.wait_for_wait(LONG + 1)
+    world.clock.wait_for_wait(LONG_POLL_SECONDS)
+    world.clock.wait_for_wait(LONG_POLL_SECONDS + 1)
     world.clock.advance(1.0)  # the back-off is over: the leader's pass makes it ready
-    assert len(polls[1].answer().assign) == 1
-    world.clock.advance(LONG)
-    assert polls[0].answer().assign == ()
+    assert len(polls[1].result().assign) == 1
+    world.clock.advance(LONG_POLL_SECONDS)
+    assert polls[0].result().assign == ()
 
 
 # -- in the middle of a claim ------------------------------------------------------------
 
 
-def test_what_a_superseded_poll_still_claims_is_sent_by_the_next(world: World) -> None:
+def test_what_a_superseded_poll_still_claims_is_sent_by_the_next(world: JudicatorHarness) -> None:
     machine = world.machine()
     task = world.add()
     inside, go_on = threading.Event(), threading.Event()
@@ -181,18 +189,18 @@ def test_what_a_superseded_poll_still_claims_is_sent_by_the_next(world: World) -
         go_on.wait(30)
 
     world.store.after["claimable"] = pause
-    older = Call(lambda: machine.report(poll=True, vacant=1, wait=LONG))
+    older = BackgroundCall(lambda: machine.report(poll=True, vacant=1, wait=LONG_POLL_SECONDS))
     assert inside.wait(30)
-    newer = Call(lambda: machine.report(poll=True, vacant=1, wait=LONG))
+    newer = BackgroundCall(lambda: machine.report(poll=True, vacant=1, wait=LONG_POLL_SECONDS))
     world.clock.wait_for_wait(10.0)  # it waits for its turn
     go_on.set()
-    assert [a.task.id for a in newer.answer().assign] == [task.id]
-    with contextlib.suppress(Superseded):  # or it answers a connection that nobody reads
-        older.answer()
+    assert [a.task.id for a in newer.result().assign] == [task.id]
+    with contextlib.suppress(Superseded):  # or it responds on an abandoned connection
+        older.result()
 
 
 def test_what_is_claimed_for_an_executor_that_was_lost_meanwhile_is_given_back(
-    world: World,
+    world: JudicatorHarness,
 ) -> None:
     machine = world.machine()
     task = world.add()
@@ -210,9 +218,11 @@ def test_what_is_claimed_for_an_executor_that_was_lost_meanwhile_is_given_back(
     assert world.status(task) is not Status.RUNNING
 
 
-def test_polls_of_one_judicator_do_not_race_for_the_head_of_the_queue(world: World) -> None:
+def test_polls_of_one_judicator_do_not_race_for_the_head_of_the_queue(
+    world: JudicatorHarness,
+) -> None:
     first, second = world.machine("first"), world.machine("second")
-    world.judicator.add([a_new(), a_new()])
+    world.judicator.add([a_task_request(), a_task_request()])
     inside, go_on = threading.Event(), threading.Event()
 
     def pause() -> None:
@@ -220,112 +230,121 @@ def test_polls_of_one_judicator_do_not_race_for_the_head_of_the_queue(world: Wor
         go_on.wait(30)
 
     world.store.before["apply"] = pause
-    slow = Call(partial(first.poll, vacant=1))
+    slow = BackgroundCall(partial(first.poll, vacant=1))
     assert inside.wait(30)
     (quick,) = second.poll(vacant=1).assign
     go_on.set()
-    (given,) = slow.answer().assign
-    assert given.task.id != quick.task.id
+    (assigned,) = slow.result().assign
+    assert assigned.task.id != quick.task.id
     assert world.store.applied == [1, 1]
 
 
 # -- lost races and failing stores -------------------------------------------------------
 
 
-def test_a_lost_race_is_decided_again(world: World) -> None:
+def test_a_lost_race_is_decided_again(world: JudicatorHarness) -> None:
     task = world.add()
     world.store.losing = 5
     assert world.judicator.cancel(task.id).status is Status.CANCELLED
 
 
-def test_who_loses_every_race_is_told_to_come_again(world: World) -> None:
+def test_exhausted_conflict_retries_raise_unavailable(world: JudicatorHarness) -> None:
     task = world.add()
-    world.store.losing = ATTEMPTS
+    world.store.losing = MAX_CAS_ATTEMPTS
     with pytest.raises(Unavailable):
         world.judicator.cancel(task.id)
     assert world.status(task) is Status.PENDING
 
 
-def test_a_result_that_lost_every_race_is_not_acknowledged(world: World) -> None:
+def test_a_result_that_lost_every_race_is_not_acknowledged(world: JudicatorHarness) -> None:
     machine = world.machine()
     task = world.add()
-    (given,) = machine.take()
-    world.store.losing = ATTEMPTS
-    assert machine.finish(given).stored == ()
-    assert machine.finish(given).stored == ((task.id, 0),)
+    (assigned,) = machine.take()
+    world.store.losing = MAX_CAS_ATTEMPTS
+    assert machine.finish(assigned).stored == ()
+    assert machine.finish(assigned).stored == ((task.id, 0),)
 
 
-def test_a_result_that_the_store_failed_on_is_not_acknowledged(world: World) -> None:
+def test_a_result_that_the_store_failed_on_is_not_acknowledged(world: JudicatorHarness) -> None:
     machine = world.machine()
     world.add()
-    (given,) = machine.take()
-    world.store.before["apply"] = away
+    (assigned,) = machine.take()
+    world.store.before["apply"] = raise_unavailable
     with pytest.raises(Unavailable):
-        machine.finish(given)
-    assert len(machine.finish(given).stored) == 1
+        machine.finish(assigned)
+    assert len(machine.finish(assigned).stored) == 1
 
 
 def test_output_that_cannot_be_stored_does_not_keep_a_result_from_being_taken(
-    world: World,
+    world: JudicatorHarness,
 ) -> None:
     machine = world.machine()
     task = world.add()
-    (given,) = machine.take()
-    world.store.before["append_output"] = away
+    (assigned,) = machine.take()
+    world.store.before["append_output"] = raise_unavailable
     chunk = Chunk(task=task.id, number=0, stream="stdout", offset=0, data=b"x")
-    finished = Finished(task=task.id, number=0, registration=given.registration, end=a_result())
+    finished = FinishedReplica(
+        task=task.id, number=0, registration=assigned.registration, end=a_result()
+    )
     orders = machine.report(poll=False, output=(chunk,), complete=(finished,))
-    assert orders == Orders(sequence=orders.sequence, stored=((task.id, 0),), output_stored=False)
+    assert orders == ReportResponse(
+        sequence=orders.sequence, stored=((task.id, 0),), output_stored=False
+    )
 
 
-def test_of_one_report_all_ends_are_stored_in_one_call(world: World) -> None:
+def test_results_of_one_report_are_stored_in_one_call(world: JudicatorHarness) -> None:
     machine = world.machine(slots=50)
-    world.judicator.add([a_new() for _ in range(50)])
-    given = machine.take(50)
+    world.judicator.add([a_task_request() for _ in range(50)])
+    assigned = machine.take(50)
     world.store.applied.clear()
-    assert len(machine.finish(*given).stored) == 50
+    assert len(machine.finish(*assigned).stored) == 50
     assert world.store.applied == [50]
 
 
-# -- weight ------------------------------------------------------------------------------
+# -- document size-----------------------------------------------------------------------
 
 
-def test_a_result_beyond_what_a_document_holds_moves_to_the_blob_store(world: World) -> None:
+def test_oversized_result_moves_to_the_blob_store(world: JudicatorHarness) -> None:
     machine = world.machine()
     task = world.add()
-    (given,) = machine.take()
-    kept = {f"out/{n:03d}": a_result(bytes([n]) * INLINE_STREAM).contents()[0] for n in range(30)}
-    machine.finish(given, end=a_result(b"small", kept=kept))
+    (assignment,) = machine.take()
+    files = {
+        f"out/{n:03d}": a_result(bytes([n]) * MAX_INLINE_STREAM_BYTES).contents()[0]
+        for n in range(30)
+    }
+    machine.finish(assignment, end=a_result(b"small", kept=files))
     result = world.judicator.get(task.id).task.replicas[0].result
     assert result is not None
     inline = [c for c in result.contents() if c.inline is not None]
-    assert sum(c.size for c in inline) <= INLINE_DOCUMENT
+    assert sum(c.size for c in inline) <= MAX_INLINE_TOTAL_BYTES
     assert a_result(b"small").contents()[0] in inline
     for n in range(30):
-        found = result.kept[f"out/{n:03d}"]
-        data = found.inline or world.judicator.read_blob(found.digest, 0, 1 << 20)
-        assert data == bytes([n]) * INLINE_STREAM
+        file = result.kept[f"out/{n:03d}"]
+        data = file.inline or world.judicator.read_blob(file.digest, 0, 1 << 20)
+        assert data == bytes([n]) * MAX_INLINE_STREAM_BYTES
 
 
 # -- everything at once ------------------------------------------------------------------
 
 
-def test_many_executors_and_users_at_once_lose_and_double_nothing(world: World) -> None:
+def test_many_executors_and_users_at_once_lose_and_double_nothing(world: JudicatorHarness) -> None:
     """Six executors poll, run, and repeat every push; users add and cancel meanwhile."""
     stop = threading.Event()
     accepted: list[list[TaskId]] = [[] for _ in range(6)]
 
     def work(number: int) -> None:
-        machine = Machine(world.judicator, f"e{number}")
+        machine = FakeExecutor(world.judicator, f"e{number}")
         machine.hello()
         while not stop.is_set():
-            orders = machine.poll(vacant=3, wait=LONG)
+            orders = machine.poll(vacant=3, wait=LONG_POLL_SECONDS)
             killed = [
-                Finished(task=i, number=n, registration=machine.info.registration, killed=True)
+                FinishedReplica(
+                    task=i, number=n, registration=machine.info.registration, killed=True
+                )
                 for i, n in orders.cancel
             ]
             ended = [
-                Finished(
+                FinishedReplica(
                     task=a.task.id, number=a.number, registration=a.registration, end=a_result()
                 )
                 for a in orders.assign
@@ -336,10 +355,10 @@ def test_many_executors_and_users_at_once_lose_and_double_nothing(world: World) 
                 machine.held.pop(key, None)
             accepted[number] += [a.task.id for a in orders.assign]
 
-    workers = [Call(partial(work, number)) for number in range(6)]
+    workers = [BackgroundCall(partial(work, number)) for number in range(6)]
     tasks: list[Task] = []
     for turn in range(20):
-        tasks += world.judicator.add([a_new() for _ in range(10)])
+        tasks += world.judicator.add([a_task_request() for _ in range(10)])
         if turn % 3 == 0:
             _cancel(world, tasks[-1])
     for task in tasks:
@@ -347,7 +366,7 @@ def test_many_executors_and_users_at_once_lose_and_double_nothing(world: World) 
     stop.set()
     world.judicator.stop()
     for worker in workers:
-        worker.answer()
+        worker.result()
     runs = [id_ for ids in accepted for id_ in ids]
     assert len(runs) == len(set(runs)), "every task was given once"
     for task in tasks:
@@ -356,6 +375,6 @@ def test_many_executors_and_users_at_once_lose_and_double_nothing(world: World) 
         assert {view.status} == expected
 
 
-def _cancel(world: World, task: Task) -> None:
+def _cancel(world: JudicatorHarness, task: Task) -> None:
     with contextlib.suppress(AlreadyDone):  # it may just have ended
         world.judicator.cancel(task.id)

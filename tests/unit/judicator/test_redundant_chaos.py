@@ -1,5 +1,5 @@
-"""Redundant tasks among executors that vanish, come back, hand back and lie, over a store that is
-lost to its judicators at random writes: everything ends, and what is told as agreed was agreed.
+"""Redundant tasks under chaos: executors vanish, restart, hand back and lie, and store writes fail at
+random. Every task must finish, and every success must have a real quorum.
 """
 
 from __future__ import annotations
@@ -15,23 +15,30 @@ import pytest
 from accord.core.lifecycle.status import Status, status_of
 from accord.core.model.errors import AccordError, Unavailable
 from accord.core.model.replica import Outcome
-from accord.core.model.result import ErrorClass, Failure, Result, StepResult, Verdict, content
+from accord.core.model.result import (
+    ErrorClass,
+    Failure,
+    Result,
+    StepResult,
+    Verdict,
+    inline_content,
+)
 from accord.core.model.spec import Comparator, DefaultComparator, NumbersComparator, Redundancy
 from accord.core.model.task import Task, quorum_of
 from accord.ports.reports import Assignment
-from tests.support.judicator_parts import Machine, a_new
-from tests.support.judicator_world import World
+from tests.support.judicator_harness import JudicatorHarness
+from tests.support.judicator_helpers import FakeExecutor, a_task_request
 from tests.support.memory.store import MemoryStore
 from tests.support.seeds import list_seeds
 
-TRUTH = b"1.0 " * 2100
-"""More than core reads by itself, so that what differs by blanks is for a judging run."""
+CORRECT_OUTPUT = b"1.0 " * 2100
+"""Too large to compare inline, so whitespace differences need a comparison run."""
 EXECUTORS = 6
 COMPARATORS: list[Comparator] = [DefaultComparator(), NumbersComparator(rel=1e-6)]
 
 
-class Dying(MemoryStore):
-    """Lost to its judicator at a random write of tasks, before or after it was made."""
+class CrashingStore(MemoryStore):
+    """Raises Unavailable at random, before or after a task write."""
 
     chance: random.Random | None = None
 
@@ -47,17 +54,17 @@ class Dying(MemoryStore):
 
 
 class Chaos:
-    """The world, and what happens in it by chance."""
+    """A cluster driven by random events."""
 
     def __init__(self, spool: Path, seed: int) -> None:
         self.chance = random.Random(seed)
-        self.world = World(spool, Dying)
+        self.world = JudicatorHarness(spool, CrashingStore)
         self.registrations = 0
         self.machines = [self._machine(n) for n in range(EXECUTORS)]
-        self.given: dict[str, list[Assignment]] = {m.info.name: [] for m in self.machines}
-        self.world.judicator.leader.leadership.step()
+        self.assigned: dict[str, list[Assignment]] = {m.info.name: [] for m in self.machines}
+        self.world.judicator.leader.elector.step()
 
-    def _machine(self, number: int) -> Machine:
+    def _machine(self, number: int) -> FakeExecutor:
         self.registrations += 1
         owner = f"owner {number // 2}" if number < 4 else ""
         return self.world.machine(f"e{number}", f"s{self.registrations}", owner=owner)
@@ -76,101 +83,105 @@ class Chaos:
             max_success_replicas=20,
             max_lost_replicas=20,
         )
-        return self.world.judicator.add([a_new(redundancy=policy)])[0]
+        return self.world.judicator.add([a_task_request(redundancy=policy)])[0]
 
-    def turn(self) -> None:
-        """One thing happens to one machine, or to a judicator, or to nobody."""
+    def step(self) -> None:
+        """Apply one random event."""
         number = self.chance.randrange(EXECUTORS)
         machine = self.machines[number]
-        what = self.chance.random()
-        with contextlib.suppress(
-            AccordError
-        ):  # the store was lost, or the registration is: as it comes
-            if what < 0.45:
+        roll = self.chance.random()
+        with contextlib.suppress(AccordError):  # store failures and lost registrations are expected
+            if roll < 0.45:
                 self._poll(machine)
-            elif what < 0.85:
+            elif roll < 0.85:
                 self._end_one(machine)
-            elif what < 0.89:
-                self._return(number)
-            elif what < 0.93:
-                self._successor()
+            elif roll < 0.89:
+                self._restart(number)
+            elif roll < 0.93:
+                self._replace_judicator()
             else:
                 self.world.pass_time(self.chance.choice([0.5, 20.0]), *self._alive())
 
-    def _poll(self, machine: Machine) -> None:
+    def _poll(self, machine: FakeExecutor) -> None:
         orders = machine.poll(vacant=2)
         for id_, n in orders.cancel:
-            for given in self.given[machine.info.name]:
-                if (given.task.id, given.number) == (id_, n):
-                    self._deliver(machine, given, killed=True)
+            for assignment in self.assigned[machine.info.name]:
+                if (assignment.task.id, assignment.number) == (id_, n):
+                    self._deliver(machine, assignment, killed=True)
                     break
-        if self.chance.random() < 0.9:  # else the answer was lost on its way
-            self.given[machine.info.name] += orders.assign
+        if self.chance.random() < 0.9:  # otherwise the response is lost
+            self.assigned[machine.info.name] += orders.assign
         else:
-            for given in orders.assign:
-                machine.held.pop((given.task.id, given.number), None)
+            for assignment in orders.assign:
+                machine.held.pop((assignment.task.id, assignment.number), None)
 
-    def _end_one(self, machine: Machine) -> None:
-        here = self.given[machine.info.name]
-        if not here:
+    def _end_one(self, machine: FakeExecutor) -> None:
+        assignments = self.assigned[machine.info.name]
+        if not assignments:
             return
-        given = self.chance.choice(here)
+        assignment = self.chance.choice(assignments)
         kind = self.chance.random()
         if kind < 0.08:
-            self._deliver(machine, given, started=False)
+            self._deliver(machine, assignment, started=False)
         elif kind < 0.14:
             failure = Failure(error_class=ErrorClass.RESOURCE_FAIL, message="full", started=True)
-            self._deliver(machine, given, end=failure)
+            self._deliver(machine, assignment, end=failure)
         else:
-            self._deliver(machine, given, end=self.result(machine, given))
+            self._deliver(machine, assignment, end=self.result(machine, assignment))
 
-    def _deliver(self, machine: Machine, given: Assignment, **end: Any) -> None:
-        machine.finish(given, **end)
-        self.given[machine.info.name].remove(given)
+    def _deliver(self, machine: FakeExecutor, assignment: Assignment, **end: Any) -> None:
+        machine.finish(assignment, **end)
+        self.assigned[machine.info.name].remove(assignment)
 
-    def result(self, machine: Machine, given: Assignment) -> Result:
-        """An honest answer, but that e0 now and then makes one up."""
-        if given.number < 0:
-            return self._judged(given)
+    def result(self, machine: FakeExecutor, assignment: Assignment) -> Result:
+        """An honest result, except that e0 sometimes lies."""
+        if assignment.number < 0:
+            return self._comparison_result(assignment)
         lie = machine.info.name == "e0" and self.chance.random() < 0.3
-        output = str(self.chance.random()).encode() if lie else TRUTH + b" " * machine.info.slots
-        return self._with(output + b" " * self.chance.randrange(2))
+        output = (
+            str(self.chance.random()).encode()
+            if lie
+            else CORRECT_OUTPUT + b" " * machine.info.slots
+        )
+        return self._result_with(output + b" " * self.chance.randrange(2))
 
-    def _with(self, output: bytes) -> Result:
-        return Result(verdict=Verdict.OK, execute=StepResult(exit_code=0, stdout=content(output)))
+    def _result_with(self, output: bytes) -> Result:
+        return Result(
+            verdict=Verdict.OK, execute=StepResult(exit_code=0, stdout=inline_content(output))
+        )
 
-    def _judged(self, given: Assignment) -> Result:
-        source = given.task.spec.source
+    def _comparison_result(self, assignment: Assignment) -> Result:
+        source = assignment.task.spec.source
         assert source is not None
         groups: dict[bytes, list[int]] = {}
-        for word in given.task.spec.execute.args:
-            found = source.files[f"results/{word}/stdout"]
-            data = found.inline
+        for word in assignment.task.spec.execute.args:
+            stdout = source.files[f"results/{word}/stdout"]
+            data = stdout.inline
             if data is None:
-                data = b"".join(self.world.blobs.read(found.digest))
+                data = b"".join(self.world.blobs.read(stdout.digest))
             groups.setdefault(data.strip(), []).append(int(word))
-        return self._with(json.dumps({"groups": [*groups.values()]}).encode())
+        return self._result_with(json.dumps({"groups": [*groups.values()]}).encode())
 
-    def _return(self, number: int) -> None:
-        """It restarts, knowing nothing."""
-        self.given[f"e{number}"] = []
+    def _restart(self, number: int) -> None:
+        """Restart an executor, losing its state."""
+        self.assigned[f"e{number}"] = []
         self.machines[number] = self._machine(number)
 
-    def _successor(self) -> None:
+    def _replace_judicator(self) -> None:
         """The judicator dies; another takes over, which knows what is stored."""
         judicator = self.world.new_judicator()
         for number, machine in enumerate(self.machines):
-            self.machines[number] = replacement = Machine(
+            self.machines[number] = replacement = FakeExecutor(
                 judicator, machine.info.name, machine.info.registration, owner=machine.info.owner
             )
             replacement.held = machine.held
-        judicator.leader.leadership.step()
+        judicator.leader.elector.step()
 
-    def _alive(self) -> list[Machine]:
+    def _alive(self) -> list[FakeExecutor]:
         return [m for m in self.machines if self.chance.random() < 0.8]
 
     def drain(self) -> None:
-        """Everybody is well again, and works until nothing is left."""
+        """Stop injecting faults and run until all tasks are done."""
         self.world.store.chance = None
         for _ in range(700):
             for number, machine in enumerate(self.machines):
@@ -178,15 +189,15 @@ class Chaos:
                     self._poll(machine)
                 except AccordError:
                     self.machines[number] = self._machine(number)
-                    self.given[machine.info.name] = []
+                    self.assigned[machine.info.name] = []
                     continue
-                for given in list(self.given[machine.info.name]):
-                    self._deliver(machine, given, end=self.result(machine, given))
+                for assignment in list(self.assigned[machine.info.name]):
+                    self._deliver(machine, assignment, end=self.result(machine, assignment))
             self.world.pass_time(2.0, *self.machines)
-            self.world.clock.advance(6.0)  # a judging run for which nobody is left waits an hour
+            self.world.clock.advance(6.0)  # an unsendable comparison run waits an hour
             if not self.world.store.counts().keys() - _ENDED:
                 return
-        left = [t for t in self.world.store.due(1e18, 99) if not status_of(t).done]
+        left = [t for t in self.world.store.due_tasks(1e18, 99) if not status_of(t).done]
         raise AssertionError([self.world.judicator.explain(task.id) for task in left])
 
 
@@ -194,21 +205,21 @@ _ENDED = {status for status in Status if status.done}
 
 
 @pytest.mark.parametrize("seed", list_seeds(10, soak=100))
-def test_what_is_told_as_agreed_was_agreed_by_those_who_may(tmp_path: Path, seed: int) -> None:
+def test_every_success_has_a_valid_quorum(tmp_path: Path, seed: int) -> None:
     chaos = Chaos(tmp_path, seed)
     tasks = [chaos.add() for _ in range(12)]
     chaos.world.store.chance = chaos.chance
     for _ in range(250):
-        chaos.turn()
+        chaos.step()
     chaos.drain()
     stored = chaos.world.store.get([task.id for task in tasks])
     assert len(stored) == len(tasks)
     for task in stored.values():
-        check(task)
+        assert_quorum(task)
 
 
-def check(task: Task) -> None:
-    """Of a success more than half of the quorum is valid, on executors that are apart."""
+def assert_quorum(task: Task) -> None:
+    """A success has more than half a quorum of valid replicas, as distinct as the policy requires."""
     if status_of(task) is not Status.SUCCESS:
         assert status_of(task) is Status.FAILED  # by chance, too much may go wrong
         return
@@ -228,4 +239,4 @@ def check(task: Task) -> None:
         assert canonical is not None
         assert canonical.result is not None
         assert canonical.result.execute is not None
-        assert canonical.result.execute.stdout.size >= len(TRUTH), "a lie was accepted"
+        assert canonical.result.execute.stdout.size >= len(CORRECT_OUTPUT), "a lie was accepted"

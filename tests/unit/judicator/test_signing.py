@@ -14,10 +14,10 @@ from cryptography.hazmat.primitives.serialization import (
 
 from accord.core.lifecycle.certificate import from_pem, to_pem
 from accord.core.model.errors import Corrupt
-from accord.judicator.signing import NAME, StoreSigner, verify
+from accord.judicator.signing import SEED_STORE_KEY, StoreSigner, verify
 from tests.support.clock import FakeClock
+from tests.support.concurrency import run_concurrently
 from tests.support.memory.store import MemoryStore
-from tests.support.together import together
 
 
 @pytest.fixture
@@ -45,17 +45,17 @@ def test_what_is_no_key_or_signature_verifies_nothing(store, key):
 
 def test_all_over_one_store_sign_with_one_key(store):
     signers = [StoreSigner(store) for _ in range(8)]
-    assert len(set(together([partial(getattr, s, "public_key") for s in signers]))) == 1
+    assert len(set(run_concurrently([partial(getattr, s, "public_key") for s in signers]))) == 1
     assert StoreSigner(store).sign(b"a") == signers[0].sign(b"a")
 
 
 def test_nothing_is_kept_before_it_is_needed(store):
     StoreSigner(store)
-    assert store.keep(NAME, b"") == b""
+    assert store.put_if_absent(SEED_STORE_KEY, b"") == b""
 
 
 def test_a_seed_that_is_none_is_told_without_telling_it(store):
-    store.keep(NAME, b"secret, not a seed")
+    store.put_if_absent(SEED_STORE_KEY, b"secret, not a seed")
     with pytest.raises(Corrupt, match="cluster-key") as caught:
         StoreSigner(store).sign(b"a")
     assert "secret" not in caught.value.message
@@ -64,7 +64,7 @@ def test_a_seed_that_is_none_is_told_without_telling_it(store):
 def test_the_seed_shows_nowhere(store):
     signer = StoreSigner(store)
     signer.sign(b"a")
-    seed = store.keep(NAME, b"")
+    seed = store.put_if_absent(SEED_STORE_KEY, b"")
     assert len(seed) == 32
     for shown in (repr(signer), str(vars(signer))):
         assert seed.hex() not in shown

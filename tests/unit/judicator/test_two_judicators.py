@@ -1,4 +1,4 @@
-"""Executors turn from one judicator to another at any time, and nobody is lost over it."""
+"""Executors can switch judicators at any time without being declared lost."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ from accord.core.lifecycle.status import Status
 from accord.core.model.replica import ReplicaState
 from accord.core.scheduling.executor import ExecutorState
 from accord.judicator.service import JudicatorService
-from accord.judicator.state.long_poll import Watchers
+from accord.judicator.state.long_poll import WatchRegistry
 from tests.support.clock import FakeClock
-from tests.support.judicator_parts import LONG, Call, Machine
-from tests.support.judicator_world import World
+from tests.support.judicator_harness import JudicatorHarness
+from tests.support.judicator_helpers import LONG_POLL_SECONDS, BackgroundCall, FakeExecutor
 
 
-class Pair(World):
+class Pair(JudicatorHarness):
     """Two judicators over one store; the first of them leads."""
 
     def __init__(self, spool: Path) -> None:
@@ -28,7 +28,7 @@ class Pair(World):
         self.second = self.new_judicator(name="b")
         self.judicator = self.first
         self.step(self.first, self.second)
-        assert self.first.leader.leadership.leading
+        assert self.first.leader.elector.is_leader
 
     def step(self, *judicators: JudicatorService) -> None:
         """Do what the background threads of these would do now."""
@@ -36,8 +36,8 @@ class Pair(World):
             self.work()
         self.judicator = self.first
 
-    def let_pass(self, seconds: float, machine: Machine | None = None) -> None:
-        """Move the clock, with all background work done; the machine pushes each five seconds."""
+    def advance(self, seconds: float, machine: FakeExecutor | None = None) -> None:
+        """Advance the clock and run the background jobs. ``machine`` pushes every five seconds."""
         for half in range(round(seconds * 2)):
             self.clock.advance(0.5)
             if machine and half % 10 == 9:
@@ -50,153 +50,157 @@ def pair(tmp_path: Path) -> Pair:
     return Pair(tmp_path)
 
 
-def connect(judicator: JudicatorService, machine: Machine) -> None:
+def connect(judicator: JudicatorService, machine: FakeExecutor) -> None:
     for kind in ("poll", "push"):
         judicator.served.connections.connection_opened(
             machine.info.name, machine.info.registration, kind
         )
 
 
-def disconnect(judicator: JudicatorService, machine: Machine) -> None:
+def disconnect(judicator: JudicatorService, machine: FakeExecutor) -> None:
     for kind in ("poll", "push"):
         judicator.served.connections.connection_closed(
             machine.info.name, machine.info.registration, kind
         )
 
 
-def turn(machine: Machine, judicator: JudicatorService) -> None:
-    """Let it report to that judicator from now on."""
+def switch_to(machine: FakeExecutor, judicator: JudicatorService) -> None:
+    """Make the executor report to ``judicator`` from now on."""
     machine._judicator = judicator
 
 
-def test_who_turns_to_another_judicator_is_not_held_for_lost(pair: Pair) -> None:
+def test_executor_that_switches_judicators_is_not_lost(pair: Pair) -> None:
     machine = pair.machine()
     connect(pair.first, machine)
     task = pair.add()
-    (given,) = machine.take()
+    (assigned,) = machine.take()
     for to, former in ((pair.second, pair.first), (pair.first, pair.second)):
         pair.clock.advance(0.1)
-        turn(machine, to)
+        switch_to(machine, to)
         connect(to, machine)
         machine.report(poll=False)
         pair.clock.advance(0.1)
         disconnect(former, machine)
-        to.shared.registrations.flush()
-        pair.let_pass(40.0, machine)
+        to.context.sessions.flush()
+        pair.advance(40.0, machine)
         assert pair.executor().state is ExecutorState.ONLINE
-    machine.finish(given)
+    machine.finish(assigned)
     assert pair.status(task) is Status.SUCCESS
 
 
-def test_who_comes_back_elsewhere_keeps_what_it_is_given_there(pair: Pair, monkeypatch) -> None:
+def test_executor_returning_at_another_judicator_keeps_its_new_assignment(
+    pair: Pair, monkeypatch
+) -> None:
     machine = pair.machine()
-    pair.let_pass(40.0)
+    pair.advance(40.0)
     assert pair.executor().state is ExecutorState.LOST
     task = pair.add()
-    turn(machine, pair.second)
-    held_by = pair.store.held_by
-    given: list[Any] = []
+    switch_to(machine, pair.second)
+    held_by = pair.store.tasks_held_by
+    assigned: list[Any] = []
 
     def meanwhile(name):
         """The leader saw it lost a moment ago."""
-        if not given:
-            given.append(None)
+        if not assigned:
+            assigned.append(None)
             machine.hello()
-            given[:] = machine.take()
+            assigned[:] = machine.take()
         return held_by(name)
 
-    monkeypatch.setattr(pair.store, "held_by", meanwhile)
-    pair.first.leader.duties.step()
-    assert given
+    monkeypatch.setattr(pair.store, "tasks_held_by", meanwhile)
+    pair.first.leader.task_jobs.step()
+    assert assigned
     (replica,) = pair.store.get([task.id])[task.id].replicas
     assert replica.state is ReplicaState.IN_PROGRESS
-    machine.finish(*given)
+    machine.finish(*assigned)
     assert pair.status(task) is Status.SUCCESS
 
 
 @contextmanager
-def left_poll(pair: Pair, machine: Machine) -> Iterator[None]:
-    """The second judicator holds a poll of the machine, which gave it up and reports to the first. What
-    is done meanwhile reaches that poll before its time is over.
+def abandoned_poll(pair: Pair, machine: FakeExecutor) -> Iterator[None]:
+    """The second judicator holds a poll that the executor abandoned for the first. Changes made in the
+    block reach that poll before it times out.
     """
-    turn(machine, pair.second)
+    switch_to(machine, pair.second)
     machine.report(poll=False)
-    held = Call(lambda: machine.poll(wait=LONG))
-    pair.clock.wait_for_wait(LONG)
-    turn(machine, pair.first)
+    held = BackgroundCall(lambda: machine.poll(wait=LONG_POLL_SECONDS))
+    pair.clock.wait_for_wait(LONG_POLL_SECONDS)
+    switch_to(machine, pair.first)
     pair.clock.advance(0.1)
     yield
-    pair.second.shared.polls.look_all()
-    pair.clock.advance(LONG)
-    held.answer()
+    pair.second.context.polls.request_reconcile_all()
+    pair.clock.advance(LONG_POLL_SECONDS)
+    held.result()
 
 
-def test_a_poll_that_was_left_ends_nothing_that_another_registration_was_given(pair: Pair) -> None:
+def test_abandoned_poll_does_not_end_replicas_of_a_new_registration(pair: Pair) -> None:
     task = pair.add()
-    with left_poll(pair, pair.machine()):
-        again = Machine(pair.first, registration="s2")
+    with abandoned_poll(pair, pair.machine()):
+        again = FakeExecutor(pair.first, registration="s2")
         again.hello()
-        (given,) = again.take()
+        (assigned,) = again.take()
     (replica,) = pair.store.get([task.id])[task.id].replicas
     assert replica.state is ReplicaState.IN_PROGRESS
-    again.finish(given)
+    again.finish(assigned)
     assert pair.status(task) is Status.SUCCESS
 
 
-def test_a_poll_that_was_left_proves_no_cancellation(pair: Pair) -> None:
+def test_abandoned_poll_does_not_confirm_a_cancellation(pair: Pair) -> None:
     task = pair.add()
     machine = pair.machine()
-    with left_poll(pair, machine):
-        (given,) = machine.take()
+    with abandoned_poll(pair, machine):
+        (assigned,) = machine.take()
         pair.first.cancel(task.id)
     assert pair.status(task) is Status.CANCELLING
-    machine.finish(given, killed=True, started=True)
+    machine.finish(assigned, killed=True, started=True)
     assert pair.status(task) is Status.CANCELLED
 
 
-def test_a_judicator_that_does_not_lead_tells_of_connections_that_broke(pair: Pair) -> None:
+def test_follower_reports_broken_connections(pair: Pair) -> None:
     machine = pair.machine()
-    turn(machine, pair.second)
+    switch_to(machine, pair.second)
     connect(pair.second, machine)
     task = pair.add()
     machine.take()
-    pair.let_pass(1.0)
+    pair.advance(1.0)
     disconnect(pair.second, machine)
-    pair.let_pass(2.5)
+    pair.advance(2.5)
     assert pair.executor().state is ExecutorState.ONLINE
-    pair.let_pass(5.0)  # well before its lease is over
+    pair.advance(5.0)  # well before its lease is over
     assert pair.executor().state is ExecutorState.LOST
-    assert pair.store.held_by(machine.info.name) == []
+    assert pair.store.tasks_held_by(machine.info.name) == []
     assert not pair.status(task).done
 
 
 def test_push_and_poll_may_reach_different_judicators(pair: Pair) -> None:
     machine = pair.machine()
     pair.add()
-    (given,) = machine.take()
-    turn(machine, pair.second)
-    assert machine.finish(given).stored == ((given.task.id, given.number),)
-    turn(machine, pair.first)
+    (assigned,) = machine.take()
+    switch_to(machine, pair.second)
+    assert machine.finish(assigned).stored == ((assigned.task.id, assigned.number),)
+    switch_to(machine, pair.first)
     assert machine.poll(vacant=2).cancel == ()
 
 
-def test_a_reader_looks_by_itself_where_nobody_tells() -> None:
+def test_reader_polls_without_notifications() -> None:
     clock = FakeClock()
-    with Watchers(clock).watch("t", 10.0) as watch:
+    with WatchRegistry(clock).watch("t", 10.0) as watch:
         clock.advance(9.8)
-        assert not watch.wait(glance=0.0) or watch.wait(glance=0.0)
+        assert not watch.wait(poll_interval=0.0) or watch.wait(poll_interval=0.0)
         clock.advance(0.2)
-        assert not watch.wait(glance=0.5)
+        assert not watch.wait(poll_interval=0.5)
 
 
 def test_a_run_that_ends_at_another_judicator_is_drawn_once_and_as_ended(pair: Pair) -> None:
     machine = pair.machine()
     pair.add()
-    (given,) = machine.take()
-    turn(machine, pair.second)
-    pair.let_pass(6, machine)
+    (assigned,) = machine.take()
+    switch_to(machine, pair.second)
+    pair.advance(6, machine)
     assert [run.kind for run in pair.first.activity(False).runs] == ["running"]
-    machine.finish(given)
-    pair.let_pass(6, machine)
-    runs = [run for one in (pair.first, pair.second) for run in one.activity(False).runs]
+    machine.finish(assigned)
+    pair.advance(6, machine)
+    runs = [
+        run for judicator in (pair.first, pair.second) for run in judicator.activity(False).runs
+    ]
     assert [run.kind for run in runs] == ["success"]

@@ -6,10 +6,10 @@ from accord.core.model.ids import TaskId
 from accord.metrics.catalog import Metric, MetricKind, MetricSource
 from accord.metrics.counters import Counts, Times, Timing, timed
 from accord.ports.calls import Channel
-from accord.ports.reports import Orders
+from accord.ports.reports import ReportResponse
 from accord.ports.stub import JudicatorStub
 from tests.support.clock import FakeClock
-from tests.support.served import a_report
+from tests.support.rpc_helpers import a_report
 
 TIMES = Metric(
     name="t",
@@ -79,7 +79,7 @@ class Service(Channel):
 
     def send(self, call, arguments):
         self._clock.advance(6.0)
-        return Orders(sequence=1, held=5.0) if call.name == "report" else None
+        return ReportResponse(sequence=1, held=5.0) if call.name == "report" else None
 
 
 def test_the_time_for_which_a_judicator_held_a_call_does_not_count():

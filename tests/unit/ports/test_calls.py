@@ -11,21 +11,21 @@ from accord.core.model.errors import NotYet
 from accord.ports import method_names
 from accord.ports.calls import (
     GATEWAYS,
-    KERNEL,
+    KERNEL_SERVICE,
     VISIBLE,
     Channel,
     HandlerChannel,
     RemoteCall,
     always,
-    calls_of,
     remote,
+    remote_calls_of,
     rpc,
 )
 from accord.ports.stub import JudicatorStub
 from tests.support.wire import CALLS, PROTOCOLS
 
 
-@remote(KERNEL)
+@remote(KERNEL_SERVICE)
 class EchoCalls(Protocol):
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def echo(self, text: str) -> str: ...
@@ -38,7 +38,7 @@ class EchoHandler(EchoCalls):
 
 @pytest.mark.parametrize("protocol", PROTOCOLS)
 def test_every_method_of_a_remote_protocol_is_declared(protocol):
-    assert method_names(protocol) == {call.name for call in calls_of(protocol)}
+    assert method_names(protocol) == {call.name for call in remote_calls_of(protocol)}
 
 
 def test_a_method_without_a_declaration_fails_when_its_protocol_is_defined():
@@ -46,7 +46,7 @@ def test_a_method_without_a_declaration_fails_when_its_protocol_is_defined():
         def leak(self) -> str: ...
 
     with pytest.raises(TypeError, match=r"Forgetful\.leak needs an @rpc declaration"):
-        remote(KERNEL)(Forgetful)
+        remote(KERNEL_SERVICE)(Forgetful)
 
 
 def test_a_declaration_has_no_defaults():
@@ -68,7 +68,7 @@ def test_a_call_reaches_the_handler_that_inherits_its_protocol():
 
 def test_a_call_of_an_absent_app_is_refused():
     with pytest.raises(NotYet, match="pools"):
-        PoolStub(HandlerChannel([EchoHandler()])).pools()
+        PoolStub(HandlerChannel([EchoHandler()])).list_pools()
 
 
 @pytest.mark.parametrize(
@@ -80,7 +80,7 @@ def test_wrong_handlers_are_refused_at_once(handlers, message):
         HandlerChannel(handlers)
 
 
-class Mirror(Channel):
+class RecordingChannel(Channel):
     """Records what a stub sends."""
 
     def send(self, call: RemoteCall, arguments: tuple[Any, ...]) -> Any:
@@ -89,8 +89,12 @@ class Mirror(Channel):
 
 @pytest.mark.parametrize("call", CALLS, ids=lambda call: call.name)
 def test_a_stub_forwards_its_own_call_with_all_arguments_in_order(call):
-    channel = Mirror()
-    (stub,) = (one for one in (JudicatorStub, ProblemStub, PoolStub) if call in calls_of(one))
+    channel = RecordingChannel()
+    (stub,) = (
+        stub_class
+        for stub_class in (JudicatorStub, ProblemStub, PoolStub)
+        if call in remote_calls_of(stub_class)
+    )
     method = getattr(stub, call.name)
     names = tuple(inspect.signature(call.method).parameters)[1:]
     method(stub(channel), *names)

@@ -1,4 +1,4 @@
-"""The docs say what the code does."""
+"""The docs match the code."""
 
 import re
 from typing import Any
@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 import typer
 
-from accord.core.lifecycle.status import OPEN, Reason, Status
+from accord.core.lifecycle.status import OPEN_STATUSES, Reason, Status
 from accord.core.model.replica import Outcome, ReplicaState
 from accord.core.model.result import ErrorClass, Verdict
 from accord.core.model.spec import ISOLATION_LEVELS
@@ -24,13 +24,13 @@ LIFECYCLE = (ROOT / "docs" / "explanation" / "task-lifecycle.md").read_text(enco
 STATES = (ROOT / "docs" / "reference" / "states.md").read_text(encoding="utf-8")
 
 
-def diagram(after: str) -> str:
+def diagram_after(after: str) -> str:
     """The first mermaid diagram after that sentence."""
     return LIFECYCLE.split(after, 1)[1].split("```mermaid", 1)[1].split("```", 1)[0]
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda p: str(p.relative_to(ROOT)))
-def test_every_link_leads_somewhere(page):
+def test_every_relative_link_resolves(page):
     text = re.sub(r"```.*?```", "", page.read_text(encoding="utf-8"), flags=re.DOTALL)
     for target in re.findall(r"\]\(([^)#\s]+)", text):
         if not re.match(r"[a-z]+:", target):
@@ -56,20 +56,22 @@ def test_every_file_that_the_architecture_names_exists():
 
 
 def test_every_status_is_in_the_diagram_and_final_ones_end_there():
-    shown = diagram("The status that users see")
+    diagram_text = diagram_after("The status that users see")
     for status in Status:
-        assert re.search(rf"\b{status}\b", shown), f"{status} is not in the diagram"
-        assert (f"{status} --> [*]" in shown) == (status not in OPEN), f"{status} --> [*]"
+        assert re.search(rf"\b{status}\b", diagram_text), f"{status} is not in the diagram"
+        assert (f"{status} --> [*]" in diagram_text) == (status not in OPEN_STATUSES), (
+            f"{status} --> [*]"
+        )
 
 
 def test_every_state_of_a_replica_is_in_the_diagram():
-    shown = diagram("A replica goes one way")
+    diagram_text = diagram_after("A replica goes one way")
     for state in ReplicaState:
-        assert state in shown
+        assert state in diagram_text
 
 
 @pytest.mark.parametrize("kind", [Status, Reason, Verdict, Outcome, ErrorClass])
-def test_the_page_of_states_names_every_value(kind):
+def test_states_page_lists_every_value(kind):
     for value in kind:
         assert f"`{value}`" in STATES, f"docs/reference/states.md does not name {value}"
 
@@ -87,7 +89,7 @@ def test_the_isolation_levels_are_explained():
             assert f"`{level}`" in text
 
 
-def test_every_rule_that_the_core_cites_is_stated():
+def test_every_rule_cited_in_core_is_documented():
     stated = set()
     for match in re.finditer(
         r"\*\*([A-Z]\d+)(?:[-,]\s?([A-Z]\d+))*\*\*",

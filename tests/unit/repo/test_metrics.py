@@ -1,4 +1,4 @@
-"""Metrics are named as Prometheus wants it, and what goes by them asks for nothing that is not there."""
+"""Metrics follow Prometheus naming conventions, and alerts and dashboards query only existing series."""
 
 import json
 import re
@@ -12,30 +12,30 @@ from tests.support.paths import ROOT
 ALERTS = ROOT / "deploy" / "prometheus" / "alerts.yml"
 DASHBOARD = ROOT / "deploy" / "grafana" / "accord.json"
 HOWTO = (ROOT / "docs" / "howto" / "monitor.md").read_text(encoding="utf-8")
-PARTS = ("_bucket", "_sum", "_count")
-ADDED = {"job", "instance", "le"}
+HISTOGRAM_SUFFIXES = ("_bucket", "_sum", "_count")
+PROMETHEUS_LABELS = {"job", "instance", "le"}
 """Labels that Prometheus adds."""
 
 
-def rules():
+def alert_rules():
     """The alerts."""
     (group,) = yaml.safe_load(ALERTS.read_text(encoding="utf-8"))["groups"]
     return group["rules"]
 
 
 def queries():
-    """Every expression, with where it stands."""
+    """Yield (alert or panel name, expression, annotation or legend) for every query."""
     panels = json.loads(DASHBOARD.read_text(encoding="utf-8"))["panels"]
-    yield from ((rule["alert"], rule["expr"], str(rule["annotations"])) for rule in rules())
+    yield from ((rule["alert"], rule["expr"], str(rule["annotations"])) for rule in alert_rules())
     for panel in panels:
         for target in panel.get("targets", ()):
             yield panel["title"], target["expr"], target["legendFormat"]
 
 
 def series():
-    """What Prometheus stores, by name, with its labels."""
+    """Yield the name and labels of every series that Prometheus stores."""
     for metric in METRICS:
-        parts = PARTS if metric.kind is MetricKind.HISTOGRAM else ("",)
+        parts = HISTOGRAM_SUFFIXES if metric.kind is MetricKind.HISTOGRAM else ("",)
         yield from ((metric.name + part, set(metric.labels)) for part in parts)
 
 
@@ -54,25 +54,25 @@ def test_a_metric_is_named_by_the_conventions(metric):
     assert metric.help.endswith(".")
 
 
-def test_no_two_metrics_have_one_name():
+def test_metric_names_are_unique():
     assert len({metric.name for metric in METRICS}) == len(METRICS)
 
 
 @pytest.mark.parametrize(
     ("where", "query", "text"), list(queries()), ids=[where for where, _, _ in queries()]
 )
-def test_alerts_and_dashboard_ask_for_what_there_is(where, query, text):
-    named = re.findall(r"\baccord_\w+", query)
-    assert named or re.match(r"(rate\()?(up|process_\w+){", query), where
-    for name in named:
+def test_alerts_and_dashboard_query_only_existing_series_and_labels(where, query, text):
+    metric_names = re.findall(r"\baccord_\w+", query)
+    assert metric_names or re.match(r"(rate\()?(up|process_\w+){", query), where
+    for name in metric_names:
         assert name in SERIES, f"{where}: there is no {name}"
-    known = ADDED.union(*(SERIES[name] for name in named))
-    asked = re.findall(r"(\w+)\s*(?:=~|!=|!~|=)\s*\"", query)
-    asked += [label for by in re.findall(r"by \(([^)]*)\)", query) for label in by.split(", ")]
-    shown = re.findall(r"\$labels\.(\w+)", text) + re.findall(r"{{(\w+)}}", text)
-    assert {*asked, *shown} <= known, where
+    labels = PROMETHEUS_LABELS.union(*(SERIES[name] for name in metric_names))
+    queried = re.findall(r"(\w+)\s*(?:=~|!=|!~|=)\s*\"", query)
+    queried += [label for by in re.findall(r"by \(([^)]*)\)", query) for label in by.split(", ")]
+    displayed = re.findall(r"\$labels\.(\w+)", text) + re.findall(r"{{(\w+)}}", text)
+    assert {*queried, *displayed} <= labels, where
 
 
-@pytest.mark.parametrize("rule", rules(), ids=lambda r: r["alert"])
-def test_every_alert_says_what_to_do(rule):
+@pytest.mark.parametrize("rule", alert_rules(), ids=lambda r: r["alert"])
+def test_every_alert_is_documented(rule):
     assert f"`{rule['alert']}`" in HOWTO

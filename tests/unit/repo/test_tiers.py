@@ -1,4 +1,4 @@
-"""The test tiers keep their promises: a lower one needs nothing that only a higher one has."""
+"""Tier isolation: a lower test tier needs nothing that only a higher tier provides."""
 
 import re
 import socket
@@ -46,15 +46,20 @@ def test_no_test_imports_a_higher_tier_or_its_packages(folder):
         higher = TIERS[TIERS.index(folder) + 1 :]
         modules = [name for tier in higher for name in (f"tests.{tier}", *list_modules(tier))]
     pattern = re.compile(rf"^ *(?:from|import) (?:{'|'.join(modules)})\b.*", re.MULTILINE)
-    found = [
+    violations = [
         f"{path.relative_to(ROOT)}: {line}"
         for path in (ROOT / "tests" / folder).rglob("*.py")
         for line in pattern.findall(path.read_text("utf-8"))
     ]
-    assert found == []
+    assert violations == []
 
 
 def test_every_package_of_a_group_is_pinned():
     pins = (ROOT / "constraints.txt").read_text("utf-8").lower().splitlines()
-    wanted = {strip_marker(one) for group in GROUPS.values() for one in group if "[" not in one}
-    assert wanted - {pin.partition("==")[0] for pin in pins} == set()
+    required = {
+        strip_marker(requirement)
+        for group in GROUPS.values()
+        for requirement in group
+        if "[" not in requirement
+    }
+    assert required - {pin.partition("==")[0] for pin in pins} == set()

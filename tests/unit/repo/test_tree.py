@@ -1,4 +1,4 @@
-"""The tree keeps its promises: imports, the way in, and nothing that does not belong."""
+"""Source tree hygiene: no swallowed exceptions or unfinished code, plain pins, a documented client API."""
 
 import re
 
@@ -11,7 +11,7 @@ SOURCES = sorted((ROOT / "src").rglob("*.py"))
 
 
 @pytest.mark.parametrize("module", SOURCES, ids=lambda p: str(p.relative_to(ROOT / "src")))
-def test_no_exception_is_swallowed_and_nothing_is_left_undone(module):
+def test_no_swallowed_exceptions_or_todo_markers(module):
     text = module.read_text(encoding="utf-8")
     assert not re.search(r"except[^\n]*:\n\s+pass\b", text), (
         "say why nothing is to be done: contextlib.suppress with a reason"
@@ -30,7 +30,7 @@ def test_pins_are_names_and_versions_only():
         ), line
 
 
-def test_what_the_client_offers_is_on_its_page():
+def test_every_public_client_name_is_documented():
     page = (ROOT / "docs" / "howto" / "client.md").read_text(encoding="utf-8")
     for name in accord.client.__all__:
         assert name in page, f"docs/howto/client.md does not name {name}"

@@ -1,4 +1,4 @@
-"""An executor knows the judicators as long as any that it knows does."""
+"""An executor can discover all judicators as long as one that it knows responds."""
 
 from __future__ import annotations
 
@@ -7,70 +7,70 @@ from collections.abc import Sequence
 import pytest
 
 from accord.core.model.errors import Unavailable
-from accord.ports.registry import Member
-from accord.rpc.discovery import Directory
+from accord.ports.registry import RegisteredJudicator
+from accord.rpc.discovery import JudicatorDirectory
 
 
 class Judicators:
-    """Those that answer, and what they say."""
+    """Fake judicators that respond with the current member list."""
 
-    def __init__(self, *there: str) -> None:
-        self.there = list(there)
-        self.away: set[str] = set()
+    def __init__(self, *members: str) -> None:
+        self.members = list(members)
+        self.unreachable: set[str] = set()
         self.asked: list[str] = []
-        self.kept: list[Sequence[str]] = []
+        self.saved: list[Sequence[str]] = []
 
-    def ask(self, address: str) -> list[Member]:
+    def ask(self, address: str) -> list[RegisteredJudicator]:
         self.asked.append(address)
-        if address in self.away or address not in self.there:
+        if address in self.unreachable or address not in self.members:
             raise Unavailable(tried=address)
-        return [Member(name=f"name of {a}", address=a) for a in self.there]
+        return [RegisteredJudicator(name=f"name of {a}", address=a) for a in self.members]
 
 
-def found(directory: Directory) -> list[str]:
+def addresses_in(directory: JudicatorDirectory) -> list[str]:
     return [member.address for member in directory.judicators()]
 
 
-def test_one_that_answers_tells_of_the_others_and_is_asked_again():
-    there = Judicators("a", "b", "c")
-    directory = Directory(["x", "b"], there.ask, there.kept.append)
-    assert found(directory) == found(directory) == ["a", "b", "c"]
-    assert there.asked == ["x", "b", "b"]
-    assert there.kept == [["a", "b", "c"]]
+def test_responding_judicator_lists_the_others_and_is_reused():
+    cluster = Judicators("a", "b", "c")
+    directory = JudicatorDirectory(["x", "b"], cluster.ask, cluster.saved.append)
+    assert addresses_in(directory) == addresses_in(directory) == ["a", "b", "c"]
+    assert cluster.asked == ["x", "b", "b"]
+    assert cluster.saved == [["a", "b", "c"]]
 
 
-def test_another_is_asked_where_one_is_away_or_knows_no_more():
-    there = Judicators("a", "b")
-    directory = Directory(["a"], there.ask, there.kept.append)
-    assert found(directory) == ["a", "b"]
-    there.away = {"a"}
-    assert found(directory) == ["a", "b"]
-    there.asked.clear()
-    found(directory)
-    assert there.asked == ["b"]
-    there.away = {"a", "b"}
+def test_another_judicator_is_asked_if_one_is_unreachable():
+    cluster = Judicators("a", "b")
+    directory = JudicatorDirectory(["a"], cluster.ask, cluster.saved.append)
+    assert addresses_in(directory) == ["a", "b"]
+    cluster.unreachable = {"a"}
+    assert addresses_in(directory) == ["a", "b"]
+    cluster.asked.clear()
+    addresses_in(directory)
+    assert cluster.asked == ["b"]
+    cluster.unreachable = {"a", "b"}
     with pytest.raises(Unavailable):
         directory.judicators()
 
 
-def test_who_took_the_place_of_all_is_found_and_kept():
-    there = Judicators("a", "b")
-    directory = Directory(["a"], there.ask, there.kept.append)
-    found(directory)
-    there.there = ["b", "c"]
-    found(directory)
-    there.there = ["c"]
-    assert found(directory) == ["c"]
-    assert there.kept[-1] == ["c"]
+def test_replacement_of_all_judicators_is_discovered_and_saved():
+    cluster = Judicators("a", "b")
+    directory = JudicatorDirectory(["a"], cluster.ask, cluster.saved.append)
+    addresses_in(directory)
+    cluster.members = ["b", "c"]
+    addresses_in(directory)
+    cluster.members = ["c"]
+    assert addresses_in(directory) == ["c"]
+    assert cluster.saved[-1] == ["c"]
 
 
-def test_all_that_have_moved_are_found_by_the_name_that_lists_them():
-    there = Judicators("10.0.0.1", "10.0.0.2")
+def test_moved_judicators_are_found_through_the_seed_name():
+    cluster = Judicators("10.0.0.1", "10.0.0.2")
 
-    def ask(address: str) -> list[Member]:
-        return there.ask(there.there[0] if address == "judicators" else address)
+    def ask(address: str) -> list[RegisteredJudicator]:
+        return cluster.ask(cluster.members[0] if address == "judicators" else address)
 
-    directory = Directory(["judicators"], ask, there.kept.append)
-    assert found(directory) == ["10.0.0.1", "10.0.0.2"]
-    there.there = ["10.0.0.7", "10.0.0.8"]
-    assert found(directory) == ["10.0.0.7", "10.0.0.8"]
+    directory = JudicatorDirectory(["judicators"], ask, cluster.saved.append)
+    assert addresses_in(directory) == ["10.0.0.1", "10.0.0.2"]
+    cluster.members = ["10.0.0.7", "10.0.0.8"]
+    assert addresses_in(directory) == ["10.0.0.7", "10.0.0.8"]

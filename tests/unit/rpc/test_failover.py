@@ -1,4 +1,4 @@
-"""Which judicator is spoken to: spread evenly, away from what fails, back when it returns."""
+"""Judicator selection: even spread, failover and gradual failback."""
 
 from __future__ import annotations
 
@@ -8,8 +8,8 @@ import pytest
 
 from accord.clock import SystemIds
 from accord.core.model.errors import Unavailable
-from accord.ports.registry import Member
-from accord.rpc.failover import REST, SPREAD, Choice
+from accord.ports.registry import RegisteredJudicator
+from accord.rpc.failover import MIN_PENALTY_SECONDS, REBALANCE_JITTER_SECONDS, JudicatorSelector
 from tests.support.clock import FakeClock
 from tests.support.memory.registry import MemoryRegistry
 
@@ -26,20 +26,20 @@ class World:
             self.announce(name)
 
     def announce(self, name: str) -> None:
-        self.registry.announce(Member(name=name, address=f"{name}:1"), TTL)
+        self.registry.announce(RegisteredJudicator(name=name, address=f"{name}:1"), TTL)
 
-    def choice(self, name: str = "e1", **more) -> Choice:
-        return Choice(self.registry, name, self.clock, SystemIds(), **more)
+    def choice(self, name: str = "e1", **more) -> JudicatorSelector:
+        return JudicatorSelector(self.registry, name, self.clock, SystemIds(), **more)
 
 
 @pytest.fixture
 def world(monkeypatch):
-    # what its thread would do is done by hand
-    monkeypatch.setattr("accord.clock.Loop.start", lambda self: None)
+    # the tests do the background thread's work themselves
+    monkeypatch.setattr("accord.clock.BackgroundLoop.start", lambda self: None)
     return World()
 
 
-def test_choosers_spread_over_the_judicators(world):
+def test_clients_spread_over_the_judicators(world):
     firsts = Counter(world.choice(f"e{n}").addresses()[0] for n in range(300))
     assert len(firsts) == 3
     assert all(70 <= number <= 130 for number in firsts.values())
@@ -50,12 +50,12 @@ def test_the_order_stays_while_nothing_happens(world):
     assert choice.addresses() == choice.addresses() == world.choice().addresses()
 
 
-def test_who_failed_comes_last_and_returns_to_its_place_later(world):
+def test_failed_judicator_is_tried_last_for_a_while(world):
     choice = world.choice()
     first, second, third = choice.addresses()
-    choice.failed(first)
+    choice.record_failure(first)
     assert choice.addresses() == [second, third, first]
-    world.clock.advance(REST + SPREAD)
+    world.clock.advance(MIN_PENALTY_SECONDS + REBALANCE_JITTER_SECONDS)
     assert choice.addresses() == [first, second, third]
 
 
@@ -64,41 +64,41 @@ def test_a_judicator_that_comes_back_is_not_overrun(world):
     firsts = [choice.addresses()[0] for choice in choices]
     world.registry.withdraw("a")
     for choice in choices:
-        choice._look()
+        choice._refresh_members()
         assert "a:1" not in choice.addresses()
     world.announce("a")
-    turned = []
+    switched = []
     for _ in range(11):
         for choice in choices:
-            choice._look()
-        turned.append(sum(choice.addresses()[0] == "a:1" for choice in choices))
-        world.clock.advance(SPREAD / 10)
-    assert turned[0] < turned[5] < turned[-1]
+            choice._refresh_members()
+        switched.append(sum(choice.addresses()[0] == "a:1" for choice in choices))
+        world.clock.advance(REBALANCE_JITTER_SECONDS / 10)
+    assert switched[0] < switched[5] < switched[-1]
     assert [choice.addresses()[0] for choice in choices] == firsts
 
 
-def test_one_that_hangs_is_told_of_when_its_announcement_ends(world):
+def test_expired_announcement_is_reported_once(world):
     left: list[str] = []
-    choice = world.choice(moved=left.append)
+    choice = world.choice(on_departure=left.append)
     first = choice.addresses()[0]
     world.registry.withdraw(first[0])
-    choice._look()
-    choice._look()
+    choice._refresh_members()
+    choice._refresh_members()
     assert left == [first]
 
 
-def test_the_last_list_stays_while_the_registry_is_away_or_empty(world, monkeypatch):
+def test_last_list_is_kept_while_the_registry_is_down_or_empty(world, monkeypatch):
     choice = world.choice()
-    known = choice.addresses()
+    addresses = choice.addresses()
     for name in "abc":
         world.registry.withdraw(name)
-    choice._look()
-    assert choice.addresses() == known
+    choice._refresh_members()
+    assert choice.addresses() == addresses
 
     def away():
         raise Unavailable
 
     monkeypatch.setattr(world.registry, "judicators", away)
-    assert choice.addresses() == known
+    assert choice.addresses() == addresses
     with pytest.raises(Unavailable):
         world.choice().addresses()

@@ -1,4 +1,4 @@
-"""A backup has everything, and one that is not whole is refused before anything is restored."""
+"""A backup is complete, and a damaged one is rejected before anything is restored."""
 
 import gzip
 import io
@@ -10,7 +10,7 @@ import pytest
 
 from accord.core.model.errors import Corrupt
 from accord.core.model.ids import ExecutorName, TokenId, UserName
-from accord.core.model.serialization import FORMAT
+from accord.core.model.serialization import FORMAT_VERSION
 from accord.core.model.user import Role, Token, User
 from accord.core.scheduling.executor import Credit, ExecutorState
 from accord.core.scheduling.reputation import Reliability
@@ -36,7 +36,7 @@ def parts():
     user = UserName("ada")
     token = Token(id=TokenId("t"), user=user, role=Role.ADMIN, hash="h", created=1.0)
     store.put_token(token, User(name=user, weight=3.0))
-    store.keep("seed", b"secret")
+    store.put_if_absent("seed", b"secret")
     for number in range(5):
         blobs.put([os.urandom(1000 * number)], user if number % 2 else None)
     return store, blobs
@@ -46,108 +46,110 @@ def parts():
 def file(parts, tmp_path):
     path = tmp_path / "backup"
     with path.open("wb") as out:
-        backup.write(parts[0], parts[1], out, "1.2")
+        backup.write_backup(parts[0], parts[1], out, "1.2")
     return path
 
 
-def test_everything_comes_back_with_its_counters(parts, file):
+def test_restore_recovers_all_records_blobs_and_counters(parts, file):
     store, blobs = parts
-    header, contents = backup.check(file)
+    header, contents = backup.verify_backup(file)
     assert (header.version, header.made) == ("1.2", store.now())
     assert (contents.records["task"], contents.blobs, contents.bytes) == (800, 5, 10_000)
-    new, new_blobs = MemoryStore(FakeClock()), MemoryBlobs(FakeClock())
-    backup.restore(file, new, new_blobs)
-    assert sorted(_but_executors(new)) == sorted(_but_executors(store))
-    (there,) = new.executors()
-    assert (there.state, there.last_report) == (ExecutorState.DRAINING, 0.0)
-    told = METHODS["executors"]
-    assert told.response(told.reply(1, [there]), 1) == [there]
-    assert new.counts() == store.counts()
-    counters = [s.batches([batch_id(1)])[batch_id(1)][1].counts for s in (store, new)]
+    new_store, new_blobs = MemoryStore(FakeClock()), MemoryBlobs(FakeClock())
+    backup.restore_backup(file, new_store, new_blobs)
+    assert sorted(_records_except_executors(new_store)) == sorted(_records_except_executors(store))
+    (restored_executor,) = new_store.executors()
+    assert (restored_executor.state, restored_executor.last_report) == (ExecutorState.DRAINING, 0.0)
+    rpc_method = METHODS["executors"]
+    assert rpc_method.decode_response(rpc_method.encode_response(1, [restored_executor]), 1) == [
+        restored_executor
+    ]
+    assert new_store.counts() == store.counts()
+    counters = [s.batches([batch_id(1)])[batch_id(1)][1].counts for s in (store, new_store)]
     assert counters[0] == counters[1]
     assert {d: b"".join(new_blobs.read(d)) for d in new_blobs.digests()} == {
         d: b"".join(blobs.read(d)) for d in blobs.digests()
     }
-    may_name = [[b.users(d) for d in b.digests()] for b in (blobs, new_blobs)]
-    assert may_name[0] == may_name[1]
+    blob_users = [[b.users(d) for d in b.digests()] for b in (blobs, new_blobs)]
+    assert blob_users[0] == blob_users[1]
 
 
-def _but_executors(store):
+def _records_except_executors(store):
     return [record for record in store.dump() if record.kind is not RecordKind.EXECUTOR]
 
 
-def test_a_part_of_a_backup_is_refused_wherever_it_breaks_off(file):
-    whole = file.read_bytes()
-    for size in [*range(0, len(whole) - 9, len(whole) // 40), len(whole) - 9]:
-        file.write_bytes(whole[:size])
+def test_truncated_backup_is_rejected(file):
+    archive = file.read_bytes()
+    for size in [*range(0, len(archive) - 9, len(archive) // 40), len(archive) - 9]:
+        file.write_bytes(archive[:size])
         with pytest.raises(Corrupt, match="backup"):
-            backup.check(file)
+            backup.verify_backup(file)
 
 
-def test_a_changed_byte_is_noticed_anywhere(file):
+def test_flipped_bit_is_detected_in_every_member(file):
     content = gzip.decompress(file.read_bytes())
     with tarfile.open(fileobj=io.BytesIO(content)) as tar:
-        places = [member.offset_data for member in tar if member.size]
-    for at in places:
+        offsets = [member.offset_data for member in tar if member.size]
+    for offset in offsets:
         changed = bytearray(content)
-        changed[at] ^= 1
+        changed[offset] ^= 1
         file.write_bytes(gzip.compress(bytes(changed), 1))
         with pytest.raises(Corrupt):
-            backup.check(file)
+            backup.verify_backup(file)
 
 
 @pytest.mark.parametrize(
     "content", [b"", b"text", gzip.compress(b"x" * 2000)], ids=["nothing", "text", "zip"]
 )
-def test_what_is_no_backup_is_refused(tmp_path, content):
+def test_non_backup_file_is_rejected(tmp_path, content):
     path = tmp_path / "other"
     path.write_bytes(content)
     with pytest.raises(Corrupt, match="backup"):
-        backup.check(path)
+        backup.verify_backup(path)
 
 
 def test_a_backup_of_a_newer_format_names_the_version_that_made_it(parts, tmp_path, monkeypatch):
-    monkeypatch.setattr(backup, "FORMAT", FORMAT + 1)
+    monkeypatch.setattr(backup, "FORMAT_VERSION", FORMAT_VERSION + 1)
     path = tmp_path / "newer"
     with path.open("wb") as out:
-        backup.write(parts[0], parts[1], out, "9.1")
+        backup.write_backup(parts[0], parts[1], out, "9.1")
     monkeypatch.undo()
     with pytest.raises(Corrupt, match=r"9\.1.*Upgrade"):
-        backup.check(path)
+        backup.verify_backup(path)
 
 
-def test_a_file_that_is_deleted_meanwhile_is_left_out(parts, tmp_path, monkeypatch):
+def test_blob_deleted_during_backup_is_skipped(parts, tmp_path, monkeypatch):
     store, blobs = parts
-    there = list(blobs.digests())
-    gone = there[2]
+    all_digests = list(blobs.digests())
+    deleted = all_digests[2]
 
     def digests():
-        for digest in list(there):
-            blobs._blobs.pop(gone, None)
+        for digest in list(all_digests):
+            blobs._blobs.pop(deleted, None)
             yield digest
 
     monkeypatch.setattr(blobs, "digests", digests)
     with (tmp_path / "f").open("wb") as out:
-        assert backup.write(store, blobs, out, "1").blobs == 4
-    backup.check(tmp_path / "f")
+        assert backup.write_backup(store, blobs, out, "1").blobs == 4
+    backup.verify_backup(tmp_path / "f")
 
 
-def test_a_damaged_file_makes_no_backup(parts, tmp_path):
+def test_corrupt_blob_fails_the_backup(parts, tmp_path):
     store, blobs = parts
     digest = next(blobs.digests())
     blobs._blobs[digest] = (b"rotten", 0.0)
     with (tmp_path / "f").open("wb") as out, pytest.raises(Corrupt, match=digest):
-        backup.write(store, blobs, out, "1")
-    with pytest.raises(Corrupt, match="no whole backup"):
-        backup.check(tmp_path / "f")
+        backup.write_backup(store, blobs, out, "1")
+    with pytest.raises(Corrupt, match="is truncated"):
+        backup.verify_backup(tmp_path / "f")
 
 
-def test_the_members_say_what_they_are(file):
+def test_archive_layout_is_self_describing(file):
     with tarfile.open(file) as tar:
         names = tar.getnames()
         first = tar.extractfile("accord.json")
         assert first
-        told = msgspec.json.decode(first.read())
+        header = msgspec.json.decode(first.read())
     assert (names[0], names[-1]) == ("accord.json", "end.json")
-    assert told["format"] == FORMAT
+    assert header["format"] == FORMAT_VERSION
     assert {name.partition("/")[0] for name in names[1:-1]} == {"records", "users", "blobs"}

@@ -1,4 +1,4 @@
-"""Which errors of MongoDB are outlasted."""
+"""Which MongoDB errors are retried."""
 
 from __future__ import annotations
 
@@ -10,26 +10,26 @@ from accord.core.model.errors import Corrupt
 from accord.stores.mongodb.database import Database
 
 
-def asked_again(code: int) -> int:
-    """How often a call is made whose first answer is an error of that code."""
+def count_attempts(code: int) -> int:
+    """Count the attempts of a write that first fails with this error code."""
     errors = [WriteConcernError("operation was interrupted", code)]
     calls = []
 
-    def ask() -> None:
+    def operation() -> None:
         calls.append(1)
         if errors:
             raise errors.pop()
 
     client: pymongo.MongoClient[dict[str, object]] = pymongo.MongoClient(connect=False)
     with client:
-        Database(client).write(ask)
+        Database(client).write(operation)
     return len(calls)
 
 
-def test_an_index_whose_making_a_change_of_the_primary_broke_off_is_made_again() -> None:
-    assert asked_again(11602) == 2
+def test_write_interrupted_by_failover_is_retried() -> None:
+    assert count_attempts(11602) == 2
 
 
-def test_what_is_refused_for_good_is_not_asked_again() -> None:
+def test_permanent_error_is_not_retried() -> None:
     with pytest.raises(Corrupt, match="refuses"):
-        asked_again(13)
+        count_attempts(13)

@@ -1,4 +1,4 @@
-"""What a judicator hears of the others goes on, whatever they write."""
+"""The change feed from other judicators survives malformed notices."""
 
 from __future__ import annotations
 
@@ -8,21 +8,21 @@ from typing import Any
 from bson import ObjectId
 
 from accord.core.model.serialization import encode
-from accord.ports.store import Notice
-from accord.stores.common import Feeds
-from accord.stores.mongodb.commits import RemoteFeed
+from accord.ports.store import ChangeNotice
+from accord.stores.common import FeedPublisher
+from accord.stores.mongodb.commits import ChangeStreamRelay
 from tests.support.clock import FakeClock
 from tests.support.samples import task_id
 
 
-def test_a_notice_that_cannot_be_read_has_everything_looked_at():
-    feeds = Feeds(FakeClock())
+def test_unreadable_notice_triggers_a_full_rescan():
+    feeds = FeedPublisher(FakeClock())
     feed = feeds.subscribe()
     database: Any = {"notices": None}
-    others = RemoteFeed(database, feeds, ObjectId())
-    sound = (Notice(task=task_id(1)),)
-    for told in (encode(sound), encode([{"task": 7}]), b"", encode(sound)):
-        change = {"fullDocument": {"told": told}}
+    remote_feed = ChangeStreamRelay(database, feeds, ObjectId())
+    valid = (ChangeNotice(task=task_id(1)),)
+    for payload in (encode(valid), encode([{"task": 7}]), b"", encode(valid)):
+        change = {"fullDocument": {"told": payload}}
         stream: Any = SimpleNamespace(try_next=lambda c=change: c, resume_token=1, alive=True)
-        assert others._told(stream)
-    assert list(feed.next(0)) == [*sound, Notice(), Notice(), *sound]
+        assert remote_feed._relay_next(stream)
+    assert list(feed.next(0)) == [*valid, ChangeNotice(), ChangeNotice(), *valid]

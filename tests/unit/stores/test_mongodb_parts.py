@@ -1,4 +1,4 @@
-"""Parts of the cluster's store that need no server: group commit, and where claims begin."""
+"""Parts of the MongoDB store that need no server: group commit and the claim offset."""
 
 from __future__ import annotations
 
@@ -11,140 +11,145 @@ import pytest
 from accord.core.model.errors import Corrupt, Unavailable
 from accord.core.model.ids import TaskId
 from accord.stores.mongodb.database import Contended, GroupCommit
-from accord.stores.mongodb.queues import MOMENT, STEP, STEPS, ClaimOffset
+from accord.stores.mongodb.queues import (
+    CLAIM_OFFSET_CHOICES,
+    CLAIM_OFFSET_STEP,
+    CLAIM_OFFSET_TTL_SECONDS,
+    ClaimOffset,
+)
 from tests.support.clock import FakeClock
+from tests.support.concurrency import in_background
 from tests.support.samples import task_id
-from tests.support.together import in_background
-from tests.support.waiting import until
+from tests.support.waiting import poll_until
 
 
-class Commits:
-    """Commits that wait until they may go on, and what they were given."""
+class GatedCommits:
+    """Records each commit's arguments and blocks it until the test releases it."""
 
-    def __init__(self, most: int = 100) -> None:
+    def __init__(self, max_size: int = 100) -> None:
         self.groups: list[list[int]] = []
         self.begun = threading.Semaphore(0)
         self.go_on = threading.Semaphore(0)
-        self.calls: GroupCommit[int, int] = GroupCommit(self.commit, lambda _: 1, most)
+        self.calls: GroupCommit[int, int] = GroupCommit(self.commit, lambda _: 1, max_size)
 
-    def commit(self, given: Sequence[int], *, alone: bool) -> list[int]:
-        self.groups.append(list(given))
+    def commit(self, numbers: Sequence[int], *, alone: bool) -> list[int]:
+        self.groups.append(list(numbers))
         self.begun.release()
         assert self.go_on.acquire(timeout=30)
-        if -1 in given:
+        if -1 in numbers:
             raise Corrupt("-1 cannot be stored")
-        if -2 in given:
+        if -2 in numbers:
             raise Unavailable("there is no primary")
-        if -3 in given and not alone:
+        if -3 in numbers and not alone:
             raise Contended
-        return [10 * n for n in given]
+        return [10 * n for n in numbers]
 
     def begin(self, *numbers: int):
-        """Make calls one after the other that all wait."""
-        answers = []
+        """Start one background call per number, in order, and return their result getters."""
+        results = []
         for number in numbers:
-            answers.append(in_background(partial(self.calls.do, number)))
-            until(partial(self.has, number))
-        return answers
+            results.append(in_background(partial(self.calls.execute, number)))
+            poll_until(partial(self.has, number))
+        return results
 
     def has(self, number: int) -> bool:
-        """Whether the call waits, or is being committed."""
-        waiting = [call.argument for call in self.calls._waiting]
+        """Whether the call is queued or being committed."""
+        waiting = [call.argument for call in self.calls._pending]
         return number in waiting or any(number in group for group in self.groups)
 
 
-def test_what_comes_while_one_commit_is_under_way_goes_into_the_next():
-    commits = Commits()
-    answers = commits.begin(1, 2, 3, 4)
+def test_calls_during_a_commit_are_batched_into_the_next():
+    commits = GatedCommits()
+    results = commits.begin(1, 2, 3, 4)
     for _ in range(2):
         commits.go_on.release()
-    assert [answer() for answer in answers] == [10, 20, 30, 40]
+    assert [get_result() for get_result in results] == [10, 20, 30, 40]
     assert commits.groups == [[1], [2, 3, 4]]
 
 
-def test_a_commit_takes_no_more_than_its_most():
-    commits = Commits(most=2)
-    answers = commits.begin(1, 2, 3, 4)
+def test_commit_size_is_limited():
+    commits = GatedCommits(max_size=2)
+    results = commits.begin(1, 2, 3, 4)
     for _ in range(3):
         commits.go_on.release()
-    assert [answer() for answer in answers] == [10, 20, 30, 40]
+    assert [get_result() for get_result in results] == [10, 20, 30, 40]
     assert commits.groups == [[1], [2, 3], [4]]
 
 
-def test_of_those_that_are_committed_together_one_that_is_refused_fails_alone():
-    commits = Commits()
-    answers = commits.begin(1, 2, -1, 3)
+def test_rejected_call_does_not_fail_the_rest_of_its_group():
+    commits = GatedCommits()
+    results = commits.begin(1, 2, -1, 3)
     for _ in range(5):
         commits.go_on.release()
-    assert [answers[n]() for n in (0, 1, 3)] == [10, 20, 30]
+    assert [results[n]() for n in (0, 1, 3)] == [10, 20, 30]
     with pytest.raises(Corrupt, match="-1 cannot be stored"):
-        answers[2]()
+        results[2]()
 
 
-def test_where_there_is_no_primary_all_are_told_and_nobody_waits_for_the_others_turn():
-    commits = Commits()
-    answers = commits.begin(1, 2, -2)
+def test_missing_primary_fails_the_whole_group_without_individual_retries():
+    commits = GatedCommits()
+    results = commits.begin(1, 2, -2)
     for _ in range(2):
         commits.go_on.release()
-    assert answers[0]() == 10
-    for answer in answers[1:]:
+    assert results[0]() == 10
+    for get_result in results[1:]:
         with pytest.raises(Unavailable):
-            answer()
+            get_result()
     assert commits.groups == [[1], [2, -2]]
 
 
-def test_who_meets_another_that_writes_the_same_waits_by_itself_and_the_next_go_on():
-    commits = Commits()
-    answers = commits.begin(-3)
+def test_write_conflict_is_retried_alone_without_blocking_later_calls():
+    commits = GatedCommits()
+    results = commits.begin(-3)
     commits.go_on.release()  # the shared attempt
-    until(lambda: len(commits.groups) == 2)
-    answers += commits.begin(1)
+    poll_until(lambda: len(commits.groups) == 2)
+    results += commits.begin(1)
     assert commits.groups == [[-3], [-3], [1]]
     for _ in range(2):
         commits.go_on.release()
-    assert [answer() for answer in answers] == [-30, 10]
+    assert [get_result() for get_result in results] == [-30, 10]
 
 
 def test_closing_finishes_what_was_accepted_and_accepts_no_more():
-    commits = Commits()
-    answers = commits.begin(1, 2)
+    commits = GatedCommits()
+    results = commits.begin(1, 2)
     closed = in_background(commits.calls.close)
-    until(lambda: commits.calls._closed)
+    poll_until(lambda: commits.calls._closed)
     with pytest.raises(Unavailable):
-        commits.calls.do(3)
+        commits.calls.execute(3)
     for _ in range(2):
         commits.go_on.release()
     closed()
-    assert [answer() for answer in answers] == [10, 20]
+    assert [get_result() for get_result in results] == [10, 20]
 
 
-def found(first: int, many: int = 2000) -> list[TaskId]:
-    """Five ready tasks of so many, from a place on."""
-    return [task_id(n) for n in range(many)[first : first + 5]]
+def ready_tasks(offset: int, queue_length: int = 2000) -> list[TaskId]:
+    """Return five task ids from the given offset of a queue."""
+    return [task_id(n) for n in range(queue_length)[offset : offset + 5]]
 
 
-def test_whoever_loses_a_claim_leaves_the_head_of_the_queue_to_others_for_a_moment():
+def test_lost_claim_briefly_moves_the_offset_away_from_the_queue_head():
     clock = FakeClock()
     head = ClaimOffset(clock)
-    places = set()
+    offsets = set()
     for _ in range(200):
-        assert head.taken(found, 5) == found(0)
-        head.learn([task_id(3)])
-        places.add(int(head.taken(found, 5)[0][3:]))
-        clock.advance(MOMENT)
-    assert places == {STEP * n for n in range(STEPS)}
+        assert head.find_candidates(ready_tasks, 5) == ready_tasks(0)
+        head.record_conflicts([task_id(3)])
+        offsets.add(int(head.find_candidates(ready_tasks, 5)[0][3:]))
+        clock.advance(CLAIM_OFFSET_TTL_SECONDS)
+    assert offsets == {CLAIM_OFFSET_STEP * n for n in range(CLAIM_OFFSET_CHOICES)}
 
 
-def test_losing_what_was_no_claim_changes_nothing():
+def test_conflict_on_an_unclaimed_task_keeps_the_offset():
     head = ClaimOffset(FakeClock())
-    head.taken(found, 5)
+    head.find_candidates(ready_tasks, 5)
     for _ in range(50):
-        head.learn([task_id(77)])
-        assert head.taken(found, 5) == found(0)
+        head.record_conflicts([task_id(77)])
+        assert head.find_candidates(ready_tasks, 5) == ready_tasks(0)
 
 
 def test_a_short_queue_is_claimed_from_its_head():
     head = ClaimOffset(FakeClock())
     for _ in range(50):
-        assert head.taken(lambda first: found(first, 7), 5) == found(0)
-        head.learn([task_id(1)])
+        assert head.find_candidates(lambda first: ready_tasks(first, 7), 5) == ready_tasks(0)
+        head.record_conflicts([task_id(1)])

@@ -1,21 +1,21 @@
-"""The time of a cluster, where its servers' clocks differ and the primary changes."""
+"""Cluster time under clock skew between servers and changes of primary."""
 
 from __future__ import annotations
 
 from accord.stores.mongodb.server_time import (
-    OFTEN,
+    SYNC_INTERVAL_SECONDS,
     AgreedTime,
+    CallableTimeSource,
     ClockReading,
-    GivenClock,
-    ServerTime,
+    ClusterClock,
 )
 from tests.support.clock import FakeClock
-from tests.support.samples import START
+from tests.support.samples import START_TIME
 
 HOUR = 3600.0
 
 
-class Servers:
+class FakeReplicaSet:
     """Members of a replica set with clocks of their own."""
 
     def __init__(self, clock: FakeClock) -> None:
@@ -24,99 +24,103 @@ class Servers:
         self.primary = "a"
         self.kept: AgreedTime | None = None
 
-    def agreed(self) -> AgreedTime | None:
+    def load_agreement(self) -> AgreedTime | None:
         return self.kept
 
-    def ask(self) -> ClockReading:
+    def read_clock(self) -> ClockReading:
         return ClockReading(self.primary, self.clock.now() + self.errors[self.primary])
 
-    def agree(self, former: AgreedTime | None, new: AgreedTime) -> bool:
-        if self.kept != former:
+    def swap_agreement(self, expected: AgreedTime | None, new: AgreedTime) -> bool:
+        if self.kept != expected:
             return False
         self.kept = new
         return True
 
 
-def near(time: ServerTime, clock: FakeClock) -> bool:
+def is_close(time: ClusterClock, clock: FakeClock) -> bool:
     return abs(time.now() - clock.now()) < 2.0
 
 
-def test_another_primarys_clock_moves_the_time_of_no_judicator():
+def test_failover_to_a_skewed_primary_does_not_shift_cluster_time():
     clock = FakeClock()
-    servers = Servers(clock)
-    times = [ServerTime(clock, servers) for _ in range(3)]
+    servers = FakeReplicaSet(clock)
+    times = [ClusterClock(clock, servers) for _ in range(3)]
     for servers.primary in ("ahead", "behind", "a", "behind", "ahead"):
-        times.append(ServerTime(clock, servers))  # one that starts before the others have looked
-        assert all(near(time, clock) for time in times)
+        times.append(ClusterClock(clock, servers))  # starts before the others have resynced
+        assert all(is_close(time, clock) for time in times)
         for _ in range(3):
-            clock.advance(OFTEN)
-            assert all(time.compare() for time in times)
-            assert all(near(time, clock) for time in times)
+            clock.advance(SYNC_INTERVAL_SECONDS)
+            assert all(time.sync_if_due() for time in times)
+            assert all(is_close(time, clock) for time in times)
 
 
-def test_a_judicator_whose_own_clock_is_wrong_moves_the_time_of_nobody():
+def test_skewed_judicator_does_not_shift_cluster_time():
     clock = FakeClock()
-    servers = Servers(clock)
-    time = ServerTime(clock, servers)
+    servers = FakeReplicaSet(clock)
+    time = ClusterClock(clock, servers)
     for error in (20.0, -20.0, HOUR):
         for servers.primary in ("a", "b"):
             servers.errors["b"] = 0.0
-            assert near(ServerTime(FakeClock(clock.now() + error), servers), clock)
-            clock.advance(OFTEN)
-            time.compare()
-            assert near(time, clock)
+            assert is_close(ClusterClock(FakeClock(clock.now() + error), servers), clock)
+            clock.advance(SYNC_INTERVAL_SECONDS)
+            time.sync_if_due()
+            assert is_close(time, clock)
 
 
-def test_a_judicator_that_was_answered_late_draws_nobody_forward():
+def test_slow_response_does_not_advance_cluster_time():
     clock = FakeClock()
-    servers = Servers(clock)
-    ask = servers.ask
+    servers = FakeReplicaSet(clock)
+    ask = servers.read_clock
 
-    def late() -> ClockReading:
+    def ask_slowly() -> ClockReading:
         clock.advance(4)
-        told = ask()
+        reading = ask()
         clock.advance(0.1)
-        return told
+        return reading
 
-    servers.ask = late  # type: ignore[method-assign]  # while it starts, on a busy machine
-    time = ServerTime(clock, servers)
-    servers.ask = ask  # type: ignore[method-assign]  # as above
+    servers.read_clock = ask_slowly  # type: ignore[method-assign]  # while it starts, on a busy machine
+    time = ClusterClock(clock, servers)
+    servers.read_clock = ask  # type: ignore[method-assign]  # as above
     for _ in range(3):
-        clock.advance(OFTEN)
-        time.compare()
-        assert abs(ServerTime(clock, servers).now() - clock.now()) < 0.5
+        clock.advance(SYNC_INTERVAL_SECONDS)
+        time.sync_if_due()
+        assert abs(ClusterClock(clock, servers).now() - clock.now()) < 0.5
 
 
-def test_the_time_goes_on_where_all_start_again_below_a_clock_that_is_behind():
+def test_time_is_monotonic_across_a_full_restart_on_a_slow_clock():
     clock = FakeClock()
-    servers = Servers(clock)
-    ServerTime(clock, servers)
+    servers = FakeReplicaSet(clock)
+    ClusterClock(clock, servers)
     clock.advance(5)
     servers.primary = "behind"
-    wrong = FakeClock(clock.now() - HOUR)  # as its judicator's own is
-    assert ServerTime(wrong, servers).now() >= clock.now() - 5
+    wrong = FakeClock(clock.now() - HOUR)  # the judicator's clock is behind too
+    assert ClusterClock(wrong, servers).now() >= clock.now() - 5
 
 
-def test_after_the_machine_slept_the_time_is_the_servers():
+def test_time_resyncs_with_the_server_after_suspend():
     clock, servers_clock = FakeClock(), FakeClock()
-    servers = Servers(servers_clock)
-    time = ServerTime(clock, servers)
+    servers = FakeReplicaSet(servers_clock)
+    time = ClusterClock(clock, servers)
     servers.primary = "behind"
     servers.errors["behind"] = 0.0
-    clock.advance(OFTEN)
-    for one in (clock, servers_clock):
-        one.set_now(one.now() + 8 * HOUR)  # the monotonic clock stood still
-    time.compare()
-    assert near(time, servers_clock)
+    clock.advance(SYNC_INTERVAL_SECONDS)
+    for fake_clock in (clock, servers_clock):
+        fake_clock.set_now(fake_clock.now() + 8 * HOUR)  # the monotonic clock stood still
+    time.sync_if_due()
+    assert is_close(time, servers_clock)
 
 
 def test_time_follows_another_server_and_never_runs_backwards():
-    clock, server = FakeClock(), FakeClock(START + 50)
-    time = ServerTime(clock, GivenClock(server.now))
-    assert time.now() == START + 50
-    for passed, ahead, expected in ((OFTEN, 7.0, 67.0), (OFTEN, -90.0, 77.0), (5.0, 0.0, 82.0)):
+    clock, server = FakeClock(), FakeClock(START_TIME + 50)
+    time = ClusterClock(clock, CallableTimeSource(server.now))
+    assert time.now() == START_TIME + 50
+    for passed, ahead, expected in (
+        (SYNC_INTERVAL_SECONDS, 7.0, 67.0),
+        (SYNC_INTERVAL_SECONDS, -90.0, 77.0),
+        (5.0, 0.0, 82.0),
+    ):
         clock.advance(passed)
         server.advance(passed)
         server.set_now(server.now() + ahead)
-        time.compare()
-        assert time.now() == START + expected
+        time.sync_if_due()
+        assert time.now() == START_TIME + expected

@@ -23,15 +23,25 @@ from accord.core.model.task import Task
 from accord.core.model.user import Token, User
 from accord.core.scheduling.executor import Credit, Executor
 from accord.core.scheduling.reputation import Reliability
-from accord.ports.store import KeptValue, Running
-from accord.rpc.codec import PATH
+from accord.ports.store import KeyValue, ReplicaProgress
+from accord.rpc.codec import THRIFT_PATH
 from tests.support.port_values import values
 
 FOLDER = Path(__file__).parent / "recorded"
 IDL, DOCUMENTS = FOLDER / "accord.thrift", FOLDER / "documents.json"
 STORED: dict[str, type[msgspec.Struct]] = {
     type_.__name__: type_
-    for type_ in (Task, Batch, Executor, Reliability, Credit, User, Token, KeptValue, Running)
+    for type_ in (
+        Task,
+        Batch,
+        Executor,
+        Reliability,
+        Credit,
+        User,
+        Token,
+        KeyValue,
+        ReplicaProgress,
+    )
 }
 """Everything that stores keep as documents."""
 NUMBER = 12
@@ -65,7 +75,7 @@ def schemas() -> dict[str, Any]:
 def record() -> None:
     """Write it all down."""
     FOLDER.mkdir(exist_ok=True)
-    shutil.copy(PATH, IDL)
+    shutil.copy(THRIFT_PATH, IDL)
     documents = {
         name: [base64.b64encode(encode(value)).decode() for value in examples(type_)]
         for name, type_ in STORED.items()

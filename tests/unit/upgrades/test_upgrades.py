@@ -14,16 +14,16 @@ import thriftpy2
 
 from accord.core.model.replica import Replica
 from accord.core.model.result import Result, StepResult
-from accord.core.model.serialization import Reader
-from accord.core.model.spec import Assimilation, Redundancy, Requires, Spec
+from accord.core.model.serialization import Decoder
+from accord.core.model.spec import Assimilation, Redundancy, Requirements, Spec
 from accord.core.model.task import Task
-from accord.rpc.codec import WIRE
+from accord.rpc.codec import THRIFT_MODULE
 from tests.support.wire import METHODS
 from tests.unit.upgrades.former import DOCUMENTS, IDL, STORED, examples, schemas
 
 FORMER = thriftpy2.load(str(IDL), module_name="former_thrift")
 RECORDED = json.loads(DOCUMENTS.read_text(encoding="utf-8"))
-READERS = {name: Reader(type_) for name, type_ in STORED.items()}
+READERS = {name: Decoder(type_) for name, type_ in STORED.items()}
 
 
 @pytest.mark.parametrize("name", STORED)
@@ -47,7 +47,7 @@ def known(read, there):
 
 
 @pytest.mark.parametrize(
-    "type_", [Task, Spec, Requires, Redundancy, Assimilation, Replica, Result, StepResult]
+    "type_", [Task, Spec, Requirements, Redundancy, Assimilation, Replica, Result, StepResult]
 )
 def test_a_field_that_a_document_leaves_out_means_the_same_to_both_versions(type_):
     today = json.loads(msgspec.json.encode(schemas()["$defs"][type_.__name__]["properties"]))
@@ -99,7 +99,7 @@ def _name(part):
 
 
 def test_the_wire_is_understood_both_ways():
-    former, today = structs(FORMER), structs(WIRE)
+    former, today = structs(FORMER), structs(THRIFT_MODULE)
     assert len(former) > 20
     for name, fields in former.items():
         assert name in today, f"{name} is gone"
@@ -115,6 +115,6 @@ def test_the_wire_is_understood_both_ways():
 def test_numbers_of_enums_keep_their_meaning_and_methods_stay():
     for name, found in vars(FORMER).items():
         if hasattr(found, "_NAMES_TO_VALUES"):
-            today = getattr(WIRE, name)._NAMES_TO_VALUES
+            today = getattr(THRIFT_MODULE, name)._NAMES_TO_VALUES
             assert found._NAMES_TO_VALUES.items() <= today.items()
     assert set(FORMER.Judicator.thrift_services) <= set(METHODS)

@@ -1,4 +1,4 @@
-"""The API of pools: executors that come and go with the work, and why."""
+"""The HTTP API for executor pools and their scaling decisions."""
 
 from __future__ import annotations
 
@@ -8,26 +8,26 @@ from pydantic import BaseModel, Field
 
 from accord.apps.autoscale.client import pool_client
 from accord.apps.autoscale.planner import PoolRecord, ScalingDecision
-from accord.config import Pool
+from accord.config import PoolSettings
 from accord.core.model.errors import NotFound
 from accord.core.model.user import Role
-from accord.gateway.api.cluster import needs_seen
-from accord.gateway.api.responses import API, ApiDocument, OptionalTime, answer
-from accord.gateway.http.auth import caller
-from accord.gateway.http.errors import blueprint
+from accord.gateway.api.cluster import redact_requirements
+from accord.gateway.api.responses import API_PREFIX, ApiDocument, OptionalTime, json_response
+from accord.gateway.http.auth import current_caller
+from accord.gateway.http.errors import api_blueprint
 from accord.gateway.http.parsing import NoQuery
 
-api = blueprint("scaling", "Pools of executors", f"{API}/pools")
+api = api_blueprint("scaling", "Pools of executors", f"{API_PREFIX}/pools")
 
 
 class PoolPath(BaseModel):
-    """The pool that is meant."""
+    """The path parameters that identify a pool."""
 
     name: str
 
 
-class FixedPath(PoolPath):
-    """The pool that is meant, and at how many executors it is to be kept."""
+class PinPath(PoolPath):
+    """The path parameters for pinning a pool's size."""
 
     number: int = Field(ge=0, le=1 << 20, description="At most the pool's maximum.")
 
@@ -38,16 +38,16 @@ class DecisionOut(ApiDocument):
     SOURCES = (ScalingDecision,)
 
     at: OptionalTime
-    had: int = Field(description="Executors that took work, or would once they had started.")
+    had: int = Field(description="Executors that were accepting work or starting.")
     wanted: int
     why: str
     start: int = Field(description="Executors that were started.")
-    back: list[str] = Field(description="Those that were taken back though they were to go.")
+    back: list[str] = Field(description="Draining executors that were resumed.")
     drain: list[str]
-    remove: list[str] = Field(description="Those that were drained and empty.")
-    waiting: dict[str, int] = Field(description="Tasks that found no executor, by what they need.")
-    running: dict[str, int] = Field(description="Tasks of its executors, by what they need.")
-    machines: dict[str, int] = Field(description="What there was, by state.")
+    remove: list[str] = Field(description="Drained, empty executors that were stopped.")
+    waiting: dict[str, int] = Field(description="Pending tasks, by requirements.")
+    running: dict[str, int] = Field(description="Tasks on its executors, by requirements.")
+    machines: dict[str, int] = Field(description="The number of machines, by state.")
     minimum: int
     maximum: int
     fixed: int | None
@@ -55,20 +55,20 @@ class DecisionOut(ApiDocument):
 
 
 class PoolOut(ApiDocument):
-    """A pool of executors that are alike."""
+    """A pool of identical executors."""
 
-    SOURCES = (PoolRecord, Pool)
+    SOURCES = (PoolRecord, PoolSettings)
     COMPUTED = frozenset({"decisions"})
 
     name: str
     scaler: str
-    wanted: int = Field(description="Executors that there should be. KEDA and the like go by it.")
+    wanted: int = Field(description="The desired size. External autoscalers such as KEDA read it.")
     minimum: int
     maximum: int
-    fixed: int | None = Field(description="The number at which an administrator keeps it.")
+    fixed: int | None = Field(description="The size that an administrator pinned.")
     dry_run: bool
-    leaving: dict[str, str] = Field(description="Executors that are to go, and how far they are.")
-    trouble: str = Field(description="Why its scaler does not do what it is told.")
+    leaving: dict[str, str] = Field(description="The removal phase of each departing executor.")
+    trouble: str = Field(description="The scaler's current error, if any.")
     decisions: list[DecisionOut] = Field(description="At most 50, the latest first.")
 
 
@@ -78,52 +78,52 @@ class PoolsOut(BaseModel):
     items: list[PoolOut]
 
 
-def _pool_out(known: PoolRecord) -> PoolOut:
+def _pool_out(record: PoolRecord) -> PoolOut:
     decisions = [
         msgspec.structs.replace(
-            one, waiting=needs_seen(one.waiting), running=needs_seen(one.running)
+            decision,
+            waiting=redact_requirements(decision.waiting),
+            running=redact_requirements(decision.running),
         )
-        for one in known.decisions[::-1]
+        for decision in record.decisions[::-1]
     ]
-    return PoolOut.of(known, known.pool, decisions=decisions)
+    return PoolOut.from_sources(record, record.pool, decisions=decisions)
 
 
-def pools() -> list[PoolOut]:
+def list_pools() -> list[PoolOut]:
     """Return all pools. Raises Forbidden."""
-    caller().need_machines()
-    return [_pool_out(known) for known in pool_client().pools().all]
+    current_caller().require_machine_access()
+    return [_pool_out(record) for record in pool_client().list_pools().all]
 
 
-def fix(name: str, number: int | None) -> PoolOut:
-    """Keep a pool at a number of executors. None: its size follows the work again. Raises Forbidden,
-    NotFound, Invalid.
-    """
-    caller().need(Role.ADMIN)
-    return _pool_out(pool_client().fix_pool(name, -1 if number is None else number))
+def pin_size(name: str, size: int | None) -> PoolOut:
+    """Pin a pool's size, or unpin it with None. Raises Forbidden, NotFound or Invalid."""
+    current_caller().require_role(Role.ADMIN)
+    return _pool_out(pool_client().pin_pool_size(name, -1 if size is None else size))
 
 
 @api.get("", responses={200: PoolsOut})
-def index(query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
+def index(query: NoQuery) -> Response:  # noqa: ARG001  # rejects query parameters
     """List the pools of executors, with the latest decisions about each."""
-    return answer(PoolsOut(items=pools()))
+    return json_response(PoolsOut(items=list_pools()))
 
 
 @api.get("/<name>", responses={200: PoolOut})
-def show(path: PoolPath, query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
-    """Tell of one pool; KEDA's scaler `metrics-api` reads `wanted` here."""
-    found = next((pool for pool in pools() if pool.name == path.name), None)
-    if found is None:
+def show(path: PoolPath, query: NoQuery) -> Response:  # noqa: ARG001  # rejects query parameters
+    """Read one pool. KEDA's `metrics-api` scaler reads `wanted` from here."""
+    match = next((pool for pool in list_pools() if pool.name == path.name), None)
+    if match is None:
         raise NotFound("There is no pool with this name. List the pools.")
-    return answer(found)
+    return json_response(match)
 
 
 @api.put("/<name>/fixed/<number>", responses={200: PoolOut})
-def put_fixed(path: FixedPath, query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
-    """Keep a pool at a number of executors, whatever is to be done."""
-    return answer(fix(path.name, path.number))
+def put_fixed(path: PinPath, query: NoQuery) -> Response:  # noqa: ARG001  # rejects query parameters
+    """Pin a pool to a number of executors, regardless of demand."""
+    return json_response(pin_size(path.name, path.number))
 
 
 @api.delete("/<name>/fixed", responses={200: PoolOut})
-def delete_fixed(path: PoolPath, query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
-    """Let a pool follow the work again."""
-    return answer(fix(path.name, None))
+def delete_fixed(path: PoolPath, query: NoQuery) -> Response:  # noqa: ARG001  # rejects query parameters
+    """Unpin a pool, so that it scales with demand again."""
+    return json_response(pin_size(path.name, None))

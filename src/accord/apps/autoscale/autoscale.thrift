@@ -6,8 +6,8 @@ namespace * accord_autoscale
 
 service Autoscale {
   /** A Pools document: the pools of executors, with the latest decisions about each. */
-  binary pools() throws (1: accord.Fault fault)
+  binary list_pools() throws (1: accord.Fault fault)
 
-  /** Keep a pool at so many executors; -1: let it follow the work again. A PoolRecord document. */
-  binary fix_pool(1: string name, 2: i64 number) throws (1: accord.Fault fault)
+  /** Pins a pool's size, or unpins it (-1). Returns a PoolRecord document. */
+  binary pin_pool_size(1: string name, 2: i64 size) throws (1: accord.Fault fault)
 }

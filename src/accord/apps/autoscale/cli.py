@@ -9,24 +9,24 @@ from typer import Argument, Typer
 
 from accord.cli.connection import connect
 from accord.cli.options import Json, Token, Url
-from accord.cli.output import print_found, printable
+from accord.cli.output import escape_unprintable, print_json_or_table
 
-pools = Typer(
+app = Typer(
     help="Manage pools. A pool starts and stops executors automatically.", no_args_is_help=True
 )
 PoolName = Annotated[str, Argument(help="The name of the pool.")]
 
 
-@pools.command(name="list")
-def list_(json: Json = False, url: Url = None, token: Token = None) -> None:
+@app.command(name="list")
+def list_pools(json: Json = False, url: Url = None, token: Token = None) -> None:
     """List the pools of executors, with the latest decision about each.
 
     Example: accord scaling list
     """
     with connect(url, token) as client:
-        found = client.pools()
+        records = client.pools()
     columns = ("pool", "scaler", "wanted", "bounds", "last decision")
-    print_found(found, columns, map(_pool_row, found), json=json)
+    print_json_or_table(records, columns, map(_pool_row, records), json=json)
 
 
 def _pool_row(pool: Mapping[str, Any]) -> tuple[object, ...]:
@@ -36,7 +36,7 @@ def _pool_row(pool: Mapping[str, Any]) -> tuple[object, ...]:
     return pool["name"], pool["scaler"], pool["wanted"], bounds, pool["trouble"] or last
 
 
-@pools.command()
+@app.command()
 def show(name: PoolName, json: Json = False, url: Url = None, token: Token = None) -> None:
     """Show the latest decisions about a pool, and the reasons for them.
 
@@ -45,33 +45,40 @@ def show(name: PoolName, json: Json = False, url: Url = None, token: Token = Non
     with connect(url, token) as client:
         pool = client.pool(name)
     if pool["trouble"] and not json:
-        print(printable(f"It cannot be scaled: {pool['trouble']}"))
+        print(escape_unprintable(f"It cannot be scaled: {pool['trouble']}"))
     columns = ("at", "had", "wanted", "done", "waiting", "machines", "why")
-    print_found(pool, columns, map(_decision_row, pool["decisions"]), json=json)
+    print_json_or_table(pool, columns, map(_decision_row, pool["decisions"]), json=json)
 
 
-def _decision_row(one: Mapping[str, Any]) -> tuple[object, ...]:
-    counts = (_counts(one["waiting"]), _counts(one["machines"]))
-    return (one["at"][:19], one["had"], one["wanted"], _done(one), *counts, one["why"])
+def _decision_row(decision: Mapping[str, Any]) -> tuple[object, ...]:
+    counts = (_format_counts(decision["waiting"]), _format_counts(decision["machines"]))
+    return (
+        decision["at"][:19],
+        decision["had"],
+        decision["wanted"],
+        _describe_actions(decision),
+        *counts,
+        decision["why"],
+    )
 
 
-def _done(decision: Mapping[str, Any]) -> str:
+def _describe_actions(decision: Mapping[str, Any]) -> str:
     """Return what a decision does, in a few words.
 
-    >>> _done({"start": 2, "back": [], "drain": ["a"], "remove": [], "dry_run": True})
+    >>> _describe_actions({"start": 2, "back": [], "drain": ["a"], "remove": [], "dry_run": True})
     'would start 2, drain a'
     """
-    said = [f"start {decision['start']}"] if decision["start"] else []
+    actions = [f"start {decision['start']}"] if decision["start"] else []
     verbs = {"back": "take back", "drain": "drain", "remove": "remove"}
-    said += [f"{verb} {' '.join(decision[key])}" for key, verb in verbs.items() if decision[key]]
-    return ("would " if decision["dry_run"] and said else "") + ", ".join(said)
+    actions += [f"{verb} {' '.join(decision[key])}" for key, verb in verbs.items() if decision[key]]
+    return ("would " if decision["dry_run"] and actions else "") + ", ".join(actions)
 
 
-def _counts(counts: Mapping[str, int]) -> str:
+def _format_counts(counts: Mapping[str, int]) -> str:
     return ", ".join(f"{number} {name}" for name, number in counts.items())
 
 
-@pools.command()
+@app.command()
 def fix(
     name: PoolName,
     number: Annotated[int, Argument(min=0, help="The number of executors.")],
@@ -83,14 +90,14 @@ def fix(
     Example: accord scaling fix lab 4
     """
     with connect(url, token) as client:
-        client.fix_pool(name, number)
+        client.pin_pool_size(name, number)
 
 
-@pools.command()
+@app.command()
 def follow(name: PoolName, url: Url = None, token: Token = None) -> None:
     """Let a pool start and stop executors automatically again. Only administrators can do this.
 
     Example: accord scaling follow lab
     """
     with connect(url, token) as client:
-        client.fix_pool(name, None)
+        client.pin_pool_size(name, None)

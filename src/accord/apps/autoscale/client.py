@@ -1,10 +1,10 @@
-"""The stub by which the app's views call the judicator."""
+"""The RPC stub that this app's views use to call the judicator."""
 
 from __future__ import annotations
 
 from accord.apps.autoscale.interface import SERVICE, PoolCalls
 from accord.apps.autoscale.planner import PoolRecord, Pools
-from accord.gateway.http.auth import gateway
+from accord.gateway.http.auth import current_services
 from accord.ports.calls import Channel
 from accord.rpc.codec import load_service
 
@@ -13,7 +13,7 @@ load_service(SERVICE)  # at import, so that no request waits for it and no two t
 
 def pool_client() -> PoolStub:
     """Return a stub with the restrictions of the current request's caller."""
-    return PoolStub(gateway().judicator.channel)
+    return PoolStub(current_services().judicator.channel)
 
 
 class PoolStub(PoolCalls):
@@ -22,8 +22,8 @@ class PoolStub(PoolCalls):
     def __init__(self, channel: Channel) -> None:
         self._channel = channel
 
-    def pools(self) -> Pools:
-        return self._channel.call(PoolCalls.pools)
+    def list_pools(self) -> Pools:
+        return self._channel.call(PoolCalls.list_pools)
 
-    def fix_pool(self, name: str, number: int) -> PoolRecord:
-        return self._channel.call(PoolCalls.fix_pool, name, number)
+    def pin_pool_size(self, name: str, size: int) -> PoolRecord:
+        return self._channel.call(PoolCalls.pin_pool_size, name, size)

@@ -1,6 +1,6 @@
-"""The leader's job that scales the pools: it observes, lets ``planner`` decide, stores the plan and acts.
+"""The leader's periodic job that scales the pools: observe, plan, store the plan, then act.
 
-What is stored before it is done is done again by the next pass, should this one be cut off.
+The plan is stored before it is carried out, so the next pass completes an interrupted one.
 """
 
 from __future__ import annotations
@@ -11,206 +11,223 @@ from functools import partial
 import msgspec
 
 from accord import logs
-from accord.apps.autoscale.handler import PoolRecords
+from accord.apps.autoscale.handler import PoolHandler
 from accord.apps.autoscale.interface import Scaler
-from accord.apps.autoscale.planner import Plan, PoolMachine, PoolRecord, ScalingTimers, View, decide
-from accord.config import Pool
+from accord.apps.autoscale.planner import (
+    PoolMachine,
+    PoolRecord,
+    PoolSnapshot,
+    ScalingPlan,
+    ScalingTimers,
+    plan_pool,
+)
+from accord.config import PoolSettings
 from accord.core.model.errors import AccordError
-from accord.core.model.ids import ExecutorName, moment
-from accord.core.model.replica import JudgingState, ReplicaState
+from accord.core.model.ids import ExecutorName, id_prefix_at
+from accord.core.model.replica import ComparisonState, ReplicaState
 from accord.core.model.task import Task
 from accord.core.scheduling.executor import ExecutorState
 from accord.core.scheduling.matching import (
     Queue,
     RequirementClass,
-    judging_class,
+    comparison_class,
     requirement_class,
 )
-from accord.judicator.context import Shared
-from accord.judicator.daemons.periodic import Patience, Uptime
-from accord.judicator.handlers.executors import ExecutorControl
+from accord.judicator.context import JudicatorContext
+from accord.judicator.daemons.periodic import FailureBackoff, UptimeTracker
+from accord.judicator.handlers.executors import ExecutorAdminHandler
 
-WAITS = 0.5
-"""Seconds for which a task must have waited: whoever has room takes it sooner."""
-QUEUES = 500
-"""Queues of which one pass counts the tasks, those of the oldest first. Of each other one it sees one."""
-COUNTED = 1000
-"""Tasks of one queue that are counted at most."""
-LONGEST = 30.0
-"""Seconds at most until a scaler that failed is tried again."""
-GAP = 10.0
-"""Seconds from one pass to the next after which what was seen before is forgotten."""
+MIN_PENDING_SECONDS = 0.5
+"""Younger tasks are not demand, since an executor with free capacity would claim them in this time."""
+MAX_COUNTED_QUEUES = 500
+"""Each pass counts the tasks of this many queues, oldest first. Every other queue counts as one task."""
+MAX_COUNT_PER_QUEUE = 1000
+MAX_BACKOFF_SECONDS = 30.0
+MAX_PASS_GAP_SECONDS = 10.0
+"""A longer gap between passes resets the timers, since another judicator may have been the leader."""
 
 _replace = msgspec.structs.replace
-_log = logs.get("scaling")
+_log = logs.get_logger("scaling")
 
 
-class Scale:
-    """See the module's docstring. ``settled`` is ``View.settled``."""
+class AutoscaleJob:
+    """Scales every configured pool in each pass."""
 
     name = "scale"
-    every = 0.0
+    interval_seconds = 0.0
 
     def __init__(
         self,
-        shared: Shared,
-        control: ExecutorControl,
-        scaling: PoolRecords,
-        pools: Sequence[Pool],
+        context: JudicatorContext,
+        control: ExecutorAdminHandler,
+        records: PoolHandler,
+        pools: Sequence[PoolSettings],
         scalers: Mapping[str, Scaler],
     ) -> None:
-        self._store = shared.store
-        self._executors = shared.executors
+        self._store = context.store
+        self._executors = context.executors
         self._control = control
-        self._scaling = scaling
+        self._records = records
         self._pools = pools
         self._scalers = scalers
-        self._weakest = shared.settings.weakest_isolation
-        self._settled = shared.settings.lease
-        self._watches: dict[str, ScalingTimers] = {}
-        self._patience: Patience[tuple[str, str]] = Patience(LONGEST)
-        """Of each step with each pool."""
-        self._uptime = Uptime(GAP)
+        self._min_isolation = context.settings.weakest_isolation
+        self._drain_settle_seconds = context.settings.lease
+        self._timers: dict[str, ScalingTimers] = {}
+        self._backoff: FailureBackoff[tuple[str, str]] = FailureBackoff(MAX_BACKOFF_SECONDS)
+        """Keyed by (pool name, step)."""
+        self._uptime = UptimeTracker(MAX_PASS_GAP_SECONDS)
 
     def run(self, now: float) -> int:
-        """One pass over all pools. Never more to do at once."""
-        if self._uptime.seen(now) == now:  # another may have led meanwhile
-            self._watches = {}
-        stored = self._scaling.pools()
-        waiting = self._waiting(now)
+        """Run one pass over all pools. Always returns 0, since no work is left for an immediate rerun."""
+        if self._uptime.record_pass(now) == now:  # another judicator may have led meanwhile
+            self._timers = {}
+        stored = self._records.list_pools()
+        pending = self._count_pending(now)
         for pool in self._pools:
-            before = stored.get(pool.name)
-            known = before or PoolRecord(pool=pool)
+            previous = stored.get(pool.name)
+            record = previous or PoolRecord(pool=pool)
             names: list[ExecutorName] = []
-            if not self._attempt(pool, "look", partial(self._look, pool, known, names)):
+            if not self._try_step(
+                pool, "look", partial(self._collect_machines, pool, record, names)
+            ):
                 continue
-            if before is None:
-                known = _replace(known, wanted=len(names))
-            plan = self._plan(pool, known, names, waiting)
-            waiting = plan.left
-            if self._remember(before, plan.known):
-                self._watches[pool.name] = plan.watch
-                self._carry_out(pool, plan)
-        self._uptime.seen(self._store.now())  # scalers may have taken long to answer
+            if previous is None:
+                record = _replace(record, wanted=len(names))
+            plan = self._plan(pool, record, names, pending)
+            pending = plan.unserved
+            if self._save_record(previous, plan.record):
+                self._timers[pool.name] = plan.timers
+                self._execute(pool, plan)
+        self._uptime.record_pass(self._store.now())  # scalers may have taken long to respond
         return 0
 
-    def _waiting(self, now: float) -> Mapping[RequirementClass, int]:
-        found: dict[RequirementClass, int] = {}
-        late = moment(now - WAITS)
-        queues = sorted((first, key) for key, first in self._store.queues().items() if first < late)
-        for place, (_, key) in enumerate(queues):
+    def _count_pending(self, now: float) -> Mapping[RequirementClass, int]:
+        counts: dict[RequirementClass, int] = {}
+        cutoff = id_prefix_at(now - MIN_PENDING_SECONDS)
+        queues = sorted(
+            (first, key) for key, first in self._store.queues().items() if first < cutoff
+        )
+        for index, (_, key) in enumerate(queues):
             needs = Queue.parse(key).needs
-            number = self._store.queued(key, most=COUNTED) if place < QUEUES else 1
-            found[needs] = found.get(needs, 0) + number
-        return found
+            count = (
+                self._store.count_queued(key, limit=MAX_COUNT_PER_QUEUE)
+                if index < MAX_COUNTED_QUEUES
+                else 1
+            )
+            counts[needs] = counts.get(needs, 0) + count
+        return counts
 
-    def _look(self, pool: Pool, known: PoolRecord, found: list[ExecutorName]) -> None:
-        """Find the machines of the pool; where somebody else starts them, by their names."""
+    def _collect_machines(
+        self, pool: PoolSettings, record: PoolRecord, names: list[ExecutorName]
+    ) -> None:
+        """Append the pool's machines to ``names``. Without a scaler, match executors by name prefix."""
         scaler = self._scalers.get(pool.name)
         if scaler is not None:
-            found += scaler.machines()
+            names += scaler.list_machines()
             return
-        there = [e.name for e in self._executors.recent() if e.state is not ExecutorState.LOST]
-        found += [name for name in there if self._pool_of(name) == pool.name]
-        found += [ExecutorName("")] * (known.wanted - len(found))
+        live = [
+            e.name for e in self._executors.refresh_if_stale() if e.state is not ExecutorState.LOST
+        ]
+        names += [name for name in live if self._pool_of(name) == pool.name]
+        names += [ExecutorName("")] * (record.wanted - len(names))
 
     def _pool_of(self, name: ExecutorName) -> str:
-        """Of pools whose names begin alike, the one with the longest."""
+        """Return the longest pool name that prefixes the executor's name, or ""."""
         names = [pool.name for pool in self._pools if name.startswith(f"{pool.name}-")]
         return max(names, key=len, default="")
 
     def _plan(
         self,
-        pool: Pool,
-        known: PoolRecord,
+        pool: PoolSettings,
+        record: PoolRecord,
         names: Sequence[ExecutorName],
-        waiting: Mapping[RequirementClass, int],
-    ) -> Plan:
-        self._executors.recent()
-        now = self._store.now()  # the pass may have begun long ago, and what is seen now is new
+        pending: Mapping[RequirementClass, int],
+    ) -> ScalingPlan:
+        self._executors.refresh_if_stale()
+        now = self._store.now()  # read again: earlier pools may have taken long
         machines = [
-            PoolMachine(name, self._executors.get(name), self._held(name)) for name in names
+            PoolMachine(name, self._executors.get(name), self._running_on(name)) for name in names
         ]
-        view = View(
+        snapshot = PoolSnapshot(
             now=now,
             machines=machines,
             executors={executor.name: executor.state for executor in self._executors.all()},
-            waiting=waiting,
-            weakest=self._weakest,
-            settled=self._settled,
-            picks=pool.name in self._scalers,
-            grows=not self._patience.rests((pool.name, "grow"), now),
+            pending=pending,
+            min_isolation=self._min_isolation,
+            drain_settle_seconds=self._drain_settle_seconds,
+            can_remove_by_name=pool.name in self._scalers,
+            can_grow=not self._backoff.is_backing_off((pool.name, "grow"), now),
         )
-        return decide(pool, known, self._watches.get(pool.name, ScalingTimers()), view)
+        return plan_pool(pool, record, self._timers.get(pool.name, ScalingTimers()), snapshot)
 
-    def _held(self, name: ExecutorName) -> tuple[RequirementClass, ...]:
-        tasks = self._store.held_by(name) if name else []
-        return tuple(needs for task in tasks for needs in _held_there(task, name))
+    def _running_on(self, name: ExecutorName) -> tuple[RequirementClass, ...]:
+        tasks = self._store.tasks_held_by(name) if name else []
+        return tuple(needs for task in tasks for needs in _runs_on_executor(task, name))
 
-    def _remember(self, before: PoolRecord | None, after: PoolRecord) -> bool:
-        """Store what was decided; False where somebody changed a pool meanwhile: the next pass sees it."""
+    def _save_record(self, before: PoolRecord | None, after: PoolRecord) -> bool:
+        """Store the record. Return False if it changed concurrently; the next pass then plans again."""
         if after == before:
             return True
-        if not self._scaling.put(after, before):
+        if not self._records.replace_if_unchanged(after, before):
             return False
         if after.decisions != (before.decisions if before else ()):
             last = after.decisions[-1]
             about = {"pool": after.pool.name, "had": last.had, "wanted": last.wanted}
             extra = {"action": "scaled", **about, "why": last.why, "dry_run": last.dry_run}
-            _log.info("Another number of executors is wanted", extra=extra)
+            _log.info("Scaling decision recorded", extra=extra)
         return True
 
-    def _attempt(self, pool: Pool, step: str, work: Callable[[], None]) -> bool:
-        """Return whether it was done. A step that fails rests for a while, and the other steps go on."""
+    def _try_step(self, pool: PoolSettings, step: str, work: Callable[[], None]) -> bool:
+        """Run a step and return whether it succeeded. A failed step backs off without blocking the others."""
 
-        def done() -> int:
+        def run_step() -> int:
             work()
             return 1
 
-        now, complain = self._store.now(), partial(self._complain, pool)
-        return bool(self._patience.attempt((pool.name, step), now, done, complain))
+        now, on_error = self._store.now(), partial(self._report_failure, pool)
+        return bool(self._backoff.attempt((pool.name, step), now, run_step, on_error))
 
-    def _carry_out(self, pool: Pool, plan: Plan) -> None:
-        done = [self._attempt(pool, "steer", partial(self._steer, plan))]
+    def _execute(self, pool: PoolSettings, plan: ScalingPlan) -> None:
+        succeeded = [self._try_step(pool, "steer", partial(self._update_executors, plan))]
         scaler = self._scalers.get(pool.name)
         if scaler is not None and plan.remove:
-            done.append(self._attempt(pool, "remove", partial(scaler.remove, plan.remove)))
-        if scaler is not None and plan.total and not (plan.remove and done[-1]):
-            done.append(self._attempt(pool, "grow", partial(scaler.grow, plan.total)))
-        trouble = scaler.trouble() if scaler else ""
-        if all(done) and plan.known.trouble != trouble:
-            self._note(pool, trouble)
+            succeeded.append(self._try_step(pool, "remove", partial(scaler.remove, plan.remove)))
+        if scaler is not None and plan.grow_to and not (plan.remove and succeeded[-1]):
+            succeeded.append(self._try_step(pool, "grow", partial(scaler.grow, plan.grow_to)))
+        error = scaler.last_error() if scaler else ""
+        if all(succeeded) and plan.record.trouble != error:
+            self._save_error(pool, error)
 
-    def _steer(self, plan: Plan) -> None:
-        for name in plan.back:
+    def _update_executors(self, plan: ScalingPlan) -> None:
+        for name in plan.resume:
             self._control.resume(name)
         for name in plan.drain:
             self._control.steer(name, "drain")
         for name in plan.forget:
             self._control.steer(name, "forget")
 
-    def _complain(self, pool: Pool, error: Exception, pause: float) -> None:
-        trouble = error.message if isinstance(error, AccordError) else type(error).__name__
-        known = self._scaling.pools().get(pool.name)
-        if known is None or known.trouble != trouble:
+    def _report_failure(self, pool: PoolSettings, error: Exception, pause: float) -> None:
+        message = error.message if isinstance(error, AccordError) else type(error).__name__
+        record = self._records.list_pools().get(pool.name)
+        if record is None or record.trouble != message:
             extra = {"action": "scaling_failed", "pool": pool.name, "pause": pause}
-            _log.warning("A pool cannot be scaled; it is tried again", extra=extra, exc_info=error)
-            self._note(pool, trouble)
+            _log.warning("Scaling a pool failed; will retry", extra=extra, exc_info=error)
+            self._save_error(pool, message)
 
-    def _note(self, pool: Pool, trouble: str) -> None:
-        """If a race is lost, the next failure or success is stored instead."""
-        known = self._scaling.pools().get(pool.name)
-        self._remember(known, _replace(known or PoolRecord(pool=pool), trouble=trouble))
+    def _save_error(self, pool: PoolSettings, message: str) -> None:
+        """Store the pool's error message. A lost race is harmless: the next failure or success stores it."""
+        record = self._records.list_pools().get(pool.name)
+        self._save_record(record, _replace(record or PoolRecord(pool=pool), trouble=message))
 
 
-def _held_there(task: Task, name: ExecutorName) -> list[RequirementClass]:
-    """Return the needs of each run of the task that is in progress on that executor."""
+def _runs_on_executor(task: Task, name: ExecutorName) -> list[RequirementClass]:
+    """Return the requirements of each of the task's runs that is in progress on the executor."""
     runs = [
         requirement_class(task)
         for r in task.replicas
         if r.executor == name and r.state is ReplicaState.IN_PROGRESS
     ]
     run = task.judging
-    if run is not None and run.executor == name and run.state is JudgingState.IN_PROGRESS:
-        runs.append(judging_class(task))
+    if run is not None and run.executor == name and run.state is ComparisonState.IN_PROGRESS:
+        runs.append(comparison_class(task))
     return runs

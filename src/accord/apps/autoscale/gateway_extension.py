@@ -5,13 +5,13 @@ from __future__ import annotations
 from accord.apps.autoscale import api, pages
 from accord.apps.autoscale.client import pool_client
 from accord.gateway.extension import GatewayExtension, MenuItem
-from accord.metrics.catalog import POOL_FAILING, POOL_WANTED, Sample
+from accord.metrics.catalog import POOL_DESIRED_EXECUTORS, POOL_FAILING, Sample
 
 
-def _sample_pools() -> list[Sample]:
-    records = pool_client().pools().all
+def _collect_pool_metrics() -> list[Sample]:
+    records = pool_client().list_pools().all
     return [
-        *(Sample(POOL_WANTED, record.wanted, (record.pool.name,)) for record in records),
+        *(Sample(POOL_DESIRED_EXECUTORS, record.wanted, (record.pool.name,)) for record in records),
         *(Sample(POOL_FAILING, bool(record.trouble), (record.pool.name,)) for record in records),
     ]
 
@@ -21,5 +21,5 @@ AUTOSCALE = GatewayExtension(
     pages=[pages.blueprint],
     menu=[MenuItem(55, "web.pools.index", "Pools", lambda who: who.manages_cluster)],
     includes={"executors.html": "pool_summary.html"},
-    metrics=_sample_pools,
+    metrics=_collect_pool_metrics,
 )

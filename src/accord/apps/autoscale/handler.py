@@ -9,63 +9,66 @@ import msgspec
 from accord.apps.autoscale.interface import PoolCalls
 from accord.apps.autoscale.planner import PoolRecord, Pools, forecast
 from accord.core.model.errors import Invalid, NotFound
-from accord.core.model.serialization import Reader, encode
+from accord.core.model.serialization import Decoder, encode
 from accord.core.scheduling.matching import RequirementClass
 from accord.judicator.state.versioned import update_value
 from accord.ports.store import KeyValueStore
 
-KEPT = "scaling"
-_read = Reader(Pools)
+STORE_KEY = "scaling"
+_read_pools = Decoder(Pools)
 
 
 def _decode(stored: bytes | None) -> dict[str, PoolRecord]:
-    return {record.pool.name: record for record in _read(stored).all} if stored else {}
+    return {record.pool.name: record for record in _read_pools(stored).all} if stored else {}
 
 
 def _encode(records: Mapping[str, PoolRecord]) -> bytes:
     return encode(Pools(all=tuple(records.values())))
 
 
-class PoolRecords(PoolCalls):
-    """One document, changed by compare-and-set. ``names`` are the configured pools; others are kept."""
+class PoolHandler(PoolCalls):
+    """Keeps all pools in one document, updated by compare-and-swap.
+
+    ``names`` are the configured pools. Records of other pools are preserved but not listed.
+    """
 
     def __init__(self, store: KeyValueStore, names: Sequence[str]) -> None:
         self._store = store
         self._names = names
 
-    def pools(self) -> Pools:
-        found = _decode(self._store.kept(KEPT)) if self._names else {}
-        return Pools(all=tuple(found[name] for name in self._names if name in found))
+    def list_pools(self) -> Pools:
+        records = _decode(self._store.get_value(STORE_KEY)) if self._names else {}
+        return Pools(all=tuple(records[name] for name in self._names if name in records))
 
     def forecast(
-        self, classes: Collection[RequirementClass], weakest: str
+        self, classes: Collection[RequirementClass], min_isolation: str
     ) -> dict[RequirementClass, str]:
-        """See ``Forecast``. ``weakest`` is the cluster's lowest isolation level."""
-        return forecast(self.pools().all, classes, weakest)
+        """Describe which pool would start an executor for each requirement class."""
+        return forecast(self.list_pools().all, classes, min_isolation)
 
-    def put(self, known: PoolRecord, expected: PoolRecord | None) -> bool:
-        """Store what is known of a pool if what is stored equals ``expected``. Return whether it did."""
-        stored = self._store.kept(KEPT)
-        found = _decode(stored)
-        if found.get(known.pool.name) != expected:
+    def replace_if_unchanged(self, record: PoolRecord, expected: PoolRecord | None) -> bool:
+        """Store ``record`` if the pool's stored record equals ``expected``. Return whether it was stored."""
+        stored = self._store.get_value(STORE_KEY)
+        records = _decode(stored)
+        if records.get(record.pool.name) != expected:
             return False
-        found[known.pool.name] = known
-        return self._store.exchange(KEPT, _encode(found), stored)
+        records[record.pool.name] = record
+        return self._store.compare_and_swap(STORE_KEY, _encode(records), stored)
 
-    def fix_pool(self, name: str, number: int) -> PoolRecord:
+    def pin_pool_size(self, name: str, size: int) -> PoolRecord:
         def pin(stored: bytes | None) -> tuple[bytes, PoolRecord]:
             records = _decode(stored)
-            configured = [one for one in self._names if one in records]
+            configured = [pool_name for pool_name in self._names if pool_name in records]
             if name not in configured:
-                there = ", ".join(configured) or "none"
-                raise NotFound(f"There is no pool {name!r}. There are: {there}.", pool=name)
-            known = records[name]
-            if not -1 <= number <= known.pool.maximum:
+                choices = ", ".join(configured) or "none"
+                raise NotFound(f"There is no pool {name!r}. There are: {choices}.", pool=name)
+            record = records[name]
+            if not -1 <= size <= record.pool.maximum:
                 raise Invalid(
-                    f"number must lie between 0 and the pool's maximum, {known.pool.maximum}.",
+                    f"number must lie between 0 and the pool's maximum, {record.pool.maximum}.",
                     field="number",
                 )
-            records[name] = msgspec.structs.replace(known, fixed=None if number < 0 else number)
+            records[name] = msgspec.structs.replace(record, fixed=None if size < 0 else size)
             return _encode(records), records[name]
 
-        return update_value(self._store, KEPT, pin, subject="pool")
+        return update_value(self._store, STORE_KEY, pin, subject="pool")

@@ -26,49 +26,48 @@ SERVICE = ThriftService(
 
 @remote(SERVICE)
 class PoolCalls(Protocol):
-    """Calls by which administrators inspect and pin pools."""
+    """RPCs for inspecting and pinning pools."""
 
     @rpc(callers=GATEWAYS, retry=always, visibility=HIDDEN)
-    def pools(self) -> Pools:
-        """Return the pools of executors, with the latest decisions about each; none where none are
-        configured.
-        """
+    def list_pools(self) -> Pools:
+        """Return the configured pools, with their recent decisions."""
 
     @rpc(callers=GATEWAYS, retry=always, visibility=HIDDEN)
-    def fix_pool(self, name: str, number: int) -> PoolRecord:
-        """Keep a pool at so many executors, whatever is to be done; -1: let it follow the work again.
+    def pin_pool_size(self, name: str, size: int) -> PoolRecord:
+        """Pin a pool to ``size`` executors regardless of demand, or unpin it with -1.
 
-        NotFound; Invalid for a number beyond the pool's maximum.
+        Raises NotFound, or Invalid if ``size`` exceeds the pool's maximum.
         """
 
 
 class Scaler(Protocol):
-    """The machines of one pool. Which are wanted, and which may go, is not its affair (``planner``).
+    """Starts and removes the machines of one pool, as decided by ``planner``.
 
-    Every method may be repeated after a failure, whether or not it had done its work, and returns within
-    some ten seconds, sooner than its machines have started or ended. All raise Unavailable where what is
-    behind it does not answer or cannot do it at the moment, and Invalid where it never will as it is
-    configured.
+    Every method is safe to retry, and returns within about ten seconds without waiting for machines to
+    start or stop. All raise Unavailable for a temporary backend failure, and Invalid for a configuration
+    error.
     """
 
-    def machines(self) -> Sequence[ExecutorName]:
-        """Return those that are there or were asked for, by the names of their executors; an empty name for
-        each that has none yet. One that was removed is not among them, even where it is still ending. No two
-        machines ever have the same name.
+    def list_machines(self) -> Sequence[ExecutorName]:
+        """Return the executor names of existing and requested machines; "" for each that has no name yet.
+
+        Removed machines are excluded, even while they shut down. Names are never reused.
         """
 
-    def trouble(self) -> str:
-        """Return why machines do not start, as ``machines`` last saw it; empty where nothing is known."""
+    def last_error(self) -> str:
+        """Return why machines fail to start, as of the last ``list_machines`` call; empty if unknown."""
 
     def grow(self, total: int) -> None:
-        """See to it that there are at least so many, counted as ``machines`` does. None is removed by it."""
+        """Ensure that at least ``total`` machines exist or are requested. Never removes any."""
 
     def remove(self, names: Collection[ExecutorName]) -> None:
-        """End these machines and no others. Those that are not there are passed over. An executor that is
-        removed is asked to end (SIGTERM), and may finish what it has.
+        """Stop exactly these machines, ignoring unknown names.
+
+        Their executors get SIGTERM and may finish their current tasks.
         """
 
     def close(self) -> None:
-        """The judicator ends: release what is held here. Machines that would outlive this one go on; others
-        end with it. May be called twice.
+        """Release resources when the judicator stops. Idempotent.
+
+        Machines that can outlive this host keep running; the others are stopped.
         """

@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from functools import partial
 
-from accord.apps.autoscale.controller import Scale
-from accord.apps.autoscale.handler import PoolRecords
+from accord.apps.autoscale.controller import AutoscaleJob
+from accord.apps.autoscale.handler import PoolHandler
 from accord.apps.autoscale.interface import Scaler
 from accord.clock import SystemClock, SystemIds
-from accord.config import Pool, Settings
+from accord.config import PoolSettings, Settings
 from accord.judicator.extension import JudicatorExtension, Kernel
-from accord.judicator.handlers.executors import ExecutorControl
+from accord.judicator.handlers.executors import ExecutorAdminHandler
 
 
 def extend(settings: Settings, kernel: Kernel) -> JudicatorExtension:
@@ -22,12 +22,12 @@ def extend(settings: Settings, kernel: Kernel) -> JudicatorExtension:
 
 
 def extend_with_scalers(
-    pools: Sequence[Pool], scalers: Mapping[str, Scaler], kernel: Kernel
+    pools: Sequence[PoolSettings], scalers: Mapping[str, Scaler], kernel: Kernel
 ) -> JudicatorExtension:
     """Build the extension. ``scalers`` is keyed by pool name; another program scales a pool without one."""
-    shared = kernel.shared
-    records = PoolRecords(shared.store, [pool.name for pool in pools])
-    scale = Scale(shared, ExecutorControl(shared), records, pools, scalers)
+    context = kernel.context
+    records = PoolHandler(context.store, [pool.name for pool in pools])
+    job = AutoscaleJob(context, ExecutorAdminHandler(context), records, pools, scalers)
 
     def close() -> None:
         for scaler in scalers.values():
@@ -35,13 +35,13 @@ def extend_with_scalers(
 
     return JudicatorExtension(
         handlers=[records],
-        leader_jobs=[scale] if pools else [],
-        forecast=partial(records.forecast, weakest=shared.settings.weakest_isolation),
+        leader_jobs=[job] if pools else [],
+        forecast=partial(records.forecast, min_isolation=context.settings.weakest_isolation),
         close=close,
     )
 
 
-def _create_scaler(pool: Pool, settings: Settings) -> Scaler | None:
+def _create_scaler(pool: PoolSettings, settings: Settings) -> Scaler | None:
     """Import only the scaler in use: the clients of Kubernetes and Docker are optional dependencies."""
     if pool.scaler == "local":
         from accord.apps.autoscale.scalers.local import LocalScaler

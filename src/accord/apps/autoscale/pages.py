@@ -1,4 +1,4 @@
-"""The page of pools, and their summary on the page of executors."""
+"""The pools page, and the pool summary on the executors page."""
 
 from __future__ import annotations
 
@@ -7,25 +7,25 @@ from werkzeug.wrappers import Response
 
 from accord.apps.autoscale import api
 from accord.core.model.user import Role
-from accord.gateway.http.auth import caller
+from accord.gateway.http.auth import current_caller
 from accord.gateway.web.pages import forms
 
 blueprint = Blueprint("pools", __name__, url_prefix="/pools", template_folder="templates")
-blueprint.add_app_template_global(api.pools, "list_pools")
+blueprint.add_app_template_global(api.list_pools, "list_pools")
 
 
 @blueprint.get("")
 def index() -> str:
     """Show pools of executors, and the decisions about each."""
-    return render_template("pools.html", pools=api.pools())
+    return render_template("pools.html", pools=api.list_pools())
 
 
 @blueprint.post("/<name>")
-def fix(name: str) -> Response:
-    """Keep a pool at a number of executors, or let it follow the work again."""
-    caller().need(Role.ADMIN)
-    number = None
+def pin(name: str) -> Response:
+    """Pin a pool's size, or unpin it."""
+    current_caller().require_role(Role.ADMIN)
+    size = None
     if not request.form.get("follow"):
-        number = forms.whole_number(request.form.get("number", ""), "number")
-    api.fix(name, number)
+        size = forms.parse_integer(request.form.get("number", ""), "number")
+    api.pin_size(name, size)
     return redirect(url_for(".index"), 303)

@@ -1,8 +1,8 @@
-"""Decide how many executors each pool should have, and which of them may go.
+"""Decide how many executors each pool needs, and which ones to remove.
 
-A *pool* is a set of machines that are alike and can be had by number. What ``decide`` wants follows from
-what is there and what is stored, so a step that was cut off is wanted again. A machine is drained, seen
-empty for a while, and only then removed.
+A *pool* is a set of identical machines that is scaled by count. ``plan_pool`` derives its plan from the
+observed and the stored state, so an interrupted step is planned again. A machine is first drained, then
+observed empty for a while, and only then removed.
 """
 
 from __future__ import annotations
@@ -15,53 +15,57 @@ from typing import NamedTuple
 
 import msgspec
 
-from accord.config import Pool
+from accord.config import PoolSettings
 from accord.core.model.ids import ExecutorName, RegistrationId
 from accord.core.scheduling.executor import Executor, ExecutorInfo, ExecutorState, Isolation
-from accord.core.scheduling.matching import RequirementClass, kept_apart, lacks, size_of
-from accord.metrics.catalog import gathered
+from accord.core.scheduling.matching import (
+    RequirementClass,
+    resources_for,
+    unmet_requirement,
+    violates_anti_affinity,
+)
+from accord.metrics.catalog import count_by_requirements
 
-DECISIONS = 50
-"""Of each pool so many are kept, the latest."""
-BELIEVED = 86_400.0
-"""Seconds for which the next executor of a pool is expected to be like the last one."""
-_TINY = 1e-9
+MAX_DECISION_HISTORY = 50
+PROFILE_TTL_SECONDS = 86_400.0
+"""How long a pool's next executor is assumed to resemble its last one."""
+_EPSILON = 1e-9
 _UNNAMED = ExecutorName("")
 
 _replace = msgspec.structs.replace
 
 
 class RemovalPhase(enum.StrEnum):
-    """The progress of a machine that is to go."""
+    """The progress of a machine that is scheduled for removal."""
 
     DRAINING = "draining"
-    """It is to end what it has, and to get no more."""
-    BACK = "back"
-    """It is wanted again."""
+    """It finishes its current tasks and gets no new ones."""
+    RESUMING = "back"
+    """It is needed again, so the drain is being cancelled."""
     REMOVED = "removed"
-    """Its end was confirmed to be harmless, and its scaler is told to remove it. No way leads back."""
+    """It is safe to stop, and the scaler is asked to remove it."""
 
 
 class ScalingDecision(msgspec.Struct, frozen=True, kw_only=True):
-    """The decision about a pool, and its reasons."""
+    """One scaling decision, with the figures behind it."""
 
     at: float
     """The store's time."""
     had: int
-    """Executors that took work, or would once they have started."""
+    """The number of executors that were accepting work or starting."""
     wanted: int
     why: str
     start: int = 0
-    """Executors that are to be started, once those to be removed are gone."""
+    """The number of executors to start once the removed ones are gone."""
     back: tuple[ExecutorName, ...] = ()
-    """Those that are taken back though they were to go."""
+    """Draining executors to resume."""
     drain: tuple[ExecutorName, ...] = ()
     remove: tuple[ExecutorName, ...] = ()
-    """Those that are seen to be empty, and end."""
+    """Drained, empty executors to stop."""
     waiting: Mapping[str, int] = {}
-    """Tasks that found no executor, by what they need."""
+    """Pending tasks, by requirements."""
     running: Mapping[str, int] = {}
-    """Tasks that its executors hold, by what they need."""
+    """Tasks on the pool's executors, by requirements."""
     machines: Mapping[str, int] = {}
     """The number of machines, by state."""
     minimum: int = 0
@@ -70,408 +74,465 @@ class ScalingDecision(msgspec.Struct, frozen=True, kw_only=True):
     dry_run: bool = False
 
     @property
-    def acts(self) -> bool:
-        """True if anything changes by it."""
+    def has_actions(self) -> bool:
         return bool(self.start or self.back or self.drain or self.remove)
 
 
 class PoolRecord(msgspec.Struct, frozen=True, kw_only=True):
-    """A pool as it is stored."""
+    """The stored state of a pool."""
 
-    pool: Pool
-    """As the leader is configured."""
+    pool: PoolSettings
+    """The pool's settings, as configured on the leader."""
     wanted: int = 0
     fixed: int | None = None
-    """The number at which an administrator keeps it, whatever is to be done."""
+    """The size that an administrator pinned, regardless of demand."""
     leaving: Mapping[ExecutorName, RemovalPhase] = {}
     offer: ExecutorInfo | None = None
-    """The facts that its last executor told of itself. The next one will be alike."""
+    """The capabilities that its last executor reported. The next one is assumed to have the same."""
     offered: float = 0.0
-    """The time at which that one was last seen."""
+    """When ``offer`` was last refreshed."""
     trouble: str = ""
-    """Why its scaler does not do what it is told."""
+    """The scaler's current error, or an empty string."""
     names: tuple[ExecutorName, ...] = ()
-    """The machines that there were."""
+    """The machines seen in the last pass."""
     decisions: tuple[ScalingDecision, ...] = ()
-    """The latest, oldest first."""
+    """The most recent decisions, oldest first."""
 
 
 class Pools(msgspec.Struct, frozen=True, kw_only=True):
-    """All that is stored of pools."""
+    """The stored state of all pools."""
 
     all: tuple[PoolRecord, ...] = ()
 
     def get(self, name: str) -> PoolRecord | None:
-        return next((known for known in self.all if known.pool.name == name), None)
+        return next((record for record in self.all if record.pool.name == name), None)
 
 
 class PoolMachine(NamedTuple):
-    """One machine of a pool as it is now."""
+    """The current state of one machine in a pool."""
 
     name: ExecutorName
-    """Its executor's; empty where it was asked for and has none yet."""
+    """Its executor's name; empty if the machine was requested but does not exist yet."""
     executor: Executor | None = None
-    """As the store has it; None until it has reported once."""
-    held: tuple[RequirementClass, ...] = ()
-    """The needs of each task that is in progress there."""
+    """The stored executor record; None until its first report."""
+    running: tuple[RequirementClass, ...] = ()
+    """The requirements of each task in progress on it."""
 
 
 class ScalingTimers(msgspec.Struct, frozen=True, kw_only=True):
-    """The facts that only time tells. They live in the leader: another one begins anew."""
+    """Timers kept in the leader's memory. A new leader restarts them."""
 
-    absent: Mapping[ExecutorName, float] = {}
-    """Since when machines are there whose executor is not."""
-    late: bool = False
-    """True if a machine did not start in time, and none has come up since."""
-    empty: Mapping[ExecutorName, float] = {}
-    """Since when drained executors hold nothing."""
-    ample: tuple[float, int] | None = None
-    """Since when fewer executors are enough, and how many at most were needed since."""
+    absent_since: Mapping[ExecutorName, float] = {}
+    """Since when each machine has had no live executor."""
+    start_timed_out: bool = False
+    """True if a machine failed to start in time, and none has come up since."""
+    empty_since: Mapping[ExecutorName, float] = {}
+    """Since when each draining executor has had no tasks."""
+    cooldown_window: tuple[float, int] | None = None
+    """Since when the pool has been larger than needed, and the peak size needed since then."""
 
 
-class View(msgspec.Struct, frozen=True, kw_only=True):
-    """All that there is at one moment."""
+class PoolSnapshot(msgspec.Struct, frozen=True, kw_only=True):
+    """The observed state from which a pool is planned."""
 
     now: float
     machines: Sequence[PoolMachine]
     executors: Mapping[ExecutorName, ExecutorState]
-    """All that the store knows, those of no pool too."""
-    waiting: Mapping[RequirementClass, int]
-    """Tasks that wait though they could be sent, by what they need."""
-    weakest: str
+    """The state of every stored executor, including those outside any pool."""
+    pending: Mapping[RequirementClass, int]
+    """The number of runnable but unassigned tasks, by requirements."""
+    min_isolation: str
     """The cluster's lowest isolation level."""
-    settled: float
-    """Seconds after which every judicator knows that an executor is drained. Until then another one may still
-    send it a task, so it must be seen empty for this long before it is removed."""
-    picks: bool = True
-    """True if the scaler removes the machines that it is told to."""
-    grows: bool = True
-    """True if the scaler did not refuse the last time that more were wanted."""
+    drain_settle_seconds: float
+    """How long a drain takes to reach every judicator.
+
+    Until then another judicator may still assign a task, so an executor must stay empty this long before
+    it is removed.
+    """
+    can_remove_by_name: bool = True
+    """False if an external autoscaler chooses which machines to remove."""
+    can_grow: bool = True
+    """False while backing off after the scaler failed to add machines."""
 
 
-class Plan(NamedTuple):
-    """The things to do now, in this order: store what is known, then the rest."""
+class ScalingPlan(NamedTuple):
+    """The actions for one pool. ``record`` must be stored before any of the others is carried out."""
 
-    known: PoolRecord
-    watch: ScalingTimers
-    back: tuple[ExecutorName, ...] = ()
-    """Executors that get work again."""
+    record: PoolRecord
+    timers: ScalingTimers
+    resume: tuple[ExecutorName, ...] = ()
+    """Draining executors to put back into service."""
     drain: tuple[ExecutorName, ...] = ()
     remove: tuple[ExecutorName, ...] = ()
-    total: int = 0
-    """Machines that there must be at least; 0 where nothing is to be started."""
+    grow_to: int = 0
+    """The minimum number of machines to request; 0 if none need to start."""
     forget: tuple[ExecutorName, ...] = ()
     """Lost executors whose machines are gone for good."""
-    left: Mapping[RequirementClass, int] = {}
-    """Waiting tasks that this pool has no room for: the next one may have them."""
+    unserved: Mapping[RequirementClass, int] = {}
+    """Pending tasks that this pool cannot take. They are offered to the next pool."""
 
 
-def decide(pool: Pool, before: PoolRecord, watch: ScalingTimers, view: View) -> Plan:
-    """Return what is to become of a pool."""
-    there = tuple(sorted(m.name for m in view.machines if m.name))
-    known = _learnt(_replace(before, pool=pool, names=there), view)
-    watch = _watched(known, before.names, watch, view)
-    if view.picks and view.now - watch.absent.get(_UNNAMED, view.now) >= pool.patience:
-        view = _replace(view, machines=[m for m in view.machines if m.name])  # as with a quota
-    phases = _phases(known, before.names if view.picks else (), watch, view)
-    able = [m for m in view.machines if _is_able(m, phases.get(m.name))]
-    aside = sum(m.name not in phases and not _is_able(m, None) for m in view.machines)
-    fit = _fit(known, able, aside, watch, view)
-    change = _change(known, watch, view, phases, able, aside, fit)
-    gone = [
-        m.name for m in view.machines if phases.get(m.name) is RemovalPhase.REMOVED and not m.held
+def plan_pool(
+    pool: PoolSettings, previous: PoolRecord, timers: ScalingTimers, snapshot: PoolSnapshot
+) -> ScalingPlan:
+    """Return the next scaling plan for a pool. Has no side effects."""
+    names = tuple(sorted(m.name for m in snapshot.machines if m.name))
+    record = _update_profile(_replace(previous, pool=pool, names=names), snapshot)
+    timers = _update_timers(record, previous.names, timers, snapshot)
+    if (
+        snapshot.can_remove_by_name
+        and snapshot.now - timers.absent_since.get(_UNNAMED, snapshot.now) >= pool.patience
+    ):
+        snapshot = _replace(
+            snapshot, machines=[m for m in snapshot.machines if m.name]
+        )  # give up on machines that never appeared
+    phases = _removal_phases(
+        record, previous.names if snapshot.can_remove_by_name else (), timers, snapshot
+    )
+    active = [m for m in snapshot.machines if _is_active(m, phases.get(m.name))]
+    out_of_service = sum(
+        m.name not in phases and not _is_active(m, None) for m in snapshot.machines
+    )
+    demand = _estimate_demand(record, active, out_of_service, timers, snapshot)
+    change = _choose_size(record, timers, snapshot, phases, active, out_of_service, demand)
+    removable = [
+        m.name
+        for m in snapshot.machines
+        if phases.get(m.name) is RemovalPhase.REMOVED and not m.running
     ]
     decision = ScalingDecision(
-        at=view.now,
-        had=change.had,
-        wanted=change.wanted,
-        why=_why(known, fit, change, gone),
+        at=snapshot.now,
+        had=change.current,
+        wanted=change.desired,
+        why=_explain_decision(record, demand, change, removable),
         start=change.start,
-        back=change.back,
+        back=change.resume,
         drain=change.drain,
-        remove=tuple(gone),
-        waiting=gathered(view.waiting.items()),
-        running=gathered((needs, 1) for m in view.machines for needs in m.held),
-        machines=_counted(view.machines, phases),
+        remove=tuple(removable),
+        waiting=count_by_requirements(snapshot.pending.items()),
+        running=count_by_requirements((needs, 1) for m in snapshot.machines for needs in m.running),
+        machines=_count_by_state(snapshot.machines, phases),
         minimum=pool.minimum,
         maximum=pool.maximum,
-        fixed=known.fixed,
+        fixed=record.fixed,
         dry_run=pool.dry_run,
     )
-    known = _replace(_recorded(known, decision), wanted=change.wanted)
-    watch = _replace(watch, ample=change.ample)
+    record = _replace(_append_decision(record, decision), wanted=change.desired)
+    timers = _replace(timers, cooldown_window=change.cooldown_window)
     if pool.dry_run:
-        return Plan(known, watch, left=view.waiting)
-    phases |= dict.fromkeys(change.back, RemovalPhase.BACK) | dict.fromkeys(
+        return ScalingPlan(record, timers, unserved=snapshot.pending)
+    phases |= dict.fromkeys(change.resume, RemovalPhase.RESUMING) | dict.fromkeys(
         change.drain, RemovalPhase.DRAINING
     )
-    return _plan(_replace(known, leaving=phases), watch, view, decision, fit.left)
-
-
-def _plan(
-    known: PoolRecord,
-    watch: ScalingTimers,
-    view: View,
-    decision: ScalingDecision,
-    left: Mapping[RequirementClass, int],
-) -> Plan:
-    """Return what is to be done so that everything is as ``known`` says, whatever was done of it before."""
-    phases, there = known.leaving, {m.name for m in view.machines}
-
-    def these(phase: RemovalPhase, state: ExecutorState) -> tuple[ExecutorName, ...]:
-        return tuple(n for n, p in phases.items() if p is phase and view.executors.get(n) is state)
-
-    lost = these(RemovalPhase.REMOVED, ExecutorState.LOST)
-    return Plan(
-        known,
-        watch,
-        back=these(RemovalPhase.BACK, ExecutorState.DRAINING),
-        drain=these(RemovalPhase.DRAINING, ExecutorState.ONLINE),
-        remove=decision.remove,
-        total=len(view.machines) + decision.start if decision.start else 0,
-        forget=tuple(name for name in lost if name not in there),
-        left=left,
+    return _build_plan(
+        _replace(record, leaving=phases), timers, snapshot, decision, demand.unserved
     )
 
 
-class _Change(NamedTuple):
-    """Of a pool's number."""
+def _build_plan(
+    record: PoolRecord,
+    timers: ScalingTimers,
+    snapshot: PoolSnapshot,
+    decision: ScalingDecision,
+    unserved: Mapping[RequirementClass, int],
+) -> ScalingPlan:
+    """Return the actions still needed to reach the state in ``record``."""
+    phases, existing = record.leaving, {m.name for m in snapshot.machines}
 
-    had: int
-    wanted: int
-    ample: tuple[float, int] | None = None
+    def select(phase: RemovalPhase, state: ExecutorState) -> tuple[ExecutorName, ...]:
+        return tuple(
+            n for n, p in phases.items() if p is phase and snapshot.executors.get(n) is state
+        )
+
+    lost = select(RemovalPhase.REMOVED, ExecutorState.LOST)
+    return ScalingPlan(
+        record,
+        timers,
+        resume=select(RemovalPhase.RESUMING, ExecutorState.DRAINING),
+        drain=select(RemovalPhase.DRAINING, ExecutorState.ONLINE),
+        remove=decision.remove,
+        grow_to=len(snapshot.machines) + decision.start if decision.start else 0,
+        forget=tuple(name for name in lost if name not in existing),
+        unserved=unserved,
+    )
+
+
+class _Resize(NamedTuple):
+    """A change in a pool's size."""
+
+    current: int
+    desired: int
+    cooldown_window: tuple[float, int] | None = None
     """See ``ScalingTimers``."""
     start: int = 0
-    back: tuple[ExecutorName, ...] = ()
+    resume: tuple[ExecutorName, ...] = ()
     drain: tuple[ExecutorName, ...] = ()
 
 
-def _change(
-    known: PoolRecord,
-    watch: ScalingTimers,
-    view: View,
+def _choose_size(
+    record: PoolRecord,
+    timers: ScalingTimers,
+    snapshot: PoolSnapshot,
     phases: Mapping[ExecutorName, RemovalPhase],
-    able: Sequence[PoolMachine],
-    aside: int,
-    fit: _Fit,
-) -> _Change:
-    """More at once, fewer only after a while. ``aside`` are those that a person took out of work."""
-    pool, have, busy = known.pool, len(able), sum(bool(m.held) for m in view.machines)
-    needed = have + fit.more if fit.more else fit.enough
-    if not view.picks:  # the number is of all, and what is to end is there until somebody ends it
-        needed = max(needed + aside if needed else 0, busy)
-        have = known.wanted
-    target = min(max(needed, pool.minimum), pool.maximum) if known.fixed is None else known.fixed
-    if target >= have:
-        back = _returning(view.machines, phases, target - have)
-        start = min(target - have - len(back), max(pool.maximum, target) - len(view.machines))
-        return _Change(have, target, start=max(0, start), back=back)
-    since, most = watch.ample or (view.now, target)
-    most = max(most, target)
-    rested = known.fixed is not None or view.now - since >= pool.cooldown
-    if not rested or (busy and not view.picks):
-        return _Change(have, have, (since, most))
-    if not view.picks:
-        return _Change(have, most, (view.now, target))
-    drain = _spared(able, have - most)
-    return _Change(have, have - len(drain), (view.now, target), drain=drain)
+    active: Sequence[PoolMachine],
+    out_of_service: int,
+    demand: _Demand,
+) -> _Resize:
+    """Scale up immediately, but down only after the cooldown.
+
+    ``out_of_service`` counts the machines that were drained or quarantined outside the autoscaler.
+    """
+    pool, current, busy = record.pool, len(active), sum(bool(m.running) for m in snapshot.machines)
+    needed = current + demand.extra_machines if demand.extra_machines else demand.used_machines
+    if not snapshot.can_remove_by_name:  # external scaler: count every machine
+        needed = max(needed + out_of_service if needed else 0, busy)
+        current = record.wanted
+    target = min(max(needed, pool.minimum), pool.maximum) if record.fixed is None else record.fixed
+    if target >= current:
+        resume = _choose_to_resume(snapshot.machines, phases, target - current)
+        start = min(
+            target - current - len(resume), max(pool.maximum, target) - len(snapshot.machines)
+        )
+        return _Resize(current, target, start=max(0, start), resume=resume)
+    since, peak = timers.cooldown_window or (snapshot.now, target)
+    peak = max(peak, target)
+    cooled_down = record.fixed is not None or snapshot.now - since >= pool.cooldown
+    if not cooled_down or (busy and not snapshot.can_remove_by_name):
+        return _Resize(current, current, (since, peak))
+    if not snapshot.can_remove_by_name:
+        return _Resize(current, peak, (snapshot.now, target))
+    drain = _choose_to_drain(active, current - peak)
+    return _Resize(current, current - len(drain), (snapshot.now, target), drain=drain)
 
 
-# -- what is there -----------------------------------------------------------------------
+# -- observed state ----------------------------------------------------------------------
 
 
-def _is_here(machine: PoolMachine) -> bool:
+def _has_live_executor(machine: PoolMachine) -> bool:
     return machine.executor is not None and machine.executor.state is not ExecutorState.LOST
 
 
-def _is_able(machine: PoolMachine, phase: RemovalPhase | None) -> bool:
-    """Return whether it takes work, or will once it has started."""
+def _is_active(machine: PoolMachine, phase: RemovalPhase | None) -> bool:
+    """Return whether the machine accepts work, or will once it has started."""
     if phase is not None:
-        return phase is RemovalPhase.BACK
-    if machine.executor is None or not _is_here(machine):
+        return phase is RemovalPhase.RESUMING
+    if machine.executor is None or not _has_live_executor(machine):
         return True
     return machine.executor.state is ExecutorState.ONLINE
 
 
-def _learnt(known: PoolRecord, view: View) -> PoolRecord:
-    """With what the executors that are there say of themselves."""
-    here = [m.executor.info for m in view.machines if m.executor and _is_here(m)]
-    if here:
-        same = known.offer is not None and _alike(known.offer, here[-1])
-        if not same or view.now - known.offered > BELIEVED / 24:
-            return _replace(known, offer=_bare(here[-1]), offered=view.now)
-    elif known.offer and view.now - known.offered > BELIEVED:
-        return _replace(known, offer=None)
-    return known
+def _update_profile(record: PoolRecord, snapshot: PoolSnapshot) -> PoolRecord:
+    """Refresh the pool's executor profile from its live executors, or expire it."""
+    live = [m.executor.info for m in snapshot.machines if m.executor and _has_live_executor(m)]
+    if live:
+        same = record.offer is not None and _same_capabilities(record.offer, live[-1])
+        if not same or snapshot.now - record.offered > PROFILE_TTL_SECONDS / 24:
+            return _replace(record, offer=_strip_identity(live[-1]), offered=snapshot.now)
+    elif record.offer and snapshot.now - record.offered > PROFILE_TTL_SECONDS:
+        return _replace(record, offer=None)
+    return record
 
 
-def _bare(info: ExecutorInfo) -> ExecutorInfo:
-    """Without what is that executor's alone."""
-    level = Isolation(level=info.isolation.level)
-    nobody = {
+def _strip_identity(info: ExecutorInfo) -> ExecutorInfo:
+    """Return the info without the fields that identify one executor."""
+    isolation = Isolation(level=info.isolation.level)
+    blank_identity = {
         "name": ExecutorName(""),
         "registration": RegistrationId(""),
         "instance_key": "",
         "address": "",
     }
-    return _replace(info, **nobody, isolation=level)
+    return _replace(info, **blank_identity, isolation=isolation)
 
 
-def _alike(one: ExecutorInfo, other: ExecutorInfo) -> bool:
+def _same_capabilities(first: ExecutorInfo, second: ExecutorInfo) -> bool:
     fields = ("slots", "cores", "memory", "tags", "languages", "owner", "network", "os", "cpu")
-    same = all(getattr(one, name) == getattr(other, name) for name in fields)
-    return same and one.isolation.level == other.isolation.level
+    same = all(getattr(first, name) == getattr(second, name) for name in fields)
+    return same and first.isolation.level == second.isolation.level
 
 
-def _watched(
-    known: PoolRecord, former: Collection[ExecutorName], watch: ScalingTimers, view: View
+def _update_timers(
+    record: PoolRecord,
+    previous_names: Collection[ExecutorName],
+    timers: ScalingTimers,
+    snapshot: PoolSnapshot,
 ) -> ScalingTimers:
-    """With since when each is absent or empty. ``former`` are the machines that there were."""
-    here = [m.name for m in view.machines if _is_here(m)]
-    came = any(name in watch.absent or name not in former for name in here)
-    before = {n: since for n, since in watch.absent.items() if n or not came}
-    absent = {m.name: before.get(m.name, view.now) for m in view.machines if not _is_here(m)}
-    late = any(
-        m.executor is None and view.now - absent[m.name] >= known.pool.patience
-        for m in view.machines
+    """Update since when each machine has been absent or empty."""
+    live = [m.name for m in snapshot.machines if _has_live_executor(m)]
+    any_started = any(name in timers.absent_since or name not in previous_names for name in live)
+    carried_over = {n: since for n, since in timers.absent_since.items() if n or not any_started}
+    absent = {
+        m.name: carried_over.get(m.name, snapshot.now)
+        for m in snapshot.machines
+        if not _has_live_executor(m)
+    }
+    timed_out = any(
+        m.executor is None and snapshot.now - absent[m.name] >= record.pool.patience
+        for m in snapshot.machines
     )
     empty = [
         m.name
-        for m in view.machines
-        if known.leaving.get(m.name) is RemovalPhase.DRAINING
+        for m in snapshot.machines
+        if record.leaving.get(m.name) is RemovalPhase.DRAINING
         and m.executor
         and m.executor.state is ExecutorState.DRAINING
-        and not m.held
+        and not m.running
     ]
     return _replace(
-        watch,
-        absent=absent,
-        late=late or (watch.late and not came),
-        empty={name: watch.empty.get(name, view.now) for name in empty},
+        timers,
+        absent_since=absent,
+        start_timed_out=timed_out or (timers.start_timed_out and not any_started),
+        empty_since={name: timers.empty_since.get(name, snapshot.now) for name in empty},
     )
 
 
-def _phases(
-    known: PoolRecord, former: Collection[ExecutorName], watch: ScalingTimers, view: View
+def _removal_phases(
+    record: PoolRecord,
+    previous_names: Collection[ExecutorName],
+    timers: ScalingTimers,
+    snapshot: PoolSnapshot,
 ) -> dict[ExecutorName, RemovalPhase]:
-    """Return how far each is that was to go; with them those that died, or went by themselves."""
-    there = {m.name: m for m in view.machines if m.name}
-    gone = [n for n in {*known.leaving, *former} if n not in there and n in view.executors]
-    found = dict.fromkeys(
+    """Return the phase of each departing machine, including those that died or left on their own."""
+    machines = {m.name: m for m in snapshot.machines if m.name}
+    gone = [
+        n
+        for n in {*record.leaving, *previous_names}
+        if n not in machines and n in snapshot.executors
+    ]
+    phases = dict.fromkeys(
         sorted(gone), RemovalPhase.REMOVED
     )  # until its executor is lost, and forgotten
-    for name, phase in known.leaving.items():
-        if name in there and (phase is not RemovalPhase.BACK or _is_drained(there[name])):
-            working = phase is RemovalPhase.REMOVED and _is_able(there[name], None)
-            found[name] = RemovalPhase.DRAINING if working and _is_here(there[name]) else phase
-    for name, since in watch.empty.items():
-        if view.now - since >= view.settled:
-            found[name] = RemovalPhase.REMOVED
-    for name, since in watch.absent.items() if view.picks else ():
-        if name and view.now - since >= known.pool.patience and not there[name].held:
-            found[name] = RemovalPhase.REMOVED
-    return found
+    for name, phase in record.leaving.items():
+        if name in machines and (phase is not RemovalPhase.RESUMING or _is_drained(machines[name])):
+            working = phase is RemovalPhase.REMOVED and _is_active(machines[name], None)
+            phases[name] = (
+                RemovalPhase.DRAINING if working and _has_live_executor(machines[name]) else phase
+            )
+    for name, since in timers.empty_since.items():
+        if snapshot.now - since >= snapshot.drain_settle_seconds:
+            phases[name] = RemovalPhase.REMOVED
+    for name, since in timers.absent_since.items() if snapshot.can_remove_by_name else ():
+        if name and snapshot.now - since >= record.pool.patience and not machines[name].running:
+            phases[name] = RemovalPhase.REMOVED
+    return phases
 
 
 def _is_drained(machine: PoolMachine) -> bool:
     return machine.executor is not None and machine.executor.state is ExecutorState.DRAINING
 
 
-def _counted(
+def _count_by_state(
     machines: Iterable[PoolMachine], phases: Mapping[ExecutorName, RemovalPhase]
 ) -> Mapping[str, int]:
     def state(machine: PoolMachine) -> str:
         if machine.name in phases:
             return phases[machine.name].value
-        if not machine.executor or not _is_here(machine):
+        if not machine.executor or not _has_live_executor(machine):
             return "starting" if machine.executor is None else "lost"
         if machine.executor.state is ExecutorState.ONLINE:
-            return "busy" if machine.held else "idle"
+            return "busy" if machine.running else "idle"
         return f"{machine.executor.state} by hand"
 
     return dict(sorted(Counter(map(state, machines)).items()))
 
 
-# -- what is needed ----------------------------------------------------------------------
+# -- demand ------------------------------------------------------------------------------
 
 
-class _Fit(NamedTuple):
-    """Return how the work fits on what there is."""
+class _Demand(NamedTuple):
+    """The result of packing the pending tasks onto a pool's machines."""
 
-    more: int
-    """Machines that are missing."""
-    enough: int
-    """Machines on which everything would fit."""
-    left: Mapping[RequirementClass, int]
-    waits: int
-    """Tasks that wait and are for this pool."""
+    extra_machines: int
+    """Additional machines needed, within the pool's maximum."""
+    used_machines: int
+    """How many of the existing machines the tasks fill."""
+    unserved: Mapping[RequirementClass, int]
+    pending_count: int
+    """The number of pending tasks that this pool can run."""
 
 
-def _fit(
-    known: PoolRecord, able: Sequence[PoolMachine], aside: int, watch: ScalingTimers, view: View
-) -> _Fit:
-    """Lay the waiting tasks into what is free. If nothing is known of the executors, start one."""
-    pool, offer = known.pool, known.offer
-    if offer is None:
-        waits = sum(view.waiting.values())
-        return _Fit(int(waits > 0 and not able), min(len(able), waits), view.waiting, waits)
-    free = [1.0 - _load(m, offer) for m in able]
-    used = sum(1.0 - room for room in free)
-    most = pool.maximum - aside if known.fixed is None else known.fixed
-    beyond, reliable = float(max(0, most - len(able))), view.grows and not watch.late
-    more, waits, left = 0.0, 0, {}
-    for needs, number in view.waiting.items():
-        if not serves(known, needs, view.weakest):
-            left[needs] = number
+def _estimate_demand(
+    record: PoolRecord,
+    active: Sequence[PoolMachine],
+    out_of_service: int,
+    timers: ScalingTimers,
+    snapshot: PoolSnapshot,
+) -> _Demand:
+    """Pack the pending tasks into the free capacity, measured in machines.
+
+    If the pool has no executor profile yet, ask for one machine in order to learn it.
+    """
+    pool, profile = record.pool, record.offer
+    if profile is None:
+        pending_count = sum(snapshot.pending.values())
+        return _Demand(
+            int(pending_count > 0 and not active),
+            min(len(active), pending_count),
+            snapshot.pending,
+            pending_count,
+        )
+    free = [1.0 - _utilization(m, profile) for m in active]
+    used = sum(1.0 - spare for spare in free)
+    max_size = pool.maximum - out_of_service if record.fixed is None else record.fixed
+    headroom, growth_works = (
+        float(max(0, max_size - len(active))),
+        snapshot.can_grow and not timers.start_timed_out,
+    )
+    extra, pending_count, unserved = 0.0, 0, {}
+    for needs, count in snapshot.pending.items():
+        if not can_serve(record, needs, snapshot.min_isolation):
+            unserved[needs] = count
             continue
-        waits += number
-        part = _part(needs, offer) / pool.tasks_per_slot
-        rest, unsure = number, 0
-        for place, machine in enumerate(able):
-            if machine.executor is None or not kept_apart(machine.executor, needs):
-                fits = min(rest, int((free[place] + _TINY) / part))
-                free[place] -= fits * part
-                used += fits * part
-                rest -= fits
-                unsure += 0 if _is_here(machine) else fits
-        fits = min(rest, int((beyond - more + _TINY) / part))
-        more += fits * part
-        over = rest - fits if reliable else rest + unsure
-        if over:
-            left[needs] = over
-    return _Fit(math.ceil(more - _TINY), math.ceil(used - _TINY), left, waits)
+        pending_count += count
+        share = _machine_share(needs, profile) / pool.tasks_per_slot
+        remaining, on_starting_machines = count, 0
+        for index, machine in enumerate(active):
+            if machine.executor is None or not violates_anti_affinity(machine.executor, needs):
+                fits = min(remaining, int((free[index] + _EPSILON) / share))
+                free[index] -= fits * share
+                used += fits * share
+                remaining -= fits
+                on_starting_machines += 0 if _has_live_executor(machine) else fits
+        fits = min(remaining, int((headroom - extra + _EPSILON) / share))
+        extra += fits * share
+        overflow = remaining - fits if growth_works else remaining + on_starting_machines
+        if overflow:
+            unserved[needs] = overflow
+    return _Demand(math.ceil(extra - _EPSILON), math.ceil(used - _EPSILON), unserved, pending_count)
 
 
-def _load(machine: PoolMachine, offer: ExecutorInfo) -> float:
-    """Return the part of a machine that its tasks take. It may hold more than it can run at once."""
-    info = machine.executor.info if machine.executor else offer
-    return min(1.0, sum(_part(needs, info) for needs in machine.held))
+def _utilization(machine: PoolMachine, profile: ExecutorInfo) -> float:
+    """Return the fraction of a machine in use, capped at 1 since it may hold more tasks than it can run."""
+    info = machine.executor.info if machine.executor else profile
+    return min(1.0, sum(_machine_share(needs, info) for needs in machine.running))
 
 
-def _part(needs: RequirementClass, info: ExecutorInfo) -> float:
-    """Return the part of a machine that one such task takes, by its slots and its memory."""
-    size = size_of(needs, info)
+def _machine_share(needs: RequirementClass, info: ExecutorInfo) -> float:
+    """Return the fraction of a machine that one such task uses, by slots or memory."""
+    size = resources_for(needs, info)
     by_memory = info.memory // size.memory if size.memory else info.slots
     return 1.0 / max(1, min(info.slots // size.slots, by_memory))
 
 
-def serves(known: PoolRecord, needs: RequirementClass, weakest: str) -> bool:
-    """Return whether the pool's next executor could be sent such tasks, as far as is known."""
-    offer = known.offer
-    if offer is None:
+def can_serve(record: PoolRecord, needs: RequirementClass, min_isolation: str) -> bool:
+    """Return whether the pool's next executor could run such tasks. True if its capabilities are unknown."""
+    profile = record.offer
+    if profile is None:
         return True
-    return offer.owner not in needs.owners and not lacks(Executor(info=offer), needs, weakest)
+    return profile.owner not in needs.owners and not unmet_requirement(
+        Executor(info=profile), needs, min_isolation
+    )
 
 
 def forecast(
-    pools: Iterable[PoolRecord], classes: Collection[RequirementClass], weakest: str
+    pools: Iterable[PoolRecord], classes: Collection[RequirementClass], min_isolation: str
 ) -> dict[RequirementClass, str]:
-    """Describe for each class the first pool that is to start an executor, even if it cannot just now."""
+    """For each requirement class, describe the first pool that would start an executor for it."""
     sentences: dict[RequirementClass, str] = {}
     for record in pools:
         if record.pool.maximum and not record.pool.dry_run:
             for needs in classes:
-                if needs not in sentences and serves(record, needs, weakest):
+                if needs not in sentences and can_serve(record, needs, min_isolation):
                     sentences[needs] = _describe_start(record)
     return sentences
 
@@ -485,58 +546,64 @@ def _describe_start(record: PoolRecord) -> str:
     return f"Pool {name} starts an executor for it."
 
 
-# -- who comes back, who goes ------------------------------------------------------------
+# -- choosing machines -------------------------------------------------------------------
 
 
-def _returning(
-    machines: Sequence[PoolMachine], phases: Mapping[ExecutorName, RemovalPhase], number: int
+def _choose_to_resume(
+    machines: Sequence[PoolMachine], phases: Mapping[ExecutorName, RemovalPhase], count: int
 ) -> tuple[ExecutorName, ...]:
-    """So many of those that are being drained, the busiest first: the others are nearer to their end."""
-    found = [m for m in machines if phases.get(m.name) is RemovalPhase.DRAINING]
-    found.sort(key=lambda m: (not _is_here(m), -len(m.held), m.name))
-    return tuple(m.name for m in found[: max(0, number)])
+    """Return up to ``count`` draining machines, busiest first, since the others are closer to removal."""
+    draining = [m for m in machines if phases.get(m.name) is RemovalPhase.DRAINING]
+    draining.sort(key=lambda m: (not _has_live_executor(m), -len(m.running), m.name))
+    return tuple(m.name for m in draining[: max(0, count)])
 
 
-def _spared(able: Sequence[PoolMachine], number: int) -> tuple[ExecutorName, ...]:
-    """Return so many that may go: first those that are starting, then idle ones, then the least busy."""
-    found = sorted(able, key=lambda m: (len(m.held), _is_here(m), m.name))
-    return tuple(m.name for m in found[: max(0, number)] if m.name)
+def _choose_to_drain(active: Sequence[PoolMachine], count: int) -> tuple[ExecutorName, ...]:
+    """Return up to ``count`` machines: first those still starting, then idle ones, then the least busy."""
+    candidates = sorted(active, key=lambda m: (len(m.running), _has_live_executor(m), m.name))
+    return tuple(m.name for m in candidates[: max(0, count)] if m.name)
 
 
-# -- what is told of it ------------------------------------------------------------------
+# -- decision history --------------------------------------------------------------------
 
 
-def _why(known: PoolRecord, fit: _Fit, change: _Change, gone: Sequence[ExecutorName]) -> str:
-    pool, wanted, had = known.pool, change.wanted, change.had
-    if known.fixed is not None and wanted != had:
-        why = f"An administrator keeps it at {known.fixed}."
-    elif wanted > had and fit.more:
-        tasks = "1 task waits" if fit.waits == 1 else f"{fit.waits} tasks wait"
-        why = f"{tasks}, but the pool cannot grow further."
-    elif wanted > max(had, pool.minimum):
-        why = "These executors are busy."
-    elif wanted > had:
-        why = f"The minimum is {pool.minimum}."
-    elif wanted < had:
-        needed = f"{wanted} {'was' if wanted == 1 else 'were'} needed"
-        why = f"For {pool.cooldown:g} s at most {needed}."
+def _explain_decision(
+    record: PoolRecord, demand: _Demand, change: _Resize, removable: Sequence[ExecutorName]
+) -> str:
+    pool, desired, current = record.pool, change.desired, change.current
+    if record.fixed is not None and desired != current:
+        reason = f"An administrator keeps it at {record.fixed}."
+    elif desired > current and demand.extra_machines:
+        tasks = (
+            "1 task waits" if demand.pending_count == 1 else f"{demand.pending_count} tasks wait"
+        )
+        reason = f"{tasks}, but the pool cannot grow further."
+    elif desired > max(current, pool.minimum):
+        reason = "These executors are busy."
+    elif desired > current:
+        reason = f"The minimum is {pool.minimum}."
+    elif desired < current:
+        needed = f"{desired} {'was' if desired == 1 else 'were'} needed"
+        reason = f"For {pool.cooldown:g} s at most {needed}."
     else:
-        why = "" if gone else "There are enough executors."
-    return f"{why} Drained executors are empty and stop.".lstrip() if gone else why
+        reason = "" if removable else "There are enough executors."
+    return f"{reason} Drained executors are empty and stop.".lstrip() if removable else reason
 
 
-def _recorded(known: PoolRecord, decision: ScalingDecision) -> PoolRecord:
-    """With the decision, where it is another one than the last."""
-    last = known.decisions[-1] if known.decisions else None
+def _append_decision(record: PoolRecord, decision: ScalingDecision) -> PoolRecord:
+    """Add the decision to the history, unless it repeats the last one or changes nothing."""
+    last = record.decisions[-1] if record.decisions else None
     if last is None:
-        new = decision.acts or decision.wanted > 0
+        is_new = decision.has_actions or decision.wanted > 0
     else:
-        new = _gist(decision) != _gist(last) and (decision.acts or decision.wanted != last.wanted)
-    if not new:
-        return known
-    return _replace(known, decisions=(*known.decisions, decision)[-DECISIONS:])
+        is_new = _decision_key(decision) != _decision_key(last) and (
+            decision.has_actions or decision.wanted != last.wanted
+        )
+    if not is_new:
+        return record
+    return _replace(record, decisions=(*record.decisions, decision)[-MAX_DECISION_HISTORY:])
 
 
-def _gist(decision: ScalingDecision) -> tuple[object, ...]:
-    made = (decision.start, decision.back, decision.drain, decision.remove)
-    return (decision.wanted, *made, decision.fixed, decision.dry_run)
+def _decision_key(decision: ScalingDecision) -> tuple[object, ...]:
+    actions = (decision.start, decision.back, decision.drain, decision.remove)
+    return (decision.wanted, *actions, decision.fixed, decision.dry_run)

@@ -1,4 +1,4 @@
-"""Harm to a cluster on this machine, load beside it, and the judgement of what came of both.
+"""Chaos testing: inject faults into a local cluster under load, and check its guarantees.
 
-``campaign`` plays ``faults`` on ``nodes`` under a ``workload``; ``invariants`` finds broken promises.
+``campaign`` injects ``faults`` into ``nodes`` under a ``workload``; ``invariants`` finds violations.
 """

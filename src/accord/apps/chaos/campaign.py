@@ -1,4 +1,4 @@
-"""One fault after the other, each under load, and each judged."""
+"""Inject one fault after another under load, and check the invariants after each."""
 
 from __future__ import annotations
 
@@ -8,50 +8,48 @@ from pathlib import Path
 
 import msgspec
 
-from accord.apps.chaos.faults import Fault, order
-from accord.apps.chaos.invariants import History, violations
-from accord.apps.chaos.judged_workload import Programs
-from accord.apps.chaos.nodes import PATIENCE, Machines
-from accord.apps.chaos.workload import Load
+from accord.apps.chaos.faults import Fault, shuffle_forever
+from accord.apps.chaos.invariants import History, find_violations
+from accord.apps.chaos.judged_workload import JudgedWorkload
+from accord.apps.chaos.nodes import RECOVERY_TIMEOUT_SECONDS, ChaosCluster
+from accord.apps.chaos.workload import LedgerWorkload
 from accord.client import AccordClientError
-from accord.clock import SystemClock, format_timestamp, until
+from accord.clock import SystemClock, format_timestamp, poll_until
 from accord.ports.clock import Clock
 
-INSIDE = Path("/ledger")
-"""The path at which every box sees the folder of the ledgers."""
-LEASE = 8.0
-"""Seconds, so that one need not be waited for long."""
-IN_FLIGHT, BESIDE = 8, 2
-"""Tasks at once, and so many beside programs that are judged."""
-RUN = 1.5
-"""Seconds that a task lasts."""
+LEDGER_MOUNT = Path("/ledger")
+"""Where the ledger directory is mounted in every sandbox."""
+LEASE_SECONDS = 8.0
+"""Short, so that waiting for a lease to expire is quick."""
+TASKS_IN_FLIGHT, TASKS_IN_FLIGHT_WHILE_JUDGING = 8, 2
+TASK_SECONDS = 1.5
 
 
-def settings(ledgers: Path) -> dict[str, object]:
-    """Return the settings of the nodes; every box may write to that folder."""
-    mount = {"source": str(ledgers), "target": str(INSIDE), "writable": True}
+def node_settings(ledgers: Path) -> dict[str, object]:
+    """Return the nodes' settings, with ``ledgers`` writable from every sandbox."""
+    mount = {"source": str(ledgers), "target": str(LEDGER_MOUNT), "writable": True}
     return {
-        "log_level": "debug",  # which tells of each claim and each result
+        "log_level": "debug",  # logs every claim and result
         "sandbox": {"mounts": [mount]},
-        "judicator": {"lease": LEASE},
-        # users of their own for boxes: another platform of this machine may have the usual ones
-        "executor": {"lease": LEASE, "drain": 2.0, "slots": 2, "first_uid": 300_000},
+        "judicator": {"lease": LEASE_SECONDS},
+        # Another server on this machine may be using the default sandbox UIDs.
+        "executor": {"lease": LEASE_SECONDS, "drain": 2.0, "slots": 2, "first_uid": 300_000},
     }
 
 
-class Played(msgspec.Struct, frozen=True, kw_only=True):
-    """A fault that was played. Times are seconds."""
+class FaultResult(msgspec.Struct, frozen=True, kw_only=True):
+    """The outcome of one injected fault. Times are in seconds."""
 
     at: float
-    """Since the first fault could come."""
+    """When it was injected, relative to the start of the campaign."""
     kind: str
     what: str
     whom: str
-    """The node."""
+    """The target node."""
     flowed: float | None
-    """Until work flowed again: until a task that was submitted since was done. None where it did not."""
+    """The recovery time: until a task submitted after the fault finished. None if none did."""
     added: int
-    """Tasks of the load that were added and judged."""
+    """The number of workload tasks that were submitted and checked."""
     done: int
     again: int
     """Tasks that needed more than one run."""
@@ -59,117 +57,125 @@ class Played(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Campaign:
-    """Plays faults against machines that run. ``ledgers`` is the folder that their boxes see."""
+    """Injects faults into a running cluster. ``ledgers`` is the directory mounted in its sandboxes."""
 
     def __init__(
         self,
-        machines: Machines,
+        machines: ChaosCluster,
         ledgers: Path,
-        say: Callable[[str], object],
+        echo: Callable[[str], object],
         programs: int = 0,
         clock: Clock = SystemClock(),
     ) -> None:
         self.history = History()
-        """Of everything that was judged."""
-        self.played: list[Played] = []
+        """The combined history of all faults so far."""
+        self.results: list[FaultResult] = []
         self.violations: list[str] = []
         self.machines = machines
-        self.programs = Programs(machines.client.url, programs)
-        self._in_flight = BESIDE if programs else IN_FLIGHT
+        self.judged_workload = JudgedWorkload(machines.client.url, programs)
+        self._in_flight = TASKS_IN_FLIGHT_WHILE_JUDGING if programs else TASKS_IN_FLIGHT
         self._ledgers = ledgers
-        self._say = say
+        self._echo = echo
         self._clock = clock
-        self._began = clock.monotonic()
-        self.began = format_timestamp(clock.now())
+        self._started_monotonic = clock.monotonic()
+        self.started_at = format_timestamp(clock.now())
         """ISO 8601 in UTC."""
 
     @property
-    def lasted(self) -> float:
-        """Seconds since its beginning."""
-        return self._clock.monotonic() - self._began
+    def elapsed_seconds(self) -> float:
+        return self._clock.monotonic() - self._started_monotonic
 
     def run(self, faults: Sequence[Fault], seed: int, seconds: float) -> None:
-        """Play faults for so long and until all programs are judged, or until a promise is broken. In the end
-        every task is read once more.
+        """Inject faults for ``seconds`` and until all programs are judged, stopping at the first
+        violation.
+
+        Finally, read every task again to check that its status has not changed.
         """
-        deadline = self.lasted + seconds
-        with self.programs as programs:
-            for fault, pick in order(faults, seed):
-                if self.violations or (programs.done and self.lasted >= deadline):
+        deadline = self.elapsed_seconds + seconds
+        with self.judged_workload as programs:
+            for fault, pick in shuffle_forever(faults, seed):
+                if self.violations or (programs.done and self.elapsed_seconds >= deadline):
                     break
-                self.play(fault, pick)
+                self.run_fault(fault, pick)
                 self.violations += programs.violations
         if not self.violations:
-            self.history.read_again({t.id: t.status for t in self.machines.client.list()})
-            self.violations += violations(self.history)
+            self.history.update_statuses({t.id: t.status for t in self.machines.client.list()})
+            self.violations += find_violations(self.history)
 
-    def play(self, fault: Fault, pick: int = 0) -> Played:
-        scene = f"scene-{len(self.played) + 1}"
-        history, found, whom = History(), list[str](), ""
-        began, flowed = self.lasted, None
+    def run_fault(self, fault: Fault, pick: int = 0) -> FaultResult:
+        scene = f"scene-{len(self.results) + 1}"
+        history, new_violations, target = History(), list[str](), ""
+        started, recovery_seconds = self.elapsed_seconds, None
         try:
-            with self._load(scene) as load:
-                until(load.runs, PATIENCE, "programs run")
-                whom = fault.whom(self.machines, pick)
-                began = self.lasted
-                self._say(f"{minutes(began):>6}  {fault.what} ({whom}): ")
-                with fault.harm(self.machines, whom):
-                    harmed = self.lasted
-                    self._wait_for_work()
-                    flowed = self.lasted - harmed
-                    self._say(f"work flowed again after {flowed:.1f} s\n")
+            with self._create_workload(scene) as load:
+                poll_until(load.has_started, RECOVERY_TIMEOUT_SECONDS, "programs run")
+                target = fault.choose_target(self.machines, pick)
+                started = self.elapsed_seconds
+                self._echo(f"{format_minutes(started):>6}  {fault.description} ({target}): ")
+                with fault.inject(self.machines, target):
+                    injected_at = self.elapsed_seconds
+                    self._wait_for_recovery()
+                    recovery_seconds = self.elapsed_seconds - injected_at
+                    self._echo(f"work flowed again after {recovery_seconds:.1f} s\n")
                 history = load.finish()
-            self.machines.wait_whole()
+            self.machines.wait_healthy()
         except (TimeoutError, AccordClientError) as error:
-            found.append(f"stopped: {fault.what} ({whom}), and then: {error}")
-            self._say(f"{found[0]}\n")
-        self.machines.tell(history)
-        found += violations(history)
-        self.history.add(history)
-        self.violations += found
-        ends = [len(task["replicas"]) for task in history.tasks.values()]
-        self.played.append(
-            Played(
-                at=round(began, 3),
+            new_violations.append(f"stopped: {fault.description} ({target}), and then: {error}")
+            self._echo(f"{new_violations[0]}\n")
+        self.machines.add_log_events(history)
+        new_violations += find_violations(history)
+        self.history.merge(history)
+        self.violations += new_violations
+        replica_counts = [len(task["replicas"]) for task in history.tasks.values()]
+        self.results.append(
+            FaultResult(
+                at=round(started, 3),
                 kind=fault.kind,
-                what=fault.what,
-                whom=whom,
-                flowed=flowed and round(flowed, 3),
+                what=fault.description,
+                whom=target,
+                flowed=recovery_seconds and round(recovery_seconds, 3),
                 added=len(history.tasks),
                 done=sum(task["status"] == "success" for task in history.tasks.values()),
-                again=sum(runs > 1 for runs in ends),
-                violations=found,
+                again=sum(runs > 1 for runs in replica_counts),
+                violations=new_violations,
             )
         )
-        return self.played[-1]
+        return self.results[-1]
 
-    def _load(self, scene: str) -> Load:
+    def _create_workload(self, scene: str) -> LedgerWorkload:
         ledger = self._ledgers / scene
         ledger.touch()
-        ledger.chmod(0o666)  # boxes have users of their own
-        return Load(self.machines.client.url, INSIDE / scene, self._in_flight, ledger, scene, RUN)
+        ledger.chmod(0o666)  # sandboxes run under other UIDs
+        return LedgerWorkload(
+            self.machines.client.url,
+            LEDGER_MOUNT / scene,
+            self._in_flight,
+            ledger,
+            scene,
+            TASK_SECONDS,
+        )
 
-    def _wait_for_work(self) -> None:
-        """Wait until a task that is submitted now is done. Raises TimeoutError."""
+    def _wait_for_recovery(self) -> None:
+        """Wait until a newly submitted task finishes. Raises TimeoutError."""
         client = self.machines.client
-        begun: list[str] = []
+        probe_ids: list[str] = []
 
         def done() -> bool:
             try:
-                begun.append(client.submit("echo flows", language="bash", priority=1).id)
+                probe_ids.append(client.submit("echo flows", language="bash", priority=1).id)
                 with contextlib.suppress(TimeoutError):
-                    client.wait(begun[-1], 5.0)
-                return any(client.get(task).done for task in begun)
+                    client.wait(probe_ids[-1], 5.0)
+                return any(client.get(task).done for task in probe_ids)
             except AccordClientError:
                 return False
 
-        until(done, PATIENCE, "work flows again")
+        poll_until(done, RECOVERY_TIMEOUT_SECONDS, "work flows again")
 
 
-def minutes(seconds: float) -> str:
-    """Return a moment of a campaign.
+def format_minutes(seconds: float) -> str:
+    """Format seconds as minutes:seconds.
 
-    >>> minutes(75.4), minutes(3725)
+    >>> format_minutes(75.4), format_minutes(3725)
     ('1:15', '62:05')
     """
     return f"{int(seconds) // 60}:{int(seconds) % 60:02}"

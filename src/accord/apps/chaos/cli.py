@@ -1,4 +1,4 @@
-"""``accord chaos``: a cluster of its own, harmed at random under load, and a report of what came of it."""
+"""``accord chaos``: start a cluster, inject random faults under load, and write a report."""
 
 from __future__ import annotations
 
@@ -17,41 +17,40 @@ from typing import TYPE_CHECKING, Annotated, NoReturn
 import msgspec
 from typer import Exit, Option
 
-from accord.boot.signals import NUMBERS
-from accord.cli.errors import FAILED, INTERRUPTED, CliError
+from accord.boot.signals import SHUTDOWN_SIGNALS
+from accord.cli.errors import EXIT_FAILURE, EXIT_INTERRUPTED, CliError
 from accord.cli.options import Json
 
 if TYPE_CHECKING:
     from accord.apps.chaos.campaign import Campaign
     from accord.apps.chaos.faults import Fault
-    from accord.apps.chaos.nodes import Machines
+    from accord.apps.chaos.nodes import ChaosCluster
     from accord.apps.chaos.report import CampaignReport
 
-_MOST = 20
-_SHOWN = 10
-"""Violations that are printed."""
-_NODES, _LEDGERS, _SETTINGS = "nodes", "ledgers", "settings.json"
-_USUAL = {"judicator": 3, "executor": 2, "gateway": 1}
+_MAX_NODES_PER_ROLE = 20
+_MAX_PRINTED_VIOLATIONS = 10
+_NODES_DIR, _LEDGERS_DIR, _SETTINGS_FILE = "nodes", "ledgers", "settings.json"
+_DEFAULT_NODE_COUNTS = {"judicator": 3, "executor": 2, "gateway": 1}
 
 
-class _Plan(msgspec.Struct, frozen=True, kw_only=True):
-    """The faults to play, and the cluster to play them on."""
+class _CampaignPlan(msgspec.Struct, frozen=True, kw_only=True):
+    """The faults to inject, and the cluster to run."""
 
     faults: Sequence[Fault]
-    left_out: Mapping[str, str]
-    missing: Collection[str]
-    """Kinds that this machine does not allow."""
-    counts: Mapping[str, int]
+    skipped: Mapping[str, str]
+    disabled_kinds: Collection[str]
+    """Fault kinds that need no setup, because they were not requested or are unsupported here."""
+    node_counts: Mapping[str, int]
     minutes: float
     programs: int
     seed: int
-    again: str
+    repeat_command: str
 
 
 def chaos(
     minutes: Annotated[
         float,
-        Option(min=0.1, help="How long faults happen. The start and the end take some more time."),
+        Option(min=0.1, help="How long to inject faults, excluding startup and shutdown."),
     ] = 5.0,
     seed: Annotated[
         int | None, Option(min=0, help="Repeat the faults of an earlier run. Default: random.")
@@ -68,19 +67,19 @@ def chaos(
         int,
         Option(
             min=0,
-            help="Also judge so many right programs by hidden tests. Faults happen until all are judged.",
+            help="Also judge this many correct programs. Faults continue until all are judged.",
         ),
     ] = 0,
     judicators: Annotated[
-        int, Option(min=1, max=_MOST, help="The number of judicators: 3 or 5.")
-    ] = _USUAL["judicator"],
-    executors: Annotated[int, Option(min=1, max=_MOST, help="The number of executors.")] = _USUAL[
-        "executor"
-    ],
-    gateways: Annotated[int, Option(min=1, max=_MOST, help="The number of gateways.")] = _USUAL[
-        "gateway"
-    ],
-    folder: Annotated[
+        int, Option(min=1, max=_MAX_NODES_PER_ROLE, help="The number of judicators: 3 or 5.")
+    ] = _DEFAULT_NODE_COUNTS["judicator"],
+    executors: Annotated[
+        int, Option(min=1, max=_MAX_NODES_PER_ROLE, help="The number of executors.")
+    ] = _DEFAULT_NODE_COUNTS["executor"],
+    gateways: Annotated[
+        int, Option(min=1, max=_MAX_NODES_PER_ROLE, help="The number of gateways.")
+    ] = _DEFAULT_NODE_COUNTS["gateway"],
+    directory: Annotated[
         Path | None,
         Option(
             "--dir",
@@ -93,11 +92,10 @@ def chaos(
     ] = False,
     json: Json = False,
 ) -> None:
-    """Test a cluster: break parts of it at random while it works.
+    """Test a cluster by injecting random faults while it runs tasks.
 
-    The cluster is a new one on this machine. A report says whether any task or result was lost. The
-    exit code is 0 only if the cluster kept all its promises. Some faults need root, and are left out
-    without it.
+    A new cluster is started on this machine, and a report says whether any task or result was lost. The
+    exit code is 0 only if no guarantee was violated. Faults that need root are skipped without it.
 
     Examples:
       accord chaos --minutes 5
@@ -107,27 +105,27 @@ def chaos(
       accord chaos --programs 10000
     """
     counts = {"judicator": judicators, "executor": executors, "gateway": gateways}
-    _check_programs()
-    plan = _plan(_kinds(faults), counts, minutes, programs, seed)
-    say = partial(print, end="", flush=True, file=sys.stderr if json else sys.stdout)
-    say(f"Seed {plan.seed}. To repeat it: {plan.again}\n")
-    for why in sorted({*plan.left_out.values()}):
-        absent = [what for what, reason in plan.left_out.items() if reason == why]
-        say(f"Left out, because {why}: {'; '.join(absent)}\n")
-    where = _new(folder)
-    for number in NUMBERS:
-        signal.signal(number, _interrupt_once)
-    report = _play(plan, where, say)
+    _require_servers()
+    plan = _build_plan(_parse_kinds(faults), counts, minutes, programs, seed)
+    echo = partial(print, end="", flush=True, file=sys.stderr if json else sys.stdout)
+    echo(f"Seed {plan.seed}. To repeat it: {plan.repeat_command}\n")
+    for skip_reason in sorted({*plan.skipped.values()}):
+        skipped = [what for what, reason in plan.skipped.items() if reason == skip_reason]
+        echo(f"Left out, because {skip_reason}: {'; '.join(skipped)}\n")
+    run_dir = _create_run_dir(directory)
+    for signal_number in SHUTDOWN_SIGNALS:
+        signal.signal(signal_number, _interrupt_once)
+    report = _run_campaign(plan, run_dir, echo)
     if not report.violations and not keep:
-        _clean(where)
-    _tell(report, where, say)
+        _remove_cluster_files(run_dir)
+    _print_summary(report, run_dir, echo)
     if json:
-        print((where / "report.json").read_text(encoding="utf-8"), end="")
-    raise Exit(FAILED if report.violations else INTERRUPTED if report.interrupted else 0)
+        print((run_dir / "report.json").read_text(encoding="utf-8"), end="")
+    raise Exit(EXIT_FAILURE if report.violations else EXIT_INTERRUPTED if report.interrupted else 0)
 
 
-def _check_programs() -> None:
-    """Raise Unavailable where etcd or mongod is absent, which says how to get it."""
+def _require_servers() -> None:
+    """Raise Unavailable, with installation advice, if etcd or mongod is missing."""
     from accord.boot.child_server import ETCD, MONGOD, find_program
     from accord.config import load
 
@@ -136,182 +134,198 @@ def _check_programs() -> None:
     find_program(MONGOD, settings.mongodb.program)
 
 
-def _kinds(given: str | None) -> list[str]:
-    from accord.apps.chaos.faults import KINDS
+def _parse_kinds(option: str | None) -> list[str]:
+    from accord.apps.chaos.faults import FAULT_KINDS
 
-    chosen = [*KINDS] if given is None else [kind.strip() for kind in given.split(",")]
-    unknown = [kind for kind in chosen if kind not in KINDS]
+    chosen = [*FAULT_KINDS] if option is None else [kind.strip() for kind in option.split(",")]
+    unknown = [kind for kind in chosen if kind not in FAULT_KINDS]
     if unknown:
-        raise CliError(f"There is no fault {unknown[0]!r}. Choose from: {', '.join(KINDS)}.")
+        raise CliError(f"There is no fault {unknown[0]!r}. Choose from: {', '.join(FAULT_KINDS)}.")
     return chosen
 
 
-def _plan(
+def _build_plan(
     kinds: list[str], counts: dict[str, int], minutes: float, programs: int, seed: int | None
-) -> _Plan:
-    """Raises CliError where nothing of it can be played here."""
+) -> _CampaignPlan:
+    """Select the faults. Raises CliError if none is possible on this machine."""
     from accord.apps.chaos import network, nodes
-    from accord.apps.chaos.faults import FAULTS, KINDS, Means, left_out
+    from accord.apps.chaos.faults import FAULT_KINDS, FAULTS, ChaosCapabilities, skipped_faults
     from accord.clock import SystemIds
 
-    tried = {"cut": network.missing, "disk": nodes.no_disks}
-    missing = {kind: why for kind, look in tried.items() if kind in kinds and (why := look())}
-    means = Means(judicators=counts["judicator"], executors=counts["executor"], missing=missing)
-    absent = left_out(means, kinds)
-    chosen = [fault for fault in FAULTS if fault.kind in kinds and fault.what not in absent]
+    probes = {"cut": network.probe_namespaces, "disk": nodes.probe_small_disks}
+    missing = {
+        kind: reason for kind, probe in probes.items() if kind in kinds and (reason := probe())
+    }
+    capabilities = ChaosCapabilities(
+        judicators=counts["judicator"], executors=counts["executor"], unsupported=missing
+    )
+    skipped = skipped_faults(capabilities, kinds)
+    chosen = [fault for fault in FAULTS if fault.kind in kinds and fault.description not in skipped]
     if not chosen:
-        raise CliError(f"None of these faults is possible here: {'; '.join({*absent.values()})}.")
+        raise CliError(f"None of these faults is possible here: {'; '.join({*skipped.values()})}.")
     seed = int(SystemIds().jitter() * 1_000_000) if seed is None else seed
     argv = ["accord", "chaos", "--minutes", f"{minutes:g}", "--seed", str(seed)]
     argv += ["--programs", str(programs)] if programs else []
-    if {*kinds} != {*KINDS}:
+    if {*kinds} != {*FAULT_KINDS}:
         argv += ["--faults", ",".join(kinds)]
     for role, count in counts.items():
-        argv += [f"--{role}s", str(count)] if count != _USUAL[role] else []
-    return _Plan(
+        argv += [f"--{role}s", str(count)] if count != _DEFAULT_NODE_COUNTS[role] else []
+    return _CampaignPlan(
         faults=chosen,
-        left_out=absent,
-        missing={*tried} - {*kinds} | {*missing},
-        counts=counts,
+        skipped=skipped,
+        disabled_kinds={*probes} - {*kinds} | {*missing},
+        node_counts=counts,
         minutes=minutes,
         programs=programs,
         seed=seed,
-        again=shlex.join(argv),
+        repeat_command=shlex.join(argv),
     )
 
 
 def _interrupt_once(*_: object) -> NoReturn:
-    _pass_over_signals()
+    _ignore_signals()
     raise KeyboardInterrupt
 
 
-def _pass_over_signals() -> None:
-    """From now on things are put away, and whoever is in a hurry would leave some behind."""
-    for number in NUMBERS:
-        signal.signal(number, lambda *_: None)
+def _ignore_signals() -> None:
+    """Ignore further signals, since interrupting the cleanup would leave processes and mounts behind."""
+    for signal_number in SHUTDOWN_SIGNALS:
+        signal.signal(signal_number, lambda *_: None)
 
 
 @contextmanager
-def running(
-    folder: Path, counts: Mapping[str, int], missing: Collection[str]
-) -> Iterator[Machines]:
-    """A cluster below that folder, each of whose nodes is as if on a machine of its own, save for what kinds
-    of faults the machine does not allow. Afterwards nothing of it runs, and its files are left.
-    """
-    from accord.apps.chaos.campaign import settings
-    from accord.apps.chaos.network import Network
-    from accord.apps.chaos.nodes import Apart, Machines
-    from accord.cli.admin.local_cluster import Cluster
+def running_cluster(
+    directory: Path, counts: Mapping[str, int], disabled_kinds: Collection[str]
+) -> Iterator[ChaosCluster]:
+    """Run a cluster in ``directory``, with its nodes isolated as far as the enabled fault kinds need.
 
-    ledgers = folder / _LEDGERS
+    On exit all nodes are stopped, and their files are kept.
+    """
+    from accord.apps.chaos.campaign import node_settings
+    from accord.apps.chaos.network import Network
+    from accord.apps.chaos.nodes import ChaosCluster, IsolatedPlacement
+    from accord.cli.admin.local_cluster import LocalCluster
+
+    ledgers = directory / _LEDGERS_DIR
     ledgers.mkdir()
-    ledgers.chmod(0o777)  # boxes have users of their own
-    (folder / _SETTINGS).write_bytes(msgspec.json.encode(settings(ledgers)))
-    os.environ.pop("ACCORD_LOG_LEVEL", None)  # it would hide what is judged
-    with ExitStack() as ending:
-        network = None if "cut" in missing else Network()
+    ledgers.chmod(0o777)  # sandboxes run under other UIDs
+    (directory / _SETTINGS_FILE).write_bytes(msgspec.json.encode(node_settings(ledgers)))
+    os.environ.pop("ACCORD_LOG_LEVEL", None)  # the checks need the debug log
+    with ExitStack() as cleanup:
+        network = None if "cut" in disabled_kinds else Network()
         if network:
-            ending.callback(network.remove)
-        places = Apart(network)
-        cluster = Cluster(folder / _NODES, places=places)
-        cluster.found(counts, 0, folder / _SETTINGS)
-        machines = Machines(cluster, places, disks="disk" not in missing)
-        ending.callback(machines.stop)
+            cleanup.callback(network.remove)
+        placement = IsolatedPlacement(network)
+        cluster = LocalCluster(directory / _NODES_DIR, placement=placement)
+        cluster.create_nodes(counts, 0, directory / _SETTINGS_FILE)
+        machines = ChaosCluster(cluster, placement, disks="disk" not in disabled_kinds)
+        cleanup.callback(machines.stop)
         machines.start()
         yield machines
 
 
-def _play(plan: _Plan, where: Path, say: Callable[[str], object]) -> CampaignReport:
-    """Play it, and write the report. Raises KeyboardInterrupt where nothing was played yet."""
+def _run_campaign(
+    plan: _CampaignPlan, run_dir: Path, echo: Callable[[str], object]
+) -> CampaignReport:
+    """Run the campaign and write its report. Raises KeyboardInterrupt if interrupted during startup."""
     from accord.apps.chaos.campaign import Campaign
     from accord.client import AccordClientError
 
-    nodes = [f"{n} {role}{'s' * (n != 1)}" for role, n in plan.counts.items()]
-    say(f"Starting {', '.join(nodes[:-1])} and {nodes[-1]} in {where}\n")
+    nodes = [f"{n} {role}{'s' * (n != 1)}" for role, n in plan.node_counts.items()]
+    echo(f"Starting {', '.join(nodes[:-1])} and {nodes[-1]} in {run_dir}\n")
     interrupted = False
     try:
-        with running(where, plan.counts, plan.missing) as machines:
+        with running_cluster(run_dir, plan.node_counts, plan.disabled_kinds) as machines:
             versions = {server.kind: server.version for server in machines.client.servers()}
-            campaign = Campaign(machines, where / _LEDGERS, say, plan.programs)
+            campaign = Campaign(machines, run_dir / _LEDGERS_DIR, echo, plan.programs)
             try:
                 campaign.run(plan.faults, plan.seed, plan.minutes * 60)
             except KeyboardInterrupt:
                 interrupted = True
             except (CliError, AccordClientError) as error:  # a node that does not start again
                 campaign.violations.append(f"stopped: {error}")
-            _pass_over_signals()
-            report = _report(plan, where, campaign, versions, interrupted=interrupted)
-            say("\nStopping the cluster. This takes some seconds\n" if interrupted else "")
+            _ignore_signals()
+            report = _write_report(plan, run_dir, campaign, versions, interrupted=interrupted)
+            echo("\nStopping the cluster. This takes some seconds\n" if interrupted else "")
     except KeyboardInterrupt:
-        shutil.rmtree(where)
+        shutil.rmtree(run_dir)
         raise
     except TimeoutError as error:
-        raise CliError(f"The cluster does not start: {error}. Its logs are in {where}.") from error
+        raise CliError(
+            f"The cluster does not start: {error}. Its logs are in {run_dir}."
+        ) from error
     return report
 
 
-def _report(
-    plan: _Plan, where: Path, campaign: Campaign, versions: Mapping[str, str], *, interrupted: bool
+def _write_report(
+    plan: _CampaignPlan,
+    run_dir: Path,
+    campaign: Campaign,
+    versions: Mapping[str, str],
+    *,
+    interrupted: bool,
 ) -> CampaignReport:
     from accord.apps.chaos import report
 
-    found = report.summed(
+    result = report.with_totals(
         report.CampaignReport(
             seed=plan.seed,
-            again=plan.again,
-            began=campaign.began,
-            lasted=round(campaign.lasted, 3),
+            again=plan.repeat_command,
+            began=campaign.started_at,
+            lasted=round(campaign.elapsed_seconds, 3),
             interrupted=interrupted,
-            machine=report.this_machine(),
-            versions=report.versions(versions),
-            nodes=plan.counts,
-            faults=campaign.played,
-            left_out=plan.left_out,
-            programs=campaign.programs.right,
+            machine=report.describe_machine(),
+            versions=report.collect_versions(versions),
+            nodes=plan.node_counts,
+            faults=campaign.results,
+            left_out=plan.skipped,
+            programs=campaign.judged_workload.passed,
             violations=[*dict.fromkeys(campaign.violations)],
-            evidence=str(where) if campaign.violations else "",
+            evidence=str(run_dir) if campaign.violations else "",
         )
     )
-    (where / "history.json").write_bytes(msgspec.json.encode(campaign.history))
-    (where / "report.json").write_text(report.as_json(found), encoding="utf-8")
-    (where / "report.html").write_text(report.as_page(found), encoding="utf-8")
-    return found
+    (run_dir / "history.json").write_bytes(msgspec.json.encode(campaign.history))
+    (run_dir / "report.json").write_text(report.render_json(result), encoding="utf-8")
+    (run_dir / "report.html").write_text(report.render_html(result), encoding="utf-8")
+    return result
 
 
-def _new(folder: Path | None) -> Path:
-    """An empty directory. Raises CliError where something is in it."""
+def _create_run_dir(directory: Path | None) -> Path:
+    """Create and return an empty directory. Raises CliError if it already has content."""
     from accord.clock import SystemClock
 
-    if folder is None:
+    if directory is None:
         now = datetime.fromtimestamp(SystemClock().now(), UTC).astimezone()
-        folder = Path(f"accord-chaos-{now:%Y%m%d-%H%M%S}")
-    if folder.exists() and (not folder.is_dir() or any(folder.iterdir())):
-        raise CliError(f"{folder} exists already. Remove it, or name another directory with --dir.")
-    folder.mkdir(parents=True, exist_ok=True)
-    return folder.absolute()
+        directory = Path(f"accord-chaos-{now:%Y%m%d-%H%M%S}")
+    if directory.exists() and (not directory.is_dir() or any(directory.iterdir())):
+        raise CliError(
+            f"{directory} exists already. Remove it, or name another directory with --dir."
+        )
+    directory.mkdir(parents=True, exist_ok=True)
+    return directory.absolute()
 
 
-def _clean(where: Path) -> None:
-    """Leave the report alone."""
-    for name in (_NODES, _LEDGERS):
-        shutil.rmtree(where / name)
-    for name in (_SETTINGS, "history.json"):
-        (where / name).unlink()
+def _remove_cluster_files(run_dir: Path) -> None:
+    """Delete everything but the report."""
+    for name in (_NODES_DIR, _LEDGERS_DIR):
+        shutil.rmtree(run_dir / name)
+    for name in (_SETTINGS_FILE, "history.json"):
+        (run_dir / name).unlink()
 
 
-def _tell(report: CampaignReport, where: Path, say: Callable[[str], object]) -> None:
+def _print_summary(report: CampaignReport, run_dir: Path, echo: Callable[[str], object]) -> None:
     if report.median is not None:
-        say(
+        echo(
             f"Faults: {len(report.faults)}. Tasks ran again after {report.median:.1f} s (median), "
             f"{report.worst:.1f} s (worst). Tasks: {report.added} added, {report.done} done.\n"
         )
     if report.programs:
-        say(f"Right programs that were judged as right: {report.programs:,}.\n")
-    say(f"{report.sentence}\n")
-    for violation in report.violations[:_SHOWN]:
-        say(f"  {violation}\n")
-    if len(report.violations) > _SHOWN:
-        say(f"  and {len(report.violations) - _SHOWN} more in the report\n")
+        echo(f"Right programs that were judged as right: {report.programs:,}.\n")
+    echo(f"{report.summary}\n")
+    for violation in report.violations[:_MAX_PRINTED_VIOLATIONS]:
+        echo(f"  {violation}\n")
+    if len(report.violations) > _MAX_PRINTED_VIOLATIONS:
+        echo(f"  and {len(report.violations) - _MAX_PRINTED_VIOLATIONS} more in the report\n")
     if report.violations:
-        say(f"All logs are in {where}\n")
-    say(f"Report: {where / 'report.html'}\n")
+        echo(f"All logs are in {run_dir}\n")
+    echo(f"Report: {run_dir / 'report.html'}\n")

@@ -1,23 +1,23 @@
-"""The faults: what each does, to whom, what it needs, and in which order they come."""
+"""The catalog of faults, their prerequisites, and their seeded random order."""
 
 from __future__ import annotations
 
 import contextlib
-import random  # noqa: TID251  # seeded: the same faults must come again
+import random  # noqa: TID251  # a seed must reproduce the faults
 from collections.abc import Callable, Collection, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, nullcontext
 
 import msgspec
 
-from accord.apps.chaos.nodes import Machines
+from accord.apps.chaos.nodes import ChaosCluster
 from accord.client import AccordClientError
-from accord.clock import until
+from accord.clock import poll_until
 
-HOUR = 3600
-MAJORITY, OTHERS = 3, 2
-"""So many judicators go on without one, and so many executors."""
-KINDS = {
+HOUR_SECONDS = 3600
+MIN_HA_JUDICATORS, MIN_HA_EXECUTORS = 3, 2
+"""The smallest numbers of judicators and executors that tolerate the loss of one."""
+FAULT_KINDS = {
     "kill": "SIGKILL to one service",
     "freeze": "SIGSTOP to one service",
     "cut": "a node that others do not reach",
@@ -25,82 +25,82 @@ KINDS = {
     "disk": "a disk that is full",
     "clock": "a clock that is an hour off",
 }
-"""The kinds of faults, and what they are."""
+"""A description of each fault kind."""
 
 
 class Fault(msgspec.Struct, frozen=True, kw_only=True):
-    """One way to harm a cluster."""
+    """A fault that can be injected into a cluster."""
 
     kind: str
     """One of ``KINDS``."""
-    what: str
-    """A sentence without its end."""
-    whom: Callable[[Machines, int], str]
-    """Chooses the node, where there is a choice by that number."""
-    harm: Callable[[Machines, str], AbstractContextManager[object]]
-    """Harms that node; its exit ends the harm."""
-    judicators: int = 1
-    """That there must be, so that work can go on meanwhile."""
-    executors: int = 1
+    description: str
+    """A sentence without final punctuation."""
+    choose_target: Callable[[ChaosCluster, int], str]
+    """Returns the target node's name. The integer selects among several candidates."""
+    inject: Callable[[ChaosCluster, str], AbstractContextManager[object]]
+    """Returns a context manager that keeps the fault active on the node."""
+    min_judicators: int = 1
+    """The number needed for the cluster to keep working during the fault."""
+    min_executors: int = 1
 
 
-class Means(msgspec.Struct, frozen=True, kw_only=True):
-    """The means to do harm to a cluster on this machine."""
+class ChaosCapabilities(msgspec.Struct, frozen=True, kw_only=True):
+    """The cluster size and host features, which determine the possible faults."""
 
-    judicators: int = MAJORITY
-    executors: int = OTHERS
-    missing: dict[str, str] = {}
-    """The kinds of faults that cannot be played here, with the reason."""
-
-
-def leading(kind: str) -> Callable[[Machines, int], str]:
-    """Return the node that leads among ``judicator``, ``mongodb`` or ``etcd``."""
-    return lambda machines, _: machines.leads(kind)
+    judicators: int = MIN_HA_JUDICATORS
+    executors: int = MIN_HA_EXECUTORS
+    unsupported: dict[str, str] = {}
+    """The fault kinds that this machine does not support, with the reason."""
 
 
-def an_executor(machines: Machines, pick: int) -> str:
+def target_leader(kind: str) -> Callable[[ChaosCluster, int], str]:
+    """Return a target chooser for the leader of ``judicator``, ``mongodb`` or ``etcd``."""
+    return lambda machines, _: machines.wait_for_leader(kind)
+
+
+def target_executor(machines: ChaosCluster, pick: int) -> str:
     return machines.executors[pick % len(machines.executors)]
 
 
-def a_follower(machines: Machines, _: int) -> str:
-    """Return a judicator's node on which nothing leads, where there is one."""
-    leaders = {machines.leads(kind) for kind in ("judicator", "mongodb", "etcd")}
+def target_follower(machines: ChaosCluster, _: int) -> str:
+    """Return a judicator node that holds no leader role, or else the last one."""
+    leaders = {machines.wait_for_leader(kind) for kind in ("judicator", "mongodb", "etcd")}
     return next((n for n in machines.judicators if n not in leaders), machines.judicators[-1])
 
 
-def killed(service: str) -> Callable[[Machines, str], AbstractContextManager[object]]:
-    """SIGKILL; the node's Boot starts it again."""
+def kill_injector(service: str) -> Callable[[ChaosCluster, str], AbstractContextManager[object]]:
+    """Return an injector that sends SIGKILL to a service. The node's Boot restarts it."""
 
-    def harm(machines: Machines, name: str) -> AbstractContextManager[object]:
+    def inject(machines: ChaosCluster, name: str) -> AbstractContextManager[object]:
         machines.kill(name, service)
         return nullcontext()
 
-    return harm
+    return inject
 
 
-def frozen(service: str) -> Callable[[Machines, str], AbstractContextManager[object]]:
-    """SIGSTOP; who still lives goes on when it is over."""
-    return lambda machines, name: machines.frozen(name, service)
+def freeze_injector(service: str) -> Callable[[ChaosCluster, str], AbstractContextManager[object]]:
+    """Return an injector that suspends a service with SIGSTOP, and resumes it afterwards."""
+    return lambda machines, name: machines.freeze(name, service)
 
 
 @contextlib.contextmanager
-def away_beyond_its_lease(machines: Machines, name: str) -> Iterator[None]:
-    """Cut an executor off until its lease ran out. Its programs end meanwhile, their results come late."""
+def partition_past_lease(machines: ChaosCluster, name: str) -> Iterator[None]:
+    """Partition an executor until its lease expires, so that its results arrive late."""
 
-    def lost() -> bool:
+    def is_lost() -> bool:
         try:
             return any(e.name == name and e.state == "lost" for e in machines.client.executors())
         except AccordClientError:
             return False
 
-    with machines.cut(name):
+    with machines.partition(name):
         yield
-        until(lost, 60.0, f"{name} is given up")
+        poll_until(is_lost, 60.0, f"{name} is given up")
 
 
 @contextlib.contextmanager
-def power_cut(machines: Machines, _: str) -> Iterator[None]:
-    """All processes of all nodes at once, then all start again."""
+def cut_power(machines: ChaosCluster, _: str) -> Iterator[None]:
+    """Kill every process of every node, then restart the cluster."""
     for node in machines.cluster.nodes():
         machines.cluster.kill(node)
     with ThreadPoolExecutor(1) as threads:
@@ -109,119 +109,134 @@ def power_cut(machines: Machines, _: str) -> Iterator[None]:
         started.result()
 
 
-def _led(kind: str, what: str, service: str) -> Fault:
-    harm = killed if kind == "kill" else frozen
+def _leader_fault(kind: str, description: str, service: str) -> Fault:
+    injector = kill_injector if kind == "kill" else freeze_injector
     return Fault(
         kind=kind,
-        what=what,
-        whom=leading(service),
-        harm=harm(service),
-        judicators=1 if kind == "kill" else MAJORITY,
+        description=description,
+        choose_target=target_leader(service),
+        inject=injector(service),
+        min_judicators=1 if kind == "kill" else MIN_HA_JUDICATORS,
     )
 
 
 FAULTS = (
-    _led("kill", "the leading judicator is killed", "judicator"),
-    _led("freeze", "the leading judicator hangs", "judicator"),
-    _led("kill", "the primary of MongoDB is killed", "mongodb"),
-    _led("freeze", "the primary of MongoDB hangs", "mongodb"),
-    _led("kill", "the leader of etcd is killed", "etcd"),
-    _led("freeze", "the leader of etcd hangs", "etcd"),
-    Fault(kind="kill", what="an executor is killed", whom=an_executor, harm=killed("executor")),
+    _leader_fault("kill", "the leading judicator is killed", "judicator"),
+    _leader_fault("freeze", "the leading judicator hangs", "judicator"),
+    _leader_fault("kill", "the primary of MongoDB is killed", "mongodb"),
+    _leader_fault("freeze", "the primary of MongoDB hangs", "mongodb"),
+    _leader_fault("kill", "the leader of etcd is killed", "etcd"),
+    _leader_fault("freeze", "the leader of etcd hangs", "etcd"),
+    Fault(
+        kind="kill",
+        description="an executor is killed",
+        choose_target=target_executor,
+        inject=kill_injector("executor"),
+    ),
     Fault(
         kind="freeze",
-        what="an executor hangs",
-        whom=an_executor,
-        harm=frozen("executor"),
-        executors=OTHERS,
+        description="an executor hangs",
+        choose_target=target_executor,
+        inject=freeze_injector("executor"),
+        min_executors=MIN_HA_EXECUTORS,
     ),
     Fault(
         kind="kill",
-        what="the gateway is killed",
-        whom=lambda machines, _: machines.cluster.nodes("gateway")[0].name,
-        harm=killed("gateway"),
+        description="the gateway is killed",
+        choose_target=lambda machines, _: machines.cluster.nodes("gateway")[0].name,
+        inject=kill_injector("gateway"),
     ),
     Fault(
         kind="cut",
-        what="the primary is cut off from its peers",
-        whom=leading("mongodb"),
-        harm=lambda machines, name: machines.cut(name),
-        judicators=MAJORITY,
+        description="the primary is cut off from its peers",
+        choose_target=target_leader("mongodb"),
+        inject=lambda machines, name: machines.partition(name),
+        min_judicators=MIN_HA_JUDICATORS,
     ),
     Fault(
         kind="cut",
-        what="a judicator is cut off from etcd",
-        whom=leading("judicator"),
-        harm=lambda machines, name: machines.cut(name, etcd_only=True),
-        judicators=MAJORITY,
+        description="a judicator is cut off from etcd",
+        choose_target=target_leader("judicator"),
+        inject=lambda machines, name: machines.partition(name, etcd_only=True),
+        min_judicators=MIN_HA_JUDICATORS,
     ),
     Fault(
         kind="cut",
-        what="an executor comes back after its lease",
-        whom=an_executor,
-        harm=away_beyond_its_lease,
-        executors=OTHERS,
+        description="an executor comes back after its lease",
+        choose_target=target_executor,
+        inject=partition_past_lease,
+        min_executors=MIN_HA_EXECUTORS,
     ),
     Fault(
         kind="power",
-        what="all machines lose their power",
-        whom=lambda *_: "all nodes",
-        harm=power_cut,
+        description="all machines lose their power",
+        choose_target=lambda *_: "all nodes",
+        inject=cut_power,
     ),
     Fault(
         kind="disk",
-        what="the disk of an executor is full",
-        whom=lambda machines, _: machines.executors[-1],
-        harm=lambda machines, name: machines.full(name),
-        executors=OTHERS,
+        description="the disk of an executor is full",
+        choose_target=lambda machines, _: machines.executors[-1],
+        inject=lambda machines, name: machines.fill_disk(name),
+        min_executors=MIN_HA_EXECUTORS,
     ),
     Fault(
         kind="disk",
-        what="the disk of a mongod is full",
-        whom=lambda machines, _: machines.judicators[-1],
-        harm=lambda machines, name: machines.full(name),
-        judicators=MAJORITY,
+        description="the disk of a mongod is full",
+        choose_target=lambda machines, _: machines.judicators[-1],
+        inject=lambda machines, name: machines.fill_disk(name),
+        min_judicators=MIN_HA_JUDICATORS,
     ),
     Fault(
         kind="clock",
-        what="the clock of an executor is an hour ahead",
-        whom=an_executor,
-        harm=lambda machines, name: machines.clock_off(name, HOUR),
-        executors=OTHERS,
+        description="the clock of an executor is an hour ahead",
+        choose_target=target_executor,
+        inject=lambda machines, name: machines.skew_clock(name, HOUR_SECONDS),
+        min_executors=MIN_HA_EXECUTORS,
     ),
     Fault(
         kind="clock",
-        what="the clock of a judicator is an hour behind",
-        whom=a_follower,
-        harm=lambda machines, name: machines.clock_off(name, -HOUR),
-        judicators=MAJORITY,
+        description="the clock of a judicator is an hour behind",
+        choose_target=target_follower,
+        inject=lambda machines, name: machines.skew_clock(name, -HOUR_SECONDS),
+        min_judicators=MIN_HA_JUDICATORS,
     ),
 )
 
 
-def left_out(means: Means, kinds: Collection[str] = tuple(KINDS)) -> dict[str, str]:
-    """Return the faults of those kinds that cannot be played, each with the reason.
+def skipped_faults(
+    capabilities: ChaosCapabilities, kinds: Collection[str] = tuple(FAULT_KINDS)
+) -> dict[str, str]:
+    """Return the reason for each fault of these kinds that cannot be injected, by description.
 
-    >>> left_out(Means(judicators=1, missing={"disk": "small disks need root"}), ["kill", "disk"])
-    {'the disk of an executor is full': 'small disks need root', 'the disk of a mongod is full': \
-'small disks need root'}
-    >>> left_out(Means(executors=1), ["freeze"])
-    {'an executor hangs': 'it needs 2 executors, so that work can go on'}
+    >>> skipped_faults(
+    ...     ChaosCapabilities(judicators=1, missing={"disk": "small disks need root"}), ["kill", "disk"]
+    ... )
+        {'the disk of an executor is full': 'small disks need root', 'the disk of a mongod is full': \
+    'small disks need root'}
+        >>> skipped_faults(ChaosCapabilities(executors=1), ["freeze"])
+        {'an executor hangs': 'it needs 2 executors, so that work can go on'}
     """
-    found = {}
+    reasons = {}
     for fault in (fault for fault in FAULTS if fault.kind in kinds):
-        if fault.kind in means.missing:
-            found[fault.what] = means.missing[fault.kind]
-        elif fault.judicators > means.judicators:
-            found[fault.what] = f"it needs {fault.judicators} judicators, so that work can go on"
-        elif fault.executors > means.executors:
-            found[fault.what] = f"it needs {fault.executors} executors, so that work can go on"
-    return found
+        if fault.kind in capabilities.unsupported:
+            reasons[fault.description] = capabilities.unsupported[fault.kind]
+        elif fault.min_judicators > capabilities.judicators:
+            reasons[fault.description] = (
+                f"it needs {fault.min_judicators} judicators, so that work can go on"
+            )
+        elif fault.min_executors > capabilities.executors:
+            reasons[fault.description] = (
+                f"it needs {fault.min_executors} executors, so that work can go on"
+            )
+    return reasons
 
 
-def order(faults: Sequence[Fault], seed: int) -> Iterator[tuple[Fault, int]]:
-    """Yield faults without end, each with a number that chooses whom it meets. A seed fixes the order."""
-    chance = random.Random(seed)  # noqa: S311  # nothing is kept secret by it
+def shuffle_forever(faults: Sequence[Fault], seed: int) -> Iterator[tuple[Fault, int]]:
+    """Yield faults in shuffled rounds, each with a number that selects its target. ``seed`` fixes the
+    order.
+    """
+    rng = random.Random(seed)  # noqa: S311  # not used for security
     while True:
-        for fault in chance.sample(faults, len(faults)):
-            yield fault, chance.randrange(1 << 16)
+        for fault in rng.sample(faults, len(faults)):
+            yield fault, rng.randrange(1 << 16)

@@ -1,4 +1,4 @@
-"""Check what must hold of a platform's history, whatever harm came to it."""
+"""Check the invariants that a cluster's history must satisfy under any fault."""
 
 from __future__ import annotations
 
@@ -7,151 +7,162 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-FINAL = {"success", "compile_failed", "run_failed", "failed", "cancelled"}
+FINAL_STATUSES = {"success", "compile_failed", "run_failed", "failed", "cancelled"}
 
 
 @dataclass
 class History:
-    """The tasks that were sent, the answers, and the programs that really ran."""
+    """The submissions, responses and actual program runs that were observed."""
 
     acknowledged: dict[str, str] = field(default_factory=dict)
-    """Idempotency key to the id that was answered with 201."""
-    unsure: set[str] = field(default_factory=set)
-    """Keys that were sent but never answered."""
+    """The task ID that a 201 response returned, by idempotency key."""
+    unacknowledged: set[str] = field(default_factory=set)
+    """Idempotency keys that were sent but got no response."""
     tasks: dict[str, dict[str, Any]] = field(default_factory=dict)
     """The final state of every task, by id."""
     ledger: list[tuple[str, int]] = field(default_factory=list)
     """(task, replica) of each program that ran, written by the program itself."""
     reads: list[tuple[str, str]] = field(default_factory=list)
-    """(task, status) as it was read while things happened, in order."""
+    """(task, status) of each read during the run, in order."""
     claims: list[tuple[str, int, str]] = field(default_factory=list)
     """(task, replica, executor) of each claim that a judicator stored."""
-    taken: list[tuple[str, int]] = field(default_factory=list)
+    stored_results: list[tuple[str, int]] = field(default_factory=list)
     """(task, replica) of each result that a judicator stored."""
     terms: list[tuple[int, str]] = field(default_factory=list)
     """(term, judicator) of each term that began."""
 
-    def add(self, later: History) -> None:
-        """Go on with what a later one tells of other tasks."""
+    def merge(self, later: History) -> None:
+        """Add a later history, which covers other tasks."""
         self.acknowledged |= later.acknowledged
-        self.unsure |= later.unsure
+        self.unacknowledged |= later.unacknowledged
         self.tasks |= later.tasks
         self.ledger += later.ledger
         self.reads += later.reads
         self.claims += later.claims
-        self.taken += later.taken
-        self.terms = sorted({*self.terms, *later.terms})  # each tells of all terms so far
+        self.stored_results += later.stored_results
+        self.terms = sorted({*self.terms, *later.terms})  # each history lists all terms so far
 
-    def read_again(self, now: Mapping[str, str]) -> None:
-        """Go on with the statuses that all tasks have now: what was told before must still be so."""
-        self.reads += [(id_, task["status"]) for id_, task in self.tasks.items()]
+    def update_statuses(self, statuses: Mapping[str, str]) -> None:
+        """Record the tasks' current statuses, keeping the previous ones as reads to compare with."""
+        self.reads += [(task_id, task["status"]) for task_id, task in self.tasks.items()]
         self.tasks = {
-            id_: {**task, "status": now[id_]} for id_, task in self.tasks.items() if id_ in now
+            task_id: {**task, "status": statuses[task_id]}
+            for task_id, task in self.tasks.items()
+            if task_id in statuses
         }
 
 
-def violations(history: History) -> list[str]:
-    """Everything that is wrong with it, in words; empty where nothing is."""
+def find_violations(history: History) -> list[str]:
+    """Return a description of each violated invariant."""
     runs = Counter(history.ledger)
     return [
-        *_lost(history),
-        *_failed(history),
-        *_added_twice(history),
-        *_ran_twice(runs),
-        *_unknown_runs(history, runs),
-        *_results_without_a_run(history, runs),
-        *_changed_its_end(history),
-        *_claimed_twice(history),
-        *_taken_twice(history),
-        *_two_leaders(history),
+        *_find_lost_tasks(history),
+        *_find_failed_tasks(history),
+        *_find_duplicate_tasks(history),
+        *_find_duplicate_runs(runs),
+        *_find_unrecorded_runs(history, runs),
+        *_find_invalid_results(history, runs),
+        *_find_changed_statuses(history),
+        *_find_duplicate_claims(history),
+        *_find_duplicate_results(history),
+        *_find_split_brain(history),
     ]
 
 
-def _lost(history: History) -> list[str]:
-    found = []
-    for key, id_ in history.acknowledged.items():
-        task = history.tasks.get(id_)
+def _find_lost_tasks(history: History) -> list[str]:
+    messages = []
+    for key, task_id in history.acknowledged.items():
+        task = history.tasks.get(task_id)
         if task is None:
-            found.append(f"lost: {id_} (key {key}) was acknowledged and is not there")
-        elif task["status"] not in FINAL:
-            found.append(f"stuck: {id_} is still {task['status']}")
-    return found
+            messages.append(f"lost: {task_id} (key {key}) was acknowledged and is not there")
+        elif task["status"] not in FINAL_STATUSES:
+            messages.append(f"stuck: {task_id} is still {task['status']}")
+    return messages
 
 
-def _failed(history: History) -> list[str]:
-    """Return the programs of the load cannot fail by themselves."""
+def _find_failed_tasks(history: History) -> list[str]:
+    """The workload's programs always succeed, so any other final status is a violation."""
     return [
-        f"failed: {id_} ended as {task['status']}"
-        for id_, task in history.tasks.items()
-        if task["status"] in FINAL - {"success"}
+        f"failed: {task_id} ended as {task['status']}"
+        for task_id, task in history.tasks.items()
+        if task["status"] in FINAL_STATUSES - {"success"}
     ]
 
 
-def _added_twice(history: History) -> list[str]:
-    known = set(history.acknowledged.values())
-    extra = [id_ for id_ in history.tasks if id_ not in known]
-    if len(extra) > len(history.unsure):
+def _find_duplicate_tasks(history: History) -> list[str]:
+    acknowledged = set(history.acknowledged.values())
+    extra = [task_id for task_id in history.tasks if task_id not in acknowledged]
+    if len(extra) > len(history.unacknowledged):
         return [
-            f"added twice: {len(extra)} tasks that nobody was told of, {len(history.unsure)} unanswered"
+            f"added twice: {len(extra)} tasks that nobody was told of, "
+            f"{len(history.unacknowledged)} unanswered"
         ]
     return []
 
 
-def _ran_twice(runs: Counter[tuple[str, int]]) -> list[str]:
+def _find_duplicate_runs(runs: Counter[tuple[str, int]]) -> list[str]:
     return [
-        f"ran twice: replica {n} of {id_} ran {count} times"
-        for (id_, n), count in runs.items()
+        f"ran twice: replica {n} of {task_id} ran {count} times"
+        for (task_id, n), count in runs.items()
         if count > 1
     ]
 
 
-def _unknown_runs(history: History, runs: Counter[tuple[str, int]]) -> list[str]:
-    found = []
-    for id_, number in runs:
-        numbers = {r["number"] for r in history.tasks.get(id_, {}).get("replicas", [])}
+def _find_unrecorded_runs(history: History, runs: Counter[tuple[str, int]]) -> list[str]:
+    messages = []
+    for task_id, number in runs:
+        numbers = {r["number"] for r in history.tasks.get(task_id, {}).get("replicas", [])}
         if number not in numbers:
-            found.append(f"unnoticed: replica {number} of {id_} ran and is not on record")
-    return found
+            messages.append(f"unnoticed: replica {number} of {task_id} ran and is not on record")
+    return messages
 
 
-def _results_without_a_run(history: History, runs: Counter[tuple[str, int]]) -> list[str]:
-    found = []
-    for id_, task in history.tasks.items():
+def _find_invalid_results(history: History, runs: Counter[tuple[str, int]]) -> list[str]:
+    messages = []
+    for task_id, task in history.tasks.items():
         accepted = [r["number"] for r in task["replicas"] if r["outcome"] == "success"]
-        chosen = [r["number"] for r in task["replicas"] if r["canonical"]]
-        if task["status"] == "success" and (len(chosen) != 1 or chosen[0] not in accepted):
-            found.append(f"wrong result: {id_} is a success by replicas {chosen}, of {accepted}")
-        found += [
-            f"invented: replica {n} of {id_} has a result and never ran"
+        canonical = [r["number"] for r in task["replicas"] if r["canonical"]]
+        if task["status"] == "success" and (len(canonical) != 1 or canonical[0] not in accepted):
+            messages.append(
+                f"wrong result: {task_id} is a success by replicas {canonical}, of {accepted}"
+            )
+        messages += [
+            f"invented: replica {n} of {task_id} has a result and never ran"
             for n in accepted
-            if (id_, n) not in runs
+            if (task_id, n) not in runs
         ]
-    return found
+    return messages
 
 
-def _changed_its_end(history: History) -> list[str]:
-    found: list[str] = []
-    ends: dict[str, str] = {}
-    for id_, status in [*history.reads, *((i, t["status"]) for i, t in history.tasks.items())]:
-        end = ends.setdefault(id_, status) if status in FINAL else ends.get(id_, status)
-        if end != status:
-            found.append(f"changed: {id_} was read as {end} and later as {status}")
-    return found
+def _find_changed_statuses(history: History) -> list[str]:
+    messages: list[str] = []
+    final_statuses: dict[str, str] = {}
+    for task_id, status in [*history.reads, *((i, t["status"]) for i, t in history.tasks.items())]:
+        expected = (
+            final_statuses.setdefault(task_id, status)
+            if status in FINAL_STATUSES
+            else final_statuses.get(task_id, status)
+        )
+        if expected != status:
+            messages.append(f"changed: {task_id} was read as {expected} and later as {status}")
+    return messages
 
 
-def _claimed_twice(history: History) -> list[str]:
-    counted = Counter((id_, number) for id_, number, _ in history.claims)
-    return [f"claimed twice: replica {n} of {id_}" for (id_, n), c in counted.items() if c > 1]
-
-
-def _taken_twice(history: History) -> list[str]:
-    counted = Counter(history.taken)
+def _find_duplicate_claims(history: History) -> list[str]:
+    counts = Counter((task_id, number) for task_id, number, _ in history.claims)
     return [
-        f"taken twice: the result of replica {n} of {i}" for (i, n), c in counted.items() if c > 1
+        f"claimed twice: replica {n} of {task_id}" for (task_id, n), c in counts.items() if c > 1
     ]
 
 
-def _two_leaders(history: History) -> list[str]:
+def _find_duplicate_results(history: History) -> list[str]:
+    counts = Counter(history.stored_results)
+    return [
+        f"taken twice: the result of replica {n} of {i}" for (i, n), c in counts.items() if c > 1
+    ]
+
+
+def _find_split_brain(history: History) -> list[str]:
     leaders: dict[int, set[str]] = {}
     for term, name in history.terms:
         leaders.setdefault(term, set()).add(name)

@@ -1,4 +1,4 @@
-"""Right programs that are judged by hidden tests, while other things break."""
+"""A workload of correct programs that are judged against hidden test cases during faults."""
 
 from __future__ import annotations
 
@@ -13,15 +13,13 @@ from accord.clock import SystemClock
 from accord.ports.clock import Clock
 
 T = TypeVar("T")
-PORTION, THREADS = 50, 2
-"""Programs of a batch, and batches at once."""
-PATIENCE = 600.0
-"""Seconds within which a batch is judged, whatever breaks."""
-POINTS = 10
-"""Points of a right program."""
+BATCH_SIZE, CONCURRENT_BATCHES = 50, 2
+BATCH_TIMEOUT_SECONDS = 600.0
+"""A batch must finish within this time under any fault."""
+FULL_POINTS = 10
 _CHECKER = 'read sum < "$1"; read a b < "$2"; ((a + b == sum))'
 _LIMITS = {"cpu": 2, "wall": 10}
-_NUMBERS = (5, 70, 800)
+_CASE_INPUTS = (5, 70, 800)
 _PROBLEMS: dict[str, tuple[str, dict[str, Any]]] = {
     "double": ("read n; echo $((2 * n))", {"expected": "tokens"}),
     "parts": (
@@ -29,27 +27,27 @@ _PROBLEMS: dict[str, tuple[str, dict[str, Any]]] = {
         {"expected": {"type": "program", "language": "bash", "source": _CHECKER}},
     ),
 }
-"""The problems by name: a right program, and how outputs are judged."""
+"""For each problem name: a correct program, and how its output is checked."""
 
 
-class Programs:
-    """Submits so many right programs to problems with hidden tests. Each must get all points."""
+class JudgedWorkload:
+    """Submits ``count`` correct programs to problems. Each must get full points."""
 
-    def __init__(self, url: str, number: int, clock: Clock = SystemClock()) -> None:
-        self.right = 0
-        """Programs that got all points."""
+    def __init__(self, url: str, count: int, clock: Clock = SystemClock()) -> None:
+        self.passed = 0
+        """The number of programs that got full points."""
         self.violations: list[str] = []
-        self._number = number
+        self._count = count
         self._clock = clock
         self._client = Client(url, timeout=10)
         self._stop = threading.Event()
         self._lock = threading.Lock()
         self._threads = [
-            threading.Thread(target=self._judge, args=(n,), name="programs", daemon=True)
-            for n in range(min(THREADS, number))
+            threading.Thread(target=self._run_batches, args=(n,), name="programs", daemon=True)
+            for n in range(min(CONCURRENT_BATCHES, count))
         ]
 
-    def __enter__(self) -> Programs:
+    def __enter__(self) -> JudgedWorkload:
         for thread in self._threads:
             thread.start()
         return self
@@ -62,65 +60,70 @@ class Programs:
 
     @property
     def done(self) -> bool:
-        """True if nothing more is judged."""
+        """True once all submitting threads have finished."""
         return not any(thread.is_alive() for thread in self._threads)
 
-    def _judge(self, thread: int) -> None:
+    def _run_batches(self, thread_index: int) -> None:
         names = itertools.cycle(_PROBLEMS)
-        for begin in range(thread * PORTION, self._number, THREADS * PORTION):
-            numbers = range(begin, min(begin + PORTION, self._number))
-            found = self._judged(next(names), numbers)
+        for start in range(thread_index * BATCH_SIZE, self._count, CONCURRENT_BATCHES * BATCH_SIZE):
+            numbers = range(start, min(start + BATCH_SIZE, self._count))
+            results = self._run_batch(next(names), numbers)
             if self._stop.is_set():
                 return
-            wrong = violations(numbers, found)
+            messages = find_violations(numbers, results)
             with self._lock:
-                self.violations += wrong
-                self.right += len(numbers) - len(wrong)
+                self.violations += messages
+                self.passed += len(numbers) - len(messages)
 
-    def _judged(self, name: str, numbers: range) -> Collection[Mapping[str, Any]]:
-        """Return the results of programs that differ by a comment; none if there are none in time."""
-        source, judge = _PROBLEMS[name]
-        cases = [{"stdin": f"{n}\n", "expected": f"{2 * n}\n"} for n in _NUMBERS]
-        problem = {"groups": [{"points": POINTS, "cases": cases}], "limits": _LIMITS, **judge}
+    def _run_batch(self, name: str, numbers: range) -> Collection[Mapping[str, Any]]:
+        """Submit programs that differ only in a comment. Return their results, or none on timeout."""
+        source, check_fields = _PROBLEMS[name]
+        cases = [{"stdin": f"{n}\n", "expected": f"{2 * n}\n"} for n in _CASE_INPUTS]
+        problem = {
+            "groups": [{"points": FULL_POINTS, "cases": cases}],
+            "limits": _LIMITS,
+            **check_fields,
+        }
         programs = [{"language": "bash", "source": f"{source}  # {n}\n"} for n in numbers]
-        deadline = self._clock.monotonic() + PATIENCE
+        deadline = self._clock.monotonic() + BATCH_TIMEOUT_SECONDS
 
-        def answer(ask: Callable[[], T | None]) -> T | None:
-            """Ask until there is a true answer, as a careful client does."""
+        def retry(call: Callable[[], T | None]) -> T | None:
+            """Retry until the call returns a truthy value. Return None on timeout or stop."""
             while not self._stop.is_set() and self._clock.monotonic() < deadline:
                 with contextlib.suppress(AccordClientError):
-                    if found := ask():
-                        return found
+                    if result := call():
+                        return result
                 self._stop.wait(0.5)
             return None
 
         key = f"programs-{numbers.start}"
         client = self._client
-        if numbers.start < THREADS * PORTION * len(_PROBLEMS):
-            answer(lambda: client.put_problem(name, problem))
-        batch = answer(lambda: client.submit_all_to(name, programs, key=key))
+        if numbers.start < CONCURRENT_BATCHES * BATCH_SIZE * len(_PROBLEMS):
+            retry(lambda: client.put_problem(name, problem))
+        batch = retry(lambda: client.submit_all_to(name, programs, key=key))
         if batch is None:
             return ()
-        id_ = batch.id
-        answer(lambda: client.batch(id_, wait=5).done)
-        return answer(lambda: [*client.batch_results(id_)]) or ()
+        batch_id = batch.id
+        retry(lambda: client.batch(batch_id, wait=5).done)
+        return retry(lambda: [*client.batch_results(batch_id)]) or ()
 
 
-def violations(numbers: Collection[int], results: Collection[Mapping[str, Any]]) -> list[str]:
-    """Return what is wrong with the results of so many right programs, in words.
+def find_violations(numbers: Collection[int], results: Collection[Mapping[str, Any]]) -> list[str]:
+    """Return a description of each wrong or missing result.
 
     >>> right = {"id": "A", "status": "success", "score": 10.0}
-    >>> violations(range(2), [right, {**right, "id": "B", "status": "run_failed", "score": 0.0}])
+    >>> find_violations(range(2), [right, {**right, "id": "B", "status": "run_failed", "score": 0.0}])
     ['judged wrongly: the right program B ended as run_failed, with score 0.0']
-    >>> violations(range(2), [right])
+    >>> find_violations(range(2), [right])
     ['lost: 1 of 2 programs were judged']
     """
-    found = [
-        f"judged wrongly: the right program {one['id']} ended as {one['status']}, with score {one['score']}"
-        for one in results
-        if one["status"] != "success" or one["score"] != POINTS
+    messages = [
+        f"judged wrongly: the right program {result['id']} ended as {result['status']}, "
+        f"with score {result['score']}"
+        for result in results
+        if result["status"] != "success" or result["score"] != FULL_POINTS
     ]
-    ids = {one["id"] for one in results}
+    ids = {result["id"] for result in results}
     if len(ids) != len(numbers):
-        found.append(f"lost: {len(ids)} of {len(numbers)} programs were judged")
-    return found
+        messages.append(f"lost: {len(ids)} of {len(numbers)} programs were judged")
+    return messages

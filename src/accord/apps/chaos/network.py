@@ -11,116 +11,129 @@ from pathlib import Path
 
 from accord.core.model.errors import Unavailable
 
-TOOLS = ("ip", "nft", "nsenter")
-_SPACES = Path("/run/netns")
+REQUIRED_TOOLS = ("ip", "nft", "nsenter")
+_NETNS_DIR = Path("/run/netns")
 
 
-def run(*argv: str, text: str | None = None) -> None:
-    """Run a tool of the system. Raises Unavailable with what it says where it fails."""
-    done = subprocess.run(argv, input=text, capture_output=True, text=True, check=False)
-    if done.returncode != 0:
-        raise Unavailable(f"{' '.join(argv)}: {done.stderr.strip()}")
+def run_tool(*argv: str, stdin: str | None = None) -> None:
+    """Run a system tool. Raises Unavailable with its stderr if it fails."""
+    process = subprocess.run(argv, input=stdin, capture_output=True, text=True, check=False)
+    if process.returncode != 0:
+        raise Unavailable(f"{' '.join(argv)}: {process.stderr.strip()}")
 
 
-def missing() -> str:
-    """Try such a network, and return why this machine cannot have one; empty if it can."""
+def probe_namespaces() -> str:
+    """Try to create a network namespace. Return why that fails, or an empty string if it works."""
     if os.geteuid() != 0:
         return "network namespaces need root"
-    absent = [tool for tool in TOOLS if shutil.which(tool) is None]
+    absent = [tool for tool in REQUIRED_TOOLS if shutil.which(tool) is None]
     if absent:
         return f"network namespaces need {', '.join(absent)} (Debian: iproute2, nftables)"
     network = Network()
     try:
-        network.address("trial")
+        network.ensure_host("trial")
         network.heal()
     except Unavailable as error:
         return f"no network namespaces here: {error.message}"
     finally:
-        with contextlib.suppress(Unavailable):  # what could not be made cannot be removed
+        with contextlib.suppress(Unavailable):  # setup may have failed partway
             network.remove()
     return ""
 
 
 class Network:
-    """A bridge with one host for each name."""
+    """A Linux bridge with one network namespace per named host."""
 
     def __init__(self) -> None:
-        self._number = _unused()
-        self._bridge = f"acb{self._number}"
+        self._subnet = _find_free_subnet()
+        self._bridge = f"acb{self._subnet}"
         self._hosts: dict[str, str] = {}
-        self._cuts: list[str] = []
+        self._drop_rules: list[str] = []
 
     @property
-    def outside(self) -> str:
-        return f"10.213.{self._number}.254"
+    def bridge_address(self) -> str:
+        return f"10.213.{self._subnet}.254"
 
-    def address(self, name: str) -> str:
-        """Of a host, which is made where there is none of the name. Raises Unavailable."""
+    def ensure_host(self, name: str) -> str:
+        """Return a host's IP address, creating the host if needed. Raises Unavailable."""
         if name not in self._hosts:
-            self._add(name)
+            self._add_host(name)
         return self._hosts[name]
 
-    def space(self, name: str) -> str:
-        return str(_SPACES / f"{self._bridge}-{name}")
+    def namespace_path(self, name: str) -> str:
+        return str(_NETNS_DIR / f"{self._bridge}-{name}")
 
-    def _add(self, name: str) -> None:
+    def _add_host(self, name: str) -> None:
         number = len(self._hosts) + 1
-        address, space = f"10.213.{self._number}.{number}", f"{self._bridge}-{name}"
-        self._hosts[name] = address  # from now on there is something to remove
+        address, namespace = f"10.213.{self._subnet}.{number}", f"{self._bridge}-{name}"
+        self._hosts[name] = address  # first, so that remove() cleans up a partial setup
         if number == 1:
-            run("ip", "link", "add", self._bridge, "type", "bridge")
-            run("ip", "addr", "add", f"{self.outside}/24", "dev", self._bridge)
-            run("ip", "link", "set", self._bridge, "up")
+            run_tool("ip", "link", "add", self._bridge, "type", "bridge")
+            run_tool("ip", "addr", "add", f"{self.bridge_address}/24", "dev", self._bridge)
+            run_tool("ip", "link", "set", self._bridge, "up")
         link = f"{self._bridge}v{number}"
-        run("ip", "netns", "add", space)
-        run("ip", "link", "add", link, "type", "veth", "peer", "name", "eth0", "netns", space)
-        run("ip", "link", "set", link, "master", self._bridge, "up")
-        run("ip", "-n", space, "addr", "add", f"{address}/24", "dev", "eth0")
-        run("ip", "-n", space, "link", "set", "eth0", "up")
-        run("ip", "-n", space, "link", "set", "lo", "up")
+        run_tool("ip", "netns", "add", namespace)
+        run_tool(
+            "ip", "link", "add", link, "type", "veth", "peer", "name", "eth0", "netns", namespace
+        )
+        run_tool("ip", "link", "set", link, "master", self._bridge, "up")
+        run_tool("ip", "-n", namespace, "addr", "add", f"{address}/24", "dev", "eth0")
+        run_tool("ip", "-n", namespace, "link", "set", "eth0", "up")
+        run_tool("ip", "-n", namespace, "link", "set", "lo", "up")
 
-    def cut(self, name: str, others: Sequence[str], ports: Sequence[int] = ()) -> None:
-        """Drop every packet between a host and others, or all to and from some ports, silently."""
-        chosen = f"{{ {', '.join(map(str, ports))} }}" if ports else ""
-        ends = [f"tcp {end} {chosen} drop" for end in ("sport", "dport")] if ports else ["drop"]
-        one = self._hosts[name]
+    def partition(self, name: str, others: Sequence[str], ports: Sequence[int] = ()) -> None:
+        """Silently drop packets between a host and ``others``: all, or only those to or from ``ports``."""
+        port_set = f"{{ {', '.join(map(str, ports))} }}" if ports else ""
+        actions = (
+            [f"tcp {end} {port_set} drop" for end in ("sport", "dport")] if ports else ["drop"]
+        )
+        address = self._hosts[name]
         for other in (self._hosts[o] for o in others):
-            for a, b in ((one, other), (other, one)):
-                self._cuts += [f"ip saddr {a} ip daddr {b} {end}" for end in ends]
-        self._apply()
+            for a, b in ((address, other), (other, address)):
+                self._drop_rules += [f"ip saddr {a} ip daddr {b} {end}" for end in actions]
+        self._apply_rules()
 
     def heal(self) -> None:
-        """Let everything through again."""
-        self._cuts.clear()
-        self._apply()
+        """Remove all partitions."""
+        self._drop_rules.clear()
+        self._apply_rules()
 
-    def _apply(self) -> None:
+    def _apply_rules(self) -> None:
         hook = "type filter hook forward priority 0; policy accept;"
-        lines = [f"table bridge {self._bridge} {{", "chain cut {", hook, *self._cuts, "}", "}"]
-        run("nft", "-f", "-", text="\n".join([*self._afresh(), *lines, ""]))
+        lines = [
+            f"table bridge {self._bridge} {{",
+            "chain cut {",
+            hook,
+            *self._drop_rules,
+            "}",
+            "}",
+        ]
+        run_tool("nft", "-f", "-", stdin="\n".join([*self._delete_table_commands(), *lines, ""]))
 
-    def _afresh(self) -> list[str]:
-        """Remove the table, be it there or not."""
+    def _delete_table_commands(self) -> list[str]:
+        """Return nft commands that delete the table. Adding it first avoids an error if it does not exist."""
         return [f"add table bridge {self._bridge}", f"delete table bridge {self._bridge}"]
 
     def remove(self) -> None:
-        """Remove all of it, also where only a part was made. Raises Unavailable."""
+        """Remove the namespaces and the bridge, even after a partial setup. Raises Unavailable."""
         hosts, self._hosts = self._hosts, {}
         for number, name in enumerate(hosts, 1):
             link = f"{self._bridge}v{number}"
-            if _link(link).exists():  # it would go with its namespace, but some time later
-                run("ip", "link", "del", link)
-            if Path(self.space(name)).exists():
-                run("ip", "netns", "del", f"{self._bridge}-{name}")
-        if hosts and _link(self._bridge).exists():
-            run("ip", "link", "del", self._bridge)
-            run("nft", "-f", "-", text="\n".join([*self._afresh(), ""]))
+            if _interface_path(
+                link
+            ).exists():  # deleting the namespace removes it only asynchronously
+                run_tool("ip", "link", "del", link)
+            if Path(self.namespace_path(name)).exists():
+                run_tool("ip", "netns", "del", f"{self._bridge}-{name}")
+        if hosts and _interface_path(self._bridge).exists():
+            run_tool("ip", "link", "del", self._bridge)
+            run_tool("nft", "-f", "-", stdin="\n".join([*self._delete_table_commands(), ""]))
 
 
-def _unused() -> int:
-    """Return a number that no bridge of ours has."""
-    return next(n for n in range(os.getpid() % 200, 255) if not _link(f"acb{n}").exists())
+def _find_free_subnet() -> int:
+    """Return a subnet number that none of our bridges uses."""
+    return next(n for n in range(os.getpid() % 200, 255) if not _interface_path(f"acb{n}").exists())
 
 
-def _link(name: str) -> Path:
+def _interface_path(name: str) -> Path:
     return Path("/sys/class/net", name)

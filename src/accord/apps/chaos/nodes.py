@@ -1,4 +1,4 @@
-"""The nodes of a cluster on this machine as if each were a machine, and what can be done to them."""
+"""Run a local cluster's nodes as simulated machines, and inject faults into them."""
 
 from __future__ import annotations
 
@@ -15,60 +15,65 @@ from typing import Any, Protocol
 import psutil
 
 from accord.apps.chaos.invariants import History
-from accord.apps.chaos.network import Network, run
-from accord.boot.data_dir import LocalNode, Placement
-from accord.boot.process_tree import processes
+from accord.apps.chaos.network import Network, run_tool
+from accord.boot.data_dir import LocalNode, NodePlacement
+from accord.boot.process_tree import list_processes
 from accord.client import AccordClientError, Client
-from accord.clock import until
+from accord.clock import poll_until
 from accord.core.model.errors import Unavailable
 
-PATIENCE = 180.0
-"""Seconds within which work flows again after any harm."""
-SERVERS = {"etcd": "etcd", "mongodb": "mongod"}
-OTHER_CLOCK = """
+RECOVERY_TIMEOUT_SECONDS = 180.0
+"""The cluster must run tasks again within this time after any fault."""
+SERVER_PROCESS_NAMES = {"etcd": "etcd", "mongodb": "mongod"}
+CLOCK_SKEW_SCRIPT = """
 import os, time
 right = time.time
 time.time = lambda: right() + float(os.environ["OTHER_CLOCK"])
 """
-"""Python runs it at each start, as sitecustomize.py. The monotonic clock stays right."""
-SMALL = {"executor": ("executor", "24m"), "judicator": ("mongodb", "900m")}
-"""Of the last node of each of these roles: the folder that is a disk of its own, and its size."""
-_TOLD = re.compile('"(term_began|claimed|taken)"')
+"""Installed as sitecustomize.py, so Python runs it at startup. The monotonic clock is unaffected."""
+SMALL_DISKS = {"executor": ("executor", "24m"), "judicator": ("mongodb", "900m")}
+"""For the last node of each role: the directory to mount as a tmpfs, and its size."""
+_HISTORY_EVENT_PATTERN = re.compile('"(term_began|claimed|taken)"')
 
 
-class Apart(Placement):
-    """Nodes with networks of their own where there is one to put them in, and perhaps another clock."""
+class IsolatedPlacement(NodePlacement):
+    """Gives each node its own network namespace, if there is a ``network``, and an optional clock skew."""
 
     def __init__(self, network: Network | None) -> None:
         self.network = network
-        self.clocks: dict[str, int] = {}
-        """Seconds by which a node's clock is ahead, from its next start on."""
+        self.clock_offsets: dict[str, int] = {}
+        """Clock offsets in seconds, by node. They apply from the node's next start."""
 
-    def home(self, name: str, role: str) -> str:
-        """Return an address in the network; a gateway's is the one that is outside."""
+    def host_for(self, name: str, role: str) -> str:
+        """Return the node's IP address. Gateways use the host's address on the bridge."""
         if self.network is None:
-            return super().home(name, role)
-        return self.network.outside if role == "gateway" else self.network.address(name)
+            return super().host_for(name, role)
+        return self.network.bridge_address if role == "gateway" else self.network.ensure_host(name)
 
-    def within(self, node: LocalNode, argv: list[str]) -> list[str]:
-        """In the node's namespace, and by its clock."""
-        if node.name in self.clocks:
-            clock = node.folder / "clock"
+    def wrap_command(self, node: LocalNode, argv: list[str]) -> list[str]:
+        """Wrap a command so that it runs in the node's namespace and with its clock offset."""
+        if node.name in self.clock_offsets:
+            clock = node.data_dir / "clock"
             clock.mkdir(exist_ok=True)
-            (clock / "sitecustomize.py").write_text(OTHER_CLOCK, encoding="ascii")
+            (clock / "sitecustomize.py").write_text(CLOCK_SKEW_SCRIPT, encoding="ascii")
             path = os.pathsep.join([str(clock), os.environ.get("PYTHONPATH", "")])
-            argv = ["env", f"PYTHONPATH={path}", f"OTHER_CLOCK={self.clocks[node.name]}", *argv]
+            argv = [
+                "env",
+                f"PYTHONPATH={path}",
+                f"OTHER_CLOCK={self.clock_offsets[node.name]}",
+                *argv,
+            ]
         if self.network is None or node.role == "gateway":
             return argv
-        return ["nsenter", f"--net={self.network.space(node.name)}", *argv]
+        return ["nsenter", f"--net={self.network.namespace_path(node.name)}", *argv]
 
 
 class ClusterControl(Protocol):
-    """Whoever has made the nodes."""
+    """Starts and stops the nodes of a local cluster."""
 
     @property
     def url(self) -> str:
-        """The address of the first gateway's site."""
+        """The first gateway's URL."""
 
     def nodes(self, role: str = "") -> list[LocalNode]:
         """Return all nodes, or those of a role, by role and number."""
@@ -86,96 +91,98 @@ class ClusterControl(Protocol):
         """Kill everything of a node at once; how many processes that were."""
 
 
-def no_disks() -> str:
-    """Return the reason why nodes cannot have disks of their own here; empty if they can. It is tried."""
+def probe_small_disks() -> str:
+    """Try to mount a tmpfs. Return why that fails, or an empty string if it works."""
     if os.geteuid() != 0:
         return "small disks need root"
-    with tempfile.TemporaryDirectory(prefix="accord-") as folder:
+    with tempfile.TemporaryDirectory(prefix="accord-") as directory:
         try:
-            _mount(Path(folder), "1m")
-            run("umount", folder)
+            _mount_tmpfs(Path(directory), "1m")
+            run_tool("umount", directory)
         except (Unavailable, FileNotFoundError) as error:
             return f"no small disks here: {error}"
     return ""
 
 
-def _mount(folder: Path, size: str) -> None:
-    run("mount", "-t", "tmpfs", "-o", f"size={size},mode=700", "accord-chaos", str(folder))
+def _mount_tmpfs(directory: Path, size: str) -> None:
+    run_tool("mount", "-t", "tmpfs", "-o", f"size={size},mode=700", "accord-chaos", str(directory))
 
 
-class Machines:
-    """A cluster that was made in those ``places`` and does not run yet. ``disks``: some nodes get small
-    ones.
-    """
+class ChaosCluster:
+    """A local cluster with fault injection. With ``disks``, some nodes get small disks that can be filled."""
 
-    def __init__(self, cluster: ClusterControl, places: Apart, *, disks: bool) -> None:
+    def __init__(
+        self, cluster: ClusterControl, placement: IsolatedPlacement, *, disks: bool
+    ) -> None:
         self.cluster = cluster
-        self.places = places
+        self.placement = placement
         self.judicators = [node.name for node in cluster.nodes("judicator")]
         self.executors = [node.name for node in cluster.nodes("executor")]
         self.client = Client(cluster.url, timeout=10)
-        self._small = SMALL if disks else {}
+        self._disk_specs = SMALL_DISKS if disks else {}
         self._disks: dict[str, Path] = {}
 
-    def _add_disks(self) -> None:
-        for role, (name, size) in self._small.items():
+    def _mount_disks(self) -> None:
+        for role, (name, size) in self._disk_specs.items():
             node = self.cluster.nodes(role)[-1]
-            folder = node.folder / name
-            folder.mkdir(mode=0o700)
-            _mount(folder, size)
-            self._disks[node.name] = folder
+            directory = node.data_dir / name
+            directory.mkdir(mode=0o700)
+            _mount_tmpfs(directory, size)
+            self._disks[node.name] = directory
 
     @property
     def network(self) -> Network:
-        """That of the nodes. Raises Unavailable where they have none of their own."""
-        if self.places.network is None:
+        """The nodes' network. Raises Unavailable if they have no network namespaces."""
+        if self.placement.network is None:
             raise Unavailable("These nodes have no network of their own.")
-        return self.places.network
+        return self.placement.network
 
     def start(self) -> None:
-        """Start all nodes that do not run; returns when work can flow."""
+        """Start all stopped nodes, and wait until the cluster is healthy."""
         if not self._disks:
-            self._add_disks()
+            self._mount_disks()
         self.cluster.start(self.cluster.nodes())
-        self.wait_whole()
+        self.wait_healthy()
 
     def stop(self) -> None:
-        """Stop everything, and remove the small disks. The nodes' folders stay."""
-        with contextlib.ExitStack() as ending:
+        """Stop all nodes and unmount the small disks. The nodes' directories are kept."""
+        with contextlib.ExitStack() as cleanup:
             for disk in self._disks.values():
-                ending.callback(run, "umount", "-l", str(disk))
-            ending.callback(self._kill_all)
-            ending.callback(self.client.close)
-            if self.places.network:
-                self.places.network.heal()
+                cleanup.callback(run_tool, "umount", "-l", str(disk))
+            cleanup.callback(self._kill_all)
+            cleanup.callback(self.client.close)
+            if self.placement.network:
+                self.placement.network.heal()
             self.cluster.stop(self.cluster.nodes())
 
     def _kill_all(self) -> None:
         for node in self.cluster.nodes():
             self.cluster.kill(node)
 
-    def wait_whole(self) -> None:
-        """Wait until every node, member and executor is there and work can flow. Raises TimeoutError."""
-        until(self._whole, PATIENCE, "every node is back and does its work")
+    def wait_healthy(self) -> None:
+        """Wait until all judicators, database members and executors are up. Raises TimeoutError."""
+        poll_until(
+            self._is_healthy, RECOVERY_TIMEOUT_SECONDS, "every node is back and does its work"
+        )
 
-    def _whole(self) -> bool:
+    def _is_healthy(self) -> bool:
         try:
             judicators, servers = self.client.judicators(), self.client.servers()
             online = [e for e in self.client.executors() if e.state == "online"]
         except AccordClientError:
             return False
-        wanted = len(self.judicators)
-        works = [server.works for server in servers]
+        expected = len(self.judicators)
+        server_health = [server.works for server in servers]
         return (
-            len(judicators) == wanted
-            and works == [True] * 2 * wanted
+            len(judicators) == expected
+            and server_health == [True] * 2 * expected
             and len(online) == len(self.executors)
         )
 
-    def leads(self, kind: str) -> str:
-        """Return the node that leads among ``judicator``, ``mongodb`` or ``etcd``, as soon as one does."""
+    def wait_for_leader(self, kind: str) -> str:
+        """Return the node that leads ``judicator``, ``mongodb`` or ``etcd``, waiting until there is one."""
 
-        def found() -> str | None:
+        def find_leader() -> str | None:
             try:
                 if kind == "judicator":
                     return next((j.name for j in self.client.judicators() if j.leader), None)
@@ -184,17 +191,19 @@ class Machines:
                 return None
             return next((s.name for s in servers if s.kind == kind and s.leads), None)
 
-        return until(found, PATIENCE, f"there is a leader of {kind}") or ""
+        return (
+            poll_until(find_leader, RECOVERY_TIMEOUT_SECONDS, f"there is a leader of {kind}") or ""
+        )
 
     def pids(self, name: str, service: str) -> list[int]:
-        """Return the processes that do the work of a service, as soon as it runs."""
-        wanted = SERVERS.get(service, "")
+        """Return the PIDs of a service, waiting until it runs."""
+        process_name = SERVER_PROCESS_NAMES.get(service, "")
 
-        def found() -> list[int]:
-            running = processes(self.cluster.node(name), service)
-            return [p.pid for p in running if not wanted or _name(p) == wanted]
+        def find_pids() -> list[int]:
+            running = list_processes(self.cluster.node(name), service)
+            return [p.pid for p in running if not process_name or _process_name(p) == process_name]
 
-        return until(found, 30.0, f"{service} of {name} runs")
+        return poll_until(find_pids, 30.0, f"{service} of {name} runs")
 
     def kill(self, name: str, service: str) -> None:
         """SIGKILL to every process of a service."""
@@ -203,8 +212,8 @@ class Machines:
                 os.kill(pid, signal.SIGKILL)
 
     @contextlib.contextmanager
-    def frozen(self, name: str, service: str) -> Iterator[None]:
-        """Everything of a service stands still meanwhile."""
+    def freeze(self, name: str, service: str) -> Iterator[None]:
+        """Suspend all processes of a service for the duration of the context."""
         pids = self.pids(name, service)
         try:
             for pid in pids:
@@ -216,27 +225,29 @@ class Machines:
                     os.kill(pid, signal.SIGCONT)
 
     @contextlib.contextmanager
-    def cut(self, name: str, *, etcd_only: bool = False) -> Iterator[None]:
-        """A node does not reach the other judicators meanwhile, or only not their etcd."""
-        others = [self.cluster.node(one) for one in self.judicators if one != name]
+    def partition(self, name: str, *, etcd_only: bool = False) -> Iterator[None]:
+        """Cut a node off from the judicators, or only from their etcd, for the duration of the context."""
+        others = [
+            self.cluster.node(judicator) for judicator in self.judicators if judicator != name
+        ]
         members = [self.cluster.node(name), *others] if etcd_only else []
         etcds = [node.settings.etcd for node in members]
         ports = [port for etcd in etcds for port in (etcd.client_port, etcd.peer_port)]
-        self.network.cut(name, [node.name for node in others], ports)
+        self.network.partition(name, [node.name for node in others], ports)
         try:
             yield
         finally:
             self.network.heal()
 
     @contextlib.contextmanager
-    def full(self, name: str) -> Iterator[None]:
-        """The small disk of that node is full meanwhile."""
+    def fill_disk(self, name: str) -> Iterator[None]:
+        """Keep the node's small disk full for the duration of the context."""
         filler = self._disks[name] / "filler"
         with filler.open("wb", buffering=0) as file, contextlib.suppress(OSError):
             while True:
                 file.write(bytes(1 << 20))
         with filler.open("ab", buffering=0) as file, contextlib.suppress(OSError):
-            while True:  # what a whole piece did not fit into
+            while True:  # fill the remainder
                 file.write(bytes(512))
         try:
             yield
@@ -244,40 +255,40 @@ class Machines:
             filler.unlink()
 
     @contextlib.contextmanager
-    def clock_off(self, name: str, by: int) -> Iterator[None]:
-        """The node starts again with another clock, and at the end with the right one."""
+    def skew_clock(self, name: str, offset_seconds: int) -> Iterator[None]:
+        """Restart the node with a skewed clock, and again with the correct clock on exit."""
         node = self.cluster.node(name)
-        for clocks in ({name: by}, {}):
+        for offsets in ({name: offset_seconds}, {}):
             self.cluster.stop([node])
-            self.places.clocks = dict(clocks)
+            self.placement.clock_offsets = dict(offsets)
             self.cluster.start([node])
-            if clocks:
+            if offsets:
                 yield
 
-    def tell(self, history: History) -> None:
-        """Add what the judicators' logs say of the tasks of that history, and of their terms."""
+    def add_log_events(self, history: History) -> None:
+        """Add the claims, stored results and leader terms from the judicators' logs to ``history``."""
         for name in self.judicators:
-            for line in self._log(name):
-                action = line.get("action")
+            for record in self._read_log_events(name):
+                action = record.get("action")
                 if action == "term_began":
-                    history.terms.append((line["term"], name))
-                elif line.get("task") not in history.tasks:
+                    history.terms.append((record["term"], name))
+                elif record.get("task") not in history.tasks:
                     continue
                 elif action == "claimed":
-                    history.claims.append((line["task"], line["number"], line["executor"]))
+                    history.claims.append((record["task"], record["number"], record["executor"]))
                 elif action == "taken":
-                    history.taken.append((line["task"], line["number"]))
+                    history.stored_results.append((record["task"], record["number"]))
 
-    def _log(self, name: str) -> Iterator[dict[str, Any]]:
-        folder = self.cluster.node(name).layout.logs
-        for path in sorted(folder.glob("judicator.log*")):
-            for text in path.read_text(encoding="utf-8", errors="replace").splitlines():
-                if _TOLD.search(text):  # most lines tell of something else
-                    with contextlib.suppress(ValueError):  # cut off where a process was killed
-                        yield json.loads(text)
+    def _read_log_events(self, name: str) -> Iterator[dict[str, Any]]:
+        directory = self.cluster.node(name).layout.log_dir
+        for path in sorted(directory.glob("judicator.log*")):
+            for line in path.read_text(encoding="utf-8", errors="replace").splitlines():
+                if _HISTORY_EVENT_PATTERN.search(line):  # avoid parsing irrelevant lines
+                    with contextlib.suppress(ValueError):  # truncated when a process was killed
+                        yield json.loads(line)
 
 
-def _name(process: psutil.Process) -> str:
+def _process_name(process: psutil.Process) -> str:
     try:
         return process.name()
     except psutil.NoSuchProcess:

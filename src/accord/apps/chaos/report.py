@@ -1,4 +1,4 @@
-"""The result of a campaign, as a value, and as a page that needs nothing but a browser."""
+"""A campaign's report, as JSON and as a self-contained HTML page."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ import psutil
 from jinja2 import Environment, PackageLoader, StrictUndefined
 
 from accord import __version__
-from accord.apps.chaos.campaign import Played, minutes
-from accord.apps.chaos.faults import KINDS
+from accord.apps.chaos.campaign import FaultResult, format_minutes
+from accord.apps.chaos.faults import FAULT_KINDS
 from accord.core.model.units import format_size
 
 
@@ -22,34 +22,34 @@ class CampaignReport(msgspec.Struct, frozen=True, kw_only=True):
 
     seed: int
     again: str
-    """The command that plays the same faults in the same order."""
+    """The command that repeats the same faults in the same order."""
     began: str
     """ISO 8601 in UTC."""
     lasted: float
     interrupted: bool = False
-    """True if it was ended before its time."""
+    """True if it was stopped early."""
     machine: Mapping[str, str]
     versions: Mapping[str, str]
     nodes: Mapping[str, int]
     """Numbers of nodes by role."""
-    faults: Sequence[Played]
+    faults: Sequence[FaultResult]
     left_out: Mapping[str, str] = {}
-    """Faults that could not be played here, with the reason."""
+    """The faults that were skipped, with the reason."""
     violations: Sequence[str]
-    """Promises that were broken."""
+    """The guarantees that were violated."""
     evidence: str = ""
-    """The folder with logs and histories."""
+    """The directory with logs and histories."""
     added: int = 0
     done: int = 0
     again_run: int = 0
     programs: int = 0
-    """Right programs that were submitted to problems, and judged as right."""
+    """The number of correct programs that got full points."""
     median: float | None = None
-    """Until work flowed again; None where no fault was played."""
+    """The median recovery time; None if there was no recovery to measure."""
     worst: float | None = None
 
     @property
-    def sentence(self) -> str:
+    def summary(self) -> str:
         if self.violations:
             number = len(self.violations)
             return f"{number} promise{'s were' if number > 1 else ' was'} broken."
@@ -58,8 +58,8 @@ class CampaignReport(msgspec.Struct, frozen=True, kw_only=True):
         return "No promise was broken."
 
 
-def summed(report: CampaignReport) -> CampaignReport:
-    """With its figures, which follow from its faults."""
+def with_totals(report: CampaignReport) -> CampaignReport:
+    """Return the report with the totals and recovery times computed from its faults."""
     times = [fault.flowed for fault in report.faults if fault.flowed is not None]
     return msgspec.structs.replace(
         report,
@@ -71,8 +71,8 @@ def summed(report: CampaignReport) -> CampaignReport:
     )
 
 
-def this_machine() -> dict[str, str]:
-    """Return what a reader must know of this machine to judge the times."""
+def describe_machine() -> dict[str, str]:
+    """Describe this machine, so that readers can interpret the timings."""
     try:
         system = platform.freedesktop_os_release()["PRETTY_NAME"]
     except OSError:
@@ -84,17 +84,17 @@ def this_machine() -> dict[str, str]:
     }
 
 
-def versions(servers: Mapping[str, str]) -> dict[str, str]:
-    """Accord's, Python's, and those of the servers."""
+def collect_versions(servers: Mapping[str, str]) -> dict[str, str]:
+    """Return the versions of Accord, Python and the database servers."""
     return {"Accord": __version__, "Python": platform.python_version(), **servers}
 
 
-def as_json(report: CampaignReport) -> str:
+def render_json(report: CampaignReport) -> str:
     return msgspec.json.format(msgspec.json.encode(report)).decode() + "\n"
 
 
-def as_page(report: CampaignReport) -> str:
-    """Return the report for a person: one HTML file."""
+def render_html(report: CampaignReport) -> str:
+    """Render the report as a single HTML file."""
     environment = Environment(
         loader=PackageLoader("accord.apps.chaos", "."),
         autoescape=True,
@@ -103,11 +103,11 @@ def as_page(report: CampaignReport) -> str:
         lstrip_blocks=True,
     )
     span = max(report.lasted, 1.0)
-    rows = [(kind, [f for f in report.faults if f.kind == kind]) for kind in KINDS]
+    rows = [(kind, [f for f in report.faults if f.kind == kind]) for kind in FAULT_KINDS]
     return environment.get_template("report.html").render(
         report=report,
         span=span,
-        rows=[(kind, KINDS[kind], found) for kind, found in rows if found],
+        rows=[(kind, FAULT_KINDS[kind], faults) for kind, faults in rows if faults],
         marks=[span * n / 4 for n in range(5)],
-        minutes=minutes,
+        minutes=format_minutes,
     )

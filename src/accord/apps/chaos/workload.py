@@ -1,4 +1,4 @@
-"""A stream of tasks that keeps a platform busy, and remembers what it was told."""
+"""A workload that keeps a cluster busy and records every response."""
 
 from __future__ import annotations
 
@@ -9,22 +9,22 @@ from typing import Any
 
 from accord.apps.chaos.invariants import History
 from accord.client import AccordClientError, Client, Task
-from accord.client.model import OPEN
+from accord.client.model import UNFINISHED_STATUSES
 from accord.clock import SystemClock
 from accord.ports.clock import Clock
 
-PATIENCE = 120.0
-"""Seconds within which every task that was submitted must end."""
-SCRIPT = 'echo "$ACCORD_TASK $ACCORD_REPLICA" >> {ledger}; sleep {seconds}; echo ran'
+FINISH_TIMEOUT_SECONDS = 120.0
+"""Every submitted task must finish within this time."""
+LEDGER_SCRIPT = 'echo "$ACCORD_TASK $ACCORD_REPLICA" >> {ledger}; sleep {seconds}; echo ran'
 
 
-class Load:
-    """Submits tasks that write to a ledger, so that a number of them is always under way."""
+class LedgerWorkload:
+    """Keeps a fixed number of tasks in flight. Each appends to a ledger file when it runs."""
 
     def __init__(
         self,
         url: str,
-        inside: Path,
+        sandbox_ledger: Path,
         in_flight: int,
         ledger: Path,
         scene: str = "kills",
@@ -35,40 +35,40 @@ class Load:
         self._clock = clock
         self._scene = scene
         self._client = Client(url, timeout=10)
-        self._script = SCRIPT.format(ledger=inside, seconds=seconds)
+        self._script = LEDGER_SCRIPT.format(ledger=sandbox_ledger, seconds=seconds)
         self._ledger = ledger
         self._in_flight = in_flight
         self._stop = threading.Event()
-        self._thread = threading.Thread(target=self._submit, name="load", daemon=True)
+        self._thread = threading.Thread(target=self._submit_loop, name="load", daemon=True)
 
-    def __enter__(self) -> Load:
+    def __enter__(self) -> LedgerWorkload:
         self._thread.start()
         return self
 
     def __exit__(self, error: type[BaseException] | None, *_: object) -> None:
         self._stop.set()
-        if error is None:  # else its last request may hang until the platform is gone
+        if error is None:  # otherwise its last request may hang until the cluster stops
             self._thread.join()
             self._client.close()
 
     def stop(self) -> None:
-        """Submit no more; returns when what was under way is answered."""
+        """Stop submitting, and wait for the current request to return."""
         self._stop.set()
         self._thread.join()
 
-    def in_flight(self) -> int:
-        """Return the number of open tasks, as the platform says; -1 if it does not answer."""
+    def count_in_flight(self) -> int:
+        """Return the number of unfinished tasks, or -1 if the request fails."""
         try:
-            return self._client.count(status=[*OPEN], label=f"scene:{self._scene}")
+            return self._client.count(status=[*UNFINISHED_STATUSES], label=f"scene:{self._scene}")
         except AccordClientError:
             return -1
 
-    def runs(self) -> bool:
-        """Return whether a program of it has begun."""
+    def has_started(self) -> bool:
+        """Return whether any of its programs has started."""
         return self._ledger.stat().st_size > 0
 
-    def move(self, url: str) -> None:
-        """Submit no more; from now on ask that platform, which has everything from this one."""
+    def switch_server(self, url: str) -> None:
+        """Stop submitting, and send further requests to a server that has this one's data."""
         self.stop()
         self._client.close()
         self._client = Client(url, timeout=10)
@@ -76,63 +76,67 @@ class Load:
     def finish(self) -> History:
         """Stop submitting, wait at most two minutes, and read everything back. Raises AccordClientError."""
         self.stop()
-        deadline = self._clock.monotonic() + PATIENCE
+        deadline = self._clock.monotonic() + FINISH_TIMEOUT_SECONDS
         for summary in list(self._client.list(label=f"scene:{self._scene}")):
-            self.history.tasks[summary.id] = _judged(self._ended(summary.id, deadline))
+            self.history.tasks[summary.id] = _summarize_task(
+                self._wait_or_get(summary.id, deadline)
+            )
         lines = self._ledger.read_text(encoding="utf-8").split("\n")[:-1]
-        self.history.ledger = [(id_, int(number)) for id_, number in map(str.split, lines)]
+        self.history.ledger = [(task_id, int(number)) for task_id, number in map(str.split, lines)]
         return self.history
 
-    def _ended(self, id_: str, deadline: float) -> Task:
+    def _wait_or_get(self, task_id: str, deadline: float) -> Task:
         try:
-            return self._client.wait(id_, max(0.0, deadline - self._clock.monotonic()))
+            return self._client.wait(task_id, max(0.0, deadline - self._clock.monotonic()))
         except TimeoutError:
-            return self._client.get(id_)
+            return self._client.get(task_id)
 
-    def _submit(self) -> None:
-        """Submit with the same key until it is answered, as a careful client does."""
+    def _submit_loop(self) -> None:
+        """Top up the tasks in flight, retrying each with the same idempotency key until it is
+        acknowledged.
+        """
         numbers = itertools.count()
         while not self._stop.wait(0.1):
-            there = self.in_flight()
-            room = self._in_flight - there if there >= 0 else 1
-            for number in itertools.islice(numbers, max(0, room)):
+            current = self.count_in_flight()
+            missing = self._in_flight - current if current >= 0 else 1
+            for number in itertools.islice(numbers, max(0, missing)):
                 key = f"{self._scene}-{number}"
                 while not self._submit_one(key):
                     if self._stop.wait(0.1):
                         return
                 if self._stop.is_set():
                     return
-            self._read(len(self.history.reads))
+            self._sample_status(len(self.history.reads))
 
     def _submit_one(self, key: str) -> bool:
-        self.history.unsure.add(key)
+        self.history.unacknowledged.add(key)
         try:
             task = self._client.submit(
                 self._script,
                 language="bash",
                 key=key,
                 labels={"scene": self._scene},
-                priority=1,  # before programs that are judged beside it
+                priority=1,  # ahead of the judged workload
             )
         except AccordClientError:
             return False
-        self.history.unsure.discard(key)
+        self.history.unacknowledged.discard(key)
         self.history.acknowledged[key] = task.id
         return True
 
-    def _read(self, number: int) -> None:
-        """Read some task again: an end that was told once must stay."""
+    def _sample_status(self, number: int) -> None:
+        """Read one task's status again, to check later that a final status never changes."""
         ids = list(self.history.acknowledged.values())
         if not ids:
             return
-        id_ = ids[number * 7 % len(ids)]
+        task_id = ids[number * 7 % len(ids)]
         try:
-            self.history.reads.append((id_, self._client.get(id_).status))
+            self.history.reads.append((task_id, self._client.get(task_id).status))
         except AccordClientError:
             return  # nothing was read
 
 
-def _judged(task: Task) -> dict[str, Any]:
+def _summarize_task(task: Task) -> dict[str, Any]:
     fields = ("number", "outcome", "canonical")
     replicas = [{field: replica[field] for field in fields} for replica in task.raw["replicas"]]
     return {"status": task.status, "replicas": replicas}

@@ -1,5 +1,5 @@
-"""Doors for programs that use another service to run code: one file for each foreign API.
+"""Compatible APIs for clients of other code execution services, one module per API.
 
-Each door makes tasks of its requests, and answers of their results. Queue, boxes and retries are those of all
-tasks. ``common`` has what they share. The setting ``gateway.doors`` opens them.
+Each translates requests into ordinary tasks and their results into responses, so queueing, sandboxing and
+retries work as for any task. ``common`` has the shared code. They are enabled in the gateway's settings.
 """

@@ -1,4 +1,4 @@
-"""``accord mcp``: the tools of a platform for programs that start their servers themselves."""
+"""``accord mcp``: a stdio bridge to the server's MCP endpoint, for clients that launch their own servers."""
 
 from __future__ import annotations
 
@@ -11,40 +11,39 @@ from accord.cli.connection import connect
 from accord.cli.options import Token, Url
 from accord.client import AccordClientError, Client
 
-_CALLS = 16
-"""Calls that are under way at the same time."""
+_MAX_CONCURRENT_CALLS = 16
 
 
 def mcp(url: Url = None, token: Token = None) -> None:
-    """Give the tools of a platform to a language model, by MCP over stdin and stdout.
+    """Serve Accord's tools to a language model, using MCP over stdin and stdout.
 
-    The platform must have the door: accord up --gateway-doors mcp
+    The server must enable the MCP API: accord up --gateway-doors mcp
 
     Example: claude mcp add accord -- accord mcp
     """
     lock = threading.Lock()
 
-    def answer(client: Client, line: str) -> None:
+    def forward(client: Client, line: str) -> None:
         try:
-            said = client.mcp(line)
+            response = client.mcp(line)
         except AccordClientError as error:
-            said = _failed(line, error)
-        if said:
+            response = _error_response(line, error)
+        if response:
             with lock:
-                print(said, flush=True)
+                print(response, flush=True)
 
-    with connect(url, token) as client, ThreadPoolExecutor(_CALLS) as calls:
+    with connect(url, token) as client, ThreadPoolExecutor(_MAX_CONCURRENT_CALLS) as pool:
         for line in sys.stdin:
             if line.strip():
-                calls.submit(answer, client, line)
+                pool.submit(forward, client, line)
 
 
-def _failed(line: str, error: AccordClientError) -> str:
-    """Return the answer to a message that the platform did not take."""
+def _error_response(line: str, error: AccordClientError) -> str:
+    """Return the JSON-RPC error for a message that could not be forwarded."""
     try:
-        id_ = json.loads(line).get("id")
+        request_id = json.loads(line).get("id")
     except (ValueError, AttributeError):
-        id_ = None
+        request_id = None
     return json.dumps(
-        {"jsonrpc": "2.0", "id": id_, "error": {"code": -32000, "message": str(error)}}
+        {"jsonrpc": "2.0", "id": request_id, "error": {"code": -32000, "message": str(error)}}
     )

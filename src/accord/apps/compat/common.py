@@ -1,4 +1,4 @@
-"""What doors share: run a task once for all requests of the same content, and read its outputs."""
+"""Helpers for the compatible APIs: submit deduplicated tasks, wait for them, and read their outputs."""
 
 from __future__ import annotations
 
@@ -14,101 +14,116 @@ from accord.core.model.limits import Limits
 from accord.core.model.result import Content, StepResult
 from accord.core.model.task import Task
 from accord.core.model.user import Role
-from accord.gateway.api.files import pieces
+from accord.gateway.api.files import iter_chunks
 from accord.gateway.api.responses import read_content
-from accord.gateway.api.tasks import LONGEST_WAIT, add, add_once, explained
-from accord.gateway.http.auth import caller, gateway, next_large, take_turn
+from accord.gateway.api.tasks import (
+    MAX_WAIT_SECONDS,
+    explain_task,
+    submit_deduplicated,
+    submit_task,
+)
+from accord.gateway.http.auth import (
+    acquire_upload_slot,
+    current_caller,
+    current_services,
+    release_upload_slot,
+)
 from accord.ports.judicator import TaskView
 
-_SPARE = 5.0
-"""Seconds beyond its time for a program that waits: on a busy machine, only its processor time tells."""
-_LARGEST = 16 << 20
-"""Bytes of outputs in one answer."""
-KEPT = 3600.0
-"""Seconds after its end after which a task of a door is deleted."""
+_WALL_MARGIN_SECONDS = 5.0
+"""Added to the CPU limit to get the wall limit. On a busy machine only CPU time is meaningful."""
+_MAX_RESPONSE_OUTPUT_BYTES = 16 << 20
+TASK_TTL_SECONDS = 3600.0
 
 
-def check_caller() -> None:
-    """Raise Unauthenticated for strangers. A door asks this before everything else."""
-    caller()
+def require_authentication() -> None:
+    """Raise Unauthenticated for anonymous clients. Runs before any other request handling."""
+    current_caller()
 
 
-def submitted(
-    door: str, document: Mapping[str, Any], *, once: bool = True, key: str | None = None
+def submit_compat_task(
+    api_name: str, document: Mapping[str, Any], *, deduplicate: bool = True, key: str | None = None
 ) -> Task:
-    """Return the task of this content. With ``once``, the user's earlier one is taken if there is one that
-    can still end, or that has a result. Without, only one with the same idempotency ``key`` is.
+    """Submit a task as the caller.
+
+    With ``deduplicate``, reuse the user's identical task if it is unfinished or has a result. Otherwise
+    reuse only a task with the same idempotency ``key``.
     """
-    who = caller()
-    who.need(Role.SUBMITTER)
-    new = {"labels": {"door": door}, "keep": KEPT, **document}
-    task = add_once(who, new) if once else add(who, new, key)
-    next_large()
-    return _again(task) if once and status_of(task) is Status.CANCELLED else task
+    who = current_caller()
+    who.require_role(Role.SUBMITTER)
+    submission = {"labels": {"door": api_name}, "keep": TASK_TTL_SECONDS, **document}
+    task = (
+        submit_deduplicated(who, submission) if deduplicate else submit_task(who, submission, key)
+    )
+    release_upload_slot()
+    return _retry(task) if deduplicate and status_of(task) is Status.CANCELLED else task
 
 
-def ended(task: Task, wait: float) -> Task:
-    """Return the task at its end. What failed by the platform is run again. Raises GatewayTimeout after
-    ``wait`` seconds.
+def wait_for_result(task: Task, timeout: float) -> Task:
+    """Return the finished task, retrying it after infrastructure failures.
+
+    Raises GatewayTimeout after ``timeout`` seconds.
     """
-    services = gateway()
-    until = services.clock.monotonic() + wait
-    while (left := until - services.clock.monotonic()) > 0:
-        view = services.judicator.get(task.id, min(left, LONGEST_WAIT))
+    services = current_services()
+    deadline = services.clock.monotonic() + timeout
+    while (remaining := deadline - services.clock.monotonic()) > 0:
+        view = services.judicator.get(task.id, min(remaining, MAX_WAIT_SECONDS))
         if view.status is Status.FAILED and reason_of(view.task) is not Reason.BAD_INPUT:
-            task = _again(view.task)
+            task = _retry(view.task)
         elif view.status.done:
             return view.task
     raise GatewayTimeout("The program is not done yet. Ask again to get its result.")
 
 
-def _again(task: Task) -> Task:
-    """Return the task that takes the place of one without a result."""
-    judicator = gateway().judicator
+def _retry(task: Task) -> Task:
+    """Retry a task that has no result, or return its existing retry."""
+    judicator = current_services().judicator
     if task.replayed_by is not None:
         return judicator.get(task.replayed_by).task
     return judicator.retry_task(task.id)
 
 
-def within_caps(**limits: float | None) -> dict[str, float]:
-    """Return limits as a task has them, none beyond what is allowed here."""
-    caps: Limits = gateway().settings.caps
+def clamp_to_caps(**limits: float | None) -> dict[str, float]:
+    """Return the limits that are set, each clamped to the server's cap."""
+    caps: Limits = current_services().settings.caps
     return {name: min(value, getattr(caps, name)) for name, value in limits.items() if value}
 
 
-def limits_of(seconds: float, memory: float | None = None) -> dict[str, float]:
-    """Return the limits of a program that may run for so long, and use so many bytes if that is positive."""
-    most = gateway().settings.caps.memory
-    size = int(min(memory, most)) if memory and memory > 0 else None
-    return within_caps(cpu=seconds, wall=seconds + _SPARE, memory=size)
+def build_limits(seconds: float, memory: float | None = None) -> dict[str, float]:
+    """Return task limits for a run time in seconds and, if positive, a memory limit in bytes."""
+    max_memory = current_services().settings.caps.memory
+    size = int(min(memory, max_memory)) if memory and memory > 0 else None
+    return clamp_to_caps(cpu=seconds, wall=seconds + _WALL_MARGIN_SECONDS, memory=size)
 
 
-def whole(found: Content) -> bytes:
-    """Return all bytes of an output. Raises NotFound for a deleted one, and TooLarge if one request wants too
-    many: they are in memory together.
+def read_output(output: Content) -> bytes:
+    """Return the bytes of an output. Raises NotFound if it was deleted.
+
+    Raises TooLarge if one request reads too much, since all its outputs are in memory at once.
     """
-    g.read = g.get("read", 0) + found.size
-    if g.read > _LARGEST:
+    g.read = g.get("read", 0) + output.size
+    if g.read > _MAX_RESPONSE_OUTPUT_BYTES:
         raise TooLarge(
-            f"The outputs have more than {_LARGEST >> 20} MiB together. Download them from the "
+            f"The outputs have more than {_MAX_RESPONSE_OUTPUT_BYTES >> 20} MiB together. "
+            "Download them from the "
             "page of the task."
         )
-    if found.inline is None:
-        take_turn()
-    judicator = gateway().judicator
-    return b"".join(pieces(lambda start, size: read_content(judicator, found, start, size)))
+    if output.inline is None:
+        acquire_upload_slot()
+    judicator = current_services().judicator
+    return b"".join(iter_chunks(lambda start, size: read_content(judicator, output, start, size)))
 
 
-def text(found: Content) -> str:
-    """Return an output as text. What is not UTF-8 is replaced."""
-    return whole(found).decode("utf-8", "replace")
+def read_output_text(output: Content) -> str:
+    """Return an output as a string, replacing invalid UTF-8."""
+    return read_output(output).decode("utf-8", "replace")
 
 
-def exit_code(step: StepResult) -> int:
-    """Return the exit code as a shell tells it."""
+def shell_exit_code(step: StepResult) -> int:
+    """Return the exit code, or 128 plus the signal number as a shell reports it."""
     return step.exit_code if step.exit_code is not None else 128 + (step.signal or 0)
 
 
-def why_no_result(task: Task) -> str:
+def explain_missing_result(task: Task) -> str:
     """Return why a task has no result; empty if it has one."""
-    return "" if result_of(task) else explained(TaskView(task=task, status=status_of(task)))
+    return "" if result_of(task) else explain_task(TaskView(task=task, status=status_of(task)))

@@ -3,4 +3,6 @@
 from accord.apps.compat import judge0, mcp, piston, sandboxfusion
 from accord.gateway.extension import GatewayExtension
 
-COMPAT = GatewayExtension(compat_apis=[sandboxfusion.door, piston.door, judge0.door, mcp.door])
+COMPAT = GatewayExtension(
+    compat_apis=[sandboxfusion.blueprint, piston.blueprint, judge0.blueprint, mcp.blueprint]
+)

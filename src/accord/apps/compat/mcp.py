@@ -1,8 +1,8 @@
-"""Tools for language models, by the Model Context Protocol: versions 2026-07-28 and, with its handshake,
-2025-11-25.
+"""Tools for language models over the Model Context Protocol: 2026-07-28, and 2025-11-25 with its
+handshake.
 
-Each request stands for itself, so any gateway can answer it. A program that runs long becomes a task of the
-protocol (``io.modelcontextprotocol/tasks``) for clients that know these. Its id is that of the task here.
+Requests are stateless, so any gateway can serve them. For clients that support
+``io.modelcontextprotocol/tasks``, a long run becomes an MCP task with the same ID as the Accord task.
 """
 
 from __future__ import annotations
@@ -14,93 +14,104 @@ from flask import Blueprint, Response, request
 from werkzeug.exceptions import HTTPException
 
 from accord import __version__
-from accord.apps.compat.common import KEPT, submitted, whole
+from accord.apps.compat.common import TASK_TTL_SECONDS, read_output, submit_compat_task
 from accord.core.lifecycle.status import Status, status_of
 from accord.core.model.errors import AccordError, Invalid, NotFound
-from accord.core.model.languages import preset
+from accord.core.model.languages import get_preset
 from accord.core.model.task import Task
 from accord.core.model.user import Role
 from accord.gateway.api.files import files_of
 from accord.gateway.api.intake.uploads import idempotency_key
-from accord.gateway.api.responses import iso, json_answer, short_form, task_out
-from accord.gateway.api.tasks import at_end, explained, read, read_to_change
-from accord.gateway.http.auth import caller, gateway, next_large
+from accord.gateway.api.responses import format_timestamp, raw_json_response, short_form, task_out
+from accord.gateway.api.tasks import explain_task, get_task, get_task_for_update, wait_until_done
+from accord.gateway.http.auth import current_caller, current_services, release_upload_slot
 from accord.ports.judicator import TaskView
 
-_MODERN = "2026-07-28"
-_FORMER = ("2025-11-25", "2025-06-18", "2025-03-26")
-_META = "io.modelcontextprotocol/"
-_TASKS = f"{_META}tasks"
-_HELD = 20.0
-"""Seconds for which a call waits for a program before the model is told to call ``wait``."""
-_HELD_BEFORE_TASK = 2.0
-"""The same for clients that know tasks. It is short, since a task outlives a broken connection."""
-_POLL = 30.0
-"""Seconds for which the tool ``wait`` waits."""
-_SHOWN = 64 << 10
-"""Bytes of a file that a model gets."""
-_LIFETIME = 300_000
-"""Milliseconds for which clients may cache the list of tools."""
-_NO_METHOD, _WRONG, _NO_VERSION, _OTHER_HEADER = -32601, -32602, -32022, -32020
+_CURRENT_VERSION = "2026-07-28"
+_LEGACY_VERSIONS = ("2025-11-25", "2025-06-18", "2025-03-26")
+_META_PREFIX = "io.modelcontextprotocol/"
+_TASKS_EXTENSION = f"{_META_PREFIX}tasks"
+_CALL_WAIT_SECONDS = 20.0
+"""How long a call waits for its result before telling the model to call ``wait``."""
+_TASK_CLIENT_WAIT_SECONDS = 2.0
+"""Shorter for clients that support MCP tasks, since a task survives a broken connection."""
+_WAIT_TOOL_SECONDS = 30.0
+_MAX_FILE_BYTES = 64 << 10
+_TOOL_LIST_TTL_MS = 300_000
+_METHOD_NOT_FOUND, _INVALID_PARAMS, _UNSUPPORTED_VERSION, _HEADER_MISMATCH = (
+    -32601,
+    -32602,
+    -32022,
+    -32020,
+)
 
-door = Blueprint("mcp", __name__)
+blueprint = Blueprint("mcp", __name__)
 
-_TEXT = {"type": "string"}
-_ID = {"task": {**_TEXT, "description": "The id that run_code or judge gave."}}
-_PROGRAM = {
-    "code": {**_TEXT, "description": "The whole program."},
-    "language": {**_TEXT, "description": "Such as python, cpp, java or bash. By default python."},
+_STRING_SCHEMA = {"type": "string"}
+_TASK_ID_PROPERTY = {
+    "task": {**_STRING_SCHEMA, "description": "The id that run_code or judge gave."}
+}
+_PROGRAM_PROPERTIES = {
+    "code": {**_STRING_SCHEMA, "description": "The whole program."},
+    "language": {
+        **_STRING_SCHEMA,
+        "description": "Such as python, cpp, java or bash. By default python.",
+    },
     "timeout": {"type": "number", "description": "Seconds that it may run. By default 60."},
 }
 
 
-def _tool(about: str, needed: str, fields: Mapping[str, Any]) -> dict[str, Any]:
-    schema = {"type": "object", "properties": fields, "required": needed.split()}
-    return {"description": about, "inputSchema": schema}
+def _define_tool(description: str, required: str, properties: Mapping[str, Any]) -> dict[str, Any]:
+    schema = {"type": "object", "properties": properties, "required": required.split()}
+    return {"description": description, "inputSchema": schema}
 
 
 TOOLS = {
-    "run_code": _tool(
+    "run_code": _define_tool(
         "Run a program in a sandbox and return what it printed. Files that it writes can be read with "
         "read_file.",
         "code",
         {
-            **_PROGRAM,
-            "stdin": _TEXT,
+            **_PROGRAM_PROPERTIES,
+            "stdin": _STRING_SCHEMA,
             "files": {
                 "type": "object",
-                "additionalProperties": _TEXT,
-                "description": "Texts that lie beside the program, by name.",
+                "additionalProperties": _STRING_SCHEMA,
+                "description": "Text files for the working directory, by name.",
             },
         },
     ),
-    "judge": _tool(
+    "judge": _define_tool(
         "Run a program for several inputs, and compare what it prints with the expected outputs.",
         "code tests",
         {
-            **_PROGRAM,
+            **_PROGRAM_PROPERTIES,
             "tests": {
                 "type": "array",
                 "items": {
                     "type": "object",
-                    "properties": {"input": _TEXT, "expected": _TEXT},
+                    "properties": {"input": _STRING_SCHEMA, "expected": _STRING_SCHEMA},
                     "required": ["input", "expected"],
                 },
             },
         },
     ),
-    "wait": _tool("Return the result of a program that was still running.", "task", _ID),
-    "read_file": _tool(
+    "wait": _define_tool(
+        "Return the result of a program that was still running.", "task", _TASK_ID_PROPERTY
+    ),
+    "read_file": _define_tool(
         "Read a file that a program wrote. Without a path, list its files.",
         "task",
-        {**_ID, "path": _TEXT},
+        {**_TASK_ID_PROPERTY, "path": _STRING_SCHEMA},
     ),
-    "explain": _tool("Say why a program failed, or what it waits for.", "task", _ID),
+    "explain": _define_tool(
+        "Say why a program failed, or what it waits for.", "task", _TASK_ID_PROPERTY
+    ),
 }
 
 
-class _Refused(Exception):
-    """An error of the protocol."""
+class _JsonRpcError(Exception):
+    """A JSON-RPC error, with the HTTP status to send."""
 
     def __init__(self, code: int, message: str, status: int = 400, data: object = None) -> None:
         super().__init__(message)
@@ -108,219 +119,246 @@ class _Refused(Exception):
         self.error = {"code": code, "message": message, **({"data": data} if data else {})}
 
 
-@door.post("/mcp")
-def call() -> Response:
-    """Answer one message."""
+@blueprint.post("/mcp")
+def handle_message() -> Response:
+    """Handle one JSON-RPC message."""
     message = request.get_json(force=True)
     if not isinstance(message, dict) or not isinstance(message.get("method"), str):
         raise Invalid("Send one JSON-RPC request.")
     if "id" not in message:  # a notification
         return Response(status=202)
-    about = {"jsonrpc": "2.0", "id": message["id"]}
+    envelope = {"jsonrpc": "2.0", "id": message["id"]}
     try:
-        return json_answer({**about, "result": _answered(message["method"], message.get("params"))})
-    except _Refused as refused:
-        # over stdio there is no status, and no header either
-        status = refused.status if "MCP-Protocol-Version" in request.headers else 200
-        return json_answer({**about, "error": refused.error}, status)
+        return raw_json_response(
+            {**envelope, "result": _dispatch(message["method"], message.get("params"))}
+        )
+    except _JsonRpcError as rpc_error:
+        # The stdio bridge sends no version header and cannot relay an HTTP status.
+        status = rpc_error.status if "MCP-Protocol-Version" in request.headers else 200
+        return raw_json_response({**envelope, "error": rpc_error.error}, status)
 
 
-def _answered(method: str, params: object) -> dict[str, Any]:
-    given = params if isinstance(params, dict) else {}
-    meta = given.get("_meta") if isinstance(given.get("_meta"), dict) else {}
-    version = meta.get(f"{_META}protocolVersion") if meta else None
-    if version not in (None, _MODERN, *_FORMER):
-        there = {"supported": [_MODERN, *_FORMER], "requested": version}
-        raise _Refused(_NO_VERSION, "This version of the protocol is not supported.", data=there)
-    name = given.get("taskId" if method.startswith("tasks/") else "name", "")
+def _dispatch(method: str, raw_params: object) -> dict[str, Any]:
+    params = raw_params if isinstance(raw_params, dict) else {}
+    meta = params.get("_meta") if isinstance(params.get("_meta"), dict) else {}
+    version = meta.get(f"{_META_PREFIX}protocolVersion") if meta else None
+    if version not in (None, _CURRENT_VERSION, *_LEGACY_VERSIONS):
+        versions = {"supported": [_CURRENT_VERSION, *_LEGACY_VERSIONS], "requested": version}
+        raise _JsonRpcError(
+            _UNSUPPORTED_VERSION, "This version of the protocol is not supported.", data=versions
+        )
+    name = params.get("taskId" if method.startswith("tasks/") else "name", "")
     for header, value in (("Mcp-Method", method), ("Mcp-Name", name)):
         if request.headers.get(header, value) != value:
-            raise _Refused(_OTHER_HEADER, f"The header {header} differs from the message.")
-    if method not in _METHODS:
-        status = 404 if version == _MODERN else 200
-        raise _Refused(_NO_METHOD, f"There is no method {method[:50]}.", status)
+            raise _JsonRpcError(_HEADER_MISMATCH, f"The header {header} differs from the message.")
+    if method not in _METHOD_HANDLERS:
+        status = 404 if version == _CURRENT_VERSION else 200
+        raise _JsonRpcError(_METHOD_NOT_FOUND, f"There is no method {method[:50]}.", status)
     try:
-        found = _METHODS[method](given)
+        result = _METHOD_HANDLERS[method](params)
     except (NotFound, Invalid) as error:
-        raise _Refused(_WRONG, error.message, 200) from error
-    return {"resultType": "complete", **found} if version == _MODERN else found
+        raise _JsonRpcError(_INVALID_PARAMS, error.message, 200) from error
+    return {"resultType": "complete", **result} if version == _CURRENT_VERSION else result
 
 
 def _discover(_: Mapping[str, Any]) -> dict[str, Any]:
     return {
-        "supportedVersions": [_MODERN, *_FORMER],
-        "capabilities": {"tools": {}, "extensions": {_TASKS: {}}},
+        "supportedVersions": [_CURRENT_VERSION, *_LEGACY_VERSIONS],
+        "capabilities": {"tools": {}, "extensions": {_TASKS_EXTENSION: {}}},
         "serverInfo": {"name": "accord", "version": __version__},
-        "ttlMs": _LIFETIME,
+        "ttlMs": _TOOL_LIST_TTL_MS,
         "cacheScope": "public",
     }
 
 
-def _initialize(given: Mapping[str, Any]) -> dict[str, Any]:
-    asked = given.get("protocolVersion")
+def _initialize(params: Mapping[str, Any]) -> dict[str, Any]:
+    requested = params.get("protocolVersion")
     return {
-        "protocolVersion": asked if asked in _FORMER else _FORMER[0],
+        "protocolVersion": requested if requested in _LEGACY_VERSIONS else _LEGACY_VERSIONS[0],
         "capabilities": {"tools": {}},
         "serverInfo": {"name": "accord", "version": __version__},
     }
 
 
-def _list(_: Mapping[str, Any]) -> dict[str, Any]:
-    tools = [{"name": name, **about} for name, about in TOOLS.items()]
-    return {"tools": tools, "ttlMs": _LIFETIME, "cacheScope": "public"}
+def _list_tools(_: Mapping[str, Any]) -> dict[str, Any]:
+    tools = [{"name": name, **definition} for name, definition in TOOLS.items()]
+    return {"tools": tools, "ttlMs": _TOOL_LIST_TTL_MS, "cacheScope": "public"}
 
 
 # -- tools -----------------------------------------------------------------------------------
 
 
-def _call(given: Mapping[str, Any]) -> dict[str, Any]:
-    name, arguments = str(given.get("name")), given.get("arguments") or {}
+def _call_tool(params: Mapping[str, Any]) -> dict[str, Any]:
+    name, arguments = str(params.get("name")), params.get("arguments") or {}
     if name not in TOOLS or not isinstance(arguments, dict):
-        raise _Refused(_WRONG, f"There is no tool {name[:50]}.", 200)
+        raise _JsonRpcError(_INVALID_PARAMS, f"There is no tool {name[:50]}.", 200)
     try:
         if name not in ("run_code", "judge"):
-            return _ANSWERS[name](arguments)
-        view = _run(name, arguments, _HELD_BEFORE_TASK if _knows_tasks(given) else _HELD)
+            return _TOOL_HANDLERS[name](arguments)
+        view = _run_program(
+            name,
+            arguments,
+            _TASK_CLIENT_WAIT_SECONDS if _supports_tasks(params) else _CALL_WAIT_SECONDS,
+        )
     except (AccordError, HTTPException) as error:
-        said = error.message if isinstance(error, AccordError) else error.description
-        return _said(said or "It did not work.", failed=True)
-    return _handle(view) if _knows_tasks(given) and not view.status.done else _result(view)
+        message = error.message if isinstance(error, AccordError) else error.description
+        return _text_result(message or "The tool call failed.", failed=True)
+    return (
+        _task_handle(view)
+        if _supports_tasks(params) and not view.status.done
+        else _tool_result(view)
+    )
 
 
-def _run(name: str, given: Mapping[str, Any], wait: float) -> TaskView:
-    """Run a program, and return its task at its end or after ``wait`` seconds."""
-    caller().need(Role.SUBMITTER)
-    for needed in TOOLS[name]["inputSchema"]["required"]:
-        if not given.get(needed):
-            raise Invalid(f"{needed} is missing.", field=needed)
-    chosen = preset(str(given.get("language") or "python"))
-    files, tests = given.get("files") or {}, given.get("tests") or []
+def _run_program(name: str, arguments: Mapping[str, Any], wait: float) -> TaskView:
+    """Submit a program, and return its task once it is done or ``wait`` seconds have passed."""
+    current_caller().require_role(Role.SUBMITTER)
+    for field in TOOLS[name]["inputSchema"]["required"]:
+        if not arguments.get(field):
+            raise Invalid(f"{field} is missing.", field=field)
+    language = get_preset(str(arguments.get("language") or "python"))
+    files, tests = arguments.get("files") or {}, arguments.get("tests") or []
     if not isinstance(files, dict):
-        raise Invalid("files must be an object: texts by their names.", field="files")
-    if not isinstance(tests, list) or not all(isinstance(one, dict) for one in tests):
+        raise Invalid("files must be an object that maps names to strings.", field="files")
+    if not isinstance(tests, list) or not all(isinstance(case, dict) for case in tests):
         raise Invalid("tests must be a list of objects with input and expected.", field="tests")
     document: dict[str, Any] = {
-        "language": chosen.name,
-        "source": {"files": {**files, chosen.file: given["code"]}} if files else given["code"],
-        "stdin": given.get("stdin"),
+        "language": language.name,
+        "source": {"files": {**files, language.file: arguments["code"]}}
+        if files
+        else arguments["code"],
+        "stdin": arguments.get("stdin"),
     }
-    if seconds := given.get("timeout"):
+    if seconds := arguments.get("timeout"):
         document["limits"] = {"wall": seconds, "cpu": seconds}
     if name == "judge":
         document["cases"] = [
-            {"stdin": one.get("input", ""), "expected": one.get("expected", "")} for one in tests
+            {"stdin": case.get("input", ""), "expected": case.get("expected", "")} for case in tests
         ]
     else:
         document["outputs"] = ["**"]
-    task = submitted("mcp", document, once=False, key=idempotency_key(request))
-    next_large()
-    return at_end(TaskView(task=task, status=status_of(task)), wait)
+    task = submit_compat_task("mcp", document, deduplicate=False, key=idempotency_key(request))
+    release_upload_slot()
+    return wait_until_done(TaskView(task=task, status=status_of(task)), wait)
 
 
-def _said(text: str, *, failed: bool = False, **more: Any) -> dict[str, Any]:
-    return {"content": [{"type": "text", "text": text}], "isError": failed, **more}
+def _text_result(text: str, *, failed: bool = False, **extra: Any) -> dict[str, Any]:
+    return {"content": [{"type": "text", "text": text}], "isError": failed, **extra}
 
 
-def _result(view: TaskView) -> dict[str, Any]:
-    """Return what a task came to, in words for a model and as a document."""
+def _tool_result(view: TaskView) -> dict[str, Any]:
+    """Return a task's outcome as text for the model and as structured content."""
     task = view.task
     if not view.status.done:
-        return _said(f"Task {task.id} is still {view.status}. Call wait with this id.")
-    body = task_out(caller().shown(view), gateway().judicator)
+        return _text_result(f"Task {task.id} is still {view.status}. Call wait with this id.")
+    body = task_out(current_caller().redact(view), current_services().judicator)
     parts = [f"Task {task.id}: {view.status.replace('_', ' ')}"]
     if body.exit_code:
         parts.append(f"exit code {body.exit_code}")
     for name in ("compile_stdout", "compile_stderr", "stdout", "stderr"):
-        if printed := getattr(body, name):
-            parts.append(f"{name}:\n{printed}")
+        if output := getattr(body, name):
+            parts.append(f"{name}:\n{output}")
     if body.finding:
         parts.append(body.finding.message)
     if body.cases:
-        right = sum(case.verdict == "ok" for case in body.cases)
-        parts.append(f"{right} of {body.all_cases} tests are right.")
+        passed = sum(case.verdict == "ok" for case in body.cases)
+        parts.append(f"{passed} of {body.all_cases} tests are right.")
     if failed := view.status is Status.FAILED:
-        parts.append(explained(view))
-    return _said("\n".join(parts), failed=failed, structuredContent=short_form(body))
+        parts.append(explain_task(view))
+    return _text_result("\n".join(parts), failed=failed, structuredContent=short_form(body))
 
 
-def _wait(given: Mapping[str, Any]) -> dict[str, Any]:
-    return _result(read(_named(given), _POLL))
+def _wait_tool(arguments: Mapping[str, Any]) -> dict[str, Any]:
+    return _tool_result(get_task(_require_string(arguments), _WAIT_TOOL_SECONDS))
 
 
-def _read_file(given: Mapping[str, Any]) -> dict[str, Any]:
-    files = files_of(read(_named(given)).task, None)
-    path = given.get("path")
+def _read_file_tool(arguments: Mapping[str, Any]) -> dict[str, Any]:
+    files = files_of(get_task(_require_string(arguments)).task, None)
+    path = arguments.get("path")
     if not path:
-        return _said("\n".join(files) or "There are no files.")
-    found = files.get(f"outputs/{path}") or files.get(path)
-    if found is None:
+        return _text_result("\n".join(files) or "There are no files.")
+    content = files.get(f"outputs/{path}") or files.get(path)
+    if content is None:
         raise NotFound(f"There is no file {str(path)[:100]}. There are: {', '.join(files)[:1000]}.")
-    if found.size > _SHOWN:
-        raise Invalid(f"The file has {found.size} bytes. At most {_SHOWN} can be read here.")
-    return _said(whole(found).decode("utf-8", "replace"))
+    if content.size > _MAX_FILE_BYTES:
+        raise Invalid(
+            f"The file has {content.size} bytes. At most {_MAX_FILE_BYTES} can be read here."
+        )
+    return _text_result(read_output(content).decode("utf-8", "replace"))
 
 
-def _explain(given: Mapping[str, Any]) -> dict[str, Any]:
-    return _said(explained(read(_named(given))))
+def _explain_tool(arguments: Mapping[str, Any]) -> dict[str, Any]:
+    return _text_result(explain_task(get_task(_require_string(arguments))))
 
 
-def _named(given: Mapping[str, Any], name: str = "task") -> str:
-    found = given.get(name)
-    if not isinstance(found, str):
+def _require_string(arguments: Mapping[str, Any], name: str = "task") -> str:
+    value = arguments.get(name)
+    if not isinstance(value, str):
         raise Invalid(f"{name} is missing.", field=name)
-    return found
+    return value
 
 
 # -- long runs -------------------------------------------------------------------------------
 
 
-def _knows_tasks(given: Mapping[str, Any]) -> bool:
-    meta = given.get("_meta") or {}
-    can = meta.get(f"{_META}clientCapabilities") if isinstance(meta, dict) else None
-    return isinstance(can, dict) and _TASKS in (can.get("extensions") or {})
+def _supports_tasks(params: Mapping[str, Any]) -> bool:
+    meta = params.get("_meta") or {}
+    capabilities = meta.get(f"{_META_PREFIX}clientCapabilities") if isinstance(meta, dict) else None
+    return isinstance(capabilities, dict) and _TASKS_EXTENSION in (
+        capabilities.get("extensions") or {}
+    )
 
 
-def _handle(view: TaskView) -> dict[str, Any]:
-    return {"resultType": "task", **_state(view.task, "working")}
+def _task_handle(view: TaskView) -> dict[str, Any]:
+    return {"resultType": "task", **_task_state(view.task, "working")}
 
 
-def _state(task: Task, status: str) -> dict[str, Any]:
+def _task_state(task: Task, status: str) -> dict[str, Any]:
     return {
         "taskId": task.id,
         "status": status,
-        "createdAt": iso(task.add_time),
-        "lastUpdatedAt": iso(task.done_time or task.start_time or task.add_time),
-        # it counts from createdAt, and a task may wait for longer than it is kept
-        "ttlMs": int((task.done_time - task.add_time + KEPT) * 1000) if task.done_time else None,
+        "createdAt": format_timestamp(task.add_time),
+        "lastUpdatedAt": format_timestamp(task.done_time or task.start_time or task.add_time),
+        # Measured from createdAt, but our TTL starts only when the task ends.
+        "ttlMs": int((task.done_time - task.add_time + TASK_TTL_SECONDS) * 1000)
+        if task.done_time
+        else None,
         "pollIntervalMs": 1000,
     }
 
 
-def _get_task(given: Mapping[str, Any]) -> dict[str, Any]:
-    view = read(_named(given, "taskId"))
+def _get_task(params: Mapping[str, Any]) -> dict[str, Any]:
+    view = get_task(_require_string(params, "taskId"))
     if view.status is Status.CANCELLED:
-        return _state(view.task, "cancelled")
+        return _task_state(view.task, "cancelled")
     if not view.status.done:
-        return _state(view.task, "working")
-    return {**_state(view.task, "completed"), "result": {"resultType": "complete", **_result(view)}}
+        return _task_state(view.task, "working")
+    return {
+        **_task_state(view.task, "completed"),
+        "result": {"resultType": "complete", **_tool_result(view)},
+    }
 
 
-def _cancel_task(given: Mapping[str, Any]) -> dict[str, Any]:
-    view = read_to_change(_named(given, "taskId"))
+def _cancel_task(params: Mapping[str, Any]) -> dict[str, Any]:
+    view = get_task_for_update(_require_string(params, "taskId"))
     if not view.status.done:
-        gateway().judicator.cancel(view.task.id)
+        current_services().judicator.cancel(view.task.id)
     return {}
 
 
-_Answer = Callable[[Mapping[str, Any]], dict[str, Any]]
-_ANSWERS: dict[str, _Answer] = {"wait": _wait, "read_file": _read_file, "explain": _explain}
-_METHODS: dict[str, _Answer] = {
+_Handler = Callable[[Mapping[str, Any]], dict[str, Any]]
+_TOOL_HANDLERS: dict[str, _Handler] = {
+    "wait": _wait_tool,
+    "read_file": _read_file_tool,
+    "explain": _explain_tool,
+}
+_METHOD_HANDLERS: dict[str, _Handler] = {
     "server/discover": _discover,
     "initialize": _initialize,
     "ping": lambda _: {},
-    "tools/list": _list,
-    "tools/call": _call,
+    "tools/list": _list_tools,
+    "tools/call": _call_tool,
     "tasks/get": _get_task,
-    "tasks/update": lambda _: {},  # no task of ours asks for anything
+    "tasks/update": lambda _: {},  # our tasks never request input
     "tasks/cancel": _cancel_task,
 }

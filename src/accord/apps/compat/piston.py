@@ -1,4 +1,4 @@
-"""The API of Piston, below ``/api/v2`` and, as at its public server, ``/api/v2/piston``."""
+"""The Piston-compatible API, under ``/api/v2`` and, like Piston's public server, ``/api/v2/piston``."""
 
 from __future__ import annotations
 
@@ -9,31 +9,37 @@ from typing import Any
 from flask import Blueprint, Response, request
 from pydantic import BaseModel, Field
 
-from accord.apps.compat.common import check_caller, ended, limits_of, submitted, text, why_no_result
+from accord.apps.compat.common import (
+    build_limits,
+    explain_missing_result,
+    read_output_text,
+    require_authentication,
+    submit_compat_task,
+    wait_for_result,
+)
 from accord.core.lifecycle.status import result_of
 from accord.core.model.errors import Invalid
-from accord.core.model.languages import PRESETS, preset
+from accord.core.model.languages import PRESETS, get_preset
 from accord.core.model.result import StepResult, Verdict
-from accord.gateway.api.responses import json_answer
-from accord.gateway.http.auth import gateway
+from accord.gateway.api.responses import raw_json_response
+from accord.gateway.http.auth import current_services
 
-_LONGEST = 300.0
-"""Seconds for which a request is held."""
-_SIGNALS = {one.value: one.name for one in signal.Signals}
-_VERSION = re.compile(r"\d+(\.\d+)*")
-_RANGE = re.compile(r"(\d+(?:\.\d+)*)?(?:\.?[x*])*")
-"""A version or its beginning, such as 3.11.2, 3.x and ``*``."""
+_WAIT_TIMEOUT_SECONDS = 300.0
+_SIGNAL_NAMES = {one.value: one.name for one in signal.Signals}
+_VERSION_PATTERN = re.compile(r"\d+(\.\d+)*")
+_VERSION_RANGE_PATTERN = re.compile(r"(\d+(?:\.\d+)*)?(?:\.?[x*])*")
+"""A version or a version prefix, such as 3.11.2, 3.x or ``*``."""
 
-door = Blueprint("piston", __name__, url_prefix="/api/v2")
-door.before_request(check_caller)
-
-
-@door.errorhandler(Invalid)
-def _refused(error: Invalid) -> Response:
-    return json_answer({"message": error.message}, 400)
+blueprint = Blueprint("piston", __name__, url_prefix="/api/v2")
+blueprint.before_request(require_authentication)
 
 
-class File(BaseModel):
+@blueprint.errorhandler(Invalid)
+def _handle_invalid(error: Invalid) -> Response:
+    return raw_json_response({"message": error.message}, 400)
+
+
+class SourceFile(BaseModel):
     """A file of the program. The first one is run."""
 
     name: str | None = None
@@ -41,12 +47,12 @@ class File(BaseModel):
     encoding: str = "utf8"
 
 
-class Execute(BaseModel):
-    """A request to run a program. Times are in milliseconds, and limits of -1 are none."""
+class ExecuteRequest(BaseModel):
+    """A request to run a program. Times are in milliseconds; a memory limit of -1 means the default."""
 
     language: str
     version: str = Field(default="*", max_length=100)
-    files: list[File] = Field(max_length=256)
+    files: list[SourceFile] = Field(max_length=256)
     stdin: str = ""
     args: list[str] = Field(default=[], fail_fast=True)
     compile_timeout: float = 10_000
@@ -55,79 +61,81 @@ class Execute(BaseModel):
     run_memory_limit: int = -1
 
 
-@door.get("/runtimes")
-@door.get("/piston/runtimes")
+@blueprint.get("/runtimes")
+@blueprint.get("/piston/runtimes")
 def runtimes() -> Response:
     """List the languages that some executor has, each with its versions."""
-    return json_answer(
+    return raw_json_response(
         [
             {"language": name, "version": version, "aliases": list(PRESETS[name].aliases)}
-            for name, version in _runtimes()
+            for name, version in _available_runtimes()
         ]
     )
 
 
-def _runtimes() -> list[tuple[str, str]]:
-    """Return languages with their versions: first the usual ones, which executors prefer."""
-    found = set()
-    for executor in gateway().judicator.executors():
-        for name, told in executor.info.languages.items():
-            version = _VERSION.search(told)
-            found.add(("@" in name, name.partition("@")[0], version[0] if version else "0"))
-    return list(dict.fromkeys((name, version) for _, name, version in sorted(found)))
+def _available_runtimes() -> list[tuple[str, str]]:
+    """Return (language, version) pairs, with each executor's default versions first."""
+    entries = set()
+    for executor in current_services().judicator.executors():
+        for name, reported in executor.info.languages.items():
+            version = _VERSION_PATTERN.search(reported)
+            entries.add(("@" in name, name.partition("@")[0], version[0] if version else "0"))
+    return list(dict.fromkeys((name, version) for _, name, version in sorted(entries)))
 
 
-@door.post("/execute")
-@door.post("/piston/execute")
+@blueprint.post("/execute")
+@blueprint.post("/piston/execute")
 def execute() -> Response:
-    """Run a program, and answer with what it printed."""
-    asked = Execute.model_validate(request.get_json(force=True))
-    chosen = preset(asked.language)
-    wanted = _RANGE.fullmatch(asked.version)
-    wish = (wanted[1] or "") if wanted else asked.version
-    known = [version for name, version in _runtimes() if name == chosen.name]
-    version = next((v for v in known if f"{v}.".startswith(wish and f"{wish}.")), "")
-    if not wanted or not version:
-        there = ", ".join(known) or "none"
+    """Run a program and respond with its output."""
+    body = ExecuteRequest.model_validate(request.get_json(force=True))
+    language = get_preset(body.language)
+    range_match = _VERSION_RANGE_PATTERN.fullmatch(body.version)
+    prefix = (range_match[1] or "") if range_match else body.version
+    versions = [version for name, version in _available_runtimes() if name == language.name]
+    version = next((v for v in versions if f"{v}.".startswith(prefix and f"{prefix}.")), "")
+    if not range_match or not version:
+        choices = ", ".join(versions) or "none"
         raise Invalid(
-            f"There is no version {asked.version[:50]} of {chosen.name}. There are: {there}.",
+            f"There is no version {body.version[:50]} of {language.name}. There are: {choices}.",
             field="version",
         )
-    if not asked.files:
+    if not body.files:
         raise Invalid("files must have at least one file.", field="files")
     document: dict[str, Any] = {
-        "language": chosen.name,
-        "requires": {"language_version": wish} if wish else {},
-        "source": {"files": _files(asked.files, chosen.file)},
-        "stdin": asked.stdin,
-        "args": asked.args,
-        "limits": limits_of(asked.run_timeout / 1000, asked.run_memory_limit),
+        "language": language.name,
+        "requires": {"language_version": prefix} if prefix else {},
+        "source": {"files": _source_files(body.files, language.file)},
+        "stdin": body.stdin,
+        "args": body.args,
+        "limits": build_limits(body.run_timeout / 1000, body.run_memory_limit),
     }
-    if chosen.compile:
-        limits = limits_of(asked.compile_timeout / 1000, asked.compile_memory_limit)
+    if language.compile:
+        limits = build_limits(body.compile_timeout / 1000, body.compile_memory_limit)
         document["compile"] = {"limits": limits}
-    task = ended(submitted("piston", document), _LONGEST)
+    task = wait_for_result(submit_compat_task("piston", document), _WAIT_TIMEOUT_SECONDS)
     result = result_of(task)
     if result is None:
-        return json_answer({"message": why_no_result(task)}, 500)
-    found: dict[str, Any] = {"language": chosen.name, "version": version}
+        return raw_json_response({"message": explain_missing_result(task)}, 500)
+    response: dict[str, Any] = {"language": language.name, "version": version}
     if result.compile:
-        found["compile"] = _stage(result.compile, result.verdict)
-    return json_answer({**found, "run": _stage(result.execute or StepResult(), result.verdict)})
+        response["compile"] = _stage_result(result.compile, result.verdict)
+    return raw_json_response(
+        {**response, "run": _stage_result(result.execute or StepResult(), result.verdict)}
+    )
 
 
-def _files(given: list[File], main: str) -> dict[str, Any]:
-    """Return the files by name. The first one gets the name that the language runs."""
-    found: dict[str, Any] = {}
-    for number, file in enumerate(given):
-        name = file.name if number and file.name else f"file{number}" if number else main
-        if name in found:
+def _source_files(files: list[SourceFile], main_file: str) -> dict[str, Any]:
+    """Return the files by name. The first is renamed to the language's main file."""
+    by_name: dict[str, Any] = {}
+    for index, file in enumerate(files):
+        name = file.name if index and file.name else f"file{index}" if index else main_file
+        if name in by_name:
             raise Invalid(f"Two files are called {name}. Rename one.", field="files")
-        found[name] = _content(file)
-    return found
+        by_name[name] = _file_content(file)
+    return by_name
 
 
-def _content(file: File) -> str | dict[str, str]:
+def _file_content(file: SourceFile) -> str | dict[str, str]:
     if file.encoding == "base64":
         return {"base64": file.content}
     if file.encoding == "hex":
@@ -140,14 +148,16 @@ def _content(file: File) -> str | dict[str, str]:
     return file.content
 
 
-def _stage(step: StepResult, verdict: Verdict) -> dict[str, Any]:
-    stdout, stderr = text(step.stdout), text(step.stderr)
-    late = verdict is Verdict.TIME_LIMIT and step.limit is not None
-    number = signal.SIGKILL.value if late else step.signal
+def _stage_result(step: StepResult, verdict: Verdict) -> dict[str, Any]:
+    stdout, stderr = read_output_text(step.stdout), read_output_text(step.stderr)
+    timed_out = verdict is Verdict.TIME_LIMIT and step.limit is not None
+    signal_number = signal.SIGKILL.value if timed_out else step.signal
     return {
         "stdout": stdout,
         "stderr": stderr,
         "output": stdout + stderr,
-        "code": None if number else step.exit_code,
-        "signal": _SIGNALS.get(number, f"SIG{number}") if number else None,
+        "code": None if signal_number else step.exit_code,
+        "signal": _SIGNAL_NAMES.get(signal_number, f"SIG{signal_number}")
+        if signal_number
+        else None,
     }

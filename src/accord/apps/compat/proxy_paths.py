@@ -1,5 +1,7 @@
 """What the proxy must know of the compatible APIs. It imports nothing, since the proxy loads no Flask."""
 
 SANDBOXFUSION_PATHS = (b"/run_code", b"/common_evaluate_batch")
-"""SandboxFusion's clients take any failure for a wrong program, so the proxy retries these requests. A retry
-joins the same task."""
+"""SandboxFusion clients count any failure as a wrong answer, so the proxy retries these requests.
+
+A retry joins the same task.
+"""

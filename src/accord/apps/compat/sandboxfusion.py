@@ -1,8 +1,7 @@
-"""The API of SandboxFusion, ``POST /run_code``, and that of its successor ScaleBox,
-``POST /common_evaluate_batch``.
+"""The SandboxFusion-compatible API: ``POST /run_code``, and ScaleBox's ``POST /common_evaluate_batch``.
 
-Programs that train models use them, and make a reward of 0 of anything but a result. So a request waits for
-its result; ``gateway.proxy`` keeps it while the platform cannot answer.
+Training jobs give a reward of 0 for any response that is not a result. So a request waits for its result,
+and ``gateway.proxy`` holds it while the server is unavailable.
 """
 
 from __future__ import annotations
@@ -17,24 +16,24 @@ from flask import Blueprint, Response, request
 from pydantic import BaseModel, Field
 
 from accord.apps.compat.common import (
-    ended,
-    exit_code,
-    limits_of,
-    submitted,
-    text,
-    whole,
-    why_no_result,
+    build_limits,
+    explain_missing_result,
+    read_output,
+    read_output_text,
+    shell_exit_code,
+    submit_compat_task,
+    wait_for_result,
 )
-from accord.core.grading.cases import place_of
+from accord.core.grading.cases import spec_index_of
 from accord.core.lifecycle.status import result_of
 from accord.core.model.errors import Invalid
-from accord.core.model.languages import preset
+from accord.core.model.languages import get_preset
 from accord.core.model.result import CaseResult, Result, StepResult, Verdict
-from accord.core.model.spec import MOST_CASES
+from accord.core.model.spec import MAX_CASES
 from accord.core.model.task import Task
 from accord.gateway.api.cases import case_results
-from accord.gateway.api.responses import json_answer
-from accord.gateway.proxy import patience
+from accord.gateway.api.responses import raw_json_response
+from accord.gateway.proxy import client_timeout
 
 _LANGUAGES = [
     "bash",
@@ -53,10 +52,10 @@ _LANGUAGES = [
     "sql",
     "typescript",
 ]
-"""The languages of SandboxFusion that Accord has, by its names."""
-_BLOCK = re.compile(r"```([^\n`]*)\n(.*?)(?:```|\Z)", re.DOTALL)
+"""The supported languages, by their SandboxFusion names."""
+_CODE_BLOCK_PATTERN = re.compile(r"```([^\n`]*)\n(.*?)(?:```|\Z)", re.DOTALL)
 
-_CALL = """\
+_FUNCTION_CALL_DRIVER = """\
 import contextlib, json, runpy, sys
 names = {}
 exec("from typing import *; from collections import *; from functools import *; from itertools import *;"
@@ -70,19 +69,19 @@ with contextlib.redirect_stdout(sys.stderr):
 print(json.dumps(found, default=list))
 """
 """Calls a function of ``solution.py`` with the arguments of a case, and prints what it returns as JSON."""
-_LOAD = """\
+_ASSERT_PRELUDE = """\
 with __import__("contextlib").suppress(SystemExit):
     exec(compile(open("solution.py", "rb").read(), "solution.py", "exec"))
 """
-"""Runs ``solution.py`` so that assertions follow, also if it ends with ``exit()``."""
+"""Runs ``solution.py`` before the assertions, which still run if it calls ``exit()``."""
 
-_REPEATED = 1 << 20
-"""Characters of what a compiler says, in all tests together."""
+_MAX_REPEATED_OUTPUT_CHARS = 1 << 20
+"""The compiler's output is repeated for each skipped test case; this limits the total."""
 
-door = Blueprint("sandboxfusion", __name__)
+blueprint = Blueprint("sandboxfusion", __name__)
 
 
-class RunCode(BaseModel):
+class RunCodeRequest(BaseModel):
     """A request to run one program."""
 
     code: str
@@ -95,160 +94,175 @@ class RunCode(BaseModel):
     fetch_files: list[str] = Field(default=[], max_length=100)
 
 
-@door.post("/run_code")
+@blueprint.post("/run_code")
 def run_code() -> Response:
-    """Run a program, and answer with what it printed."""
-    asked = RunCode.model_validate(request.get_json(force=True))
-    chosen = preset(_language(asked.language))
-    files = {path: {"base64": data} for path, data in asked.files.items() if data is not None}
+    """Run a program and respond with its output."""
+    body = RunCodeRequest.model_validate(request.get_json(force=True))
+    language = get_preset(_check_language(body.language))
+    files = {path: {"base64": data} for path, data in body.files.items() if data is not None}
     document = {
-        "language": chosen.name,
-        "source": {"files": {**files, chosen.file: asked.code}} if files else asked.code,
-        "stdin": asked.stdin,
-        "limits": limits_of(asked.run_timeout, (asked.memory or 0) * (1 << 20)),
-        "outputs": [path.removeprefix("./") for path in asked.fetch_files],
-        **_compile(asked.language, asked.compile_timeout),
+        "language": language.name,
+        "source": {"files": {**files, language.file: body.code}} if files else body.code,
+        "stdin": body.stdin,
+        "limits": build_limits(body.run_timeout, (body.memory or 0) * (1 << 20)),
+        "outputs": [path.removeprefix("./") for path in body.fetch_files],
+        **_compile_fields(body.language, body.compile_timeout),
     }
-    task = ended(submitted("sandboxfusion", document), patience(request.get_data()))
-    return json_answer(_ran(task, asked.fetch_files))
+    task = wait_for_result(
+        submit_compat_task("sandboxfusion", document), client_timeout(request.get_data())
+    )
+    return raw_json_response(_run_code_response(task, body.fetch_files))
 
 
-def _language(name: str) -> str:
+def _check_language(name: str) -> str:
     if name not in _LANGUAGES:
-        known = ", ".join(_LANGUAGES)
+        supported = ", ".join(_LANGUAGES)
         raise Invalid(
-            f"Accord does not run {name[:50]!r} here. There are: {known}.", field="language"
+            f"Accord does not run {name[:50]!r} here. There are: {supported}.", field="language"
         )
     return name
 
 
-def _compile(language: str, timeout: float) -> dict[str, Any]:
-    return {"compile": {"limits": limits_of(timeout)}} if preset(language).compile else {}
+def _compile_fields(language: str, timeout: float) -> dict[str, Any]:
+    return {"compile": {"limits": build_limits(timeout)}} if get_preset(language).compile else {}
 
 
-def _ran(task: Task, fetch: list[str]) -> dict[str, Any]:
+def _run_code_response(task: Task, fetch_files: list[str]) -> dict[str, Any]:
     result = result_of(task)
     if result is None:
-        return {"status": "SandboxError", "message": why_no_result(task), "files": {}}
-    kept = {path: result.kept.get(path.removeprefix("./")) for path in fetch}
+        return {"status": "SandboxError", "message": explain_missing_result(task), "files": {}}
+    outputs = {path: result.kept.get(path.removeprefix("./")) for path in fetch_files}
     return {
-        **_steps(result),
+        **_execution_info(result),
         "executor_pod_name": None,
-        "files": {path: base64.b64encode(whole(c)).decode() for path, c in kept.items() if c},
+        "files": {
+            path: base64.b64encode(read_output(c)).decode() for path, c in outputs.items() if c
+        },
     }
 
 
-def _steps(result: Result) -> dict[str, Any]:
-    right = result.verdict is Verdict.OK
-    last = result.verdict if result.execute is None else Verdict.OK
+def _execution_info(result: Result) -> dict[str, Any]:
+    passed = result.verdict is Verdict.OK
+    compile_verdict = result.verdict if result.execute is None else Verdict.OK
     return {
-        "status": "Success" if right else "Failed",
-        "message": "" if right else result.verdict.replace("_", " "),
-        "compile_result": result.compile and _step(result.compile, last),
-        "run_result": result.execute and _step(result.execute, result.verdict),
+        "status": "Success" if passed else "Failed",
+        "message": "" if passed else result.verdict.replace("_", " "),
+        "compile_result": result.compile and _step_result(result.compile, compile_verdict),
+        "run_result": result.execute and _step_result(result.execute, result.verdict),
     }
 
 
-def _step(step: StepResult, verdict: Verdict) -> dict[str, Any]:
-    late = verdict is Verdict.TIME_LIMIT
-    # a program that a limit has ended may have left with 0
-    code = None if late else exit_code(step) or int(verdict is not Verdict.OK)
+def _step_result(step: StepResult, verdict: Verdict) -> dict[str, Any]:
+    timed_out = verdict is Verdict.TIME_LIMIT
+    # A program that exceeded a limit may still have exited with 0.
+    code = None if timed_out else shell_exit_code(step) or int(verdict is not Verdict.OK)
     return {
-        "status": "TimeLimitExceeded" if late else "Finished",
+        "status": "TimeLimitExceeded" if timed_out else "Finished",
         "execution_time": step.wall_time,
         "cpu_time": step.cpu_time,
         "return_code": code,
-        "stdout": text(step.stdout),
-        "stderr": text(step.stderr),
+        "stdout": read_output_text(step.stdout),
+        "stderr": read_output_text(step.stderr),
     }
 
 
 # -- all tests of a problem in one request ---------------------------------------------------
 
 
-class TestCases(BaseModel):
-    """The tests of a problem, in one of three forms."""
+class ProvidedTestCases(BaseModel):
+    """A problem's test cases, of type stdin_stdout, function_call or assert."""
 
     type: str
-    input: list[Any] = Field(default=[], max_length=MOST_CASES)
+    input: list[Any] = Field(default=[], max_length=MAX_CASES)
     output: list[Any] = []
     fn_name: str | None = None
     test: str = ""
     entry_point: str = ""
 
 
-class Provided(BaseModel):
+class ProvidedData(BaseModel):
     """The problem."""
 
-    test_cases: TestCases
+    test_cases: ProvidedTestCases
 
 
-class Config(BaseModel):
+class EvaluateConfig(BaseModel):
     """How to judge."""
 
     language: str
     compile_timeout: float = Field(default=10, gt=0)
     run_timeout: float = Field(default=10, gt=0)
-    provided_data: Provided
+    provided_data: ProvidedData
     extra: dict[str, Any] = {}
 
 
-class Evaluate(BaseModel):
-    """A request to judge the answer of a model."""
+class EvaluateRequest(BaseModel):
+    """A request to judge a model's completion."""
 
     completion: str
-    config: Config
+    config: EvaluateConfig
 
 
-@door.post("/common_evaluate_batch")
+@blueprint.post("/common_evaluate_batch")
 def evaluate() -> Response:
-    """Judge a program by all tests that come with it."""
-    asked = Evaluate.model_validate(request.get_json(force=True))
-    config, tests = asked.config, asked.config.provided_data.test_cases
+    """Judge a program against the test cases in the request."""
+    body = EvaluateRequest.model_validate(request.get_json(force=True))
+    config, tests = body.config, body.config.provided_data.test_cases
     if "special_judge_program" in config.extra:
         raise Invalid(
-            "special_judge_program does not work here. Put the problem on the platform, with a checker.",
+            "special_judge_program does not work here. Store it as a problem with a checker.",
             field="config.extra.special_judge_program",
         )
-    code = _code(asked.completion, _language(config.language))
+    code = _extract_code(body.completion, _check_language(config.language))
     document = {
         "language": config.language,
-        "limits": limits_of(config.run_timeout),
+        "limits": build_limits(config.run_timeout),
         "stop_at_failure": not config.extra.get("run_all_cases", True),
-        **_compile(config.language, config.compile_timeout),
-        **_judged(tests, code, config.language),
+        **_compile_fields(config.language, config.compile_timeout),
+        **_test_fields(tests, code, config.language),
     }
-    task = ended(submitted("sandboxfusion", document), patience(request.get_data()))
-    return json_answer({"id": 0, "extracted_code": code, **_verdicts(task, document["cases"])})
+    task = wait_for_result(
+        submit_compat_task("sandboxfusion", document), client_timeout(request.get_data())
+    )
+    return raw_json_response(
+        {"id": 0, "extracted_code": code, **_evaluation_response(task, document["cases"])}
+    )
 
 
-def _code(completion: str, language: str) -> str:
-    """Return the program in the answer of a model: its last block in this language, else its last block."""
-    chosen = preset(language)
-    blocks: list[tuple[str, str]] = _BLOCK.findall(completion) or [("", completion)]
-    own = [one for one in blocks if one[0].strip().lower() in (chosen.name, *chosen.aliases)]
-    return (own or blocks)[-1][1]
+def _extract_code(completion: str, language: str) -> str:
+    """Return a completion's last code block in this language, else its last block, else all of it."""
+    language_preset = get_preset(language)
+    blocks: list[tuple[str, str]] = _CODE_BLOCK_PATTERN.findall(completion) or [("", completion)]
+    matching = [
+        block
+        for block in blocks
+        if block[0].strip().lower() in (language_preset.name, *language_preset.aliases)
+    ]
+    return (matching or blocks)[-1][1]
 
 
-def _lines(given: object) -> str:
+def _join_lines(value: object) -> str:
     """Return an input or output as text. Some data sets have it as a list of lines."""
-    return "\n".join(map(str, given)) if isinstance(given, list) else str(given)
+    return "\n".join(map(str, value)) if isinstance(value, list) else str(value)
 
 
-def _judged(tests: TestCases, code: str, language: str) -> Mapping[str, Any]:
-    """Return source and cases of a task."""
+def _test_fields(tests: ProvidedTestCases, code: str, language: str) -> Mapping[str, Any]:
+    """Return the task's source and test cases."""
     if len(tests.input) != len(tests.output):
         raise Invalid("Give as many outputs as inputs.", field="output")
     pairs = zip(tests.input, tests.output, strict=True)
     if tests.type == "stdin_stdout":
         return {
             "source": code,
-            "cases": [{"stdin": _lines(given), "expected": _lines(made)} for given, made in pairs],
+            "cases": [
+                {"stdin": _join_lines(stdin), "expected": _join_lines(expected)}
+                for stdin, expected in pairs
+            ],
         }
     if language != "python":
         raise Invalid(f"Tests of the type {tests.type[:50]!r} work only for python.", field="type")
     if tests.type == "function_call":
-        call = _CALL.replace("NAME", repr(tests.fn_name))
+        call = _FUNCTION_CALL_DRIVER.replace("NAME", repr(tests.fn_name))
         return {
             "source": {"files": {"main.py": call, "solution.py": code}},
             "cases": [{"stdin": json.dumps(a), "expected": json.dumps(b)} for a, b in pairs],
@@ -258,44 +272,44 @@ def _judged(tests: TestCases, code: str, language: str) -> Mapping[str, Any]:
         if not tests.test:
             raise Invalid("Give the code with the assertions as test.", field="test")
         check = f"\ncheck({tests.entry_point})" if tests.entry_point else ""
-        files = {"main.py": f"{_LOAD}{tests.test}{check}\n", "solution.py": code}
+        files = {"main.py": f"{_ASSERT_PRELUDE}{tests.test}{check}\n", "solution.py": code}
         return {"source": {"files": files}, "cases": [{}]}
-    known = "stdin_stdout, function_call and assert"
-    raise Invalid(f"type must be one of {known}.", field="config.provided_data.test_cases.type")
+    supported = "stdin_stdout, function_call and assert"
+    raise Invalid(f"type must be one of {supported}.", field="config.provided_data.test_cases.type")
 
 
-def _verdicts(task: Task, cases: list[Any]) -> dict[str, Any]:
+def _evaluation_response(task: Task, cases: list[Any]) -> dict[str, Any]:
     result = result_of(task)
     if result is None:
-        return {"accepted": False, "tests": [], "message": why_no_result(task)}
-    ran = case_results(result)
-    found = {place_of(ran, number): case for number, case in enumerate(ran)}
-    left = len(cases) - len(found)
-    without = _without_run(result, left) if left else {}
-    tests = [_test(found[n]) if n in found else without for n in range(len(cases))]
-    return {"accepted": all(one["passed"] for one in tests), "tests": tests}
+        return {"accepted": False, "tests": [], "message": explain_missing_result(task)}
+    results = case_results(result)
+    by_index = {spec_index_of(results, number): case for number, case in enumerate(results)}
+    skipped_count = len(cases) - len(by_index)
+    skipped_result = _skipped_test_result(result, skipped_count) if skipped_count else {}
+    tests = [
+        _test_result(by_index[n]) if n in by_index else skipped_result for n in range(len(cases))
+    ]
+    return {"accepted": all(test["passed"] for test in tests), "tests": tests}
 
 
-def _without_run(result: Result, number: int) -> dict[str, Any]:
-    """Return what is said of each of so many tests that did not run: the program did not compile, or an
-    earlier one failed.
-    """
-    info = {**_steps(result), "run_result": None}
+def _skipped_test_result(result: Result, skipped_count: int) -> dict[str, Any]:
+    """Return the result for each test case skipped after a compile error or an earlier failure."""
+    info = {**_execution_info(result), "run_result": None}
     if compiled := info["compile_result"]:
-        most = _REPEATED // number
-        compiled |= {name: compiled[name][:most] for name in ("stdout", "stderr")}
+        max_chars = _MAX_REPEATED_OUTPUT_CHARS // skipped_count
+        compiled |= {name: compiled[name][:max_chars] for name in ("stdout", "stderr")}
     return {"passed": False, "exec_info": info}
 
 
-def _test(case: CaseResult) -> dict[str, Any]:
-    right = case.verdict is Verdict.OK
-    late = case.verdict is Verdict.TIME_LIMIT
-    ran = {
-        "status": "TimeLimitExceeded" if late else "Finished",
+def _test_result(case: CaseResult) -> dict[str, Any]:
+    passed = case.verdict is Verdict.OK
+    timed_out = case.verdict is Verdict.TIME_LIMIT
+    run_result = {
+        "status": "TimeLimitExceeded" if timed_out else "Finished",
         "execution_time": case.wall_time,
         "return_code": case.exit_code,
         "stdout": None,
         "stderr": case.finding.message if case.finding else "",
     }
-    info = {"status": "Success" if right else "Failed", "message": "", "run_result": ran}
-    return {"passed": right, "exec_info": info}
+    info = {"status": "Success" if passed else "Failed", "message": "", "run_result": run_result}
+    return {"passed": passed, "exec_info": info}

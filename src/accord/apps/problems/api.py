@@ -1,6 +1,6 @@
-"""The API of problems: put, read, list, submit, scores, judge anew.
+"""The HTTP API for problems, submissions, scores and rejudging.
 
-A submission is a task like any other; what is special about it is that its tests are not its own.
+A submission is an ordinary task whose test cases come from the problem.
 """
 
 from __future__ import annotations
@@ -17,61 +17,65 @@ from pydantic import BaseModel, Field
 from accord.apps.problems.client import problem_client
 from accord.apps.problems.intake import ProblemIntake
 from accord.apps.problems.model import (
-    GroupOutline,
+    GroupSummary,
     ProblemEntry,
     ProblemQuery,
     ProblemSubmission,
+    ProblemVersion,
     Score,
-    Version,
-    judged_by,
+    apply_problem,
 )
 from accord.apps.problems.policy import teaches_problem
-from accord.core.lifecycle.status import Query
+from accord.core.lifecycle.status import TaskQuery
 from accord.core.model.errors import AlreadyDone, Forbidden, Invalid, NotFound
 from accord.core.model.ids import ProblemName, UserName
-from accord.core.model.ids import name as checked_name
+from accord.core.model.ids import validate_name as checked_name
 from accord.core.model.result import Content
 from accord.core.model.task import NewTask, Task
 from accord.core.model.user import Role
-from accord.gateway.api.batches import create_for, created_batch
-from accord.gateway.api.intake.task import Intake
-from accord.gateway.api.intake.uploads import idempotency_key, key_parameter, pending_blobs
+from accord.gateway.api.batches import batch_created_response, create_custom_batch
+from accord.gateway.api.intake.task import TaskParser
+from accord.gateway.api.intake.uploads import (
+    idempotency_key,
+    idempotency_key_openapi,
+    pending_blobs,
+)
 from accord.gateway.api.responses import (
-    API,
+    API_PREFIX,
     ApiDocument,
     BatchOut,
     OptionalTime,
     PageOut,
     TaskOut,
     Time,
-    answer,
-    text_of,
+    json_response,
+    read_text_preview,
 )
-from accord.gateway.api.tasks import created
-from accord.gateway.http.auth import Caller, caller, gateway
-from accord.gateway.http.errors import ERRORS
-from accord.gateway.http.parsing import LINES, NoQuery, Parameters
+from accord.gateway.api.tasks import task_created_response
+from accord.gateway.http.auth import Caller, current_caller, current_services
+from accord.gateway.http.errors import ERROR_RESPONSES
+from accord.gateway.http.parsing import NDJSON_TYPE, NoQuery, QueryModel
 from accord.ports.store import ScoresQuery
 
-SUBMITTED = ProblemSubmission.__struct_fields__
+SUBMISSION_FIELDS = ProblemSubmission.__struct_fields__
 
 api = APIBlueprint(
     "problems",
     __name__,
-    url_prefix=f"{API}/problems",
+    url_prefix=f"{API_PREFIX}/problems",
     abp_tags=[Tag(name="Problems")],
-    abp_responses=ERRORS,
+    abp_responses=ERROR_RESPONSES,
 )
 
 
 class ProblemPath(BaseModel):
-    """The problem that is meant."""
+    """The path parameters that identify a problem."""
 
     problem: str = Field(description="Its name.")
 
 
 class SampleOut(BaseModel):
-    """A test that everybody sees."""
+    """A sample test case."""
 
     name: str
     stdin: str | None
@@ -79,20 +83,20 @@ class SampleOut(BaseModel):
 
 
 class GroupOut(ApiDocument):
-    """Tests that count together."""
+    """Test cases that are scored together."""
 
-    SOURCES = (GroupOutline,)
+    SOURCES = (GroupSummary,)
 
     name: str
     sample: bool
-    points: float = Field(description="Of all its tests together.")
-    number: int = Field(description="Of its tests.")
+    points: float = Field(description="The group's total.")
+    number: int = Field(description="The number of test cases.")
 
 
 class ProblemOut(ApiDocument):
     """A problem as the caller may see it."""
 
-    SOURCES = (Version,)
+    SOURCES = (ProblemVersion,)
     COMPUTED = frozenset(
         {
             "title",
@@ -116,22 +120,22 @@ class ProblemOut(ApiDocument):
     samples: list[SampleOut]
     groups: list[GroupOut]
     most_score: float
-    languages: list[str] = Field(description="Those that are allowed; empty: all.")
+    languages: list[str] = Field(description="The allowed languages. Empty allows all.")
     limits: dict[str, Any]
     language_limits: dict[str, dict[str, Any]]
     show: str
     opens: OptionalTime
     closes: OptionalTime
     attempts: int | None = Field(
-        description="Submissions that count of one user; null: any number."
+        description="The maximum number of submissions per user; null if unlimited."
     )
     counts: str
-    audience: dict[str, Any] | None = Field(description="For whom it is; null for submitters.")
+    audience: dict[str, Any] | None = Field(description="Who may see it; null for submitters.")
     links: dict[str, str]
 
 
 class EntryOut(ApiDocument):
-    """A problem as a list shows it."""
+    """A problem summary in a listing."""
 
     SOURCES = (ProblemEntry,)
     COMPUTED = frozenset({"title", "most_score", "tests"})
@@ -153,30 +157,30 @@ class ProblemsOut(BaseModel):
     next: str | None
 
 
-class ProblemsQuery(Parameters):
+class ProblemsQuery(QueryModel):
     """The filters of a list of problems."""
 
-    text: str = Field(default="", max_length=200, description="A part of the name or title.")
+    text: str = Field(default="", max_length=200, description="A substring of the name or title.")
     limit: int = Field(default=50, ge=1, le=1000)
-    cursor: str = Field(default="", description="The 'next' of the page before.")
+    cursor: str = Field(default="", description="The previous page's 'next' value.")
 
 
-class ReadQuery(Parameters):
-    """Which version."""
+class ReadQuery(QueryModel):
+    """The query parameters for reading a problem."""
 
-    version: int = Field(default=0, ge=0, description="By default the one that is used.")
+    version: int = Field(default=0, ge=0, description="By default the active version.")
 
 
-class SubmissionsQuery(Parameters):
+class SubmissionsQuery(QueryModel):
     """The filters of a list of submissions."""
 
     user: str | None = Field(default=None, description="Only for teachers of the problem.")
     limit: int = Field(default=50, ge=1, le=1000)
-    cursor: str | None = Field(default=None, description="The 'next' of the page before.")
+    cursor: str | None = Field(default=None, description="The previous page's 'next' value.")
 
 
 class ScoreOut(ApiDocument):
-    """What counts of one user's submissions."""
+    """One user's effective score."""
 
     SOURCES = (Score,)
     COMPUTED = frozenset({"versions"})
@@ -186,31 +190,31 @@ class ScoreOut(ApiDocument):
     task: str = Field(description="The submission that counts.")
     version: int = Field(description="The version that judged it.")
     attempts: int
-    versions: dict[str, float] = Field(description="The score by each version alone.")
+    versions: dict[str, float] = Field(description="The score under each problem version.")
 
 
 class ScoresOut(BaseModel):
     """The scores in a problem, by user."""
 
     problem: str
-    version: int = Field(description="The version that is used.")
+    version: int = Field(description="The active version.")
     most_score: float
     items: list[ScoreOut]
 
 
 class UseIn(BaseModel):
-    """The version to use."""
+    """The version to activate."""
 
     version: int = Field(ge=1)
 
 
 class RejudgeIn(BaseModel):
-    """Whose submissions are judged anew."""
+    """Selects the submissions to rejudge."""
 
-    user: str | None = Field(default=None, description="By default everybody's.")
+    user: str | None = Field(default=None, description="By default all users.")
 
 
-def _body(model: str) -> dict[str, Any]:
+def _request_body_schema(model: str) -> dict[str, Any]:
     schema = {"schema": {"$ref": f"#/components/schemas/{model}"}}
     return {"requestBody": {"required": True, "content": {"application/json": schema}}}
 
@@ -218,125 +222,133 @@ def _body(model: str) -> dict[str, Any]:
 # -- reading ---------------------------------------------------------------------------------
 
 
-def read(name: str, version: int = 0) -> Version:
+def get_visible_problem(name: str, version: int = 0) -> ProblemVersion:
     """Return a version of a problem that the caller may see. Raises NotFound."""
-    who = caller()
-    who.need(Role.READER)
-    return problem_client().problem(name, version, "" if who.admin else who.user)
+    who = current_caller()
+    who.require_role(Role.READER)
+    return problem_client().get_problem(name, version, "" if who.admin else who.user)
 
 
-def teaches(version: Version) -> bool:
-    """Return whether the caller sees all that is submitted to a problem."""
-    return teaches_problem(caller(), version.name, version.owner)
+def caller_teaches(version: ProblemVersion) -> bool:
+    """Return whether the caller may see all submissions to the problem."""
+    return teaches_problem(current_caller(), version.name, version.owner)
 
 
-def read_to_change(name: str) -> Version:
+def get_editable_problem(name: str) -> ProblemVersion:
     """Return a problem that the caller may change. Raises NotFound, Forbidden."""
-    version, who = read(name), caller()
-    who.need(Role.TEACHER)
+    version, who = get_visible_problem(name), current_caller()
+    who.require_role(Role.TEACHER)
     if not (who.admin or version.owner == who.user):
         raise Forbidden(f"Only {version.owner} can do this: the problem is theirs.")
     return version
 
 
-def problem_out(version: Version) -> ProblemOut:
+def problem_out(version: ProblemVersion) -> ProblemOut:
     """Return a problem as the caller may see it."""
-    home = f"{API}/problems/{version.name}"
-    return ProblemOut.of(
+    path = f"{API_PREFIX}/problems/{version.name}"
+    return ProblemOut.from_sources(
         version,
         title=version.title or version.name,
         version=version.number,
-        statement=_text(version.statement) or "",
+        statement=_read_text(version.statement) or "",
         samples=[
-            SampleOut(name=one.name, stdin=_text(one.stdin), expected=_text(one.expected))
-            for one in version.samples
+            SampleOut(
+                name=sample.name,
+                stdin=_read_text(sample.stdin),
+                expected=_read_text(sample.expected),
+            )
+            for sample in version.samples
         ],
         most_score=version.tests.points,
         limits=msgspec.to_builtins(version.limits),
         language_limits=msgspec.to_builtins(version.language_limits),
-        audience=msgspec.to_builtins(version.audience) if teaches(version) else None,
+        audience=msgspec.to_builtins(version.audience) if caller_teaches(version) else None,
         links={
-            "self": home,
+            "self": path,
             "page": f"/problems/{version.name}",
-            "submissions": f"{home}/submissions",
-            "scores": f"{home}/scores",
+            "submissions": f"{path}/submissions",
+            "scores": f"{path}/scores",
         },
     )
 
 
-def _text(content: Content | None) -> str | None:
-    return None if content is None else text_of(gateway().judicator, content)[0]
+def _read_text(content: Content | None) -> str | None:
+    return None if content is None else read_text_preview(current_services().judicator, content)[0]
 
 
 def entry_out(entry: ProblemEntry) -> EntryOut:
-    """Return a problem as a list shows it."""
+    """Return the listing summary of a problem."""
     title = entry.title or entry.name
-    return EntryOut.of(entry, title=title, most_score=entry.points, tests=entry.number)
+    return EntryOut.from_sources(entry, title=title, most_score=entry.points, tests=entry.number)
 
 
 @api.get("", responses={200: ProblemsOut})
 def index(query: ProblemsQuery) -> Response:
     """List the problems that you may see, by name."""
-    who = caller()
-    who.need(Role.READER)
+    who = current_caller()
+    who.require_role(Role.READER)
     user = None if who.admin else who.user
-    page = problem_client().problems(ProblemQuery(user=user, **query.model_dump()))
-    return answer(ProblemsOut(items=[entry_out(one) for one in page.items], next=page.next))
+    page = problem_client().list_problems(ProblemQuery(user=user, **query.model_dump()))
+    return json_response(
+        ProblemsOut(items=[entry_out(entry) for entry in page.items], next=page.next)
+    )
 
 
 @api.get("/<problem>", responses={200: ProblemOut})
 def get(path: ProblemPath, query: ReadQuery) -> Response:
     """Read a problem: its statement, samples and rules."""
-    return answer(problem_out(read(path.problem, query.version)))
+    return json_response(problem_out(get_visible_problem(path.problem, query.version)))
 
 
 # -- changing --------------------------------------------------------------------------------
 
 
-@api.put("/<problem>", responses={201: ProblemOut}, openapi_extensions=_body("Problem"))
-def put(path: ProblemPath, query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
-    """Store a problem, or the next version of one, which is used from now on.
+@api.put(
+    "/<problem>", responses={201: ProblemOut}, openapi_extensions=_request_body_schema("Problem")
+)
+def put(path: ProblemPath, query: NoQuery) -> Response:  # noqa: ARG001  # rejects query parameters
+    """Create a problem or a new version of it, and make that version active.
 
-    Upload large tests as blobs first, and name them by {"sha256": …}.
+    Upload large test files as blobs first, and reference them as {"sha256": …}.
     """
-    who = caller()
-    who.need(Role.TEACHER)
-    name, owner = ProblemName(checked_name(path.problem)), _owner(path.problem, who)
-    services = gateway()
+    who = current_caller()
+    who.require_role(Role.TEACHER)
+    name, owner = ProblemName(checked_name(path.problem)), _resolve_owner(path.problem, who)
+    services = current_services()
     intake = ProblemIntake(services, pending_blobs(owner), owner)
-    stored = problem_client().put_problem(intake.version(name, request.get_json()))
-    return answer(problem_out(stored), 201)
+    stored = problem_client().put_problem(intake.build_version(name, request.get_json()))
+    return json_response(problem_out(stored), 201)
 
 
-def _owner(name: str, who: Caller) -> UserName:
-    """Return whose the problem is: an administrator may change that of another."""
+def _resolve_owner(name: str, who: Caller) -> UserName:
+    """Return the owner of the new version. An administrator's update keeps the existing owner."""
     if not who.admin:
         return who.user
     try:
-        return problem_client().problem(name, 0, "").owner
+        return problem_client().get_problem(name, 0, "").owner
     except NotFound:
         return who.user
 
 
 @api.patch("/<problem>", responses={200: ProblemOut})
 def use(path: ProblemPath, query: NoQuery, body: UseIn) -> Response:  # noqa: ARG001  # as above
-    """Use another version: for submissions from now on, and for the scores that are shown."""
-    read_to_change(path.problem)
-    problem_client().use_problem(path.problem, body.version)
-    return answer(problem_out(read(path.problem)))
+    """Activate another version, for new submissions and for scoring."""
+    get_editable_problem(path.problem)
+    problem_client().activate_version(path.problem, body.version)
+    return json_response(problem_out(get_visible_problem(path.problem)))
 
 
 @api.delete("/<problem>", responses={204: None})
 def delete(path: ProblemPath, query: NoQuery) -> Response:  # noqa: ARG001  # as above
-    """Delete a problem. What was submitted to it stays."""
-    read_to_change(path.problem)
+    """Delete a problem. Its submissions are kept."""
+    get_editable_problem(path.problem)
     problem_client().delete_problem(path.problem)
     return Response(status=204)
 
 
 # -- submissions -----------------------------------------------------------------------------
 
-_SUBMIT: dict[str, Any] = {
+_SUBMIT_OPENAPI: dict[str, Any] = {
     "requestBody": {
         "required": True,
         "content": {
@@ -351,141 +363,153 @@ _SUBMIT: dict[str, Any] = {
                     ]
                 }
             },
-            LINES: {"schema": {"type": "string", "description": "One submission a line."}},
+            NDJSON_TYPE: {"schema": {"type": "string", "description": "One submission per line."}},
         },
     },
-    "parameters": [key_parameter("answers with the same task or batch")],
+    "parameters": [idempotency_key_openapi("returns the same task or batch")],
 }
 
 
-@api.post("/<problem>/submissions", responses={201: TaskOut}, openapi_extensions=_SUBMIT)
+@api.post("/<problem>/submissions", responses={201: TaskOut}, openapi_extensions=_SUBMIT_OPENAPI)
 def submit(path: ProblemPath, query: NoQuery) -> Response:  # noqa: ARG001  # as above
-    """Submit a program to a problem. A list, or NDJSON with a program a line, makes a batch."""
-    make = submission_maker(path.problem)
-    if request.mimetype == LINES:
-        return create_for(path.problem, None, make)
+    """Submit a program to a problem. A JSON array, or NDJSON with one program per line, creates a batch."""
+    factory = submission_factory(path.problem)
+    if request.mimetype == NDJSON_TYPE:
+        return create_custom_batch(path.problem, None, factory)
     document = request.get_json()
     if isinstance(document, list):
-        return create_for(path.problem, document, make)
-    return created(add(path.problem, document, idempotency_key(request)))
+        return create_custom_batch(path.problem, document, factory)
+    return task_created_response(add_submission(path.problem, document, idempotency_key(request)))
 
 
-def add(problem: str, document: object, key: str | None = None) -> Task:
-    """Submit a program to a problem for the caller. The website uses this too."""
-    who = caller()
-    intake = Intake(gateway().settings, pending_blobs(who.user), who.user, admin=who.admin)
-    new = submission_maker(problem)(intake)(document)
-    new = msgspec.structs.replace(new, key=key)
-    intake.blobs.send([new])
-    return gateway().judicator.add([new])[0]
+def add_submission(problem: str, document: object, key: str | None = None) -> Task:
+    """Submit a program to a problem as the caller. Also used by the web pages."""
+    who = current_caller()
+    intake = TaskParser(
+        current_services().settings, pending_blobs(who.user), who.user, admin=who.admin
+    )
+    new_task = submission_factory(problem)(intake)(document)
+    new_task = msgspec.structs.replace(new_task, key=key)
+    intake.blobs.send([new_task])
+    return current_services().judicator.add([new_task])[0]
 
 
-def submission_maker(problem: str) -> Callable[[Intake], Callable[[object], NewTask]]:
-    """Return what makes the function by which documents become submissions. Raises NotFound, Forbidden."""
-    who, version = caller(), read(problem)
-    who.need(Role.SUBMITTER)
-    closes, left = (None, None) if teaches(version) else (version.closes, _left(version, who.user))
+def submission_factory(problem: str) -> Callable[[TaskParser], Callable[[object], NewTask]]:
+    """Return a factory that, given an intake, returns a converter from documents to submission tasks.
+
+    The converter enforces the deadline and the attempt limit. Raises NotFound or Forbidden.
+    """
+    who, version = current_caller(), get_visible_problem(problem)
+    who.require_role(Role.SUBMITTER)
+    closes, attempts_left = (
+        (None, None)
+        if caller_teaches(version)
+        else (version.closes, _attempts_left(version, who.user))
+    )
     _check_open(closes)
 
-    def maker(intake: Intake) -> Callable[[object], NewTask]:
-        def make(given: object) -> NewTask:
-            nonlocal left
+    def bind_intake(intake: TaskParser) -> Callable[[object], NewTask]:
+        def convert(document: object) -> NewTask:
+            nonlocal attempts_left
             _check_open(closes)  # a stream may have begun long ago
-            if left is not None:
-                left -= 1
-                if left < 0:
+            if attempts_left is not None:
+                attempts_left -= 1
+                if attempts_left < 0:
                     raise Forbidden(f"You can submit {version.attempts} programs to this problem.")
-            return _submission(intake, version, given)
+            return _build_submission(intake, version, document)
 
-        return make
+        return convert
 
-    return maker
+    return bind_intake
 
 
 def _check_open(closes: float | None) -> None:
-    if closes is not None and gateway().clock.now() >= closes:
+    if closes is not None and current_services().clock.now() >= closes:
         raise Forbidden("This problem is closed: nothing more can be submitted to it.")
 
 
-def _left(version: Version, user: UserName) -> int | None:
-    """Return how many submissions the user has left; None: any number."""
+def _attempts_left(version: ProblemVersion, user: UserName) -> int | None:
+    """Return how many submissions the user has left, or None if unlimited."""
     if version.attempts is None:
         return None
-    found = problem_client().scores(ScoresQuery(problems=(version.name,), user=user)).items
-    return version.attempts - sum(one.attempts for one in found)
+    scores = problem_client().scores(ScoresQuery(problems=(version.name,), user=user)).items
+    return version.attempts - sum(score.attempts for score in scores)
 
 
-def _submission(intake: Intake, version: Version, given: object) -> NewTask:
-    if not isinstance(given, dict):
+def _build_submission(intake: TaskParser, version: ProblemVersion, document: object) -> NewTask:
+    if not isinstance(document, dict):
         raise Invalid('A submission is a JSON object, such as {"language": …, "source": …}.')
-    for name in given:
-        if name not in SUBMITTED:
+    for name in document:
+        if name not in SUBMISSION_FIELDS:
             raise Invalid(
-                f"{name[:100]} cannot be set: the problem decides it. There are: {', '.join(SUBMITTED)}.",
+                f"{name[:100]} cannot be set: the problem decides it. There are: "
+                f"{', '.join(SUBMISSION_FIELDS)}.",
                 field=name[:100],
             )
-    new = intake.task(given)
+    new_task = intake.parse(document)
     allowed = version.languages
-    if new.spec.language is None or (allowed and new.spec.language not in allowed):
-        known = f" It takes {', '.join(allowed)}." if allowed else ""
-        raise Invalid(f"Name a language that this problem takes.{known}", field="language")
-    return msgspec.structs.replace(new, spec=judged_by(new.spec, version))
+    if new_task.spec.language is None or (allowed and new_task.spec.language not in allowed):
+        hint = f" It takes {', '.join(allowed)}." if allowed else ""
+        raise Invalid(f"Name a language that this problem takes.{hint}", field="language")
+    return msgspec.structs.replace(new_task, spec=apply_problem(new_task.spec, version))
 
 
 @api.get("/<problem>/submissions", responses={200: PageOut})
 def submissions(path: ProblemPath, query: SubmissionsQuery) -> Response:
-    """List what was submitted to a problem, newest first: your own, or all if you teach it."""
-    version, who = read(path.problem), caller()
-    user = query.user if teaches(version) else who.user
+    """List a problem's submissions, newest first: your own, or everyone's if you teach it."""
+    version, who = get_visible_problem(path.problem), current_caller()
+    user = query.user if caller_teaches(version) else who.user
     if query.user not in {None, user}:
         raise Forbidden("You can list only your own. Remove 'user'.")
-    wanted = Query(
+    task_query = TaskQuery(
         problem=version.name,
         user=UserName(user) if user else None,
         limit=query.limit,
         cursor=query.cursor,
     )
-    return answer(PageOut.of(gateway().judicator.search(wanted)))
+    return json_response(PageOut.from_sources(current_services().judicator.search(task_query)))
 
 
 # -- scores ----------------------------------------------------------------------------------
 
 
-def scores_of(version: Version) -> tuple[Score, ...]:
+def visible_scores(version: ProblemVersion) -> tuple[Score, ...]:
     """Return the scores in a problem: the caller's own, or all for its teachers."""
-    user = None if teaches(version) else caller().user
-    wanted = ScoresQuery(problems=(version.name,), user=user, versions=True)
-    return problem_client().scores(wanted).items
+    user = None if caller_teaches(version) else current_caller().user
+    query = ScoresQuery(problems=(version.name,), user=user, versions=True)
+    return problem_client().scores(query).items
 
 
 @api.get("/<problem>/scores", responses={200: ScoresOut})
-def scores(path: ProblemPath, query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
-    """Read the scores by user: that which counts, and beside it those by each version of the problem."""
-    version = read(path.problem)
+def scores(path: ProblemPath, query: NoQuery) -> Response:  # noqa: ARG001  # rejects query parameters
+    """Read each user's effective score, and their score under each version of the problem."""
+    version = get_visible_problem(path.problem)
     items = [
-        ScoreOut.of(one, versions={str(n): points for n, points in one.versions.items()})
-        for one in scores_of(version)
+        ScoreOut.from_sources(
+            score, versions={str(n): points for n, points in score.versions.items()}
+        )
+        for score in visible_scores(version)
     ]
-    found = ScoresOut(
+    body = ScoresOut(
         problem=version.name,
         version=version.number,
         most_score=version.tests.points,
         items=items,
     )
-    return answer(found)
+    return json_response(body)
 
 
 @api.post("/<problem>/rejudge", responses={201: BatchOut})
 def rejudge(path: ProblemPath, query: NoQuery, body: RejudgeIn) -> Response:  # noqa: ARG001  # as above
-    """Judge submissions anew by the version that is used: those that it has not judged yet.
+    """Rejudge the submissions that the active version has not judged yet.
 
-    The new tasks are a batch. The old ones stay as they are, with their scores.
+    The new tasks form a batch. The old tasks and their scores are kept.
     """
-    version = read_to_change(path.problem)
+    version = get_editable_problem(path.problem)
     user = body.user or ""
-    found = problem_client().rejudge(version.name, user, "", "")
-    if (batch := found.batch) is None:
+    progress = problem_client().rejudge(version.name, user, "", "")
+    if (batch := progress.batch) is None:
         raise AlreadyDone(f"Version {version.number} has judged everything that was submitted.")
-    while found.next:
-        found = problem_client().rejudge(version.name, user, batch, found.next)
-    return created_batch(batch)
+    while progress.next:
+        progress = problem_client().rejudge(version.name, user, batch, progress.next)
+    return batch_created_response(batch)

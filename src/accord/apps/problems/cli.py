@@ -1,4 +1,4 @@
-"""``accord problem``: tests that stay on the platform, and programs that are judged by them."""
+"""``accord problem``: manage problems with hidden test cases, and submit to them."""
 
 from __future__ import annotations
 
@@ -8,17 +8,25 @@ from typing import Annotated
 
 from typer import Argument, Exit, Option, Typer
 
-from accord.apps.problems.push import Trial, pushed
-from accord.cli.connection import connect, tell
-from accord.cli.errors import FAILED, CliError
-from accord.cli.options import Json, Language, Text, Token, Url, User, Wait
-from accord.cli.output import print_facts, print_found, print_json, print_table, printable
-from accord.cli.user.run import exit_code_of, program, score
-from accord.cli.user.tasks import await_, show_cases
+from accord.apps.problems.push import Trial, push_package
+from accord.cli.connection import connect, print_progress
+from accord.cli.errors import EXIT_FAILURE, CliError
+from accord.cli.options import Json, Language, SearchText, Token, Url, UserFilter, Wait
+from accord.cli.output import (
+    escape_unprintable,
+    print_fields,
+    print_json,
+    print_json_or_table,
+    print_table,
+)
+from accord.cli.user.run import exit_code_of, format_score, program_fields
+from accord.cli.user.tasks import print_cases, wait_for_task
 from accord.client import Client, Problem, Task, read_package
 from accord.core.model.units import format_seconds
 
-app = Typer(help="Problems with hidden tests, and what is submitted to them.", no_args_is_help=True)
+app = Typer(
+    help="Manage problems with hidden test cases, and submit to them.", no_args_is_help=True
+)
 
 ProblemName = Annotated[str, Argument(metavar="NAME", help="The name of the problem.")]
 
@@ -26,17 +34,20 @@ ProblemName = Annotated[str, Argument(metavar="NAME", help="The name of the prob
 @app.command()
 def push(
     folder: Annotated[
-        Path, Argument(help="A folder with tests: 1.in, 1.ans. Or an ICPC or Kattis package.")
+        Path, Argument(help="A directory of tests (1.in, 1.ans), or an ICPC or Kattis package.")
     ],
     name: Annotated[
-        str | None, Option(help="The name of the problem. Default: that of the folder.")
+        str | None, Option(help="The name of the problem. Default: the directory name.")
     ] = None,
     course: Annotated[
-        list[str] | None, Option(help="The people of this course see it. Can be repeated.")
+        list[str] | None, Option(help="Show it to this course's members. Can be repeated.")
     ] = None,
-    everybody: Annotated[bool, Option("--everybody", help="All who can sign in see it.")] = False,
+    everybody: Annotated[
+        bool, Option("--everybody", help="Show it to all signed-in users.")
+    ] = False,
     anyway: Annotated[
-        bool, Option("--anyway", help="Use it even if its own programs do not end as they must.")
+        bool,
+        Option("--anyway", help="Store it even if an example submission gets the wrong verdict."),
     ] = False,
     json: Json = False,
     url: Url = None,
@@ -44,10 +55,10 @@ def push(
 ) -> None:
     """Store a problem, or a new version of it.
 
-    Before it is used, the programs in its folder submissions/ are run, and must end as their folder says:
+    The example programs in submissions/ are run first. Each must get the verdict of its directory:
     accepted/, wrong_answer/, time_limit_exceeded/ or run_time_error/.
 
-    Without --course and --everybody, the same people see it as before. At first this is only you.
+    Without --course or --everybody, the audience is unchanged. A new problem is visible only to you.
 
     Example: accord problem push two-sum/ --course algorithms
     """
@@ -56,52 +67,62 @@ def push(
     except ValueError as error:
         raise CliError(str(error)) from error
     for note in package.notes:
-        tell(note.removesuffix("."))
+        print_progress(note.removesuffix("."))
     audience = {"courses": course or [], "everybody": everybody} if course or everybody else None
     with connect(url, token) as client:
         name = name or folder.resolve().name
-        stored, trials = pushed(client, name, package, audience, anyway=anyway)
-        judged = stored and stored.version > 1 and client.scores(name)
+        stored, trials = push_package(client, name, package, audience, force=anyway)
+        has_submissions = stored and stored.version > 1 and client.scores(name)
     if json and stored:
         print_json(stored.raw)
     elif trials:
-        _show_trials(trials)
+        _print_trials(trials)
     if stored is None:
-        wrong = next(one for one in trials if not one.passed)
+        failed = next(trial for trial in trials if not trial.passed)
         raise CliError(
-            f"The problem was not stored, because {wrong.name} did not end as it must. Correct the "
+            f"The problem was not stored, because {failed.name} got an unexpected verdict. Fix the "
             "program or the tests, or store it with --anyway."
         )
     if not json:
-        number = sum(group["number"] for group in stored.groups)
+        case_count = sum(group["number"] for group in stored.groups)
         points = "1 point" if stored.most_score == 1 else f"{stored.most_score:g} points"
-        print(f"{name} version {stored.version}: {number} tests, {points}")
-    if judged:
-        tell(f"To judge earlier submissions by this version: accord problem rejudge {name}")
+        print(f"{name} version {stored.version}: {case_count} tests, {points}")
+    if has_submissions:
+        print_progress(
+            f"To judge earlier submissions by this version: accord problem rejudge {name}"
+        )
 
 
-def _show_trials(trials: Sequence[Trial]) -> None:
+def _print_trials(trials: Sequence[Trial]) -> None:
     columns = ("", "program", "must be", "is", "slowest test")
     rows = [
-        ("✓" if one.passed else "✗", one.name, one.wanted, one.found, format_seconds(one.slowest))
-        for one in trials
+        (
+            "✓" if trial.passed else "✗",
+            trial.name,
+            trial.expected,
+            trial.actual,
+            format_seconds(trial.max_cpu_seconds),
+        )
+        for trial in trials
     ]
-    print_table(columns, rows, yielding="is", overflow="fold")
+    print_table(columns, rows, shrink_column="is", overflow="fold")
 
 
 @app.command(name="list")
-def list_(text: Text = None, json: Json = False, url: Url = None, token: Token = None) -> None:
+def list_problems(
+    text: SearchText = None, json: Json = False, url: Url = None, token: Token = None
+) -> None:
     """List the problems that you can see."""
     with connect(url, token) as client:
-        found = list(client.problems(text=text))
-    rows = [(p.name, p.title, p.version, f"{p.most_score:g}", p.closes) for p in found]
+        problems = list(client.problems(text=text))
+    rows = [(p.name, p.title, p.version, f"{p.most_score:g}", p.closes) for p in problems]
     columns = ("name", "title", "version", "points", "closes")
-    print_found([p.raw for p in found], columns, rows, json=json, yielding="title")
+    print_json_or_table([p.raw for p in problems], columns, rows, json=json, shrink_column="title")
 
 
 @app.command()
 def show(name: ProblemName, json: Json = False, url: Url = None, token: Token = None) -> None:
-    """Show a problem: its statement, its limits and the tests that everybody sees."""
+    """Show a problem's statement, limits and sample test cases."""
     with connect(url, token) as client:
         problem = client.problem(name)
     if json:
@@ -116,14 +137,14 @@ def show(name: ProblemName, json: Json = False, url: Url = None, token: Token = 
         ("time", f"{problem.limits['cpu']:g} s" if "cpu" in problem.limits else ""),
         ("closes", problem.closes),
     ]
-    print_facts(facts)
-    for heading, text in (("", problem.statement), *_samples(problem)):
+    print_fields(facts)
+    for heading, text in (("", problem.statement), *_sample_sections(problem)):
         if text:
             print(f"\n{heading}".rstrip(" "))
-            print("\n".join(printable(line) for line in text.splitlines()))
+            print("\n".join(escape_unprintable(line) for line in text.splitlines()))
 
 
-def _samples(problem: Problem) -> Iterator[tuple[str, str]]:
+def _sample_sections(problem: Problem) -> Iterator[tuple[str, str]]:
     for sample in problem.samples:
         yield f"--- input of {sample['name']}", sample["stdin"] or ""
         yield f"--- output of {sample['name']}", sample["expected"] or ""
@@ -133,7 +154,8 @@ def _samples(problem: Problem) -> Iterator[tuple[str, str]]:
 def submit(
     name: ProblemName,
     files: Annotated[
-        list[Path], Argument(metavar="FILE…", help="A program: a source file, a folder or a .zip.")
+        list[Path],
+        Argument(metavar="FILE…", help="A program: a source file, a directory or a .zip."),
     ],
     language: Language = None,
     json: Json = False,
@@ -147,58 +169,60 @@ def submit(
     Example: accord problem submit two-sum main.py
     """
     with connect(url, token) as client:
-        begun = [_submitted(client, name, path, language) for path in files]
-        done = [await_(client, task.id) for task in begun]
+        submitted = [_submit_file(client, name, path, language) for path in files]
+        done = [wait_for_task(client, task.id) for task in submitted]
     if json:
         print_json([task.raw for task in done])
     elif len(done) == 1:
-        print(" ".join(filter(None, (done[0].id, done[0].status, score(done[0])))))
-        show_cases(done[0])
+        print(" ".join(filter(None, (done[0].id, done[0].status, format_score(done[0])))))
+        print_cases(done[0])
     else:
-        rows = [(t.name, t.id, t.status, score(t)) for t in done]
-        print_table(("program", "task", "status", "score"), rows, yielding="program")
+        rows = [(t.name, t.id, t.status, format_score(t)) for t in done]
+        print_table(("program", "task", "status", "score"), rows, shrink_column="program")
     codes = [exit_code_of(task) for task in done]
-    raise Exit(codes[0] if len(codes) == 1 else FAILED if any(codes) else 0)
+    raise Exit(codes[0] if len(codes) == 1 else EXIT_FAILURE if any(codes) else 0)
 
 
-def _submitted(client: Client, problem: str, path: Path, language: str | None) -> Task:
-    fields = program(str(path), language, None, None)
-    given = {field: fields[field] for field in ("source", "archive") if field in fields}
-    return client.submit_to(problem, language=fields["language"], name=fields["name"], **given)
+def _submit_file(client: Client, problem: str, path: Path, language: str | None) -> Task:
+    fields = program_fields(str(path), language, None, None)
+    source_fields = {field: fields[field] for field in ("source", "archive") if field in fields}
+    return client.submit_to(
+        problem, language=fields["language"], name=fields["name"], **source_fields
+    )
 
 
 @app.command()
 def scores(name: ProblemName, json: Json = False, url: Url = None, token: Token = None) -> None:
     """Show the score of each user, also by earlier versions of the problem."""
     with connect(url, token) as client:
-        problem, found = client.problem(name), client.scores(name)
-    versions = sorted({number for one in found for number in one.versions}, key=int)
+        problem, user_scores = client.problem(name), client.scores(name)
+    versions = sorted({number for entry in user_scores for number in entry.versions}, key=int)
     columns = ("user", "score", "attempts", "task", *(f"version {n}" for n in versions))
     rows = [
         (
-            one.user,
-            "" if one.score is None else f"{one.score:g}/{problem.most_score:g}",
-            one.attempts,
-            one.task,
-            *(f"{one.versions[n]:g}" if n in one.versions else "" for n in versions),
+            entry.user,
+            "" if entry.score is None else f"{entry.score:g}/{problem.most_score:g}",
+            entry.attempts,
+            entry.task,
+            *(f"{entry.versions[n]:g}" if n in entry.versions else "" for n in versions),
         )
-        for one in found
+        for entry in user_scores
     ]
-    print_found([one.raw for one in found], columns, rows, json=json)
+    print_json_or_table([entry.raw for entry in user_scores], columns, rows, json=json)
 
 
 @app.command()
 def rejudge(
     name: ProblemName,
-    user: User = None,
+    user: UserFilter = None,
     wait: Wait = False,
     json: Json = False,
     url: Url = None,
     token: Token = None,
 ) -> None:
-    """Judge submissions again, by the version that is used now.
+    """Rejudge submissions with the active version.
 
-    Earlier scores stay: accord problem scores shows both.
+    Earlier scores are kept: accord problem scores shows both.
     """
     with connect(url, token) as client:
         batch = client.rejudge(name, user)
@@ -219,7 +243,7 @@ def use(
 ) -> None:
     """Use another version of a problem, for new submissions and for scores."""
     with connect(url, token) as client:
-        client.use_problem(name, version)
+        client.activate_problem_version(name, version)
     print(f"{name} version {version} is used")
 
 

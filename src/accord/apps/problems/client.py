@@ -1,22 +1,22 @@
-"""The stub by which the app's views call the judicator."""
+"""The RPC stub that this app's views use to call the judicator."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 
-from accord.apps.problems.course_model import Course, CourseChange, Courses, Enrolment
+from accord.apps.problems.course_model import Course, CourseChange, Courses, Enrollment
 from accord.apps.problems.interface import SERVICE, CourseCalls, ProblemCalls
 from accord.apps.problems.model import (
     ProblemEntry,
     ProblemPage,
     ProblemQuery,
-    Rejudged,
+    ProblemVersion,
+    RejudgeProgress,
     Scores,
-    Version,
 )
 from accord.apps.problems.scoreboard import Verdicts
 from accord.core.model.ids import TaskId, UserName
-from accord.gateway.http.auth import gateway
+from accord.gateway.http.auth import current_services
 from accord.ports.calls import Channel
 from accord.ports.store import ScoresQuery
 from accord.rpc.codec import load_service
@@ -26,7 +26,7 @@ load_service(SERVICE)  # at import, so that no request waits for it and no two t
 
 def problem_client() -> ProblemStub:
     """Return a stub with the restrictions of the current request's caller."""
-    return ProblemStub(gateway().judicator.channel)
+    return ProblemStub(current_services().judicator.channel)
 
 
 class ProblemStub(ProblemCalls, CourseCalls):
@@ -35,17 +35,17 @@ class ProblemStub(ProblemCalls, CourseCalls):
     def __init__(self, channel: Channel) -> None:
         self._channel = channel
 
-    def put_problem(self, new: Version) -> Version:
+    def put_problem(self, new: ProblemVersion) -> ProblemVersion:
         return self._channel.call(ProblemCalls.put_problem, new)
 
-    def problem(self, name: str, version: int, user: str) -> Version:
-        return self._channel.call(ProblemCalls.problem, name, version, user)
+    def get_problem(self, name: str, version: int, user: str) -> ProblemVersion:
+        return self._channel.call(ProblemCalls.get_problem, name, version, user)
 
-    def problems(self, query: ProblemQuery) -> ProblemPage:
-        return self._channel.call(ProblemCalls.problems, query)
+    def list_problems(self, query: ProblemQuery) -> ProblemPage:
+        return self._channel.call(ProblemCalls.list_problems, query)
 
-    def use_problem(self, name: str, version: int) -> ProblemEntry:
-        return self._channel.call(ProblemCalls.use_problem, name, version)
+    def activate_version(self, name: str, version: int) -> ProblemEntry:
+        return self._channel.call(ProblemCalls.activate_version, name, version)
 
     def delete_problem(self, name: str) -> None:
         self._channel.call(ProblemCalls.delete_problem, name)
@@ -56,11 +56,11 @@ class ProblemStub(ProblemCalls, CourseCalls):
     def verdicts(self, tasks: Sequence[TaskId]) -> Verdicts:
         return self._channel.call(ProblemCalls.verdicts, tasks)
 
-    def rejudge(self, name: str, user: str, batch: str, after: str) -> Rejudged:
+    def rejudge(self, name: str, user: str, batch: str, after: str) -> RejudgeProgress:
         return self._channel.call(ProblemCalls.rejudge, name, user, batch, after)
 
-    def courses(self, user: str) -> Courses:
-        return self._channel.call(CourseCalls.courses, user)
+    def list_courses(self, user: str) -> Courses:
+        return self._channel.call(CourseCalls.list_courses, user)
 
     def change_course(self, name: str, user: str, change: CourseChange) -> Course:
         return self._channel.call(CourseCalls.change_course, name, user, change)
@@ -68,5 +68,5 @@ class ProblemStub(ProblemCalls, CourseCalls):
     def delete_course(self, name: str) -> None:
         self._channel.call(CourseCalls.delete_course, name)
 
-    def enrol(self, name: str, user: str, people: Sequence[UserName], again: bool) -> Enrolment:  # noqa: FBT001  # a fact on the wire
-        return self._channel.call(CourseCalls.enrol, name, user, people, again)
+    def enroll(self, name: str, user: str, people: Sequence[UserName], reissue: bool) -> Enrollment:  # noqa: FBT001  # Thrift is positional
+        return self._channel.call(CourseCalls.enroll, name, user, people, reissue)

@@ -1,4 +1,4 @@
-"""The API of courses: people and their tokens, problems in an order, and scores."""
+"""The HTTP API for courses, their members and their scores."""
 
 from __future__ import annotations
 
@@ -15,50 +15,48 @@ from pydantic import BaseModel, ConfigDict, Field
 from accord.apps.problems.client import problem_client
 from accord.apps.problems.course_model import Course, CourseChange
 from accord.apps.problems.model import ProblemEntry, ProblemQuery
-from accord.apps.problems.scoreboard import Standing, Verdicts, as_csv, standings, tests_as_csv
+from accord.apps.problems.scoreboard import Standing, Verdicts, scores_csv, standings, verdicts_csv
 from accord.config import is_loopback, network_url
 from accord.core.model.errors import Forbidden, Invalid, NotFound
 from accord.core.model.ids import ProblemName, TaskId, UserName
 from accord.core.model.result import Verdict
 from accord.core.model.user import Role
-from accord.gateway.api.responses import API, ApiDocument, OptionalTime, Time, answer
-from accord.gateway.http.auth import Caller, caller, gateway
-from accord.gateway.http.errors import ERRORS
-from accord.gateway.http.parsing import NoQuery, Parameters
+from accord.gateway.api.responses import API_PREFIX, ApiDocument, OptionalTime, Time, json_response
+from accord.gateway.http.auth import Caller, current_caller, current_services
+from accord.gateway.http.errors import ERROR_RESPONSES
+from accord.gateway.http.parsing import NoQuery, QueryModel
 from accord.ports.store import ScoresQuery
 
-PORTION = 100
-"""Submissions whose tests are read at once."""
+VERDICTS_PAGE_SIZE = 100
+"""The most submissions that one ``verdicts`` call accepts."""
 
 api = APIBlueprint(
     "courses",
     __name__,
-    url_prefix=f"{API}/courses",
+    url_prefix=f"{API_PREFIX}/courses",
     abp_tags=[Tag(name="Courses")],
-    abp_responses=ERRORS,
+    abp_responses=ERROR_RESPONSES,
 )
 
 
 class CoursePath(BaseModel):
-    """The course that is meant."""
+    """The path parameters that identify a course."""
 
     course: str = Field(description="Its name.")
 
 
 class CourseIn(BaseModel):
-    """The fields of a course. What is left out stays as it is."""
+    """A partial update of a course. Omitted fields are unchanged."""
 
     model_config = ConfigDict(extra="forbid")
 
     title: str | None = Field(default=None, max_length=200)
-    people: list[str] | None = Field(
-        default=None, max_length=10_000, description="Users who submit."
-    )
+    people: list[str] | None = Field(default=None, max_length=10_000, description="The students.")
     teachers: list[str] | None = Field(
         default=None, max_length=1_000, description="Users who may change it, besides its owner."
     )
     problems: list[str] | None = Field(
-        default=None, max_length=1_000, description="In the order in which they are shown."
+        default=None, max_length=1_000, description="In display order."
     )
 
 
@@ -73,7 +71,7 @@ class CourseOut(ApiDocument):
     owner: str
     created: Time
     teachers: list[str]
-    people: list[str] | None = Field(description="Null for those who submit.")
+    people: list[str] | None = Field(description="Null if the caller is a student.")
     problems: list[str]
 
 
@@ -84,38 +82,36 @@ class CoursesOut(BaseModel):
 
 
 class PeopleIn(BaseModel):
-    """People who join a course."""
+    """The users to enroll in a course."""
 
     model_config = ConfigDict(extra="forbid")
 
     people: list[str] = Field(min_length=1, max_length=10_000, description="User names.")
-    again: bool = Field(
-        default=False, description="Give a new token also to those who have one, in its place."
-    )
+    again: bool = Field(default=False, description="Also replace the tokens of existing users.")
 
 
 class PersonOut(BaseModel):
-    """One of the people who joined."""
+    """An enrolled user."""
 
     user: str
-    token: str | None = Field(description="It cannot be read again. Null: they have one already.")
+    token: str | None = Field(description="Shown only once. Null if the user has one already.")
     link: str | None = Field(
-        description="Opens the page for signing in, with the token. It works until it expires."
+        description="A sign-in link that contains the token, valid until the token expires."
     )
     expires: OptionalTime = None
 
 
 class PeopleOut(BaseModel):
-    """The people who joined, in the order in which they were given."""
+    """The enrolled users, in request order."""
 
     items: list[PersonOut]
 
 
-class ScoresParameters(Parameters):
-    """The table that is wanted."""
+class ScoresParameters(QueryModel):
+    """Selects the score table and its format."""
 
     problem: str = Field(
-        default="", description="The tests of this problem, instead of all problems."
+        default="", description="Show this problem's test cases instead of all problems."
     )
     format: Literal["json", "csv"] = "json"
 
@@ -123,51 +119,51 @@ class ScoresParameters(Parameters):
 # -- reading ---------------------------------------------------------------------------------
 
 
-def courses() -> tuple[Course, ...]:
+def visible_courses() -> tuple[Course, ...]:
     """Return the courses that the caller is in or teaches; all for administrators."""
-    who = caller()
-    who.need(Role.READER)
-    return problem_client().courses("" if who.admin else who.user).items
+    who = current_caller()
+    who.require_role(Role.READER)
+    return problem_client().list_courses("" if who.admin else who.user).items
 
 
-def teaches(course: Course) -> bool:
+def caller_teaches(course: Course) -> bool:
     """Return whether the caller may change a course, and sees all of its scores."""
-    who = caller()
-    return who.admin or (who.role.may(Role.TEACHER) and course.is_taught_by(who.user))
+    who = current_caller()
+    return who.admin or (who.role.includes(Role.TEACHER) and course.is_taught_by(who.user))
 
 
-def read(name: str) -> Course:
+def get_visible_course(name: str) -> Course:
     """Return a course that the caller is in or teaches. Raises NotFound."""
-    found = next((course for course in courses() if course.name == name), None)
-    if found is None:
+    match = next((course for course in visible_courses() if course.name == name), None)
+    if match is None:
         raise NotFound(f"There is no course {name[:100]}, or you are not in it.")
-    return found
+    return match
 
 
-def read_to_change(name: str) -> Course:
+def get_editable_course(name: str) -> Course:
     """Return a course that the caller teaches. Raises NotFound, Forbidden."""
-    course = read(name)
-    if not teaches(course):
+    course = get_visible_course(name)
+    if not caller_teaches(course):
         raise Forbidden("Only the teachers of this course can do this.")
     return course
 
 
 def course_out(course: Course) -> CourseOut:
     """Return a course as the caller may see it."""
-    people = list(course.people) if teaches(course) else None
-    return CourseOut.of(course, title=course.title or course.name, people=people)
+    people = list(course.people) if caller_teaches(course) else None
+    return CourseOut.from_sources(course, title=course.title or course.name, people=people)
 
 
 @api.get("", responses={200: CoursesOut})
-def index(query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
+def index(query: NoQuery) -> Response:  # noqa: ARG001  # rejects query parameters
     """List the courses that you are in or teach."""
-    return answer(CoursesOut(items=[course_out(course) for course in courses()]))
+    return json_response(CoursesOut(items=[course_out(course) for course in visible_courses()]))
 
 
 @api.get("/<course>", responses={200: CourseOut})
 def get(path: CoursePath, query: NoQuery) -> Response:  # noqa: ARG001  # as above
     """Read a course."""
-    return answer(course_out(read(path.course)))
+    return json_response(course_out(get_visible_course(path.course)))
 
 
 # -- changing --------------------------------------------------------------------------------
@@ -175,103 +171,114 @@ def get(path: CoursePath, query: NoQuery) -> Response:  # noqa: ARG001  # as abo
 
 @api.put("/<course>", responses={200: CourseOut})
 def put(path: CoursePath, query: NoQuery, body: CourseIn) -> Response:  # noqa: ARG001  # as above
-    """Make a course, or change one. Fields that are left out stay as they are."""
-    return answer(course_out(changed(path.course, CourseChange(**_tuples(body)))))
+    """Create or update a course. Omitted fields are unchanged."""
+    return json_response(course_out(save_course(path.course, CourseChange(**_change_fields(body)))))
 
 
-def _tuples(body: CourseIn) -> dict[str, Any]:
-    given = body.model_dump(exclude_none=True)
+def _change_fields(body: CourseIn) -> dict[str, Any]:
+    fields = body.model_dump(exclude_none=True)
     return {
-        name: tuple(value) if isinstance(value, list) else value for name, value in given.items()
+        name: tuple(value) if isinstance(value, list) else value for name, value in fields.items()
     }
 
 
-def changed(name: str, change: CourseChange) -> Course:
-    """Make or change a course for the caller. Raises Forbidden, Invalid."""
-    there, who = _there(name), caller()
-    teachers = change.teachers if change.teachers is not None else there.teachers if there else ()
-    known = there.problems if there else ()
+def save_course(name: str, change: CourseChange) -> Course:
+    """Create or update a course as the caller. Raises Forbidden or Invalid."""
+    existing, who = _find_editable_course(name), current_caller()
+    teachers = (
+        change.teachers if change.teachers is not None else existing.teachers if existing else ()
+    )
+    current_problems = existing.problems if existing else ()
     _check_problems(
-        change.problems or (), known, {*teachers, there.owner if there else who.user}, who
+        change.problems or (),
+        current_problems,
+        {*teachers, existing.owner if existing else who.user},
+        who,
     )
     return problem_client().change_course(name, who.user, change)
 
 
 def _check_problems(
-    names: Sequence[ProblemName], known: Collection[str], teachers: Collection[str], who: Caller
+    names: Sequence[ProblemName],
+    current_problems: Collection[str],
+    teachers: Collection[str],
+    who: Caller,
 ) -> None:
-    """Raise Invalid for problems that no teacher of the course made, or that others than who made them add: a
-    course shows its teachers all that is submitted.
+    """Raise Invalid unless each problem is owned by a teacher of the course, and is added by its owner.
+
+    Adding a problem reveals all its submissions to the course's teachers, so the owner must consent.
     """
-    found = (
-        problem_client().problems(ProblemQuery(names=tuple(names), limit=1000)).items
+    entries = (
+        problem_client().list_problems(ProblemQuery(names=tuple(names), limit=1000)).items
         if names
         else ()
     )
-    owners = {one.name: one.owner for one in found}
+    owners = {entry.name: entry.owner for entry in entries}
     for name in names:
         if name not in owners:
             raise Invalid(
                 f"There is no problem {name[:100]}. Store it first: accord problem push FOLDER",
                 field="problems",
             )
-        own = who.admin or name in known or owners[name] == who.user
-        if owners[name] not in teachers or not own:
+        may_add = who.admin or name in current_problems or owners[name] == who.user
+        if owners[name] not in teachers or not may_add:
             raise Invalid(
-                f"The problem {name} is of somebody else. Name its owner among the teachers of the course, "
-                "who can then add it. Or store it under another name for yourself.",
+                f"The problem {name} belongs to another user. Name its owner among the teachers of "
+                "the course, who can then add it, or push your own copy under another name.",
                 field="problems",
             )
 
 
-def _there(name: str) -> Course | None:
+def _find_editable_course(name: str) -> Course | None:
     """Return a course that the caller may change; None if the name is free. Raises Forbidden."""
-    caller().need(Role.TEACHER)
-    there = next((one for one in problem_client().courses("").items if one.name == name), None)
-    if there and not teaches(there):
-        raise Forbidden(f"There is a course {name} of somebody else. Take another name.")
-    return there
+    current_caller().require_role(Role.TEACHER)
+    existing = next(
+        (course for course in problem_client().list_courses("").items if course.name == name), None
+    )
+    if existing and not caller_teaches(existing):
+        raise Forbidden(f"The course {name} belongs to another user. Choose another name.")
+    return existing
 
 
 @api.delete("/<course>", responses={204: None})
 def delete(path: CoursePath, query: NoQuery) -> Response:  # noqa: ARG001  # as above
-    """Delete a course. What its people submitted stays."""
-    problem_client().delete_course(read_to_change(path.course).name)
+    """Delete a course. Its members' submissions are kept."""
+    problem_client().delete_course(get_editable_course(path.course).name)
     return Response(status=204)
 
 
 @api.post("/<course>/people", responses={201: PeopleOut})
 def add_people(path: CoursePath, query: NoQuery, body: PeopleIn) -> Response:  # noqa: ARG001  # as above
-    """Add people to a course, which may be new. Those who are new here get a token each."""
-    return answer(enrolled(path.course, body.people, again=body.again), 201)
+    """Add members to a course, creating it if needed. New users each get a token."""
+    return json_response(enroll_users(path.course, body.people, reissue=body.again), 201)
 
 
-def enrolled(name: str, people: list[str], *, again: bool) -> PeopleOut:
-    """Add people to a course for the caller. Raises Forbidden, Invalid."""
-    users = [UserName(one) for one in people]
-    _there(name)
-    found = problem_client().enrol(name, caller().user, users, again)
-    page = f"{_site()}/sign-in#"
-    tokens = [(one, found.tokens.get(one)) for one in dict.fromkeys(users)]
+def enroll_users(name: str, people: list[str], *, reissue: bool) -> PeopleOut:
+    """Add members to a course as the caller. Raises Forbidden or Invalid."""
+    users = [UserName(user) for user in people]
+    _find_editable_course(name)
+    enrollment = problem_client().enroll(name, current_caller().user, users, reissue)
+    sign_in_url = f"{_public_url()}/sign-in#"
+    tokens = [(user, enrollment.tokens.get(user)) for user in dict.fromkeys(users)]
     items = [
         {
-            "user": one,
-            "token": new,
-            "link": new and page + new,
-            "expires": found.expires if new else None,
+            "user": user,
+            "token": secret,
+            "link": secret and sign_in_url + secret,
+            "expires": enrollment.expires if secret else None,
         }
-        for one, new in tokens
+        for user, secret in tokens
     ]
     return PeopleOut.model_validate({"items": items})
 
 
-def _site() -> str:
-    """Return the address at which others reach this site: on this machine it has other names."""
-    site = gateway().settings.gateway
-    others = network_url(site)
-    if others and is_loopback(urlsplit(f"//{request.host}").hostname or ""):
-        return others
-    return f"{'https' if request.is_secure or site.secure else 'http'}://{request.host}"
+def _public_url() -> str:
+    """Return this site's base URL for other machines. A loopback host name would not work for them."""
+    settings = current_services().settings.gateway
+    external_url = network_url(settings)
+    if external_url and is_loopback(urlsplit(f"//{request.host}").hostname or ""):
+        return external_url
+    return f"{'https' if request.is_secure or settings.uses_https else 'http'}://{request.host}"
 
 
 # -- scores ----------------------------------------------------------------------------------
@@ -284,41 +291,46 @@ class Scoreboard(msgspec.Struct, frozen=True, kw_only=True):
     rows: list[Standing]
 
 
-def scoreboard(course: Course, problem: str = "") -> Scoreboard:
-    """Return all scores for teachers, and their own for others. Raises NotFound for a problem that the course
-    does not have.
+def build_scoreboard(course: Course, problem: str = "") -> Scoreboard:
+    """Return all scores for teachers, and the caller's own otherwise.
+
+    Raises NotFound if ``problem`` is not in the course.
     """
-    who = caller()
+    who = current_caller()
     names = tuple(ProblemName(name) for name in course.problems if problem in {"", name})
     if problem and not names:
         raise NotFound(f"The course {course.name} has no problem {problem[:100]}.")
-    user = None if teaches(course) else who.user
-    wanted = ProblemQuery(names=names, user=None if who.admin else who.user, limit=1000)
-    seen = problem_client().problems(wanted).items if names else ()
-    problems = [one for one in seen if course.is_taught_by(one.owner)]
-    named = tuple(one.name for one in problems)
-    scores = problem_client().scores(ScoresQuery(problems=named, user=user)).items if named else ()
+    user = None if caller_teaches(course) else who.user
+    query = ProblemQuery(names=names, user=None if who.admin else who.user, limit=1000)
+    visible = problem_client().list_problems(query).items if names else ()
+    problems = [entry for entry in visible if course.is_taught_by(entry.owner)]
+    problem_names = tuple(entry.name for entry in problems)
+    scores = (
+        problem_client().scores(ScoresQuery(problems=problem_names, user=user)).items
+        if problem_names
+        else ()
+    )
     people = course.people if user is None else [user]
     return Scoreboard(problems=problems, rows=standings(people, problems, scores))
 
 
-def verdicts(rows: list[Standing]) -> Verdicts:
-    """Return the verdicts of the tests of all submissions that count in a table."""
+def fetch_verdicts(rows: list[Standing]) -> Verdicts:
+    """Return the per-case verdicts of the submissions in these scoreboard rows."""
     tasks = [score.task for row in rows for score in row.scores if score]
-    found: dict[TaskId, tuple[Verdict, ...]] = {}
-    for at in range(0, len(tasks), PORTION):
-        found.update(problem_client().verdicts(tasks[at : at + PORTION]).items)
-    return Verdicts(items=found)
+    by_task: dict[TaskId, tuple[Verdict, ...]] = {}
+    for start in range(0, len(tasks), VERDICTS_PAGE_SIZE):
+        by_task.update(problem_client().verdicts(tasks[start : start + VERDICTS_PAGE_SIZE]).items)
+    return Verdicts(items=by_task)
 
 
 @api.get("/<course>/scores", responses={200: None})
 def scores(path: CoursePath, query: ScoresParameters) -> Response:
-    """Read the scores of a course: people by problems, or by the tests of one problem. As JSON or CSV."""
-    course = read_to_change(path.course) if query.problem else read(path.course)
-    board = scoreboard(course, query.problem)
-    tests = verdicts(board.rows) if query.problem else Verdicts()
+    """Read a course's scores as JSON or CSV: users by problem, or by test case of one problem."""
+    course = get_editable_course(path.course) if query.problem else get_visible_course(path.course)
+    board = build_scoreboard(course, query.problem)
+    tests = fetch_verdicts(board.rows) if query.problem else Verdicts()
     if query.format == "csv":
-        return csv_of(path.course, board, tests, query.problem)
+        return csv_response(path.course, board, tests, query.problem)
     problems = [
         {"name": p.name, "title": p.title or p.name, "most_score": p.points} for p in board.problems
     ]
@@ -343,13 +355,13 @@ def scores(path: CoursePath, query: ScoresParameters) -> Response:
     return Response(body, content_type="application/json")
 
 
-def csv_of(name: str, board: Scoreboard, tests: Verdicts, problem: str) -> Response:
-    """Return a table as a file for spreadsheets."""
+def csv_response(name: str, board: Scoreboard, case_verdicts: Verdicts, problem: str) -> Response:
+    """Return a score table as a CSV download."""
     if problem:
-        text = tests_as_csv(board.problems[0].number, board.rows, tests)
+        text = verdicts_csv(board.problems[0].number, board.rows, case_verdicts)
     else:
-        text = as_csv(board.problems, board.rows)
+        text = scores_csv(board.problems, board.rows)
     response = Response(text, content_type="text/csv; charset=utf-8")
-    file = f"{name}-{problem}" if problem else name
-    response.headers["Content-Disposition"] = f'attachment; filename="{file}.csv"'
+    filename = f"{name}-{problem}" if problem else name
+    response.headers["Content-Disposition"] = f'attachment; filename="{filename}.csv"'
     return response

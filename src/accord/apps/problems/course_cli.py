@@ -1,4 +1,4 @@
-"""``accord course``: people with their tokens, problems in an order, and scores."""
+"""``accord course``: manage courses, their members' tokens, and their scores."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ from typing import Annotated
 
 from typer import Argument, Option, Typer
 
-from accord.apps.problems.course_model import table_of, users_in
-from accord.cli.connection import connect, tell
-from accord.cli.errors import USAGE, CliError
+from accord.apps.problems.course_model import extract_user_names, parse_roster
+from accord.cli.connection import connect, print_progress
+from accord.cli.errors import EXIT_USAGE, CliError
 from accord.cli.options import Json, Token, Url
-from accord.cli.output import print_found, print_json, print_table
+from accord.cli.output import print_json, print_json_or_table, print_table
 
 app = Typer(help="Courses: people, their problems and scores.", no_args_is_help=True)
 
@@ -30,9 +30,7 @@ def add(
     ] = None,
     from_: Annotated[
         Path | None,
-        Option(
-            "--from", help="A table of people (CSV). Its column user, login, email or name counts."
-        ),
+        Option("--from", help="A CSV roster with a user, login, email or name column."),
     ] = None,
     title: Annotated[str | None, Option(help="The title of the course.")] = None,
     problem: Annotated[
@@ -41,7 +39,7 @@ def add(
     ] = None,
     teacher: Annotated[list[str] | None, Option(help="Another teacher. Can be repeated.")] = None,
     again: Annotated[
-        bool, Option("--again", help="They lost their tokens: make new ones. The old ones end.")
+        bool, Option("--again", help="Issue new tokens and revoke the old ones.")
     ] = False,
     output: Annotated[
         Path | None, Option("--output", "-o", help="Write the tokens to this file instead.")
@@ -49,10 +47,10 @@ def add(
     url: Url = None,
     token: Token = None,
 ) -> None:
-    """Add people to a course, or make a new course.
+    """Add members to a course, creating it if needed.
 
-    Prints the table of all who get a token, with the columns user, token and link. Tokens cannot be shown
-    again. Whoever has one already gets no other.
+    Prints the new tokens as CSV with the columns user, token and link. Tokens cannot be shown again. Users
+    who already have a token do not get another.
 
     Examples:
       accord course add algorithms --from class.csv -o tokens.csv
@@ -60,30 +58,32 @@ def add(
       accord course add algorithms --problem two-sum --problem sorting
     """
     if output and output.exists():
-        raise CliError(f"{output} is there already. Choose another file.", USAGE)
+        raise CliError(f"{output} already exists. Choose another file.", EXIT_USAGE)
     rows: list[dict[str, str]] = [{"user": user} for user in users or ()]
     if from_:
-        rows += table_of(from_.read_text(encoding="utf-8-sig"))
-    people = users_in(rows)
+        rows += parse_roster(from_.read_text(encoding="utf-8-sig"))
+    people = extract_user_names(rows)
     fields = {"title": title, "problems": problem, "teachers": teacher}
     with connect(url, token) as client:
-        client.change_course(
+        client.update_course(
             name, **{key: value for key, value in fields.items() if value is not None}
         )
-        added = client.add_people(name, people, again=again) if people else ()
-    new = {one["user"]: one for one in added if one["token"]}
-    made = [{**row, **new[user]} for row, user in zip(rows, people, strict=True) if user in new]
-    if made:
-        _write(made, output)
-    tell(f"{name}: {len(people)} people added, {len(made)} new tokens")
+        added = client.add_people(name, people, reissue_tokens=again) if people else ()
+    issued = {person["user"]: person for person in added if person["token"]}
+    token_rows = [
+        {**row, **issued[user]} for row, user in zip(rows, people, strict=True) if user in issued
+    ]
+    if token_rows:
+        _write_tokens(token_rows, output)
+    print_progress(f"{name}: {len(people)} people added, {len(token_rows)} new tokens")
 
 
-def _write(made: Sequence[Mapping[str, str | None]], output: Path | None) -> None:
-    """Print what was known of people with their tokens as CSV, or write it for nobody else to read."""
+def _write_tokens(rows: Sequence[Mapping[str, str | None]], output: Path | None) -> None:
+    """Print the roster rows with their tokens as CSV, or write them to a new file with mode 0600."""
     text = io.StringIO()
-    writer = csv.DictWriter(text, made[0], lineterminator="\n", restval="")
+    writer = csv.DictWriter(text, rows[0], lineterminator="\n", restval="")
     writer.writeheader()
-    writer.writerows(made)
+    writer.writerows(rows)
     if output is None:
         print(text.getvalue(), end="")
         return
@@ -95,12 +95,12 @@ def _write(made: Sequence[Mapping[str, str | None]], output: Path | None) -> Non
 def list_courses(json: Json = False, url: Url = None, token: Token = None) -> None:
     """List your courses."""
     with connect(url, token) as client:
-        found = client.courses()
+        courses = client.courses()
     rows = [
-        (one["name"], one["title"], len(one["people"] or ()), " ".join(one["problems"]))
-        for one in found
+        (course["name"], course["title"], len(course["people"] or ()), " ".join(course["problems"]))
+        for course in courses
     ]
-    print_found(found, ("name", "title", "people", "problems"), rows, json=json)
+    print_json_or_table(courses, ("name", "title", "people", "problems"), rows, json=json)
 
 
 @app.command()
@@ -114,7 +114,7 @@ def scores(
     url: Url = None,
     token: Token = None,
 ) -> None:
-    """Show the scores: people by problems, or by the tests of one problem.
+    """Show the scores: users by problem, or by test case of one problem.
 
     Example: accord course scores algorithms --csv > scores.csv
     """
@@ -122,19 +122,19 @@ def scores(
         if json:
             print_json(client.course_scores(name, problem))
             return
-        table = client.course_table(name, problem)
+        table = client.course_scores_csv(name, problem)
     if as_csv:
         print(table, end="")
         return
-    head, *rows = csv.reader(io.StringIO(table))
-    print_table(head, rows)
+    header, *rows = csv.reader(io.StringIO(table))
+    print_table(header, rows)
 
 
 @app.command()
 def delete(name: CourseName, url: Url = None, token: Token = None) -> None:
-    """Delete a course. What its people submitted stays.
+    """Delete a course. Its members' submissions are kept.
 
-    Their tokens work only if they are in another course.
+    Their tokens keep working only if they belong to another course.
     """
     with connect(url, token) as client:
         client.delete_course(name)

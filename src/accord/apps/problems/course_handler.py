@@ -1,7 +1,7 @@
-"""Courses: kept, changed, listed, and the tokens of their people.
+"""The judicator's RPC handler for courses and their members' tokens.
 
-A course is one kept value of the store, changed by compare-and-set. Its people's tokens work as long as they
-are in some course.
+Each course is one key-value pair, updated by compare-and-swap. A token issued by a course works as long as
+its user belongs to any course.
 """
 
 from __future__ import annotations
@@ -11,162 +11,203 @@ from collections.abc import Callable, Collection, Sequence
 
 import msgspec
 
-from accord.apps.problems.course_model import Course, CourseChange, Courses, Enrolment, changed
+from accord.apps.problems.course_model import (
+    Course,
+    CourseChange,
+    Courses,
+    Enrollment,
+    apply_course_change,
+)
 from accord.apps.problems.interface import CourseCalls
 from accord.core.model import ids
 from accord.core.model.errors import Invalid, NotFound
 from accord.core.model.ids import ProblemName, UserName
-from accord.core.model.serialization import Reader, encode
+from accord.core.model.serialization import Decoder, encode
 from accord.core.model.units import format_size
-from accord.core.model.user import AUDITOR, LOCAL_USER, SHARE, Role, Token, User, hash_of
+from accord.core.model.user import (
+    AUDIT_USER,
+    DEFAULT_QUOTA_DIVISOR,
+    LOCAL_USER,
+    Role,
+    Token,
+    User,
+    hash_token,
+)
 from accord.judicator.state.versioned import update_value
-from accord.ports.clock import Ids
+from accord.ports.clock import IdGenerator
 from accord.ports.store import Store
 
-PREFIX = "course/"
-MOST = 1000
-"""Courses that there can be."""
-LARGEST = 6 << 20
-"""Bytes of all courses together, so that one answer holds them."""
-YEAR = 365 * 24 * 3600.0
-"""Seconds for which a token of a course works."""
+COURSE_PREFIX = "course/"
+MAX_COURSES = 1000
+MAX_TOTAL_BYTES = 6 << 20
+"""All courses together must fit in one RPC response."""
+TOKEN_TTL_SECONDS = 365 * 24 * 3600.0
 
-_reader = Reader(Course)
-_read = functools.lru_cache(MOST)(_reader)
-"""Courses are read for each token and each list of problems, and seldom change."""
+_course_reader = Decoder(Course)
+_read_course = functools.lru_cache(MAX_COURSES)(_course_reader)
+"""Cached, since every token check and problem listing reads the courses, and they rarely change."""
 
 
-class CourseBook(CourseCalls):
-    """See the module's docstring."""
+class CourseHandler(CourseCalls):
+    """Implements ``CourseCalls`` on the key-value store."""
 
-    def __init__(self, store: Store, ids: Ids) -> None:
+    def __init__(self, store: Store, ids: IdGenerator) -> None:
         self._store = store
         self._ids = ids
 
-    def courses(self, user: str) -> Courses:
-        """See the port."""
-        found = (_read(kept.value) for kept in self._store.kept_below(PREFIX, limit=MOST))
+    def list_courses(self, user: str) -> Courses:
+        courses = (
+            _read_course(record.value)
+            for record in self._store.scan_prefix(COURSE_PREFIX, limit=MAX_COURSES)
+        )
         return Courses(
             items=tuple(
-                one
-                for one in found
-                if not user or user in one.people or one.is_taught_by(UserName(user))
+                course
+                for course in courses
+                if not user or user in course.people or course.is_taught_by(UserName(user))
             )
         )
 
     def check_token(self, token: Token) -> Token | None:
-        """Refuse a course's token once its user is in no course, and mark any token of a student."""
-        courses = self.courses(token.user).items
+        """Return None for a course token whose user is in no course. Tag a student's token with their
+        course.
+        """
+        courses = self.list_courses(token.user).items
         if token.course and not courses:
             return None
         attended = next((course.name for course in courses if token.user in course.people), "")
-        is_student = attended and not token.role.may(Role.ADMIN)
+        is_student = attended and not token.role.includes(Role.ADMIN)
         return msgspec.structs.replace(token, course=attended) if is_student else token
 
     def change_course(self, name: str, user: str, change: CourseChange) -> Course:
-        """See the port."""
-        return self._changed(name, UserName(user), lambda course: changed(course, change))
+        return self._update(
+            name, UserName(user), lambda course: apply_course_change(course, change)
+        )
 
-    def _changed(self, name: str, user: UserName, change: Callable[[Course], Course]) -> Course:
-        key = PREFIX + ids.name(name)
+    def _update(self, name: str, user: UserName, change: Callable[[Course], Course]) -> Course:
+        key = COURSE_PREFIX + ids.validate_name(name)
 
         def apply(stored: bytes | None) -> tuple[bytes, Course]:
-            former = (
-                _read(stored)
+            current = (
+                _read_course(stored)
                 if stored
                 else Course(name=name, owner=user, created=self._store.now())
             )
-            course = change(former)
+            course = change(current)
             document = encode(course)
             if len(document) > len(stored or b""):
-                self._check_room(key, course.owner, len(document))
+                self._check_quota(key, course.owner, len(document))
             return document, course
 
         return update_value(self._store, key, apply, subject="course")
 
-    def _check_room(self, key: str, owner: UserName, size: int) -> None:
-        """Raise Invalid if a course cannot have so many bytes. One owner has a quarter of the room."""
-        others = [k.value for k in self._store.kept_below(PREFIX, limit=MOST) if k.name != key]
-        own = [one for one in others if _read(one).owner == owner]
-        for who, found, part in ((owner, own, SHARE), ("The platform", others, 1)):
-            if len(found) >= MOST // part or size + sum(map(len, found)) > LARGEST // part:
+    def _check_quota(self, key: str, owner: UserName, size: int) -> None:
+        """Raise Invalid if a course of ``size`` bytes exceeds the total quota, or its owner's quarter of
+        it.
+        """
+        others = [
+            k.value
+            for k in self._store.scan_prefix(COURSE_PREFIX, limit=MAX_COURSES)
+            if k.name != key
+        ]
+        owned = [document for document in others if _read_course(document).owner == owner]
+        for holder, documents, divisor in (
+            (owner, owned, DEFAULT_QUOTA_DIVISOR),
+            ("The server", others, 1),
+        ):
+            if (
+                len(documents) >= MAX_COURSES // divisor
+                or size + sum(map(len, documents)) > MAX_TOTAL_BYTES // divisor
+            ):
                 raise Invalid(
-                    f"{who} can have {MOST // part} courses, with {format_size(LARGEST // part)} of names "
+                    f"{holder} can have {MAX_COURSES // divisor} courses, with "
+                    f"{format_size(MAX_TOTAL_BYTES // divisor)} of names "
                     "in them. Delete a course first.",
                     field="name",
                 )
 
-    def check_shown(self, owner: UserName, names: Collection[str]) -> None:
-        """Raise Invalid if one of these courses is not taught by who made a problem for it."""
-        for one in self.courses("").items if names else ():
-            if one.name in names and not one.is_taught_by(owner):
-                raise Invalid(f"{owner} does not teach the course {one.name}.", field="audience")
+    def check_audience(self, owner: UserName, names: Collection[str]) -> None:
+        """Raise Invalid if one of the named courses exists and the problem's owner does not teach it."""
+        for course in self.list_courses("").items if names else ():
+            if course.name in names and not course.is_taught_by(owner):
+                raise Invalid(f"{owner} does not teach the course {course.name}.", field="audience")
 
-    def include(self, problem: ProblemName, owner: UserName, names: Collection[str]) -> None:
-        """Add a problem at the end of these courses, which may be new, where it is not in them."""
+    def add_problem(self, problem: ProblemName, owner: UserName, names: Collection[str]) -> None:
+        """Append a problem to each named course that lacks it, creating courses as needed."""
         for name in names:
-            self._changed(
+            self._update(
                 name,
                 owner,
-                lambda one: changed(one, CourseChange(problems=(*one.problems, problem))),
+                lambda course: apply_course_change(
+                    course, CourseChange(problems=(*course.problems, problem))
+                ),
             )
 
     def delete_course(self, name: str) -> None:
-        """See the port."""
 
         def delete(stored: bytes | None) -> tuple[None, None]:
             if stored is None:
                 raise NotFound(f"There is no course {name}.", name=name)
             return None, None
 
-        update_value(self._store, PREFIX + name, delete, subject="course")
+        update_value(self._store, COURSE_PREFIX + name, delete, subject="course")
 
     # -- people ----------------------------------------------------------------------------
 
-    def enrol(self, name: str, user: str, people: Sequence[UserName], again: bool) -> Enrolment:  # noqa: FBT001  # a fact on the wire
-        """See the port."""
-        named = tuple(UserName(ids.name(one, "people")) for one in people)
-        lost = self._replaceable(name, set(named)) if again else []
+    def enroll(self, name: str, user: str, people: Sequence[UserName], reissue: bool) -> Enrollment:  # noqa: FBT001  # Thrift is positional
+        members = tuple(UserName(ids.validate_name(member, "people")) for member in people)
+        replaced_tokens = self._tokens_to_replace(name, set(members)) if reissue else []
 
-        def added(course: Course) -> Course:
-            return changed(course, CourseChange(people=(*course.people, *named)))
+        def add_members(course: Course) -> Course:
+            return apply_course_change(course, CourseChange(people=(*course.people, *members)))
 
-        course = self._changed(name, UserName(user), added)
-        known = {LOCAL_USER, AUDITOR, *(one.name for one in self._store.users())}
+        course = self._update(name, UserName(user), add_members)
+        existing_users = {LOCAL_USER, AUDIT_USER, *(member.name for member in self._store.users())}
         now = self._store.now()
-        for token in lost:
+        for token in replaced_tokens:
             self._store.put_token(
                 msgspec.structs.replace(token, revoked=now), User(name=token.user)
             )
-        without = {*(token.user for token in lost), *(one for one in named if one not in known)}
-        tokens = {one: self._new_token(one, name) for one in dict.fromkeys(named) if one in without}
-        return Enrolment(course=course, tokens=tokens, expires=now + YEAR)
+        needs_token = {
+            *(token.user for token in replaced_tokens),
+            *(member for member in members if member not in existing_users),
+        }
+        tokens = {
+            member: self._issue_token(member, name)
+            for member in dict.fromkeys(members)
+            if member in needs_token
+        }
+        return Enrollment(course=course, tokens=tokens, expires=now + TOKEN_TTL_SECONDS)
 
-    def _replaceable(self, name: str, people: Collection[UserName]) -> list[Token]:
-        """Return the tokens of these people, also expired ones, all of which this course gave. Raises Invalid
-        where it did not: whoever makes a token can do all that its user can.
+    def _tokens_to_replace(self, name: str, people: Collection[UserName]) -> list[Token]:
+        """Return these users' unrevoked tokens, including expired ones.
+
+        Raises Invalid if this course did not issue one of them, because issuing a token allows
+        impersonating its user.
         """
-        found = [one for one in self._store.tokens() if one.user in people and not one.revoked]
-        stored = self._store.kept(PREFIX + name)
-        for token in found:  # an older one is of a deleted course that had the same name
-            if token.course != name or not stored or token.created < _read(stored).created:
+        tokens = [
+            token for token in self._store.tokens() if token.user in people and not token.revoked
+        ]
+        stored = self._store.get_value(COURSE_PREFIX + name)
+        for token in tokens:  # an older token came from a deleted course with the same name
+            if token.course != name or not stored or token.created < _read_course(stored).created:
                 raise Invalid(
                     f"{token.user} has a token that this course did not give. Ask an administrator for a new "
                     "one.",
                     field="people",
                 )
-        return found
+        return tokens
 
-    def _new_token(self, user: UserName, course: str) -> str:
-        id_, secret = self._ids.token()
+    def _issue_token(self, user: UserName, course: str) -> str:
+        token_id, secret = self._ids.new_token()
         now = self._store.now()
         token = Token(
-            id=id_,
+            id=token_id,
             user=user,
             role=Role.SUBMITTER,
-            hash=hash_of(secret),
+            hash=hash_token(secret),
             created=now,
-            expires=now + YEAR,
+            expires=now + TOKEN_TTL_SECONDS,
             note=f"course {course}",
             course=course,
         )

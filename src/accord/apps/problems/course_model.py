@@ -1,4 +1,4 @@
-"""A course: people, and problems in an order. Its teachers see what these people submit to them."""
+"""The data model of courses: members, teachers and an ordered list of problems."""
 
 from __future__ import annotations
 
@@ -11,27 +11,27 @@ from typing import Annotated
 import msgspec
 
 from accord.core.model.errors import Invalid
-from accord.core.model.ids import ProblemName, UserName, name
-from accord.core.model.serialization import bound, check_bounds
+from accord.core.model.ids import ProblemName, UserName, validate_name
+from accord.core.model.serialization import check_constraints, constraint
 
-MOST_PEOPLE = 10_000
-MOST_CELLS = 1_000_000
-"""Of a table of people, and of that of their scores."""
+MAX_MEMBERS = 10_000
+MAX_TABLE_CELLS = 1_000_000
+"""Applies to both the imported roster and the scoreboard."""
 
-Users = Annotated[tuple[UserName, ...], bound(maxItems=MOST_PEOPLE)]
+UserNames = Annotated[tuple[UserName, ...], constraint(maxItems=MAX_MEMBERS)]
 
 
 class CourseChange(msgspec.Struct, frozen=True, kw_only=True):
-    """The fields of a course. None: it stays as it is, and is empty in a new course."""
+    """A partial update of a course. A field that is None is unchanged, or empty in a new course."""
 
-    title: Annotated[str | None, bound(maxLength=200)] = None
+    title: Annotated[str | None, constraint(maxLength=200)] = None
     """The title. By default the name."""
-    people: Users | None = None
-    """Those who submit."""
-    teachers: Users | None = None
-    """Those who may change the course and see all scores, besides its owner."""
-    problems: Annotated[tuple[ProblemName, ...] | None, bound(maxItems=1_000)] = None
-    """The problems in their order. People see those that a teacher of the course made."""
+    people: UserNames | None = None
+    """The students."""
+    teachers: UserNames | None = None
+    """The users, besides the owner, who may change the course and see all scores."""
+    problems: Annotated[tuple[ProblemName, ...] | None, constraint(maxItems=1_000)] = None
+    """The problems, in display order. Students see only those owned by a teacher of the course."""
 
 
 class Course(msgspec.Struct, frozen=True, kw_only=True):
@@ -52,11 +52,12 @@ class Course(msgspec.Struct, frozen=True, kw_only=True):
         return user == self.owner or user in self.teachers
 
 
-def shares(
+def co_teaches_problem(
     courses: Iterable[Course], user: UserName, problem: ProblemName, owner: UserName
 ) -> bool:
-    """Return whether this user teaches one of these courses that has the problem, as does who made it. Then
-    they see all that is submitted to it.
+    """Return whether ``user`` and the problem's ``owner`` both teach a course that includes the problem.
+
+    Such a user may see all submissions to it.
     """
     return any(
         problem in course.problems and course.is_taught_by(user) and course.is_taught_by(owner)
@@ -70,96 +71,103 @@ class Courses(msgspec.Struct, frozen=True, kw_only=True):
     items: tuple[Course, ...] = ()
 
 
-class Enrolment(msgspec.Struct, frozen=True, kw_only=True):
-    """What became of people who were added to a course."""
+class Enrollment(msgspec.Struct, frozen=True, kw_only=True):
+    """The result of adding members to a course."""
 
     course: Course
     tokens: Mapping[UserName, str] = {}
     """The secrets of new tokens. They cannot be read again."""
     expires: float | None = None
-    """The time until which the new tokens work, in seconds since the epoch."""
+    """When the new tokens expire, in seconds since the epoch."""
 
 
-def changed(course: Course, change: CourseChange) -> Course:
-    """Return the course with these changes. Raises Invalid for a name that nobody can have, or too many."""
-    given = {
+def apply_course_change(course: Course, change: CourseChange) -> Course:
+    """Return the updated course. Raises Invalid for a malformed name or an exceeded size limit."""
+    updates = {
         field: value for field, value in msgspec.structs.asdict(change).items() if value is not None
     }
     for field in ("people", "teachers", "problems"):
-        if field in given:
-            given[field] = tuple(dict.fromkeys(name(one, field) for one in given[field]))
-    check_bounds(CourseChange(**given))
-    found = msgspec.structs.replace(course, **given)
-    _check_table(len(found.people), len(found.problems))
-    return found
+        if field in updates:
+            updates[field] = tuple(
+                dict.fromkeys(validate_name(entry, field) for entry in updates[field])
+            )
+    check_constraints(CourseChange(**updates))
+    updated = msgspec.structs.replace(course, **updates)
+    _check_table_size(len(updated.people), len(updated.problems))
+    return updated
 
 
-def _check_table(people: int, columns: int) -> None:
-    if people > MOST_PEOPLE or people * columns > MOST_CELLS:
+def _check_table_size(rows: int, columns: int) -> None:
+    if rows > MAX_MEMBERS or rows * columns > MAX_TABLE_CELLS:
         raise Invalid(
-            f"A table of people or scores has at most {MOST_PEOPLE:,} rows and {MOST_CELLS:,} cells. "
+            f"A table of people or scores has at most {MAX_MEMBERS:,} rows and {MAX_TABLE_CELLS:,} cells. "
             "Make several courses.",
             field="people",
         )
 
 
-# -- lists of people --------------------------------------------------------------------------
+# -- roster import ----------------------------------------------------------------------------
 
-_COLUMNS = ("user", "login", "username", "email", "e-mail", "mail", "name")
-"""Columns that name a user, the best first."""
+_USER_COLUMNS = ("user", "login", "username", "email", "e-mail", "mail", "name")
+"""Column headings that identify a user, in order of preference."""
 
 
-def table_of(text: str) -> list[dict[str, str]]:
-    r"""Return the rows of a table, as spreadsheets export it. A list of one name a line needs no heading.
-    Raises Invalid if it is too large.
+def parse_roster(text: str) -> list[dict[str, str]]:
+    r"""Parse CSV as exported by spreadsheets. A list with one name per line needs no header.
 
-    >>> table_of("Name;Points\nAda;3")
+    Raises Invalid if the table is too large.
+
+    >>> parse_roster("Name;Points\nAda;3")
     [{'Name': 'Ada', 'Points': '3'}]
-    >>> table_of("ada\nbob")
+    >>> parse_roster("ada\nbob")
     [{'user': 'ada'}, {'user': 'bob'}]
     """
     lines = [line for line in text.removeprefix("\ufeff").splitlines() if line.strip()]
     if not lines:
         return []
-    between = max(",;\t", key=lines[0].count)
-    rows = list(itertools.islice(csv.reader(lines, delimiter=between), MOST_PEOPLE + 2))
-    _check_table(len(rows) - 1, len(rows[0]))
-    head = [cell.strip() for cell in rows[0]]
-    if len(head) == 1 and head[0].casefold() not in _COLUMNS:
+    delimiter = max(",;\t", key=lines[0].count)
+    rows = list(itertools.islice(csv.reader(lines, delimiter=delimiter), MAX_MEMBERS + 2))
+    _check_table_size(len(rows) - 1, len(rows[0]))
+    header = [cell.strip() for cell in rows[0]]
+    if len(header) == 1 and header[0].casefold() not in _USER_COLUMNS:
         return [{"user": row[0]} for row in rows]
-    return [dict(itertools.zip_longest(head, row[: len(head)], fillvalue="")) for row in rows[1:]]
+    return [
+        dict(itertools.zip_longest(header, row[: len(header)], fillvalue="")) for row in rows[1:]
+    ]
 
 
-def users_in(rows: Sequence[Mapping[str, str]]) -> list[UserName]:
-    """Return a user name for each row of a table, from its column user or login, else e-mail, else name, else
-    from its first column. Raises Invalid.
+def extract_user_names(rows: Sequence[Mapping[str, str]]) -> list[UserName]:
+    """Return a user name for each roster row. Raises Invalid for an unusable or duplicate name.
 
-    >>> users_in([{"Name": "Zoë Müller", "Points": "3"}])
+    The name comes from the user or login column, else email, else name, else the first column.
+
+    >>> extract_user_names([{"Name": "Zoë Müller", "Points": "3"}])
     ['zoe.muller']
-    >>> users_in([{"Name": "Zoë Müller", "E-Mail": "Zoe@uni.example"}])
+    >>> extract_user_names([{"Name": "Zoë Müller", "E-Mail": "Zoe@uni.example"}])
     ['zoe@uni.example']
     """
     if not rows:
         return []
-    known = {column.strip().casefold(): column for column in rows[0]}
-    column = next((known[name] for name in _COLUMNS if name in known), next(iter(rows[0])))
-    found: dict[UserName, int] = {}
+    columns = {column.strip().casefold(): column for column in rows[0]}
+    column = next((columns[name] for name in _USER_COLUMNS if name in columns), next(iter(rows[0])))
+    row_by_user: dict[UserName, int] = {}
     for number, row in enumerate(rows, 1):
-        user = _user(row[column], column, number)
-        if user in found:
+        user = _normalize_user_name(row[column], column, number)
+        if user in row_by_user:
             raise Invalid(
-                f"The people {found[user]} and {number} would both be the user {user}. Add a column 'user' "
+                f"The people {row_by_user[user]} and {number} would both be the user "
+                f"{user}. Add a column 'user' "
                 "with a different name for each."
             )
-        found[user] = number
-    return list(found)
+        row_by_user[user] = number
+    return list(row_by_user)
 
 
-def _user(text: str, column: str, number: int) -> UserName:
-    plain = unicodedata.normalize("NFKD", text.strip().casefold())
-    spelled = ".".join("".join(c for c in plain if not unicodedata.combining(c)).split())
+def _normalize_user_name(text: str, column: str, number: int) -> UserName:
+    decomposed = unicodedata.normalize("NFKD", text.strip().casefold())
+    normalized = ".".join("".join(c for c in decomposed if not unicodedata.combining(c)).split())
     try:
-        return UserName(name(spelled))
+        return UserName(validate_name(normalized))
     except Invalid as error:
         raise Invalid(
             f"{column} of person {number} is {text[:100]!r}, which makes no user name. Add a column 'user' "

@@ -10,8 +10,8 @@ from accord.gateway.extension import GatewayExtension, MenuItem
 from accord.gateway.http.auth import Caller
 
 
-def _is_teacher(who: Caller) -> bool:
-    return not who.sees_machines and who.role.may(Role.TEACHER)
+def _is_teacher(caller: Caller) -> bool:
+    return not caller.sees_machines and caller.role.includes(Role.TEACHER)
 
 
 PROBLEMS = GatewayExtension(
@@ -23,11 +23,11 @@ PROBLEMS = GatewayExtension(
     pages=[pages.blueprint, course_pages.blueprint],
     menu=[
         # Teachers and students come for these pages, so their menu begins with them.
-        MenuItem(1, "web.problems.index", "Problems", lambda who: not who.sees_machines),
+        MenuItem(1, "web.problems.index", "Problems", lambda caller: not caller.sees_machines),
         MenuItem(2, "web.courses.index", "Courses", _is_teacher),
         MenuItem(3, "web.courses.all_scores", "Scores", _is_teacher),
-        MenuItem(41, "web.problems.index", "Problems", lambda who: who.sees_machines),
-        MenuItem(42, "web.courses.index", "Courses", lambda who: who.manages_cluster),
+        MenuItem(41, "web.problems.index", "Problems", lambda caller: caller.sees_machines),
+        MenuItem(42, "web.courses.index", "Courses", lambda caller: caller.manages_cluster),
     ],
     includes={"task.html": "task_problem.html", "users.html": "student_tokens.html"},
     task_policy=SubmissionPolicy(),

@@ -1,7 +1,7 @@
-"""Problems as teachers and submitters see them: put, read, list, point to a version, delete, scores.
+"""The judicator's RPC handler for problems, scores and rejudging.
 
-A problem is a few kept values of the store: an entry that points to the version that is used, and a document
-for each version. The entry is changed by compare-and-set, and a version never.
+A problem is stored as key-value pairs: one immutable document per version, and an entry that points to the
+active version and is updated by compare-and-swap.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from operator import attrgetter
 
 import msgspec
 
-from accord.apps.problems.course_handler import CourseBook
+from accord.apps.problems.course_handler import CourseHandler
 from accord.apps.problems.course_model import Course
 from accord.apps.problems.interface import ProblemCalls
 from accord.apps.problems.model import (
@@ -22,15 +22,15 @@ from accord.apps.problems.model import (
     ProblemEntry,
     ProblemPage,
     ProblemQuery,
-    Rejudged,
+    ProblemVersion,
+    RejudgeProgress,
     Score,
     Scores,
-    Version,
-    entry_of,
+    apply_problem,
+    build_entry,
+    compute_scores,
     is_visible,
-    judged_by,
-    scores_of,
-    to_judge,
+    select_for_rejudge,
 )
 from accord.apps.problems.scoreboard import Verdicts
 from accord.core.lifecycle.batch import BatchSource, NewBatch
@@ -38,230 +38,232 @@ from accord.core.lifecycle.status import result_of
 from accord.core.model import ids
 from accord.core.model.errors import Invalid, NameTaken, NotFound
 from accord.core.model.ids import BatchId, Digest, TaskId, UserName
-from accord.core.model.serialization import Reader, encode
+from accord.core.model.serialization import Decoder, encode
 from accord.core.model.task import Task
-from accord.judicator.context import Shared
-from accord.judicator.handlers.batches import BatchService
-from accord.judicator.handlers.tasks import MOST_TASKS, retried
+from accord.judicator.context import JudicatorContext
+from accord.judicator.handlers.batches import BatchHandler
+from accord.judicator.handlers.tasks import MAX_TASKS_PER_CALL, copy_for_retry
 from accord.judicator.state.versioned import update_value
-from accord.ports.store import KeptValue, KeyValueStore, ScoresQuery
+from accord.ports.store import KeyValue, KeyValueStore, ScoresQuery
 
-ENTRIES, VERSIONS = "problem/", "problem-version/"
+ENTRY_PREFIX, VERSION_PREFIX = "problem/", "problem-version/"
 """Where the store keeps them."""
-PORTION = 1000
-"""Entries that are read at once."""
-LARGEST = 512 << 10
-"""Bytes of the document of a version."""
+PAGE_SIZE = 1000
+MAX_VERSION_BYTES = 512 << 10
 
-_read_version, _reader = Reader(Version), Reader(ProblemEntry)
+_read_version, _entry_reader = Decoder(ProblemVersion), Decoder(ProblemEntry)
 replace = msgspec.structs.replace
 
 
 @functools.lru_cache(50_000)
-def _read_listed(stored: bytes) -> tuple[str, ProblemEntry]:
-    """Return the words of an entry, and the entry. Lists read all again and again, and few have changed."""
-    entry = _reader(stored)
+def _read_searchable_entry(stored: bytes) -> tuple[str, ProblemEntry]:
+    """Return an entry's search text and the entry. Cached, since every listing reads all entries."""
+    entry = _entry_reader(stored)
     return f"{entry.name}\n{entry.title}".casefold(), entry
 
 
 def _read_entry(stored: bytes) -> ProblemEntry:
-    return _read_listed(stored)[1]
+    return _read_searchable_entry(stored)[1]
 
 
-class Problems(ProblemCalls):
-    """See the module's docstring."""
+class ProblemHandler(ProblemCalls):
+    """Implements ``ProblemCalls`` on the key-value store."""
 
-    def __init__(self, shared: Shared, batches: BatchService, courses: CourseBook) -> None:
+    def __init__(
+        self, context: JudicatorContext, batches: BatchHandler, courses: CourseHandler
+    ) -> None:
         self._batches = batches
         self._courses = courses
-        self._store = shared.store
-        self._blobs = shared.blobs
-        self._storage = shared.storage
-        self._scores: dict[ScoresQuery, tuple[object, list[Score]]] = {}
-        """The scores in single problems, each with what they follow from."""
+        self._store = context.store
+        self._blobs = context.blobs
+        self._storage = context.storage
+        self._score_cache: dict[ScoresQuery, tuple[object, list[Score]]] = {}
+        """Scores by single-problem query, with the attempt marker and entry they were computed from."""
 
-    def put_problem(self, new: Version) -> Version:
-        """See the port."""
-        ids.name(new.name)
+    def put_problem(self, new: ProblemVersion) -> ProblemVersion:
+        ids.validate_name(new.name)
         size = len(encode(new))
-        self._check(new, size)
-        self._courses.check_shown(new.owner, new.audience.courses)
-        self._storage.take(new.owner, size)
+        self._validate(new, size)
+        self._courses.check_audience(new.owner, new.audience.courses)
+        self._storage.charge(new.owner, size)
 
-        def add_version(stored: bytes | None) -> tuple[bytes, Version]:
-            former = _read_entry(stored) if stored else None
-            # also if it was deleted: submissions and courses still name it
-            if former and former.owner != new.owner:
+        def add_version(stored: bytes | None) -> tuple[bytes, ProblemVersion]:
+            previous = _read_entry(stored) if stored else None
+            # A deleted problem keeps its name: submissions and courses still reference it.
+            if previous and previous.owner != new.owner:
                 raise NameTaken(
-                    f"There is or was a problem {new.name} of somebody else. Take another name.",
+                    f"The problem name {new.name} belongs to another user. Choose another name.",
                     name=new.name,
                 )
-            version = self._kept(new, former.newest + 1 if former else 1)
-            return encode(entry_of(version, former, size)), version
+            version = self._store_version(new, previous.newest + 1 if previous else 1)
+            return encode(build_entry(version, previous, size)), version
 
-        version = update_value(self._store, ENTRIES + new.name, add_version, subject="problem")
-        self._courses.include(new.name, new.owner, new.audience.courses)
+        version = update_value(self._store, ENTRY_PREFIX + new.name, add_version, subject="problem")
+        self._courses.add_problem(new.name, new.owner, new.audience.courses)
         return version
 
-    def _check(self, new: Version, size: int) -> None:
-        """Check its names and size, and renew the grace of its blobs. Raises NotFound, Invalid."""
+    def _validate(self, new: ProblemVersion, size: int) -> None:
+        """Validate names and size, and renew the blobs' grace period. Raises NotFound or Invalid."""
         for name in (*new.audience.users, *new.audience.courses):
-            ids.name(name, "audience")
-        for digest in entry_of(new, None).blobs:
+            ids.validate_name(name, "audience")
+        for digest in build_entry(new, None).blobs:
             if self._blobs.size_for(digest, new.owner) is None:
                 raise NotFound(f"There is no blob {digest}. Upload it first.", digest=digest)
-        if size > LARGEST:
+        if size > MAX_VERSION_BYTES:
             raise Invalid(
-                "The problem's document is too large. Shorten its rules, or send long texts as blobs."
+                "The problem's document is too large. Shorten its settings, or upload long strings as blobs."
             )
 
-    def _kept(self, new: Version, number: int) -> Version:
-        """Keep it under the first number from there on that is free: a crash may have left one behind."""
-        for free in itertools.count(number):
+    def _store_version(self, new: ProblemVersion, number: int) -> ProblemVersion:
+        """Store the version under the first free number from ``number``. A crash may have left orphans."""
+        for candidate in itertools.count(number):
             tests = replace(
-                new.tests, problem=new.name, version=free, owner=new.owner, show=new.show
+                new.tests, problem=new.name, version=candidate, owner=new.owner, show=new.show
             )
-            version = replace(new, number=free, created=self._store.now(), tests=tests)
+            version = replace(new, number=candidate, created=self._store.now(), tests=tests)
             document = encode(version)
-            if self._store.keep(version_key(new.name, free), document) == document:
+            if self._store.put_if_absent(version_key(new.name, candidate), document) == document:
                 return version
         raise AssertionError  # count has no end
 
-    def problem(self, name: str, version: int, user: str) -> Version:
-        """See the port."""
-        entry = self._entry(name)
-        if not is_visible(entry, *self._seer(user), self._store.now()):
-            raise _unknown(name)
-        return self._version(name, version or entry.version)
+    def get_problem(self, name: str, version: int, user: str) -> ProblemVersion:
+        entry = self._get_entry(name)
+        if not is_visible(entry, *self._viewer(user), self._store.now()):
+            raise _problem_not_found(name)
+        return self._get_version(name, version or entry.version)
 
-    def _seer(self, user: str) -> tuple[UserName | None, tuple[Course, ...]]:
-        """Return who looks, and the courses that they are in or teach."""
-        return (UserName(user), self._courses.courses(user).items) if user else (None, ())
+    def _viewer(self, user: str) -> tuple[UserName | None, tuple[Course, ...]]:
+        """Return the viewing user (None: unrestricted) and the courses that they attend or teach."""
+        return (UserName(user), self._courses.list_courses(user).items) if user else (None, ())
 
-    def _entry(self, name: str) -> ProblemEntry:
-        stored = self._store.kept(ENTRIES + name)
+    def _get_entry(self, name: str) -> ProblemEntry:
+        stored = self._store.get_value(ENTRY_PREFIX + name)
         if stored is None:
-            raise _unknown(name)
+            raise _problem_not_found(name)
         return _read_entry(stored)
 
-    def _version(self, name: str, number: int) -> Version:
-        stored = self._store.kept(version_key(name, number))
+    def _get_version(self, name: str, number: int) -> ProblemVersion:
+        stored = self._store.get_value(version_key(name, number))
         if stored is None:
             raise NotFound(f"The problem {name} has no version {number}.", name=name)
         return _read_version(stored)
 
-    def problems(self, query: ProblemQuery) -> ProblemPage:
-        """See the port."""
-        if not 1 <= query.limit <= PORTION:
-            raise Invalid(f"limit must lie between 1 and {PORTION}.", field="limit")
-        user, courses = self._seer(query.user or "")
+    def list_problems(self, query: ProblemQuery) -> ProblemPage:
+        if not 1 <= query.limit <= PAGE_SIZE:
+            raise Invalid(f"limit must lie between 1 and {PAGE_SIZE}.", field="limit")
+        user, courses = self._viewer(query.user or "")
         now, text = self._store.now(), query.text.casefold()
         matching = (
             entry
-            for words, entry in self._asked(query)
-            if text in words and is_visible(entry, user, courses, now)
+            for search_text, entry in self._candidates(query)
+            if text in search_text and is_visible(entry, user, courses, now)
         )
-        found = tuple(itertools.islice(matching, query.limit + 1))
-        items = tuple(replace(one, audience=Audience(), blobs=()) for one in found[: query.limit])
-        return ProblemPage(items=items, next=items[-1].name if len(found) > len(items) else None)
+        entries = tuple(itertools.islice(matching, query.limit + 1))
+        items = tuple(
+            replace(entry, audience=Audience(), blobs=()) for entry in entries[: query.limit]
+        )
+        return ProblemPage(items=items, next=items[-1].name if len(entries) > len(items) else None)
 
-    def _asked(self, query: ProblemQuery) -> Iterator[tuple[str, ProblemEntry]]:
-        """Yield the problems among which is searched, each with its words."""
+    def _candidates(self, query: ProblemQuery) -> Iterator[tuple[str, ProblemEntry]]:
+        """Return the entries to filter, each with its search text."""
         if query.names:
-            found = (self._store.kept(ENTRIES + name) for name in query.names)
-            return (_read_listed(stored) for stored in found if stored)
-        return _listed(self._store, query.cursor)
+            documents = (self._store.get_value(ENTRY_PREFIX + name) for name in query.names)
+            return (_read_searchable_entry(stored) for stored in documents if stored)
+        return _scan_entries(self._store, query.cursor)
 
-    def use_problem(self, name: str, version: int) -> ProblemEntry:
-        """See the port."""
+    def activate_version(self, name: str, version: int) -> ProblemEntry:
 
         def switch(stored: bytes | None) -> tuple[bytes, ProblemEntry]:
             entry = _require_entry(name, stored)
-            changed = entry_of(self._version(name, version), entry)
-            return encode(changed), changed
+            updated = build_entry(self._get_version(name, version), entry)
+            return encode(updated), updated
 
-        return update_value(self._store, ENTRIES + name, switch, subject="problem")
+        return update_value(self._store, ENTRY_PREFIX + name, switch, subject="problem")
 
     def delete_problem(self, name: str) -> None:
-        """See the port. What stays of it is the entry, so that no number is given twice."""
+        """Delete all versions, but leave a tombstone entry so that version numbers are never reused."""
 
         def clear(stored: bytes | None) -> tuple[bytes, None]:
             entry = _require_entry(name, stored)
-            left = ProblemEntry(name=entry.name, owner=entry.owner, version=0, newest=entry.newest)
-            return encode(left), None
+            tombstone = ProblemEntry(
+                name=entry.name, owner=entry.owner, version=0, newest=entry.newest
+            )
+            return encode(tombstone), None
 
-        update_value(self._store, ENTRIES + name, clear, subject="problem")
-        for kept in _below(self._store, f"{VERSIONS}{name}/"):
-            self._store.exchange(kept.name, None, kept.value)
+        update_value(self._store, ENTRY_PREFIX + name, clear, subject="problem")
+        for record in _scan(self._store, f"{VERSION_PREFIX}{name}/"):
+            self._store.compare_and_swap(record.name, None, record.value)
 
     # -- scores --------------------------------------------------------------------------
 
     def scores(self, query: ScoresQuery) -> Scores:
-        """See the port."""
-        marks = self._store.attempt_marks(query.problems)
-        found = [
+        marks = self._store.attempt_fingerprints(query.problems)
+        scores = [
             score
             for name in query.problems
             if name in marks
-            for score in self._scores_in(replace(query, problems=(name,)), marks[name])
+            for score in self._problem_scores(replace(query, problems=(name,)), marks[name])
         ]
-        return Scores(items=tuple(sorted(found, key=_by_user)))
+        return Scores(items=tuple(sorted(scores, key=_by_user)))
 
-    def _scores_in(self, query: ScoresQuery, mark: object) -> list[Score]:
-        """Return the scores in one problem; they are worked out again only when something has changed."""
-        stored = self._store.kept(ENTRIES + query.problems[0])
+    def _problem_scores(self, query: ScoresQuery, mark: object) -> list[Score]:
+        """Return the scores for one problem, recomputing them only if its attempts or entry changed."""
+        stored = self._store.get_value(ENTRY_PREFIX + query.problems[0])
         if stored is None:
             return []
-        known = self._scores.get(query)
-        if known is None or known[0] != (mark, stored):
-            if len(self._scores) >= PORTION:
-                self._scores.clear()
+        cached = self._score_cache.get(query)
+        if cached is None or cached[0] != (mark, stored):
+            if len(self._score_cache) >= PAGE_SIZE:
+                self._score_cache.clear()
             attempts = self._store.attempts(query)
-            scores = scores_of(attempts, _read_entry(stored), versions=query.versions)
-            known = self._scores[query] = (mark, stored), scores
-        return known[1]
+            scores = compute_scores(attempts, _read_entry(stored), versions=query.versions)
+            cached = self._score_cache[query] = (mark, stored), scores
+        return cached[1]
 
     def verdicts(self, tasks: Sequence[TaskId]) -> Verdicts:
-        """See the port."""
-        if len(tasks) > MOST_TASKS:
-            raise Invalid(f"At most {MOST_TASKS} submissions are read at once.", field="tasks")
-        found = self._store.get(list(tasks))
-        results = {id_: result_of(task) for id_, task in found.items()}
+        if len(tasks) > MAX_TASKS_PER_CALL:
+            raise Invalid(
+                f"At most {MAX_TASKS_PER_CALL} submissions are read at once.", field="tasks"
+            )
+        tasks_by_id = self._store.get(list(tasks))
+        results = {task_id: result_of(task) for task_id, task in tasks_by_id.items()}
         return Verdicts(
             items={
-                id_: tuple(one.verdict for one in result.cases)
-                for id_, result in results.items()
+                task_id: tuple(case.verdict for case in result.cases)
+                for task_id, result in results.items()
                 if result and not result.many
             }
         )
 
-    def rejudge(self, name: str, user: str, batch: str, after: str) -> Rejudged:
-        """See the port. What a submission needs may have been deleted by its age: then its score stays."""
-        version = self._version(name, self._entry(name).version)
-        wanted = ScoresQuery(problems=(version.name,), user=UserName(user) if user else None)
-        waiting = [t for t in to_judge(self._store.attempts(wanted), version.number) if t > after]
-        if not waiting and not batch:
-            return Rejudged()
-        id_ = BatchId(batch) if batch else self._new_batch(version)
-        now, more = waiting[:PORTION], len(waiting) > PORTION
-        for begin in range(0, len(now), MOST_TASKS):
-            found = self._store.get(now[begin : begin + MOST_TASKS]).values()
-            again = [
-                replace(retried(task, task.id), spec=judged_by(task.spec, version))
-                for task in found
+    def rejudge(self, name: str, user: str, batch: str, after: str) -> RejudgeProgress:
+        """Rejudge one page. A submission whose files have expired is skipped and keeps its score."""
+        version = self._get_version(name, self._get_entry(name).version)
+        query = ScoresQuery(problems=(version.name,), user=UserName(user) if user else None)
+        remaining = [
+            t for t in select_for_rejudge(self._store.attempts(query), version.number) if t > after
+        ]
+        if not remaining and not batch:
+            return RejudgeProgress()
+        batch_id = BatchId(batch) if batch else self._create_rejudge_batch(version)
+        page, has_more = remaining[:PAGE_SIZE], len(remaining) > PAGE_SIZE
+        for start in range(0, len(page), MAX_TASKS_PER_CALL):
+            tasks = self._store.get(page[start : start + MAX_TASKS_PER_CALL]).values()
+            new_tasks = [
+                replace(copy_for_retry(task, task.id), spec=apply_problem(task.spec, version))
+                for task in tasks
                 if self._has_files(task)
             ]
-            self._batches.extend_batch(id_, -1, again, False)
-        if not more:
-            self._batches.extend_batch(id_, -1, [], True)
-        return Rejudged(batch=id_, next=now[-1] if more else None)
+            self._batches.extend_batch(batch_id, -1, new_tasks, False)
+        if not has_more:
+            self._batches.extend_batch(batch_id, -1, [], True)
+        return RejudgeProgress(batch=batch_id, next=page[-1] if has_more else None)
 
     def _has_files(self, task: Task) -> bool:
-        found = replace(task.spec, tests=None).contents
-        blobs = (content.digest for content in found if content.inline is None)
+        contents = replace(task.spec, tests=None).contents
+        blobs = (content.digest for content in contents if content.inline is None)
         return all(self._blobs.size_for(digest, task.user) is not None for digest in blobs)
 
-    def _new_batch(self, version: Version) -> BatchId:
+    def _create_rejudge_batch(self, version: ProblemVersion) -> BatchId:
         name = f"{version.name}, version {version.number}"
         new = NewBatch(user=version.owner, source=BatchSource.STREAM, name=name)
         return self._batches.create_batch(new).id
@@ -271,42 +273,45 @@ _by_user = attrgetter("user")
 
 
 def version_key(name: str, number: int) -> str:
-    """Return the name under which a version is kept."""
-    return f"{VERSIONS}{name}/{number}"
+    """Return the store key of a problem version."""
+    return f"{VERSION_PREFIX}{name}/{number}"
 
 
 def _require_entry(name: str, stored: bytes | None) -> ProblemEntry:
     """Decode an entry. Raises NotFound if there is none, or if its problem was deleted."""
     if stored is None or not (entry := _read_entry(stored)).version:
-        raise _unknown(name)
+        raise _problem_not_found(name)
     return entry
 
 
-def _unknown(name: str) -> NotFound:
+def _problem_not_found(name: str) -> NotFound:
     return NotFound(f"There is no problem {name}, or you may not see it.", name=name)
 
 
-def _below(store: KeyValueStore, prefix: str, after: str = "") -> Iterator[KeptValue]:
-    while found := store.kept_below(prefix, after, PORTION):
-        yield from found
-        after = found[-1].name
+def _scan(store: KeyValueStore, prefix: str, after: str = "") -> Iterator[KeyValue]:
+    while page := store.scan_prefix(prefix, after, PAGE_SIZE):
+        yield from page
+        after = page[-1].name
 
 
-def _listed(store: KeyValueStore, after: str = "") -> Iterator[tuple[str, ProblemEntry]]:
-    """Yield all problems by name, those after ``after``, each with its words."""
-    return (_read_listed(kept.value) for kept in _below(store, ENTRIES, ENTRIES + after))
+def _scan_entries(store: KeyValueStore, after: str = "") -> Iterator[tuple[str, ProblemEntry]]:
+    """Yield the entries whose names sort after ``after``, each with its search text."""
+    return (
+        _read_searchable_entry(record.value)
+        for record in _scan(store, ENTRY_PREFIX, ENTRY_PREFIX + after)
+    )
 
 
 def problem_bytes(store: KeyValueStore) -> Counter[UserName]:
-    """Return the bytes of the documents of problems, by owner."""
-    found: Counter[UserName] = Counter()
-    for kept in _below(store, ENTRIES):
-        entry = _read_entry(kept.value)
-        found[entry.owner] += len(kept.value) + entry.size
-    return found
+    """Return the total size of problem documents in bytes, by owner."""
+    usage: Counter[UserName] = Counter()
+    for record in _scan(store, ENTRY_PREFIX):
+        entry = _read_entry(record.value)
+        usage[entry.owner] += len(record.value) + entry.size
+    return usage
 
 
 def problem_blobs(store: KeyValueStore) -> Iterator[Digest]:
-    """Yield the blobs that versions of problems name, which must not be swept."""
-    for _, entry in _listed(store):
+    """Yield the blobs that problems reference, which the sweep must not delete."""
+    for _, entry in _scan_entries(store):
         yield from entry.blobs

@@ -1,6 +1,6 @@
-"""From the document of a problem to a version of it: all that judges is packed into one blob.
+"""Validate a problem document and pack its test data into one blob.
 
-The short form is that of tasks: limits may be given in part, and names stand in the place of objects.
+Problems accept the same short forms as tasks: partial limits, and names in place of objects.
 """
 
 from __future__ import annotations
@@ -11,48 +11,48 @@ from typing import IO, Any, cast
 
 import msgspec
 
-from accord.apps.problems.model import Group, GroupOutline, Problem, Rules, Version
-from accord.core.grading.case_pack import TestGroup, TestSet, described, packed
+from accord.apps.problems.model import Group, GroupSummary, Problem, ProblemSettings, ProblemVersion
+from accord.core.grading.case_pack import TestGroup, TestSet, encode_pack, make_pack_ref
 from accord.core.lifecycle.admission import check_caps, check_paths, check_task
 from accord.core.model.errors import Invalid
 from accord.core.model.ids import ProblemName, UserName
-from accord.core.model.limits import EXECUTE_DEFAULTS
-from accord.core.model.result import Content, content
-from accord.core.model.serialization import check_bounds
+from accord.core.model.limits import DEFAULT_EXECUTE_LIMITS
+from accord.core.model.result import Content, inline_content
+from accord.core.model.serialization import check_constraints
 from accord.core.model.spec import (
-    CASES_INLINE,
-    MOST_CASES,
+    MAX_CASES,
+    MAX_INLINE_CASES,
     Case,
-    ProgramAnswer,
+    CustomChecker,
     Spec,
     Step,
     Submission,
 )
-from accord.core.model.task import INLINE_STREAM, NewTask
+from accord.core.model.task import MAX_INLINE_STREAM_BYTES, NewTask
 from accord.gateway.api.intake.task import (
-    case_with_limits,
-    converted,
-    long_form,
-    roomy,
-    whole_runnable,
+    convert_document,
+    expand_runnable,
+    expand_short_form,
+    fill_case_limits,
+    fill_redundancy_defaults,
 )
-from accord.gateway.api.intake.uploads import PendingBlobs, SubmissionContents
+from accord.gateway.api.intake.uploads import ContentLoader, PendingBlobs
 from accord.gateway.http.auth import Services
-from accord.gateway.http.fairness import let_others
+from accord.gateway.http.fairness import yield_to_others
 
-SHOWN = 64 << 10
-"""Bytes of the samples that lie in the problem's document; and of the statement, if it is not longer."""
-_IN_MEMORY = 8 << 20
-_PIECE = 1 << 20
-_NOTHING = ("true",)
-"""The command in whose place that of a submission comes."""
+MAX_INLINE_BYTES = 64 << 10
+"""The limit for the statement, and for all samples together, inside the version document."""
+_MAX_IN_MEMORY_BYTES = 8 << 20
+_CHUNK_BYTES = 1 << 20
+_PLACEHOLDER_COMMAND = ("true",)
+"""Stands in for the submission's command during validation."""
 
 replace = msgspec.structs.replace
 Document = dict[str, Any]
 
 
 class ProblemIntake:
-    """Makes versions of documents, for the owner of a problem."""
+    """Builds problem versions from request documents, on behalf of the problem's owner."""
 
     def __init__(self, services: Services, blobs: PendingBlobs, owner: UserName) -> None:
         self._services = services
@@ -60,166 +60,182 @@ class ProblemIntake:
         self._blobs = blobs
         self._owner = owner
 
-    def version(self, name: ProblemName, given: object) -> Version:
-        """Return the version that a document asks for. Its blobs are sent. Raises Invalid, NotFound."""
-        if not isinstance(given, dict):
+    def build_version(self, name: ProblemName, body: object) -> ProblemVersion:
+        """Return the version that a request body describes, and upload its blobs. Raises Invalid or
+        NotFound.
+        """
+        if not isinstance(body, dict):
             raise Invalid('A problem is a JSON object. Send one, such as {"groups": […]}.')
-        document = {name: value for name, value in given.items() if value is not None}
-        put = SubmissionContents(self._blobs, self._settings.sandbox).put
-        found = converted(self._long_form(document), Problem, put)
+        document = {name: value for name, value in body.items() if value is not None}
+        store_content = ContentLoader(self._blobs, self._settings.sandbox).load
+        problem = convert_document(self._expand_short_forms(document), Problem, store_content)
         policy = document.get("redundancy")
-        asked = Submission(execute=_step(found), redundancy=found.redundancy)
-        found = replace(found, redundancy=roomy(asked, policy if isinstance(policy, dict) else {}))
-        self._check(found)
-        return self._packed(name, found)
+        submission = Submission(execute=_placeholder_step(problem), redundancy=problem.redundancy)
+        problem = replace(
+            problem,
+            redundancy=fill_redundancy_defaults(
+                submission, policy if isinstance(policy, dict) else {}
+            ),
+        )
+        self._validate(problem)
+        return self._pack(name, problem)
 
-    def _long_form(self, given: Document) -> Document:
-        """Return the document as a Problem has it. What is of the wrong type stays for the conversion."""
-        caps, found = self._settings.caps, dict(given)
+    def _expand_short_forms(self, document: Document) -> Document:
+        """Expand short forms. Values of the wrong type are left for the conversion to reject."""
+        caps, expanded = self._settings.caps, dict(document)
         task: Document = {
-            name: found[name] for name in ("check", "expected", "redundancy") if name in found
+            name: expanded[name] for name in ("check", "expected", "redundancy") if name in expanded
         }
         if isinstance(kind := task.get("expected"), str):
             task["expected"] = {"type": kind}
-        usual = {"command": _NOTHING, "limits": found.get("limits", {})}
-        whole = long_form({**task, "execute": usual}, caps)
-        found |= {name: whole[name] for name in task}
-        limits = found["limits"] = whole["execute"]["limits"]
-        if isinstance(program := found.get("interactor"), dict):
-            found["interactor"] = whole_runnable(program, caps, "interactor.")
-        if isinstance(own := found.get("language_limits"), dict) and isinstance(limits, dict):
-            found["language_limits"] = {
-                language: {**limits, **one} if isinstance(one, dict) else one
-                for language, one in own.items()
+        placeholder_step = {"command": _PLACEHOLDER_COMMAND, "limits": expanded.get("limits", {})}
+        expanded_task = expand_short_form({**task, "execute": placeholder_step}, caps)
+        expanded |= {name: expanded_task[name] for name in task}
+        limits = expanded["limits"] = expanded_task["execute"]["limits"]
+        if isinstance(program := expanded.get("interactor"), dict):
+            expanded["interactor"] = expand_runnable(program, caps, "interactor.")
+        if isinstance(language_limits := expanded.get("language_limits"), dict) and isinstance(
+            limits, dict
+        ):
+            expanded["language_limits"] = {
+                language: {**limits, **overrides} if isinstance(overrides, dict) else overrides
+                for language, overrides in language_limits.items()
             }
-        if isinstance(groups := found.get("groups"), list):
-            _check_number(groups)
-            found["groups"] = [_group(group, whole["execute"]) for group in groups]
-        return found
+        if isinstance(groups := expanded.get("groups"), list):
+            _check_case_count(groups)
+            expanded["groups"] = [
+                _expand_group(group, expanded_task["execute"]) for group in groups
+            ]
+        return expanded
 
     # -- checks --------------------------------------------------------------------------
 
-    def _check(self, found: Problem) -> None:
-        """Check it as the tasks that it judges would be. Raises Invalid, naming the field."""
+    def _validate(self, problem: Problem) -> None:
+        """Apply the checks that the problem's submissions will face. Raises Invalid, naming the field."""
         caps = self._settings.caps
-        check_bounds(found)
-        check_paths(found.files, "files")
-        for language, limits in found.language_limits.items():
+        check_constraints(problem)
+        check_paths(problem.files, "files")
+        for language, limits in problem.language_limits.items():
             check_caps(limits, caps, f"language_limits.{language}.")
-        knows = found.interactor is not None or isinstance(found.expected, ProgramAnswer)
-        for number, group in enumerate(found.groups):
+        has_checker = problem.interactor is not None or isinstance(problem.expected, CustomChecker)
+        for number, group in enumerate(problem.groups):
             _check_group(
-                group, f"groups.{number}", answers=not knows and found.expected.text is None
+                group,
+                f"groups.{number}",
+                needs_expected=not has_checker and problem.expected.text is None,
             )
-            for begin in range(0, len(group.cases), CASES_INLINE):
-                let_others()
+            for start in range(0, len(group.cases), MAX_INLINE_CASES):
+                yield_to_others()
                 spec = Spec(
-                    execute=_step(found),
-                    cases=group.cases[begin : begin + CASES_INLINE],
-                    check=found.check,
-                    expected=None if found.interactor else found.expected,
-                    requires=replace(found.requires, language_version=""),
-                    redundancy=found.redundancy,
+                    execute=_placeholder_step(problem),
+                    cases=group.cases[start : start + MAX_INLINE_CASES],
+                    check=problem.check,
+                    expected=None if problem.interactor else problem.expected,
+                    requires=replace(problem.requires, language_version=""),
+                    redundancy=problem.redundancy,
                 )
                 check_task(NewTask(user=self._owner, spec=spec), caps)
 
     # -- packing -------------------------------------------------------------------------
 
-    def _packed(self, name: ProblemName, found: Problem) -> Version:
-        groups = sorted(found.groups, key=lambda group: not group.sample)  # samples come first
+    def _pack(self, name: ProblemName, problem: Problem) -> ProblemVersion:
+        groups = sorted(problem.groups, key=lambda group: not group.sample)  # samples come first
         tests = TestSet(
-            salt=self._services.ids.random().encode(),
+            salt=self._services.ids.random_string().encode(),
             cases=tuple(case for group in groups for case in group.cases),
             groups=tuple(
                 TestGroup(name=g.name, sample=g.sample, points=g.points, number=len(g.cases))
                 for g in groups
             ),
-            check=found.check,
-            expected=found.expected,
-            interactor=found.interactor,
-            files=found.files,
+            check=problem.check,
+            expected=problem.expected,
+            interactor=problem.interactor,
+            files=problem.files,
         )
         samples = [case for group in groups if group.sample for case in group.cases]
-        statement = found.statement and self._inline(found.statement, SHOWN)
-        with tempfile.SpooledTemporaryFile(_IN_MEMORY) as file:
-            for piece in packed(tests, self._bytes_of):
-                file.write(piece)
-                let_others()
+        statement = problem.statement and self._inline_if_small(problem.statement, MAX_INLINE_BYTES)
+        with tempfile.SpooledTemporaryFile(_MAX_IN_MEMORY_BYTES) as file:
+            for chunk in encode_pack(tests, self._read_chunks):
+                file.write(chunk)
+                yield_to_others()
             file.seek(0)
-            pack = self._blobs.blob(cast("IO[bytes]", file))
+            pack = self._blobs.enqueue(cast("IO[bytes]", file))
             self._blobs.send_contents([pack, *([statement] if statement else [])])
-        return Version(
-            **{name: getattr(found, name) for name in Rules.__struct_fields__},
+        return ProblemVersion(
+            **{name: getattr(problem, name) for name in ProblemSettings.__struct_fields__},
             name=name,
             number=0,
             owner=self._owner,
             created=0.0,
             statement=statement,
-            samples=tuple(self._short(samples)),
-            groups=tuple(map(_outline, groups)),
-            tests=replace(described(tests, pack), samples=len(samples)),
+            samples=tuple(self._inline_samples(samples)),
+            groups=tuple(map(_summarize_group, groups)),
+            tests=replace(make_pack_ref(tests, pack), samples=len(samples)),
         )
 
-    def _bytes_of(self, found: Content) -> Iterator[bytes]:
-        """Yield the bytes of a content that came along, or was uploaded before."""
-        if waiting := self._blobs.text_of(found):
-            yield waiting
+    def _read_chunks(self, source: Content) -> Iterator[bytes]:
+        """Yield the bytes of content from this request or from an earlier upload."""
+        if pending := self._blobs.read_unsent(source):
+            yield pending
             return
-        at = 0
-        while piece := self._services.judicator.read_blob(found.digest, at, _PIECE):
-            at += len(piece)
-            yield piece
+        offset = 0
+        while chunk := self._services.judicator.read_blob(source.digest, offset, _CHUNK_BYTES):
+            offset += len(chunk)
+            yield chunk
 
-    def _inline(self, found: Content, most: int) -> Content:
-        """Return a content with its bytes, if it has at most so many."""
-        if found.inline is not None or found.size > most:
-            return found
-        return content(b"".join(self._bytes_of(found)))
+    def _inline_if_small(self, source: Content, max_bytes: int) -> Content:
+        """Return the content with its bytes inlined, if it has at most ``max_bytes``."""
+        if source.inline is not None or source.size > max_bytes:
+            return source
+        return inline_content(b"".join(self._read_chunks(source)))
 
-    def _short(self, samples: list[Case]) -> Iterator[Case]:
-        """Yield the samples that are short enough to be shown, as long as there is room."""
-        room = SHOWN
+    def _inline_samples(self, samples: list[Case]) -> Iterator[Case]:
+        """Yield the samples that fit in the version document, with their content inlined."""
+        budget = MAX_INLINE_BYTES
         for case in samples:
-            given = [
-                one and self._inline(one, INLINE_STREAM) for one in (case.stdin, case.expected)
+            streams = [
+                stream and self._inline_if_small(stream, MAX_INLINE_STREAM_BYTES)
+                for stream in (case.stdin, case.expected)
             ]
-            size = sum(one.size for one in given if one)
-            if size <= room and all(one is None or one.inline is not None for one in given):
-                room -= size
-                yield replace(case, stdin=given[0], expected=given[1])
+            size = sum(stream.size for stream in streams if stream)
+            if size <= budget and all(
+                stream is None or stream.inline is not None for stream in streams
+            ):
+                budget -= size
+                yield replace(case, stdin=streams[0], expected=streams[1])
 
 
-def _step(found: Problem) -> Step:
-    return Step(command=_NOTHING, limits=found.limits or EXECUTE_DEFAULTS)
+def _placeholder_step(problem: Problem) -> Step:
+    return Step(command=_PLACEHOLDER_COMMAND, limits=problem.limits or DEFAULT_EXECUTE_LIMITS)
 
 
-def _check_number(groups: list[Any]) -> None:
-    """Refuse too many tests before each of them takes time."""
-    found = (group.get("cases") for group in groups if isinstance(group, dict))
-    if sum(len(cases) for cases in found if isinstance(cases, list)) > MOST_CASES:
-        raise Invalid(f"A problem has at most {MOST_CASES} tests. Send fewer.", field="groups")
+def _check_case_count(groups: list[Any]) -> None:
+    """Reject too many test cases before spending time on each one."""
+    case_lists = (group.get("cases") for group in groups if isinstance(group, dict))
+    if sum(len(cases) for cases in case_lists if isinstance(cases, list)) > MAX_CASES:
+        raise Invalid(f"A problem has at most {MAX_CASES} tests. Send fewer.", field="groups")
 
 
-def _group(given: Any, execute: Mapping[str, Any]) -> Any:
-    if not isinstance(given, dict) or not isinstance(cases := given.get("cases"), list):
-        return given
-    return {**given, "cases": [case_with_limits(case, execute) for case in cases]}
+def _expand_group(group: Any, execute: Mapping[str, Any]) -> Any:
+    if not isinstance(group, dict) or not isinstance(cases := group.get("cases"), list):
+        return group
+    return {**group, "cases": [fill_case_limits(case, execute) for case in cases]}
 
 
-def _check_group(group: Group, field: str, *, answers: bool) -> None:
+def _check_group(group: Group, field: str, *, needs_expected: bool) -> None:
     if not group.cases:
         raise Invalid("A group has no tests. Give one at least.", field=f"{field}.cases")
     for number, case in enumerate(group.cases):
-        if answers and case.expected is None:
+        if needs_expected and case.expected is None:
             raise Invalid(
-                f"The test {case.name or number + 1} has no answer, so every output would be right. Add "
-                "expected to it, or judge by a program.",
+                f"The test {case.name or number + 1} has no answer, so any output would pass. Add its "
+                "expected output, or use a checker.",
                 field=f"{field}.cases.{number}.expected",
             )
 
 
-def _outline(group: Group) -> GroupOutline:
+def _summarize_group(group: Group) -> GroupSummary:
     points = sum(case.points for case in group.cases) if group.points is None else group.points
-    return GroupOutline(
+    return GroupSummary(
         name=group.name, sample=group.sample, points=points, number=len(group.cases)
     )

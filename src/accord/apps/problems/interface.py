@@ -1,4 +1,4 @@
-"""The remote calls of problems and courses; see ``ports.calls``."""
+"""The RPC interface of problems and courses; see ``ports.calls``."""
 
 from __future__ import annotations
 
@@ -6,14 +6,14 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Protocol
 
-from accord.apps.problems.course_model import Course, CourseChange, Courses, Enrolment
+from accord.apps.problems.course_model import Course, CourseChange, Courses, Enrollment
 from accord.apps.problems.model import (
     ProblemEntry,
     ProblemPage,
     ProblemQuery,
-    Rejudged,
+    ProblemVersion,
+    RejudgeProgress,
     Scores,
-    Version,
 )
 from accord.apps.problems.scoreboard import Verdicts
 from accord.core.model.ids import TaskId, UserName
@@ -31,14 +31,19 @@ from accord.ports.store import ScoresQuery
 SERVICE = ThriftService(
     path=Path(__file__).with_name("problems.thrift"),
     name="Problems",
-    request_documents={ProblemQuery: 0, ScoresQuery: 0, Version: 0, CourseChange: 3 * 10_000},
+    request_documents={
+        ProblemQuery: 0,
+        ScoresQuery: 0,
+        ProblemVersion: 0,
+        CourseChange: 3 * 10_000,
+    },
     response_documents=(
         Course,
         Courses,
-        Enrolment,
+        Enrollment,
         ProblemEntry,
         ProblemPage,
-        Rejudged,
+        RejudgeProgress,
         Scores,
         Verdicts,
     ),
@@ -47,74 +52,83 @@ SERVICE = ThriftService(
 
 @remote(SERVICE)
 class ProblemCalls(Protocol):
-    """Calls by which users work with problems. A gateway decides who may change one."""
+    """RPCs for problems. The gateway authorizes changes."""
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
-    def put_problem(self, new: Version) -> Version:
-        """Store a problem, or the next version of one, which is used from now on; durable. Returns it with
-        its number. NameTaken where another owner has or had the name; NotFound for a blob that the owner
-        may not name; StorageFull.
+    def put_problem(self, new: ProblemVersion) -> ProblemVersion:
+        """Durably store a new problem or version, make it active, and return it with its version number.
+
+        Raises NameTaken if another owner has or had the name, NotFound for a blob that the owner cannot
+        access, and StorageFull.
         """
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
-    def problem(self, name: str, version: int, user: str) -> Version:
-        """Return a version of a problem (0: the one that is used), if this user may see it ("": anybody).
+    def get_problem(self, name: str, version: int, user: str) -> ProblemVersion:
+        """Return a problem version (0: the active one). Raises NotFound if it is missing or hidden from
+        ``user``.
 
-        NotFound.
+        An empty ``user`` skips the visibility check.
         """
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
-    def problems(self, query: ProblemQuery) -> ProblemPage:
-        """Return a page of problems, by name. Invalid for a bad limit (1 to 1000)."""
+    def list_problems(self, query: ProblemQuery) -> ProblemPage:
+        """Return a page of problems, sorted by name. Raises Invalid unless the limit is between 1 and
+        1000.
+        """
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
-    def use_problem(self, name: str, version: int) -> ProblemEntry:
-        """Have another version of a problem used: for submissions from now on, and for scores. NotFound."""
+    def activate_version(self, name: str, version: int) -> ProblemEntry:
+        """Make a version active for new submissions and for scoring. Raises NotFound."""
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def delete_problem(self, name: str) -> None:
-        """Remove a problem. What was submitted to it stays. NotFound."""
+        """Delete a problem but keep its submissions. Raises NotFound."""
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def scores(self, query: ScoresQuery) -> Scores:
-        """Return what counts of the submissions to problems, by user. Reads no results."""
+        """Return the effective scores, sorted by user. Does not load task results."""
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def verdicts(self, tasks: Sequence[TaskId]) -> Verdicts:
-        """Return the verdict of each test of at most 100 submissions. Those without a result, or with more
-        than 100 tests, are left out.
+        """Return the per-case verdicts of up to 100 submissions.
+
+        Submissions without a result, or with more than 100 test cases, are omitted.
         """
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
-    def rejudge(self, name: str, user: str, batch: str, after: str) -> Rejudged:
-        """Judge submissions of a user ("": of all) anew by the version of a problem that is used: at most
-        1000 that it has not judged. ``batch`` and ``after`` are what the call before gave, "" at first.
+    def rejudge(self, name: str, user: str, batch: str, after: str) -> RejudgeProgress:
+        """Rejudge up to 1000 submissions of ``user`` ("": all users) that the active version has not
+        judged.
+
+        ``batch`` and ``after`` come from the previous response, and are "" in the first call. Raises
         NotFound.
         """
 
 
 @remote(SERVICE)
 class CourseCalls(Protocol):
-    """Calls by which teachers look after their courses. A gateway decides who may change one."""
+    """RPCs for courses. The gateway authorizes changes."""
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
-    def courses(self, user: str) -> Courses:
-        """Return the courses that this user is in or teaches, by name; "": all."""
+    def list_courses(self, user: str) -> Courses:
+        """Return the courses that ``user`` attends or teaches ("": all courses), sorted by name."""
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def change_course(self, name: str, user: str, change: CourseChange) -> Course:
-        """Change a course, or make one of this user. Invalid for a name that nobody can have, and beyond
-        1000 courses or 6 MiB in all, or a quarter of that for one owner.
+        """Update a course, or create it with ``user`` as its owner.
+
+        Raises Invalid for a malformed name, or above 1000 courses or 6 MiB in total (a quarter of that per
+        owner).
         """
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def delete_course(self, name: str) -> None:
-        """Remove a course. Tokens that a course gave work only for people of some course. NotFound."""
+        """Delete a course. Its tokens keep working only for members of another course. Raises NotFound."""
 
     @rpc(callers=GATEWAYS, retry=never, visibility=VISIBLE)  # a retry would lose the tokens
-    def enrol(self, name: str, user: str, people: Sequence[UserName], again: bool) -> Enrolment:  # noqa: FBT001  # a fact on the wire
-        """Add people to a course, which may be new, and give those a token who are new to the platform.
+    def enroll(self, name: str, user: str, people: Sequence[UserName], reissue: bool) -> Enrollment:  # noqa: FBT001  # Thrift is positional
+        """Add members to a course, creating it if needed, and issue tokens to new users.
 
-        ``again``: give the others a new one too, in place of their old ones. Invalid where somebody else than
-        this course gave them a token.
+        With ``reissue``, also replace the tokens of existing users. Raises Invalid if one of those tokens
+        was not issued by this course.
         """

@@ -1,12 +1,12 @@
-"""A problem: tests that stay on the platform, and programs that are judged against them.
+"""The data model of problems, and the rules for visibility and scoring.
 
-A teacher writes a ``Problem``. It is stored as a ``Version``: a small document, and one immutable blob
-with everything that judges (``core.grading.case_pack``). A submission is a task whose ``Spec.tests`` names
-that blob, so it stays pinned to the version that judged it. Nothing of the tests lies in the task's document,
-and ``core.grading.redaction`` says what of the rest is shown.
+A teacher writes a ``Problem``. It is stored as a ``ProblemVersion``: a small document, plus an immutable
+case pack blob (``core.grading.case_pack``). A submission is a task that references the pack, so it stays
+pinned to the version that judged it. The task document contains no test data, and
+``core.grading.redaction`` decides how much of the result is shown.
 
-A ``ProblemEntry`` points to the version that is used. Judging submissions anew makes new tasks, so old scores
-stay, and to point back is enough to see them again.
+A ``ProblemEntry`` points to the active version. Rejudging creates new tasks and keeps the old ones, so
+reactivating an earlier version restores its scores.
 """
 
 from __future__ import annotations
@@ -18,27 +18,27 @@ from typing import Annotated
 
 import msgspec
 
-from accord.apps.problems.course_model import Course, shares
+from accord.apps.problems.course_model import Course, co_teaches_problem
 from accord.core.model.ids import BatchId, Digest, ProblemName, TaskId, UserName
 from accord.core.model.languages import PRESETS
 from accord.core.model.limits import Limits
 from accord.core.model.result import Content
-from accord.core.model.serialization import bound
+from accord.core.model.serialization import constraint
 from accord.core.model.spec import (
-    Answer,
     Case,
-    Form,
+    CasePackRef,
+    ExpectedLines,
+    ExpectedOutput,
+    FormatCheck,
     Interactor,
     Labels,
-    LinesAnswer,
     Name,
     Redundancy,
-    Requires,
+    Requirements,
     Source,
     Spec,
-    Tests,
 )
-from accord.ports.store import Attempt
+from accord.ports.store import ProblemAttempt
 
 replace = msgspec.structs.replace
 
@@ -46,136 +46,136 @@ Command = str | tuple[str, ...]
 
 
 class Group(msgspec.Struct, frozen=True, kw_only=True):
-    """Tests that count together."""
+    """Test cases that are scored together."""
 
-    name: Annotated[str, bound(maxLength=128)] = ""
-    """The name that people see, such as "small numbers"."""
+    name: Annotated[str, constraint(maxLength=128)] = ""
+    """The display name, such as "small numbers"."""
     sample: bool = False
-    """Show these tests to everybody, with their answers."""
-    points: Annotated[float | None, bound(minimum=0, maximum=1_000_000)] = None
-    """Points for passing all tests of the group. By default each test counts by itself."""
+    """Show these test cases and their expected outputs to submitters."""
+    points: Annotated[float | None, constraint(minimum=0, maximum=1_000_000)] = None
+    """Points for passing the whole group. By default each test case is scored separately."""
     cases: tuple[Case, ...]
-    """The tests."""
+    """The test cases."""
 
 
 class Audience(msgspec.Struct, frozen=True, kw_only=True):
-    """The people who may see a problem and submit to it."""
+    """The users who may see a problem and submit to it."""
 
     everybody: bool = False
     """Everybody who can sign in."""
-    users: Annotated[tuple[UserName, ...], bound(maxItems=1_000)] = ()
+    users: Annotated[tuple[UserName, ...], constraint(maxItems=1_000)] = ()
     """Users by name."""
-    courses: Annotated[tuple[str, ...], bound(maxItems=100)] = ()
-    """The people of these courses."""
+    courses: Annotated[tuple[str, ...], constraint(maxItems=100)] = ()
+    """The members of these courses."""
 
 
-class Rules(msgspec.Struct, frozen=True, kw_only=True):
-    """All of a problem that a submitter may know, but for the statement."""
+class ProblemSettings(msgspec.Struct, frozen=True, kw_only=True):
+    """The settings of a problem that submitters may see."""
 
-    title: Annotated[str, bound(maxLength=200)] = ""
+    title: Annotated[str, constraint(maxLength=200)] = ""
     """The title. By default the name."""
-    languages: Annotated[tuple[str, ...], bound(maxItems=64)] = ()
+    languages: Annotated[tuple[str, ...], constraint(maxItems=64)] = ()
     """The languages that are allowed. By default all."""
     limits: Limits = Limits()
-    """The limits of each test. Tests may have their own."""
-    language_limits: Annotated[Mapping[str, Limits], bound(maxProperties=64)] = {}
-    """Other limits for some languages."""
-    commands: Annotated[Mapping[str, Command], bound(maxProperties=64)] = {}
-    """The command that runs a submission, by language: a file of the problem may call it."""
-    show: Annotated[str, bound(enum=("score", "tests", "differences"))] = "tests"
-    """A submitter sees the score, also the verdict of each test, or also the first difference."""
+    """The resource limits per test case. A test case may override them."""
+    language_limits: Annotated[Mapping[str, Limits], constraint(maxProperties=64)] = {}
+    """Per-language overrides of the limits."""
+    commands: Annotated[Mapping[str, Command], constraint(maxProperties=64)] = {}
+    """The command that runs a submission, by language. It may start a driver from the problem's files."""
+    show: Annotated[str, constraint(enum=("score", "tests", "differences"))] = "tests"
+    """What submitters see: the score, also each test case's verdict, or also the first difference."""
     opens: float | None = None
-    """The time from which submitters see it, in seconds since the epoch. By default at once."""
+    """When submitters can first see the problem, in seconds since the epoch. By default immediately."""
     closes: float | None = None
-    """The time from which nothing more can be submitted. By default never."""
+    """The submission deadline, in seconds since the epoch. By default there is none."""
     audience: Audience = Audience()
-    """The people who may see it. By default only those who may change it."""
-    attempts: Annotated[int | None, bound(minimum=1, maximum=1_000_000)] = None
-    """The number of submissions that one user has. By default any."""
-    counts: Annotated[str, bound(enum=("best", "last"))] = "best"
+    """The users who may see the problem. By default only those who may change it."""
+    attempts: Annotated[int | None, constraint(minimum=1, maximum=1_000_000)] = None
+    """The maximum number of submissions per user. By default unlimited."""
+    counts: Annotated[str, constraint(enum=("best", "last"))] = "best"
     """The submission whose score counts."""
     stop_at_failure: bool = False
-    """Run no more tests after the first that fails."""
-    requires: Requires = Requires()
-    """The needs that an executor must meet."""
+    """Skip the remaining test cases after the first failure."""
+    requires: Requirements = Requirements()
+    """The requirements that an executor must meet."""
     redundancy: Redundancy = Redundancy()
-    """The number of runs, and the rule by which their results agree."""
+    """The number of replicas, and how their results are compared."""
 
 
-class Problem(Rules, frozen=True, kw_only=True):
+class Problem(ProblemSettings, frozen=True, kw_only=True):
     """A problem as its teacher writes it."""
 
     statement: Content | None = None
-    """The text of the task, as Markdown."""
-    groups: Annotated[tuple[Group, ...], bound(minItems=1, maxItems=1_000)]
-    """The tests, at most 10,000 in all groups together."""
-    check: Annotated[tuple[Form, ...], bound(maxItems=10)] = ()
-    """The form that each output must have."""
-    expected: Answer = LinesAnswer()
-    """The rule by which an output is compared with the answer, or a checker program."""
+    """The problem statement, as Markdown."""
+    groups: Annotated[tuple[Group, ...], constraint(minItems=1, maxItems=1_000)]
+    """The test case groups, with at most 10,000 test cases in total."""
+    check: Annotated[tuple[FormatCheck, ...], constraint(maxItems=10)] = ()
+    """The format checks that each output must pass."""
+    expected: ExpectedOutput = ExpectedLines()
+    """How an output is compared with the expected output, or a custom checker."""
     interactor: Interactor | None = None
-    """A program that talks with the submission through pipes and decides."""
-    files: Annotated[Mapping[str, Content], bound(maxProperties=256)] = {}
-    """Files that lie beside the submission, by relative path."""
+    """A program that communicates with the submission through pipes and decides the verdict."""
+    files: Annotated[Mapping[str, Content], constraint(maxProperties=256)] = {}
+    """Files placed in the submission's working directory, by relative path."""
 
 
 class ProblemSubmission(msgspec.Struct, frozen=True, kw_only=True):
-    """A program that is submitted to a problem, which decides everything else."""
+    """A program submitted to a problem. The problem supplies all other task fields."""
 
     source: Source
-    """A text, files by path, or a zip."""
+    """A string, files by path, or a zip archive."""
     language: str
     """Its language."""
     name: Name = ""
-    """A name for people."""
+    """A display name."""
     labels: Labels = {}
-    """By which it can be found."""
+    """Labels to search by."""
 
 
-class GroupOutline(msgspec.Struct, frozen=True, kw_only=True):
-    """A group without its tests."""
+class GroupSummary(msgspec.Struct, frozen=True, kw_only=True):
+    """A group without its test cases."""
 
     name: str = ""
     sample: bool = False
     points: float
-    """All together."""
+    """The group's total."""
     number: int
-    """Of its tests."""
+    """The number of test cases."""
 
 
-class Version(Rules, frozen=True, kw_only=True):
-    """A problem as it is stored. Another version never changes this one."""
+class ProblemVersion(ProblemSettings, frozen=True, kw_only=True):
+    """An immutable, stored version of a problem."""
 
     name: ProblemName
     """Unique."""
     number: int
-    """From 1, rising."""
+    """The version number, starting at 1."""
     owner: UserName
     created: float
     """Seconds since the epoch."""
     statement: Content | None = None
     samples: tuple[Case, ...] = ()
-    """The tests that everybody sees, as far as they are short."""
-    groups: tuple[GroupOutline, ...]
-    tests: Tests
-    """The blob with everything that judges. Submitters never get its digest."""
+    """The sample test cases that are small enough to display."""
+    groups: tuple[GroupSummary, ...]
+    tests: CasePackRef
+    """The case pack. Its digest is never revealed to submitters."""
 
 
-# -- what there is ---------------------------------------------------------------------------
+# -- index entries ---------------------------------------------------------------------------
 
 
 class ProblemEntry(msgspec.Struct, frozen=True, kw_only=True):
-    """A problem as lists need it."""
+    """The index entry of a problem: a pointer to the active version, and the fields that listings need."""
 
     name: ProblemName
     owner: UserName
     title: str = ""
     version: int
-    """The number of the version that is used; 0: it was deleted."""
+    """The active version, or 0 if the problem was deleted."""
     newest: int
-    """The number of the newest version. No number is given twice."""
+    """The highest version number so far. Numbers are never reused."""
     number: int = 0
-    """Of its tests."""
+    """The number of test cases."""
     points: float = 0.0
     opens: float | None = None
     closes: float | None = None
@@ -183,50 +183,53 @@ class ProblemEntry(msgspec.Struct, frozen=True, kw_only=True):
     attempts: int | None = None
     counts: str = "best"
     blobs: tuple[Digest, ...] = ()
-    """The blobs that its versions name. They stay as long as it does."""
+    """The blobs that any version references. They are retained until the problem is deleted."""
     size: int = 0
-    """Bytes of the documents of its versions."""
+    """The total size of its version documents, in bytes."""
 
 
 class ProblemQuery(msgspec.Struct, frozen=True, kw_only=True):
-    """The conditions of a list of problems."""
+    """Filters and pagination for listing problems."""
 
     user: UserName | None = None
     """Only those that this user may see. None: all."""
     names: tuple[ProblemName, ...] = ()
     """Only these, in this order and on one page."""
     text: str = ""
-    """A part of the name or title, in any case."""
+    """A case-insensitive substring of the name or title."""
     limit: int = 50
     cursor: str = ""
     """The name after which the page begins."""
 
 
 class ProblemPage(msgspec.Struct, frozen=True, kw_only=True):
-    """One page of a list of problems, by name. Audiences and blobs are left out: they may be long."""
+    """One page of problems, sorted by name. Audiences and blobs are omitted because they may be large."""
 
     items: tuple[ProblemEntry, ...] = ()
     next: str | None = None
     """The cursor of the next page, None on the last."""
 
 
-def entry_of(version: Version, former: ProblemEntry | None, size: int = 0) -> ProblemEntry:
-    """Return the entry that points to this version. ``former`` is the one that it replaces, and ``size`` the
-    bytes of a version that is new.
+def build_entry(
+    version: ProblemVersion, previous: ProblemEntry | None, size: int = 0
+) -> ProblemEntry:
+    """Return the entry that makes ``version`` active.
+
+    ``previous`` is the entry being replaced. ``size`` is the size in bytes of a newly stored version.
     """
     tests = version.tests
-    found = (
+    contents = (
         version.statement,
         tests.pack,
         *(c for t in version.samples for c in (t.stdin, t.expected)),
     )
-    blobs = {content.digest for content in found if content and content.inline is None}
+    blobs = {content.digest for content in contents if content and content.inline is None}
     return ProblemEntry(
         name=version.name,
         owner=version.owner,
         title=version.title,
         version=version.number,
-        newest=max(version.number, former.newest if former else 0),
+        newest=max(version.number, previous.newest if previous else 0),
         number=tests.number,
         points=tests.points,
         opens=version.opens,
@@ -234,49 +237,56 @@ def entry_of(version: Version, former: ProblemEntry | None, size: int = 0) -> Pr
         audience=version.audience,
         attempts=version.attempts,
         counts=version.counts,
-        blobs=tuple(sorted(blobs | set(former.blobs if former else ()))),
-        size=size + (former.size if former else 0),
+        blobs=tuple(sorted(blobs | set(previous.blobs if previous else ()))),
+        size=size + (previous.size if previous else 0),
     )
 
 
 def is_visible(
     entry: ProblemEntry, user: UserName | None, courses: Collection[Course], now: float
 ) -> bool:
-    """Return whether a user who is in these courses may see a problem now. None sees all.
+    """Return whether a user who belongs to ``courses`` may see the problem. ``user=None`` sees all
+    problems.
 
-    A course shows its problems if one of its teachers made them.
+    A course grants access only to problems that one of its teachers owns.
     """
     if not entry.version:
         return False
-    if user is None or user == entry.owner or shares(courses, user, entry.name, entry.owner):
+    if (
+        user is None
+        or user == entry.owner
+        or co_teaches_problem(courses, user, entry.name, entry.owner)
+    ):
         return True
-    to = entry.audience
-    invited = (
-        to.everybody
-        or user in to.users
+    audience = entry.audience
+    in_audience = (
+        audience.everybody
+        or user in audience.users
         or any(
-            course.name in to.courses or entry.name in course.problems
+            course.name in audience.courses or entry.name in course.problems
             for course in courses
             if course.is_taught_by(entry.owner)
         )
     )
-    return invited and (entry.opens is None or entry.opens <= now)
+    return in_audience and (entry.opens is None or entry.opens <= now)
 
 
-def judged_by(spec: Spec, version: Version) -> Spec:
-    """Return the description of a submission as this version of a problem runs and judges it."""
+def apply_problem(spec: Spec, version: ProblemVersion) -> Spec:
+    """Return a submission's spec with the command, limits and test cases of this problem version."""
     language = spec.language or ""
-    usual = PRESETS[language].run if language in PRESETS else spec.execute.command
+    default_command = PRESETS[language].run if language in PRESETS else spec.execute.command
     step = replace(
         spec.execute,
-        command=version.commands.get(language, usual),
+        command=version.commands.get(language, default_command),
         limits=version.language_limits.get(language, version.limits),
     )
-    wished = spec.requires.language_version
+    requested_version = spec.requires.language_version
     return replace(
         spec,
         execute=step,
-        requires=replace(version.requires, language_version=wished) if wished else version.requires,
+        requires=replace(version.requires, language_version=requested_version)
+        if requested_version
+        else version.requires,
         redundancy=version.redundancy,
         stop_at_failure=version.stop_at_failure,
         tests=version.tests,
@@ -284,127 +294,144 @@ def judged_by(spec: Spec, version: Version) -> Spec:
 
 
 class Score(msgspec.Struct, frozen=True, kw_only=True):
-    """What counts of one user's submissions to one problem."""
+    """One user's effective score for one problem."""
 
     user: UserName
     problem: ProblemName
     score: float | None = None
-    """None where nothing has a verdict yet."""
+    """None if no submission has a verdict yet."""
     task: TaskId
     """The submission that counts."""
     version: int
     """The version that judged it."""
     attempts: int = 1
-    """The number of submissions, however often each was judged."""
+    """The number of submissions. Rejudging does not increase it."""
     versions: Mapping[int, float] = {}
-    """The score by each version alone, where it was asked for."""
+    """The score under each problem version, if requested."""
 
 
 class Scores(msgspec.Struct, frozen=True, kw_only=True):
-    """By user, then in the order in which the problems were asked for."""
+    """Scores sorted by user, then in the order of the queried problems."""
 
     items: tuple[Score, ...] = ()
 
 
-FAILED = frozenset({"failed", "cancelled"})
-"""Statuses of submissions that do not count as attempts: they were not judged."""
+UNCOUNTED_STATUSES = frozenset({"failed", "cancelled"})
+"""Submissions with these statuses were not judged, so they do not use up an attempt."""
 
 
-def scores_of(
-    attempts: Iterable[Attempt], entry: ProblemEntry, *, versions: bool = False
+def compute_scores(
+    attempts: Iterable[ProblemAttempt], entry: ProblemEntry, *, versions: bool = False
 ) -> list[Score]:
-    """Return the scores in one problem, by user. A submission that the version that is used has not judged
-    counts as the version before it did, else the next.
+    """Return each user's score for one problem.
+
+    If the active version has not judged a submission, the nearest earlier version counts, or failing that
+    the nearest later one.
     """
     ordered = sorted(attempts)
-    by_version = _by_version(ordered, entry) if versions else {}
-    found = []
-    for user, chosen in _chosen(ordered, entry.version).items():
-        judged = [run for run in chosen if run.status not in FAILED]
-        best = _counting(judged[: entry.attempts] or chosen, entry)
-        found.append(
+    by_version = _scores_by_version(ordered, entry) if versions else {}
+    scores = []
+    for user, submissions in _submissions_by_user(ordered, entry.version).items():
+        judged = [attempt for attempt in submissions if attempt.status not in UNCOUNTED_STATUSES]
+        counted = _counted_submission(judged[: entry.attempts] or submissions, entry)
+        scores.append(
             Score(
                 user=user,
-                problem=best.problem,
-                score=best.points,
-                task=best.task,
-                version=best.version,
+                problem=counted.problem,
+                score=counted.points,
+                task=counted.task,
+                version=counted.version,
                 attempts=len(judged),
                 versions=by_version.get(user, {}),
             )
         )
-    return found
+    return scores
 
 
-def _chosen(ordered: Iterable[Attempt], used: int) -> dict[UserName, list[Attempt]]:
-    """Return each user's submissions, oldest first: of those tasks that judged one, the one that tells."""
-    rooted: dict[TaskId, TaskId] = {}
-    found: defaultdict[UserName, dict[TaskId, Attempt]] = defaultdict(dict)
-    for run in ordered:
-        root, runs = _root(run, rooted), found[run.user]
-        former = runs.get(root)
-        if former is None or _rank(former, used) < _rank(run, used):
-            runs[root] = run
-    return {user: list(runs.values()) for user, runs in found.items()}
+def _submissions_by_user(
+    ordered: Iterable[ProblemAttempt], active_version: int
+) -> dict[UserName, list[ProblemAttempt]]:
+    """Return each user's submissions, oldest first, each represented by its highest-ranked task."""
+    roots: dict[TaskId, TaskId] = {}
+    by_user: defaultdict[UserName, dict[TaskId, ProblemAttempt]] = defaultdict(dict)
+    for attempt in ordered:
+        root, by_root = _original_task(attempt, roots), by_user[attempt.user]
+        previous = by_root.get(root)
+        if previous is None or _rank(previous, active_version) < _rank(attempt, active_version):
+            by_root[root] = attempt
+    return {user: list(by_root.values()) for user, by_root in by_user.items()}
 
 
-def _root(run: Attempt, rooted: dict[TaskId, TaskId]) -> TaskId:
-    """Return the first task of the submission that this one judges. Those before it are in ``rooted``."""
-    if run.retry_of is None:
-        return run.task
-    root = rooted[run.task] = rooted.get(run.retry_of, run.retry_of)
+def _original_task(attempt: ProblemAttempt, roots: dict[TaskId, TaskId]) -> TaskId:
+    """Return the first task of the attempt's retry chain. Call in task order: ``roots`` records the
+    chains.
+    """
+    if attempt.retry_of is None:
+        return attempt.task
+    root = roots[attempt.task] = roots.get(attempt.retry_of, attempt.retry_of)
     return root
 
 
-def _rank(run: Attempt, used: int) -> tuple[bool, bool, bool, int, TaskId]:
-    before = run.version <= used
-    nearest = run.version if before else -run.version
-    return run.points is not None, run.status not in FAILED, before, nearest, run.task
+def _rank(attempt: ProblemAttempt, active_version: int) -> tuple[bool, bool, bool, int, TaskId]:
+    """Return a sort key among the tasks of one submission. The task with the highest key counts."""
+    not_newer = attempt.version <= active_version
+    closeness = attempt.version if not_newer else -attempt.version
+    return (
+        attempt.points is not None,
+        attempt.status not in UNCOUNTED_STATUSES,
+        not_newer,
+        closeness,
+        attempt.task,
+    )
 
 
-_points = attrgetter("points")
+_by_points = attrgetter("points")
 
 
-def _counting(chosen: Sequence[Attempt], entry: ProblemEntry) -> Attempt:
-    judged = [run for run in chosen if run.points is not None]
+def _counted_submission(
+    submissions: Sequence[ProblemAttempt], entry: ProblemEntry
+) -> ProblemAttempt:
+    judged = [attempt for attempt in submissions if attempt.points is not None]
     if entry.counts == "last" or not judged:
-        return (judged or chosen)[-1]
-    return judged[0] if len(judged) == 1 else max(judged, key=_points)
+        return (judged or submissions)[-1]
+    return judged[0] if len(judged) == 1 else max(judged, key=_by_points)
 
 
-def _by_version(
-    ordered: Iterable[Attempt], entry: ProblemEntry
+def _scores_by_version(
+    ordered: Iterable[ProblemAttempt], entry: ProblemEntry
 ) -> dict[UserName, dict[int, float]]:
-    judged: defaultdict[int, list[Attempt]] = defaultdict(list)
-    for run in ordered:
-        if run.points is not None:
-            judged[run.version].append(run)
-    found: defaultdict[UserName, dict[int, float]] = defaultdict(dict)
-    for version, runs in sorted(judged.items()):
-        for user, chosen in _chosen(runs, version).items():
-            found[user][version] = _counting(chosen[: entry.attempts], entry).points or 0.0
-    return found
+    attempts_by_version: defaultdict[int, list[ProblemAttempt]] = defaultdict(list)
+    for attempt in ordered:
+        if attempt.points is not None:
+            attempts_by_version[attempt.version].append(attempt)
+    scores: defaultdict[UserName, dict[int, float]] = defaultdict(dict)
+    for version, attempts in sorted(attempts_by_version.items()):
+        for user, submissions in _submissions_by_user(attempts, version).items():
+            scores[user][version] = (
+                _counted_submission(submissions[: entry.attempts], entry).points or 0.0
+            )
+    return scores
 
 
-def to_judge(attempts: Iterable[Attempt], version: int) -> list[TaskId]:
-    """Return the submissions that this version has not judged and is not about to: the first task of each
-    that is there, in order.
+def select_for_rejudge(attempts: Iterable[ProblemAttempt], version: int) -> list[TaskId]:
+    """Return the oldest surviving task of each submission that ``version`` has not judged or queued, in
+    order.
     """
-    rooted: dict[TaskId, TaskId] = {}
-    first: dict[TaskId, TaskId] = {}
-    done = set()
-    for run in sorted(attempts):
-        root = _root(run, rooted)
-        first.setdefault(root, run.task)
-        if run.version == version and run.status not in FAILED:
-            done.add(root)
-    return [task for root, task in first.items() if root not in done]
+    roots: dict[TaskId, TaskId] = {}
+    first_tasks: dict[TaskId, TaskId] = {}
+    covered = set()
+    for attempt in sorted(attempts):
+        root = _original_task(attempt, roots)
+        first_tasks.setdefault(root, attempt.task)
+        if attempt.version == version and attempt.status not in UNCOUNTED_STATUSES:
+            covered.add(root)
+    return [task for root, task in first_tasks.items() if root not in covered]
 
 
-class Rejudged(msgspec.Struct, frozen=True, kw_only=True):
-    """A part of the submissions that are judged anew."""
+class RejudgeProgress(msgspec.Struct, frozen=True, kw_only=True):
+    """The result of one page of a rejudge."""
 
     batch: BatchId | None = None
-    """The batch of the new tasks; None where there are none."""
+    """The batch of the new tasks, or None if there was nothing to rejudge."""
     next: TaskId | None = None
-    """The submission after which the next call begins; None: this was all."""
+    """The cursor for the next call, or None after the last page."""

@@ -1,4 +1,4 @@
-"""The pages of problems: the list, and one problem with its statement, a form, and what was submitted."""
+"""The web pages for problems: the list, and each problem's statement, submission form and submissions."""
 
 from __future__ import annotations
 
@@ -13,21 +13,20 @@ from werkzeug.wrappers import Response
 from accord.apps.problems import api, course_api
 from accord.apps.problems.client import problem_client
 from accord.apps.problems.course_model import Course
-from accord.apps.problems.model import ProblemEntry, ProblemQuery, Score, Version
-from accord.apps.problems.statement import statement
-from accord.core.lifecycle.status import Query, Summary
+from accord.apps.problems.model import ProblemEntry, ProblemQuery, ProblemVersion, Score
+from accord.apps.problems.statement import render_statement
+from accord.core.lifecycle.status import TaskQuery, TaskSummary
 from accord.core.model.errors import AccordError
 from accord.core.model.ids import ProblemName, TaskId, UserName
 from accord.core.model.result import Verdict
 from accord.core.model.user import Role
-from accord.gateway.api.cluster import languages_of
-from accord.gateway.http.auth import caller, gateway
+from accord.gateway.api.cluster import languages_out
+from accord.gateway.http.auth import current_caller, current_services
 from accord.gateway.http.errors import STATUS_BY_CODE
 from accord.gateway.web.pages import forms
 from accord.ports.store import ScoresQuery
 
-SHOWN = 25
-"""Submissions on the page of a problem."""
+MAX_LISTED_SUBMISSIONS = 25
 
 blueprint = Blueprint(
     "problems",
@@ -42,7 +41,7 @@ blueprint = Blueprint(
 
 
 class Section(msgspec.Struct, frozen=True, kw_only=True):
-    """Problems that belong together."""
+    """A titled section of the problem list."""
 
     title: str
     problems: Sequence[ProblemEntry]
@@ -51,107 +50,119 @@ class Section(msgspec.Struct, frozen=True, kw_only=True):
 
 @blueprint.get("")
 def index() -> str:
-    """Show the problems of the reader's courses, and below them all others that they may see."""
-    who = caller()
-    who.need(Role.READER)
+    """Show the problems of the caller's courses, followed by all other visible problems."""
+    who = current_caller()
+    who.require_role(Role.READER)
     user = None if who.admin else who.user
     text, cursor = request.args.get("text", "")[:200], request.args.get("cursor", "")
-    sections = [] if text or cursor else [_of_course(one) for one in course_api.courses()]
-    named = {problem.name for section in sections for problem in section.problems}
-    page = problem_client().problems(ProblemQuery(user=user, text=text, cursor=cursor))
-    others = [problem for problem in page.items if problem.name not in named]
+    sections = (
+        [] if text or cursor else [_course_section(entry) for entry in course_api.visible_courses()]
+    )
+    listed = {problem.name for section in sections for problem in section.problems}
+    page = problem_client().list_problems(ProblemQuery(user=user, text=text, cursor=cursor))
+    others = [problem for problem in page.items if problem.name not in listed]
     if others or not sections:
         title = "Other problems" if sections else ""
         sections.append(Section(title=title, problems=others))
-    onward = None
+    next_url = None
     if page.next:
-        onward = f"{url_for('.index')}?{urlencode({'text': text, 'cursor': page.next})}"
+        next_url = f"{url_for('.index')}?{urlencode({'text': text, 'cursor': page.next})}"
     return render_template(
         "problems.html",
         sections=sections,
-        scores=_own_scores([one.name for section in sections for one in section.problems]),
+        scores=_own_scores([entry.name for section in sections for entry in section.problems]),
         text=text,
-        next=onward,
-        now=gateway().clock.now(),
+        next=next_url,
+        now=current_services().clock.now(),
     )
 
 
-def _of_course(course: Course) -> Section:
-    who = caller()
+def _course_section(course: Course) -> Section:
+    who = current_caller()
     problems: Sequence[ProblemEntry] = ()
     if course.problems:
-        wanted = ProblemQuery(
+        query = ProblemQuery(
             names=course.problems, user=None if who.admin else who.user, limit=1000
         )
-        problems = problem_client().problems(wanted).items
+        problems = problem_client().list_problems(query).items
     return Section(title=course.title or course.name, problems=problems, course=course)
 
 
 def _own_scores(names: Sequence[ProblemName]) -> Mapping[str, Score]:
     if not names:
         return {}
-    wanted = ScoresQuery(problems=tuple(dict.fromkeys(names)), user=caller().user)
-    return {score.problem: score for score in problem_client().scores(wanted).items}
+    query = ScoresQuery(problems=tuple(dict.fromkeys(names)), user=current_caller().user)
+    return {score.problem: score for score in problem_client().scores(query).items}
 
 
 # -- one problem -----------------------------------------------------------------------------
 
 
-class Attempts(msgspec.Struct, frozen=True, kw_only=True):
-    """What was submitted to a problem, newest first."""
+class RecentSubmissions(msgspec.Struct, frozen=True, kw_only=True):
+    """The latest submissions to a problem, newest first."""
 
-    items: Sequence[Summary]
+    items: Sequence[TaskSummary]
     verdicts: Mapping[TaskId, Sequence[Verdict]]
-    """Of the tests, where the reader may see them."""
+    """Per-case verdicts, if the caller may see them."""
     live: bool
     """True while some have no result yet."""
 
 
 @blueprint.get("/<name>")
 def show(name: str) -> str:
-    """Show one problem, and what the reader has submitted to it: or all if they made it."""
-    return _page(api.read(name), MultiDict(), None)
+    """Show a problem with the caller's submissions, or with everyone's for its teachers."""
+    return _render_problem(api.get_visible_problem(name), MultiDict(), None)
 
 
 @blueprint.post("/<name>")
 def submit(name: str) -> Response | tuple[str, int]:
-    """Submit a program, and show the problem with it; or the form again with what is wrong."""
-    version = api.read(name)
+    """Submit a program and redirect to the problem, or show the form again with the error."""
+    version = api.get_visible_problem(name)
     try:
-        api.add(name, forms.program_of(request))
+        api.add_submission(name, forms.parse_program(request))
     except AccordError as error:
-        return _page(version, request.form, error.message), STATUS_BY_CODE.get(error.code, 500)
+        return _render_problem(version, request.form, error.message), STATUS_BY_CODE.get(
+            error.code, 500
+        )
     return redirect(url_for(".show", name=name, _anchor="attempts"), 303)
 
 
-def _page(version: Version, values: MultiDict[str, str], error: str | None) -> str:
-    teaches = api.teaches(version)
-    attempts = _attempts(version, request.args.get("user") if teaches else caller().user)
-    known = languages_of(gateway().judicator.executors())
+def _render_problem(version: ProblemVersion, values: MultiDict[str, str], error: str | None) -> str:
+    teaches = api.caller_teaches(version)
+    attempts = _recent_submissions(
+        version, request.args.get("user") if teaches else current_caller().user
+    )
+    available = languages_out(current_services().judicator.executors())
     newest = next(iter(attempts.items), None)
     return render_template(
         "problem.html",
         problem=api.problem_out(version),
-        statement=statement,
+        statement=render_statement,
         teaches=teaches,
         attempts=attempts,
         own=_own_scores([version.name]).get(version.name),
-        languages=[one for one in known if not version.languages or one.name in version.languages],
+        languages=[
+            language
+            for language in available
+            if not version.languages or language.name in version.languages
+        ],
         values=values,
         chosen=values.get("language") or (newest and newest.language) or "python",
-        closed=version.closes is not None and gateway().clock.now() >= version.closes,
+        closed=version.closes is not None and current_services().clock.now() >= version.closes,
         error=error,
     )
 
 
-def _attempts(version: Version, user: str | None) -> Attempts:
-    judicator = gateway().judicator
-    wanted = Query(problem=version.name, user=UserName(user) if user else None, limit=SHOWN)
-    found = judicator.search(wanted).items
-    shown = version.show != "score" or api.teaches(version)
-    judged = [one.id for one in found if one.status.done] if shown else []
-    return Attempts(
-        items=found,
+def _recent_submissions(version: ProblemVersion, user: str | None) -> RecentSubmissions:
+    judicator = current_services().judicator
+    query = TaskQuery(
+        problem=version.name, user=UserName(user) if user else None, limit=MAX_LISTED_SUBMISSIONS
+    )
+    summaries = judicator.search(query).items
+    show_verdicts = version.show != "score" or api.caller_teaches(version)
+    judged = [summary.id for summary in summaries if summary.status.done] if show_verdicts else []
+    return RecentSubmissions(
+        items=summaries,
         verdicts=problem_client().verdicts(judged).items if judged else {},
-        live=not all(one.status.done for one in found),
+        live=not all(summary.status.done for summary in summaries),
     )

@@ -1,4 +1,4 @@
-"""The etcd of a node: ``run`` is the main of its service; the rest is what other parts need to know of it."""
+"""A node's etcd: the service's entry point, ``run``, and helpers for the rest of the system."""
 
 from __future__ import annotations
 
@@ -7,150 +7,163 @@ from collections.abc import Sequence
 from contextlib import suppress
 
 from accord import logs
-from accord.boot.child_server import ETCD, KeptServer, find_program
-from accord.boot.etcd.discovery import ESTABLISHED, ROUND, Resolve, find_location, resolve
-from accord.boot.etcd.paths import MEMBER_ROLE, EtcdLocation, clients_of
-from accord.boot.etcd.service import GatewayService, MemberService
+from accord.boot.child_server import ETCD, ServerExecutable, find_program
+from accord.boot.etcd.discovery import (
+    ESTABLISHED_KEY,
+    PROBE_INTERVAL_SECONDS,
+    Resolver,
+    find_location,
+    resolve_host,
+)
+from accord.boot.etcd.paths import MEMBER_ROLE, EtcdLocation, voter_addresses
+from accord.boot.etcd.service import EtcdGatewayService, MemberService
 from accord.clock import SystemClock
 from accord.config import Settings
 from accord.core.cluster import etcd_bootstrap
 from accord.core.cluster.etcd_bootstrap import EtcdMember
 from accord.core.model.errors import Invalid, NotFound, Unavailable
-from accord.stores.etcd.client import UNAVAILABLE, Etcd, EtcdRefused
+from accord.stores.etcd.client import GRPC_UNAVAILABLE, EtcdClient, EtcdRefused
 
-_log = logs.get("etcd")
+_log = logs.get_logger("etcd")
 
 
-def run(settings: Settings, stop: threading.Event, resolved: Resolve = resolve) -> None:
-    """Run this node's etcd until ``stop``. Raises Invalid for wrong settings, Unavailable."""
+def run(settings: Settings, stop: threading.Event, resolver: Resolver = resolve_host) -> None:
+    """Run this node's etcd until ``stop`` is set. Raises Invalid for bad settings, Unavailable if etcd
+    fails.
+    """
     clock = SystemClock()
-    find_program(ETCD, settings.etcd.program)  # before it waits for a name
-    service = MemberService if settings.node.role == MEMBER_ROLE else GatewayService
+    find_program(ETCD, settings.etcd.program)  # fail early, before waiting for DNS
+    service_class = MemberService if settings.node.role == MEMBER_ROLE else EtcdGatewayService
     while not stop.is_set():
-        location = find_location(settings, resolved)
+        location = find_location(settings, resolver)
         if location is not None:
-            program = KeptServer(ETCD, settings.etcd.program, location.folder)
-            service(program, location, settings.etcd, resolved, clock, stop).run()
+            program = ServerExecutable(ETCD, settings.etcd.program, location.directory)
+            service_class(program, location, settings.etcd, resolver, clock, stop).run()
             return
-        clock.wait_event(stop, ROUND)
+        clock.wait_event(stop, PROBE_INTERVAL_SECONDS)
 
 
-def host(settings: Settings, resolved: Resolve = resolve) -> str | None:
-    """Return the host by which others reach this node; None where only ``etcd.discover`` can tell."""
-    location = find_location(settings, resolved)
+def advertised_host(settings: Settings, resolver: Resolver = resolve_host) -> str | None:
+    """Return the host by which other nodes reach this one, or None if ``etcd.discover`` does not list it
+    yet.
+    """
+    location = find_location(settings, resolver)
     return location.host if location else None
 
 
-def client(settings: Settings) -> Etcd:
-    """By which the programs of this node speak to etcd."""
-    return EtcdLocation.of(settings).etcd()
+def local_client(settings: Settings) -> EtcdClient:
+    """Return a client for this node's etcd."""
+    return EtcdLocation.from_settings(settings).connect()
 
 
-def ready(settings: Settings) -> bool:
-    etcd = client(settings)
+def is_ready(settings: Settings) -> bool:
+    etcd = local_client(settings)
     try:
-        return etcd.get(ESTABLISHED) is not None
+        return etcd.get(ESTABLISHED_KEY) is not None
     except Unavailable:
         return False
     finally:
         etcd.close()
 
 
-PATIENCE = 15.0
-"""Seconds for which a removal is repeated: etcd refuses it for 5 s after members changed."""
+REMOVAL_TIMEOUT_SECONDS = 15.0
+"""Removal is retried because etcd rejects it for 5 s after a membership change."""
 
 
 def leave(settings: Settings) -> None:
-    """Take this node's etcd out of its cluster for good; nothing to do where it is no member. Its service
-    then rests until the node is started again.
+    """Remove this node's etcd from its cluster. Does nothing if it is not a member.
 
-    To be called while the service runs, or after it. Raises Invalid where it is the only member,
-    Unavailable where the others could not go on without it.
+    The service may be running or stopped; it then idles until the node restarts. Raises Invalid if this is
+    the only member, and Unavailable if the others would lose quorum.
     """
     if settings.node.role != MEMBER_ROLE:
         return
-    location = find_location(settings, resolve) or EtcdLocation.of(settings)
-    members = _ask(location)
-    mine = next((m for m in members if location.peer in m.peers), None)
-    if mine is None:
+    location = find_location(settings, resolve_host) or EtcdLocation.from_settings(settings)
+    members = _fetch_members(location)
+    own_member = next((m for m in members if location.peer_url in m.peers), None)
+    if own_member is None:
         return
-    others = [m for m in members if m.id != mine.id]
-    _check_others(location, others)
-    location.left.touch()
+    others = [m for m in members if m.id != own_member.id]
+    _check_remaining_quorum(location, others)
+    location.leave_marker.touch()
     try:
-        _hand_over(location, mine, others)
-        _remove(location, mine, others)
+        _transfer_leadership(location, own_member, others)
+        _remove_with_retries(location, own_member, others)
     except BaseException:
-        location.left.unlink(missing_ok=True)
+        location.leave_marker.unlink(missing_ok=True)
         raise
 
 
-def remove(settings: Settings, name: str) -> None:
+def remove_dead_member(settings: Settings, name: str) -> None:
     """Remove the dead member ``name``. Raises NotFound, Unavailable, Invalid if it is alive."""
-    location = EtcdLocation.of(settings)
-    members = _ask(location)
-    gone = next((m for m in members if m.name == name), None)
-    if gone is None:
-        known = ", ".join(sorted(m.name for m in members))
-        raise NotFound(f"etcd has no member {name}. There are: {known}.")
-    if _works(location, gone):
+    location = EtcdLocation.from_settings(settings)
+    members = _fetch_members(location)
+    dead = next((m for m in members if m.name == name), None)
+    if dead is None:
+        names = ", ".join(sorted(m.name for m in members))
+        raise NotFound(f"etcd has no member {name}. There are: {names}.")
+    if _has_leader(location, dead):
         raise Invalid(f"{name} still works. Run 'accord leave' on that node instead.")
-    others = [m for m in members if m.id != gone.id]
-    _check_others(location, others)
-    _remove(location, gone, others)
+    others = [m for m in members if m.id != dead.id]
+    _check_remaining_quorum(location, others)
+    _remove_with_retries(location, dead, others)
 
 
-def forget_others(settings: Settings) -> None:
-    """Make this node's etcd the only member at its next start. Raises Invalid where the others work."""
-    location = find_location(settings, resolve) or EtcdLocation.of(settings)
+def force_single_member(settings: Settings) -> None:
+    """Make this node's etcd the only member at its next start. Raises Invalid if the cluster is healthy."""
+    location = find_location(settings, resolve_host) or EtcdLocation.from_settings(settings)
     if not location.has_data:
         raise Invalid("The etcd of this node has no data. Run the command on another judicator.")
-    for member in location.remembered():
-        if member.name != location.name and _works(location, member):  # then a majority does
+    for member in location.load_members():
+        if member.name != location.name and _has_leader(location, member):  # so there is a quorum
             raise Invalid(
                 f"The cluster works, but the etcd of this node does not ({member.name} says so). Restart "
                 "this node, or see its log."
             )
-    location.alone.touch()
+    location.force_new_cluster_marker.touch()
 
 
-def _ask(location: EtcdLocation) -> Sequence[EtcdMember]:
-    known = location.remembered()
-    for etcd in location.etcds([location.local, *clients_of(known)]):
+def _fetch_members(location: EtcdLocation) -> Sequence[EtcdMember]:
+    saved = location.load_members()
+    for etcd in location.connect_each([location.local_address, *voter_addresses(saved)]):
         with suppress(Unavailable):
             return etcd.members()
-    if known:
+    if saved:
         raise Unavailable("No member of the etcd cluster answers. Start them.")
     return ()
 
 
-def _check_others(location: EtcdLocation, others: Sequence[EtcdMember]) -> None:
+def _check_remaining_quorum(location: EtcdLocation, others: Sequence[EtcdMember]) -> None:
     voters = [m for m in others if not m.learner]
     if not voters:
         raise Invalid(
             "This is the only judicator of the cluster. It cannot leave. Stop it instead."
         )
-    working = sum(_works(location, m) for m in voters)
-    if working < etcd_bootstrap.majority(len(voters)):
+    healthy = sum(_has_leader(location, m) for m in voters)
+    if healthy < etcd_bootstrap.majority(len(voters)):
         raise Unavailable(
-            f"Only {working} of the {len(voters)} other judicators have a working etcd. The cluster needs "
+            f"Only {healthy} of the {len(voters)} other judicators have a working etcd. The cluster needs "
             "more than half. Start them first."
         )
 
 
-def _works(location: EtcdLocation, member: EtcdMember) -> bool:
-    for etcd in location.etcds(clients_of([member])):
+def _has_leader(location: EtcdLocation, member: EtcdMember) -> bool:
+    for etcd in location.connect_each(voter_addresses([member])):
         with suppress(Unavailable):
             return etcd.status().leader != 0
     return False
 
 
-def _hand_over(location: EtcdLocation, mine: EtcdMember, others: Sequence[EtcdMember]) -> None:
-    """A leader names its successor first, which spares the others an election."""
-    etcd = location.etcd()
+def _transfer_leadership(
+    location: EtcdLocation, own_member: EtcdMember, others: Sequence[EtcdMember]
+) -> None:
+    """If this member is the leader, transfer leadership first to avoid an election."""
+    etcd = location.connect()
     try:
-        if etcd.status().leader == mine.id:
-            etcd.hand_over(next(m.id for m in others if not m.learner and _works(location, m)))
+        if etcd.status().leader == own_member.id:
+            etcd.transfer_leadership(
+                next(m.id for m in others if not m.learner and _has_leader(location, m))
+            )
     except Unavailable as error:
         extra = {"action": "not_handed_over", "why": error.message}
         _log.info("The other members must elect a leader", extra=extra)
@@ -158,15 +171,17 @@ def _hand_over(location: EtcdLocation, mine: EtcdMember, others: Sequence[EtcdMe
         etcd.close()
 
 
-def _remove(location: EtcdLocation, member: EtcdMember, others: Sequence[EtcdMember]) -> None:
+def _remove_with_retries(
+    location: EtcdLocation, member: EtcdMember, others: Sequence[EtcdMember]
+) -> None:
     clock = SystemClock()
-    until = clock.monotonic() + PATIENCE
+    deadline = clock.monotonic() + REMOVAL_TIMEOUT_SECONDS
     while True:
         try:
             _remove_once(location, member, others)
         except Unavailable as error:
-            final = isinstance(error, EtcdRefused) and error.grpc != UNAVAILABLE
-            if final or clock.monotonic() >= until:
+            is_permanent = isinstance(error, EtcdRefused) and error.grpc_code != GRPC_UNAVAILABLE
+            if is_permanent or clock.monotonic() >= deadline:
                 raise
             clock.wait_event(threading.Event(), 0.5)
         else:
@@ -175,11 +190,11 @@ def _remove(location: EtcdLocation, member: EtcdMember, others: Sequence[EtcdMem
 
 
 def _remove_once(location: EtcdLocation, member: EtcdMember, others: Sequence[EtcdMember]) -> None:
-    """Through the first of the others that answers."""
+    """Remove the member through the first other member that responds."""
     failure = Unavailable("None of the other members of etcd answers.")
-    for etcd in location.etcds(clients_of(others)):
+    for etcd in location.connect_each(voter_addresses(others)):
         try:
-            return etcd.remove(member.id)
+            return etcd.remove_member(member.id)
         except EtcdRefused:
             raise
         except Unavailable as error:

@@ -1,4 +1,4 @@
-"""The search of a node without data for its cluster: ask, decide, and begin one or be admitted."""
+"""Cluster discovery for a node without etcd data: probe the peers, then bootstrap a cluster or join one."""
 
 from __future__ import annotations
 
@@ -15,59 +15,61 @@ import msgspec
 import requests
 
 from accord import logs
-from accord.boot.etcd.paths import MEMBER_ROLE, EtcdLocation, address_of, clients_of, host_of
+from accord.boot.etcd.paths import MEMBER_ROLE, EtcdLocation, address_of, host_of, voter_addresses
 from accord.clock import SystemIds
-from accord.config import EtcdSettings, Settings, is_loopback, misconfigured
+from accord.config import EtcdSettings, Settings, config_error, is_loopback
 from accord.core.cluster import etcd_bootstrap
 from accord.core.cluster.etcd_bootstrap import (
-    Answer,
-    Begin,
+    Bootstrap,
+    BootstrapDecision,
     EtcdCluster,
     EtcdMember,
     InitialMember,
     Join,
     NoCluster,
-    Step,
+    ProbeResponse,
     Wait,
 )
 from accord.core.model.errors import Unavailable
 from accord.ports.clock import Clock
-from accord.stores.etcd.client import Etcd, EtcdRefused, new_session, to_member
+from accord.stores.etcd.client import EtcdClient, EtcdRefused, new_session, parse_member
 from accord.tls.credentials import Credentials
 
-PROMISE = 30.0
-"""Seconds for which a node that was asked by one about to begin a cluster begins none itself. This
-keeps two nodes from each starting a cluster."""
-PATIENCE = 1.0
-"""Seconds for an answer."""
+BOOTSTRAP_PROMISE_SECONDS = 30.0
+"""After a probe from a node that is about to bootstrap, this node does not bootstrap for this long. That
+prevents two clusters.
+"""
+PROBE_TIMEOUT_SECONDS = 1.0
 
-_log = logs.get("etcd")
+_log = logs.get_logger("etcd")
 
-_PATH = "/members"
-_BEGINS = "Accord-Begins"
-"""The header by which who asks says that it is about to begin a cluster."""
+_MEMBERS_PATH = "/members"
+_BOOTSTRAP_HEADER = "Accord-Begins"
+"""Marks a probe whose sender is about to bootstrap a cluster."""
 
 
-class _Server(ThreadingTCPServer):
+class _ProbeTCPServer(ThreadingTCPServer):
     daemon_threads = True
     credentials: Credentials | None = None
 
     def get_request(self) -> tuple[Any, Any]:
-        """Return a connection, by TLS where nodes speak that; the handshake comes with the first read."""
+        """Accept a connection, wrapped in TLS if enabled. The handshake happens on the first read."""
         sock, address = super().get_request()
         if self.credentials is None:
             return sock, address
-        context = self.credentials.members()
+        context = self.credentials.etcd_server_context()
         return context.wrap_socket(sock, True, do_handshake_on_connect=False), address
 
     def handle_error(self, _request: object, client_address: object) -> None:
-        """Log it alone: the one who asked did not wait for the answer, and will ask again."""
+        """Only log the error: the client gave up waiting and will probe again."""
         extra = {"action": "unheard", "by": str(client_address)}
-        _log.debug("An answer was not taken", extra=extra, exc_info=True)
+        _log.debug("A probe response could not be delivered", extra=extra, exc_info=True)
 
 
 class ProbeServer:
-    """Answers "alive, no cluster" where etcd itself would answer with its members. Raises Invalid."""
+    """Responds "alive, no cluster" on the peer port until etcd starts. Raises Invalid if the port is in
+    use.
+    """
 
     def __init__(self, location: EtcdLocation, instance: str, clock: Clock) -> None:
         self._body = msgspec.json.encode(
@@ -77,40 +79,42 @@ class ProbeServer:
         self._lock = threading.Lock()
         self._promised_until = -1.0
         self._sealed = False
-        port = location.bind(location.peer_port, "etcd.peer_port")
-        self._server = _Server(port.getsockname(), partial(_Handler, self), bind_and_activate=False)
+        listener = location.bind(location.peer_port, "etcd.peer_port")
+        self._server = _ProbeTCPServer(
+            listener.getsockname(), partial(_ProbeHandler, self), bind_and_activate=False
+        )
         self._server.socket.close()
-        self._server.socket = port
+        self._server.socket = listener
         self._server.credentials = location.credentials
         self._thread = threading.Thread(
             target=self._server.serve_forever, args=(0.1,), name="probes", daemon=True
         )
         self._thread.start()
 
-    def answer(self, *, begins: bool) -> bytes:
-        """Return the answer to a probe; empty once a cluster is begun here."""
+    def respond(self, *, bootstrapping: bool) -> bytes:
+        """Return the response body for a probe. It is empty once this node has committed to bootstrapping."""
         with self._lock:
             if self._sealed:
                 return b""
-            if begins:
-                self._promised_until = self._clock.monotonic() + PROMISE
+            if bootstrapping:
+                self._promised_until = self._clock.monotonic() + BOOTSTRAP_PROMISE_SECONDS
             return self._body
 
-    def seal(self) -> bool:
-        """Return whether a cluster may be begun here: nobody was promised otherwise, nor is any more."""
+    def try_seal(self) -> bool:
+        """Commit to bootstrapping and make no more promises. Return False if a promise is still in force."""
         with self._lock:
             self._sealed = self._clock.monotonic() >= self._promised_until
             return self._sealed
 
     def close(self) -> None:
-        """Free the port for etcd. May be called twice."""
+        """Release the port for etcd. Idempotent."""
         self._server.shutdown()
         self._server.server_close()
         self._thread.join()
 
 
-class _Handler(BaseHTTPRequestHandler):
-    """Each answer has status 503, which makes members of an etcd cluster try again later."""
+class _ProbeHandler(BaseHTTPRequestHandler):
+    """Always responds with 503, which makes etcd members retry later."""
 
     timeout = 5.0
 
@@ -118,68 +122,78 @@ class _Handler(BaseHTTPRequestHandler):
         self._probes = probes
         super().__init__(*arguments)
 
-    def do_GET(self) -> None:  # the library's name
-        asked = self.path == _PATH
-        body = self._probes.answer(begins=_BEGINS in self.headers) if asked else b""
+    def do_GET(self) -> None:  # name required by http.server
+        is_probe = self.path == _MEMBERS_PATH
+        body = (
+            self._probes.respond(bootstrapping=_BOOTSTRAP_HEADER in self.headers)
+            if is_probe
+            else b""
+        )
         self.send_response(requests.codes.unavailable)
         self.send_header("Content-Type", "application/json")
         self.send_header("Content-Length", str(len(body)))
         self.end_headers()
         self.wfile.write(body)
 
-    do_POST = do_GET  # noqa: N815  # the library's name
+    do_POST = do_GET  # noqa: N815  # name required by http.server
 
     def log_message(self, *_: object) -> None:
-        """Nobody needs a line for each question."""
+        """Suppress the access log."""
 
 
-def ask_all(
-    location: EtcdLocation, peers: Iterable[str], *, begins: bool = False
-) -> Mapping[str, Answer]:
-    """Ask all members at these URLs at once. Return their answers by URL."""
-    return _all(partial(ask, location, begins=begins), peers)
+def probe_peers(
+    location: EtcdLocation, peers: Iterable[str], *, bootstrapping: bool = False
+) -> Mapping[str, ProbeResponse]:
+    """Probe the peer URLs concurrently. Return the responses by URL."""
+    return _probe_concurrently(partial(probe_peer, location, bootstrapping=bootstrapping), peers)
 
 
-def ask_clients(location: EtcdLocation, addresses: Iterable[str]) -> Mapping[str, Answer]:
-    """Return the same of etcds that are known by ``host:port`` of their service for clients."""
-    return _all(partial(_ask_client, location), addresses)
+def probe_client_addresses(
+    location: EtcdLocation, addresses: Iterable[str]
+) -> Mapping[str, ProbeResponse]:
+    """Probe etcd client addresses (``host:port``) concurrently. Return the responses by address."""
+    return _probe_concurrently(partial(_probe_client_address, location), addresses)
 
 
-def _all(question: Any, addresses: Iterable[str]) -> Mapping[str, Answer]:
-    asked = list(dict.fromkeys(addresses))
-    if not asked:
+def _probe_concurrently(probe: Any, addresses: Iterable[str]) -> Mapping[str, ProbeResponse]:
+    unique = list(dict.fromkeys(addresses))
+    if not unique:
         return {}
-    with ThreadPoolExecutor(len(asked), thread_name_prefix="ask") as threads:
-        return dict(zip(asked, threads.map(question, asked), strict=True))
+    with ThreadPoolExecutor(len(unique), thread_name_prefix="ask") as threads:
+        return dict(zip(unique, threads.map(probe, unique), strict=True))
 
 
-def ask(location: EtcdLocation, peer: str, *, begins: bool = False) -> Answer:
-    """Ask the member at the URL ``peer``. ``begins``: whoever waits there shall go on waiting."""
+def probe_peer(location: EtcdLocation, peer: str, *, bootstrapping: bool = False) -> ProbeResponse:
+    """Probe a peer URL. Return None if it is unreachable. ``bootstrapping`` asks the peer not to
+    bootstrap.
+    """
     with new_session(location.credentials) as session:
         try:
-            headers = {_BEGINS: "1"} if begins else {}
-            answer = session.get(peer + _PATH, headers=headers, timeout=PATIENCE)
+            headers = {_BOOTSTRAP_HEADER: "1"} if bootstrapping else {}
+            response = session.get(
+                peer + _MEMBERS_PATH, headers=headers, timeout=PROBE_TIMEOUT_SECONDS
+            )
         except requests.RequestException:
             return None
-    return _read(answer)
+    return _parse_probe_response(response)
 
 
-_waiting = msgspec.json.Decoder(NoCluster)
+_no_cluster_decoder = msgspec.json.Decoder(NoCluster)
 
 
-def _read(answer: requests.Response) -> Answer:
+def _parse_probe_response(response: requests.Response) -> ProbeResponse:
     try:
-        if answer.status_code != requests.codes.ok:
-            return _waiting.decode(answer.content)
-        found = msgspec.json.decode(answer.content, type=list[dict[str, Any]])
+        if response.status_code != requests.codes.ok:
+            return _no_cluster_decoder.decode(response.content)
+        members = msgspec.json.decode(response.content, type=list[dict[str, Any]])
     except (msgspec.DecodeError, msgspec.ValidationError):
         return None
-    cluster = answer.headers.get("X-Etcd-Cluster-Id", "")
-    return EtcdCluster(id=cluster, members=tuple(map(to_member, found)))
+    cluster_id = response.headers.get("X-Etcd-Cluster-Id", "")
+    return EtcdCluster(id=cluster_id, members=tuple(map(parse_member, members)))
 
 
-def _ask_client(location: EtcdLocation, address: str) -> Answer:
-    etcd = Etcd(address, PATIENCE, location.credentials)
+def _probe_client_address(location: EtcdLocation, address: str) -> ProbeResponse:
+    etcd = EtcdClient(address, PROBE_TIMEOUT_SECONDS, location.credentials)
     try:
         return EtcdCluster(id=f"{etcd.status().cluster:x}", members=tuple(etcd.members()))
     except Unavailable:
@@ -188,76 +202,81 @@ def _ask_client(location: EtcdLocation, address: str) -> Answer:
         etcd.close()
 
 
-SETTLED = 3.0
-"""Seconds for which a name must have listed the same addresses before one of them begins alone."""
-FRESH = 5.0
-"""Seconds for which what others answered is trusted; a process may have been frozen meanwhile."""
-GONE = 10.0
-"""Seconds of silence after which a member makes room for a node of the same name."""
-FORGOTTEN = 15.0
-"""Seconds without a question after which a member's silence is judged anew."""
-ROUND = 0.5
-"""Seconds between two rounds of questions."""
-ESTABLISHED = "accord/cluster"
-"""The key that says that a cluster is one to stay."""
+DNS_STABLE_SECONDS = 3.0
+"""A node bootstraps alone only after DNS has returned the same addresses for this long."""
+MAX_PROBE_AGE_SECONDS = 5.0
+"""Older responses are discarded: this process may have been suspended since."""
+REPLACE_MEMBER_AFTER_SECONDS = 10.0
+"""A member that is unresponsive for this long may be replaced by a node with the same name."""
+DOWNTIME_RESET_SECONDS = 15.0
+"""A peer's downtime restarts from zero if it was not probed for this long."""
+PROBE_INTERVAL_SECONDS = 0.5
+ESTABLISHED_KEY = "accord/cluster"
+"""Exists once a cluster is permanent and will not yield to another."""
 
-Resolve = Callable[[str], Sequence[str]]
-"""The IP addresses that a name stands for now; none where it is unknown."""
+Resolver = Callable[[str], Sequence[str]]
+"""Maps a host name to its current IP addresses, or to none if it is unknown."""
 
 
-def resolve(name: str) -> Sequence[str]:
+def resolve_host(name: str) -> Sequence[str]:
     try:
-        found = socket.getaddrinfo(name, None, type=socket.SOCK_STREAM)
+        records = socket.getaddrinfo(name, None, type=socket.SOCK_STREAM)
     except socket.gaierror:
         return []
-    return etcd_bootstrap.by_address([str(address[0]) for *_, address in found])
+    return etcd_bootstrap.sort_addresses([str(address[0]) for *_, address in records])
 
 
-class PeerSilence:
-    """For how long members have not answered, as far as was asked."""
+class PeerDowntimeTracker:
+    """Tracks how long each probed peer has been unresponsive."""
 
     def __init__(self, location: EtcdLocation, clock: Clock) -> None:
         self._location = location
         self._clock = clock
-        self._silent: dict[str, tuple[float, float]] = {}
-        """Since when, and when that was last found so."""
+        self._outages: dict[str, tuple[float, float]] = {}
+        """By peer URL: the times of the first and the latest failed probe."""
 
-    def of(self, peer: str) -> float | None:
-        """Ask that member now: None where it answers, else the seconds since it was found silent."""
-        if ask(self._location, peer) is not None:
-            self._silent.pop(peer, None)
+    def probe_downtime(self, peer: str) -> float | None:
+        """Probe a peer. Return None if it responds, otherwise the seconds since it first failed to."""
+        if probe_peer(self._location, peer) is not None:
+            self._outages.pop(peer, None)
             return None
         now = self._clock.monotonic()
-        since, last = self._silent.get(peer, (now, now))
-        if now - last > FORGOTTEN:
+        since, last = self._outages.get(peer, (now, now))
+        if now - last > DOWNTIME_RESET_SECONDS:
             since = now
-        self._silent[peer] = since, now
+        self._outages[peer] = since, now
         return now - since
 
 
-def find_location(settings: Settings, resolved: Resolve) -> EtcdLocation | None:
-    """Return the location of this node's etcd. None: only ``etcd.discover`` can tell it, and does not yet."""
-    location = EtcdLocation.of(settings)
+def find_location(settings: Settings, resolver: Resolver) -> EtcdLocation | None:
+    """Return the location of this node's etcd, or None if ``etcd.discover`` does not list this node yet."""
+    location = EtcdLocation.from_settings(settings)
     if settings.node.host or not settings.etcd.discover or settings.node.role != MEMBER_ROLE:
         return location
-    own = own_among(resolved(settings.etcd.discover), location.host, resolved)
-    if own is not None:
-        return EtcdLocation.of(settings, own)
-    # a restart with data must not wait for a name server, unless the node has another address now
-    former = location.former
-    known = former is not None and location.has_data and _is_own(host_of(former.peers[0]))
-    return EtcdLocation.of(settings, host_of(former.peers[0])) if former and known else None
+    own_address = find_own_address(resolver(settings.etcd.discover), location.host, resolver)
+    if own_address is not None:
+        return EtcdLocation.from_settings(settings, own_address)
+    # A restart with data must not wait for DNS, unless the node's address has changed.
+    saved = location.saved_member
+    can_reuse = (
+        saved is not None and location.has_data and _is_local_address(host_of(saved.peers[0]))
+    )
+    return (
+        EtcdLocation.from_settings(settings, host_of(saved.peers[0]))
+        if saved and can_reuse
+        else None
+    )
 
 
-def own_among(addresses: Sequence[str], host: str, resolved: Resolve) -> str | None:
-    """Return the one of the addresses that belongs to the node called ``host``."""
-    known = {host, *resolved(host)}
-    # many machines know their own name as a loopback address only
-    return next((a for a in addresses if a in known or _is_own(a)), None)
+def find_own_address(addresses: Sequence[str], host: str, resolver: Resolver) -> str | None:
+    """Return the first of ``addresses`` that belongs to this node, whose name is ``host``."""
+    own_addresses = {host, *resolver(host)}
+    # Many machines resolve their own name only to a loopback address, so also try to bind.
+    return next((a for a in addresses if a in own_addresses or _is_local_address(a)), None)
 
 
-def _is_own(address: str) -> bool:
-    """Return whether this machine has that address, and no other could."""
+def _is_local_address(address: str) -> bool:
+    """Return whether this is a non-loopback address of this machine."""
     if is_loopback(address):
         return False
     family = socket.AF_INET6 if ":" in address else socket.AF_INET
@@ -269,230 +288,257 @@ def _is_own(address: str) -> bool:
     return True
 
 
-class Peers:
-    """The nodes that this one was told of, or remembers; without itself, where it is a ``member``."""
+class PeerFinder:
+    """Finds peers in the settings, DNS and the saved member list. Excludes this node if it is a member."""
 
     def __init__(
-        self, location: EtcdLocation, settings: EtcdSettings, resolved: Resolve, *, member: bool
+        self, location: EtcdLocation, settings: EtcdSettings, resolver: Resolver, *, is_member: bool
     ) -> None:
         self._location = location
-        self._own = {location.peer, address_of(location.client)} if member else set()
+        self._own_addresses = (
+            {location.peer_url, address_of(location.client_url)} if is_member else set()
+        )
         self._settings = settings
-        self._resolved = resolved
+        self._resolver = resolver
 
     def initial_members(self) -> Sequence[InitialMember]:
         scheme = self._location.url("", 0).partition("://")[0]
-        return [_initial_member(entry, scheme) for entry in self._settings.members]
+        return [_parse_initial_member(entry, scheme) for entry in self._settings.members]
 
-    def discovered(self) -> Sequence[str]:
+    def dns_addresses(self) -> Sequence[str]:
         name = self._settings.discover
-        return self._resolved(name) if name else []
+        return self._resolver(name) if name else []
 
-    def remembered(self) -> Sequence[str]:
-        """Return the URLs of the members that were last seen."""
-        known = [peer for member in self._location.remembered() for peer in member.peers]
-        return [peer for peer in known if peer not in self._own]
+    def saved_urls(self) -> Sequence[str]:
+        """Return the peer URLs in the saved member list."""
+        urls = [peer for member in self._location.load_members() for peer in member.peers]
+        return [peer for peer in urls if peer not in self._own_addresses]
 
-    def ask(self, *, begins: bool = False) -> Mapping[str, Answer]:
-        """Ask all of them. Return their answers by URL where that is known, else by address."""
+    def probe_all(self, *, bootstrapping: bool = False) -> Mapping[str, ProbeResponse]:
+        """Probe all peers. Return the responses by peer URL, or by address for ``etcd.join`` entries."""
         return {
-            **ask_all(self._location, self.known(), begins=begins),
-            **ask_clients(self._location, [a for a in self._settings.join if a not in self._own]),
+            **probe_peers(self._location, self.peer_urls(), bootstrapping=bootstrapping),
+            **probe_client_addresses(
+                self._location, [a for a in self._settings.join if a not in self._own_addresses]
+            ),
         }
 
-    def known(self) -> Sequence[str]:
-        """Return the URLs at which other members may be: what it was told, finds by name, and remembers."""
-        peers = [f.peer for f in self.initial_members()]
-        peers += [self.peer_at(address) for address in self._listed_others()]
-        peers += self.remembered()
-        return [peer for peer in dict.fromkeys(peers) if peer not in self._own]
+    def peer_urls(self) -> Sequence[str]:
+        """Return all candidate peer URLs: configured, found in DNS, and saved."""
+        peers = [member.peer for member in self.initial_members()]
+        peers += [self.peer_url_for(address) for address in self._other_dns_addresses()]
+        peers += self.saved_urls()
+        return [peer for peer in dict.fromkeys(peers) if peer not in self._own_addresses]
 
-    def _listed_others(self) -> Sequence[str]:
-        """Return what ``etcd.discover`` lists but for this node, which may call itself by a name."""
-        addresses = self.discovered()
-        own = own_among(addresses, self._location.host, self._resolved) if self._own else None
-        return [address for address in addresses if address != own]
+    def _other_dns_addresses(self) -> Sequence[str]:
+        """Return the addresses of ``etcd.discover`` except this node's, whose host may be a name."""
+        addresses = self.dns_addresses()
+        own_address = (
+            find_own_address(addresses, self._location.host, self._resolver)
+            if self._own_addresses
+            else None
+        )
+        return [address for address in addresses if address != own_address]
 
-    def peer_at(self, address: str) -> str:
-        """Return the URL of the member at an address; the same port is taken for all."""
+    def peer_url_for(self, address: str) -> str:
+        """Return the peer URL for an address, assuming that all nodes use the same peer port."""
         return self._location.url(address, self._location.peer_port)
 
 
-def _initial_member(entry: str, scheme: str) -> InitialMember:
+def _parse_initial_member(entry: str, scheme: str) -> InitialMember:
     name, _, address = entry.partition("=")
     return InitialMember(name=name, peer=f"{scheme}://{address}")
 
 
 class Discovery:
-    """One search, at the end of which etcd can be started."""
+    """One discovery attempt, which produces the options to start etcd with."""
 
     def __init__(
         self,
         location: EtcdLocation,
         settings: EtcdSettings,
-        resolved: Resolve,
+        resolver: Resolver,
         clock: Clock,
         stop: threading.Event,
     ) -> None:
         self._location = location
         self._settings = settings
-        self._resolved = resolved
-        self._others = Peers(location, settings, resolved, member=True)
+        self._resolver = resolver
+        self._peers = PeerFinder(location, settings, resolver, is_member=True)
         self._clock = clock
         self._stop = stop
-        self._silence = PeerSilence(location, clock)
-        self._seen: Sequence[str] = ()
-        self._seen_since = 0.0
-        self._said = ""
+        self._downtime = PeerDowntimeTracker(location, clock)
+        self._dns_addresses: Sequence[str] = ()
+        self._dns_stable_since = 0.0
+        self._last_wait_reason = ""
 
     def run(self) -> Sequence[str]:
-        """Return the options for etcd; none if ``stop`` was set before. Raises Invalid for wrong settings."""
-        self._check_list()
-        instance = SystemIds().random()
-        waiting = ProbeServer(self._location, instance, self._clock)
+        """Return etcd's command-line options, or none if ``stop`` is set first. Raises Invalid for bad
+        settings.
+        """
+        self._check_listed_in_members()
+        instance = SystemIds().random_string()
+        probe_server = ProbeServer(self._location, instance, self._clock)
         try:
-            self._check_address(instance)
-            extra = {"action": "search", "peer": self._location.peer}
+            self._check_address_unused(instance)
+            extra = {"action": "search", "peer": self._location.peer_url}
             _log.info("Looking for a cluster", extra=extra)
             while not self._stop.is_set():
-                began = self._clock.monotonic()
+                probed_at = self._clock.monotonic()
                 step = self._decide()
-                found = self._take(step, waiting, began)
-                if found:
-                    return found
-                self._clock.wait_event(self._stop, ROUND)
+                options = self._execute_step(step, probe_server, probed_at)
+                if options:
+                    return options
+                self._clock.wait_event(self._stop, PROBE_INTERVAL_SECONDS)
         finally:
-            waiting.close()
+            probe_server.close()
         return ()
 
-    def _check_list(self) -> None:
-        me = self._location.initial_member
-        if self._settings.members and me not in self._others.initial_members():
-            raise misconfigured(
-                f"etcd.members must contain this node too, as {me.name}={address_of(me.peer)}. This name "
+    def _check_listed_in_members(self) -> None:
+        own_member = self._location.initial_member
+        if self._settings.members and own_member not in self._peers.initial_members():
+            raise config_error(
+                f"etcd.members must contain this node too, as {own_member.name}="
+                f"{address_of(own_member.peer)}. This name "
                 "comes from node.name, node.host and etcd.peer_port."
             )
 
-    def _check_address(self, instance: str) -> None:
-        """At our own address nobody else may answer: joining would put him out of his cluster."""
-        answer = ask(self._location, self._location.peer)
-        if answer is None or (isinstance(answer, NoCluster) and answer.instance == instance):
+    def _check_address_unused(self, instance: str) -> None:
+        """Refuse to continue if another node responds at our address: joining would evict it from its
+        cluster.
+        """
+        response = probe_peer(self._location, self._location.peer_url)
+        if response is None or (isinstance(response, NoCluster) and response.instance == instance):
             return
-        raise misconfigured(
-            f"Another node answers at {self._location.peer}. Set node.host to the name or address of "
+        raise config_error(
+            f"Another node answers at {self._location.peer_url}. Set node.host to the name or address of "
             "this node, and etcd.peer_port to a free port."
         )
 
-    def _decide(self) -> Step:
-        others = self._others
-        if others.remembered():  # it had a cluster: a second one would be a split
-            return etcd_bootstrap.decide_by_join(others.ask())
+    def _decide(self) -> BootstrapDecision:
+        peers = self._peers
+        if peers.saved_urls():  # it was in a cluster: bootstrapping would cause a split brain
+            return etcd_bootstrap.decide_by_join(peers.probe_all())
         if self._settings.members:
-            return etcd_bootstrap.decide_by_members(others.initial_members(), others.ask())
+            return etcd_bootstrap.decide_by_members(peers.initial_members(), peers.probe_all())
         if self._settings.discover:
-            return self._decide_discovered()
+            return self._decide_from_dns()
         if self._settings.join:
-            return etcd_bootstrap.decide_by_join(others.ask())
-        return Begin(initial_members=(self._location.initial_member,))
+            return etcd_bootstrap.decide_by_join(peers.probe_all())
+        return Bootstrap(initial_members=(self._location.initial_member,))
 
-    def _decide_discovered(self) -> Step:
-        addresses = self._others.discovered()
+    def _decide_from_dns(self) -> BootstrapDecision:
+        addresses = self._peers.dns_addresses()
         now = self._clock.monotonic()
-        if addresses != self._seen:
-            self._seen, self._seen_since = addresses, now
-        own = own_among(addresses, self._location.host, self._resolved)
-        lowest = own is not None and own == addresses[0]
-        answers = self._others.ask(begins=lowest)
-        if own is None:
-            found = etcd_bootstrap.decide_by_join(answers)
-            why = f"{self._settings.discover} does not list this node yet"
-            return found if isinstance(found, Join) else Wait(why=why)
-        heard = {a: answers.get(self._others.peer_at(a)) for a in addresses if a != own}
+        if addresses != self._dns_addresses:
+            self._dns_addresses, self._dns_stable_since = addresses, now
+        own_address = find_own_address(addresses, self._location.host, self._resolver)
+        is_lowest = own_address is not None and own_address == addresses[0]
+        responses = self._peers.probe_all(bootstrapping=is_lowest)
+        if own_address is None:
+            join_step = etcd_bootstrap.decide_by_join(responses)
+            reason = f"{self._settings.discover} does not list this node yet"
+            return join_step if isinstance(join_step, Join) else Wait(reason=reason)
+        responses_by_address = {
+            a: responses.get(self._peers.peer_url_for(a)) for a in addresses if a != own_address
+        }
         size = self._settings.initial_size
-        step = etcd_bootstrap.decide_by_discovery(self._location.initial_member, own, heard, size)
-        if isinstance(step, Begin) and not size and now - self._seen_since < SETTLED:
-            return Wait(why=f"{self._settings.discover} may list others in a moment")
+        step = etcd_bootstrap.decide_by_discovery(
+            self._location.initial_member, own_address, responses_by_address, size
+        )
+        if (
+            isinstance(step, Bootstrap)
+            and not size
+            and now - self._dns_stable_since < DNS_STABLE_SECONDS
+        ):
+            return Wait(reason=f"{self._settings.discover} may list others in a moment")
         return step
 
-    def _take(self, step: Step, waiting: ProbeServer, began: float) -> Sequence[str]:
+    def _execute_step(
+        self, step: BootstrapDecision, probe_server: ProbeServer, probed_at: float
+    ) -> Sequence[str]:
         if isinstance(step, Wait):
-            self._say(step.why)
+            self._log_waiting(step.reason)
             return ()
         if isinstance(step, Join):
             return self._join(step.cluster)
-        if not step.follows:
-            if self._clock.monotonic() - began > FRESH:
+        if not step.already_started:
+            if self._clock.monotonic() - probed_at > MAX_PROBE_AGE_SECONDS:
                 return ()
-            if not waiting.seal():
-                self._say("another node is about to begin the cluster")
+            if not probe_server.try_seal():
+                self._log_waiting("another node is about to begin the cluster")
                 return ()
-        names = [f.name for f in step.initial_members]
+        names = [member.name for member in step.initial_members]
         _log.info("Starting a cluster", extra={"action": "begin", "initial_members": names})
-        listed = ",".join(f"{f.name}={f.peer}" for f in step.initial_members)
-        return ("--initial-cluster-state=new", f"--initial-cluster={listed}")
+        initial_cluster = ",".join(
+            f"{member.name}={member.peer}" for member in step.initial_members
+        )
+        return ("--initial-cluster-state=new", f"--initial-cluster={initial_cluster}")
 
-    def _say(self, why: str) -> None:
-        if why != self._said:
-            self._said = why
-            _log.info("Waiting for a cluster: %s", why, extra={"action": "waiting"})
+    def _log_waiting(self, reason: str) -> None:
+        if reason != self._last_wait_reason:
+            self._last_wait_reason = reason
+            _log.info("Waiting for a cluster: %s", reason, extra={"action": "waiting"})
 
     # -- joining -----------------------------------------------------------------------------
 
     def _join(self, cluster: EtcdCluster) -> Sequence[str]:
-        if self._is_missed(cluster):
-            return self._existing(cluster.members)
-        for etcd in self._location.etcds(clients_of(cluster.members)):
+        if self._is_needed_for_quorum(cluster):
+            return self._join_options(cluster.members)
+        for etcd in self._location.connect_each(voter_addresses(cluster.members)):
             try:
-                members = self._admitted(etcd)
-            except EtcdRefused as refused:  # mostly since members changed less than 5 s ago
-                self._say(f"{etcd.address} says: {refused.reason}")
+                members = self._request_membership(etcd)
+            except EtcdRefused as refusal:  # usually: the membership changed less than 5 s ago
+                self._log_waiting(f"{etcd.address} says: {refusal.reason}")
                 return ()
             except Unavailable:
                 continue
-            return self._existing(members) if members else ()
-        self._say("no member of the cluster takes this node")
+            return self._join_options(members) if members else ()
+        self._log_waiting("no cluster member accepted this node")
         return ()
 
-    def _is_missed(self, cluster: EtcdCluster) -> bool:
-        """Return whether this node has lost its data and is one of two voters, who miss it."""
+    def _is_needed_for_quorum(self, cluster: EtcdCluster) -> bool:
+        """Return whether this node, which has lost its data, is one of only two voters."""
         voters = [m for m in cluster.members if not m.learner]
-        return len(voters) == 2 and any(self._location.peer in m.peers for m in voters)
+        return len(voters) == 2 and any(self._location.peer_url in m.peers for m in voters)
 
-    def _existing(self, members: Sequence[EtcdMember]) -> Sequence[str]:
-        self._location.remember(members)
-        known = [m.name for m in members]
-        _log.info("Joining a cluster", extra={"action": "join", "members": known})
-        listed = etcd_bootstrap.initial_cluster(self._location.initial_member, members)
-        return ("--initial-cluster-state=existing", f"--initial-cluster={listed}")
+    def _join_options(self, members: Sequence[EtcdMember]) -> Sequence[str]:
+        self._location.save_members(members)
+        names = [m.name for m in members]
+        _log.info("Joining a cluster", extra={"action": "join", "members": names})
+        initial_cluster = etcd_bootstrap.format_initial_cluster(
+            self._location.initial_member, members
+        )
+        return ("--initial-cluster-state=existing", f"--initial-cluster={initial_cluster}")
 
-    def _admitted(self, etcd: Etcd) -> Sequence[EtcdMember]:
-        if etcd.get(ESTABLISHED) is None:
-            self._say("the cluster has only just begun")
+    def _request_membership(self, etcd: EtcdClient) -> Sequence[EtcdMember]:
+        if etcd.get(ESTABLISHED_KEY) is None:
+            self._log_waiting("the cluster has only just begun")
             return ()
         members = etcd.members()
-        mine = [m for m in members if self._location.peer in m.peers]
-        if mine and not mine[0].clients:
-            return members  # of the first, or added before and never started
-        for former in mine or self._namesakes(members):
-            if self._location.peer not in former.peers and not self._is_gone(former):
+        own_entries = [m for m in members if self._location.peer_url in m.peers]
+        if own_entries and not own_entries[0].clients:
+            return members  # a founding member, or added earlier and never started
+        for stale in own_entries or self._members_with_own_name(members):
+            if self._location.peer_url not in stale.peers and not self._is_dead(stale):
                 return ()
             _log.warning(
                 "Replacing a member that has lost its data",
-                extra={"action": "replace", "member": former.name, "peer": former.peers[0]},
+                extra={"action": "replace", "member": stale.name, "peer": stale.peers[0]},
             )
-            etcd.remove(former.id)
-        return etcd.add_learner(self._location.peer)
+            etcd.remove_member(stale.id)
+        return etcd.add_learner(self._location.peer_url)
 
-    def _namesakes(self, members: Sequence[EtcdMember]) -> Sequence[EtcdMember]:
+    def _members_with_own_name(self, members: Sequence[EtcdMember]) -> Sequence[EtcdMember]:
         return [m for m in members if m.name == self._location.name]
 
-    def _is_gone(self, namesake: EtcdMember) -> bool:
-        """Return whether it has been silent for long. Raises Invalid where it answers."""
-        silent = self._silence.of(namesake.peers[0])
-        if silent is None:
-            raise misconfigured(
-                f"There is already a judicator {namesake.name} at {namesake.peers[0]}. Give this node "
+    def _is_dead(self, member: EtcdMember) -> bool:
+        """Return whether the member has been down long enough to replace. Raises Invalid if it responds."""
+        downtime = self._downtime.probe_downtime(member.peers[0])
+        if downtime is None:
+            raise config_error(
+                f"There is already a judicator {member.name} at {member.peers[0]}. Give this node "
                 "another name: node.name."
             )
-        self._say(f"its member {namesake.name} does not answer and may be replaced soon")
-        return silent >= GONE
+        self._log_waiting(f"its member {member.name} does not answer and may be replaced soon")
+        return downtime >= REPLACE_MEMBER_AFTER_SECONDS

@@ -1,4 +1,4 @@
-"""The addresses and the files of a node's etcd."""
+"""The addresses and files of a node's etcd."""
 
 from __future__ import annotations
 
@@ -10,161 +10,163 @@ from pathlib import Path
 
 import msgspec
 
-from accord.config import Settings, is_loopback, misconfigured
+from accord.config import Settings, config_error, is_loopback
 from accord.core.cluster.etcd_bootstrap import EtcdMember, InitialMember
-from accord.stores.etcd.client import Etcd
+from accord.stores.etcd.client import EtcdClient
 from accord.tls.credentials import Credentials, credentials_of
 
 MEMBER_ROLE = "judicator"
-"""The nodes of this role are etcd's members."""
-_EVERYWHERE = "0.0.0.0"  # noqa: S104  # the other nodes must reach it
+"""Only nodes with this role are etcd members."""
+_ALL_INTERFACES = "0.0.0.0"  # noqa: S104  # the other nodes must reach it
 
-_remembered = msgspec.json.Decoder(list[EtcdMember])
+_members_decoder = msgspec.json.Decoder(list[EtcdMember])
 
 
 class EtcdLocation(msgspec.Struct, frozen=True, kw_only=True):
-    """The addresses of a node's etcd, and its folder."""
+    """The addresses and directory of a node's etcd."""
 
     name: str
     host: str
-    """By which the other nodes reach it."""
+    """The host advertised to other nodes."""
     client_port: int
     peer_port: int
-    folder: Path
+    directory: Path
     credentials: Credentials | None = None
-    """This node's; without them etcd speaks in plain text."""
+    """This node's TLS credentials. If None, etcd uses plaintext."""
 
     @classmethod
-    def of(cls, settings: Settings, host: str = "") -> EtcdLocation:
-        """As the settings say; ``host`` where they leave it open."""
+    def from_settings(cls, settings: Settings, host: str = "") -> EtcdLocation:
+        """Build the location. ``host`` is used if ``node.host`` is not set."""
         node = settings.node
-        reachable = node.host or host or socket.gethostname()
+        advertised_host = node.host or host or socket.gethostname()
         return cls(
             name=node.name or socket.gethostname(),
-            host=reachable if node.role == MEMBER_ROLE else "127.0.0.1",
+            host=advertised_host if node.role == MEMBER_ROLE else "127.0.0.1",
             client_port=settings.etcd.client_port,
             peer_port=settings.etcd.peer_port,
-            folder=Path(settings.data) / "etcd",
+            directory=Path(settings.data) / "etcd",
             credentials=credentials_of(settings),
         )
 
     @property
-    def listen(self) -> str:
-        """The address that it listens on: a loopback one alone, else all of the machine."""
+    def listen_host(self) -> str:
+        """The address to bind: the host itself if it is a loopback address, otherwise all interfaces."""
         if not is_loopback(self.host):
-            return _EVERYWHERE
+            return _ALL_INTERFACES
         return "127.0.0.1" if self.host == "localhost" else self.host.strip("[]")
 
     @property
-    def local(self) -> str:
-        """``host:port`` by which programs on this machine reach it as clients."""
-        return f"{bracketed(self._near)}:{self.client_port}"
+    def local_address(self) -> str:
+        """The ``host:port`` for clients on this machine."""
+        return f"{format_url_host(self._local_host)}:{self.client_port}"
 
     @property
-    def local_peer(self) -> str:
-        """The URL by which this machine reaches it as other members do."""
-        return self.url(self._near, self.peer_port)
+    def local_peer_url(self) -> str:
+        """The URL of the peer port, for use on this machine."""
+        return self.url(self._local_host, self.peer_port)
 
     @property
-    def _near(self) -> str:
-        return "127.0.0.1" if self.listen == _EVERYWHERE else self.listen
+    def _local_host(self) -> str:
+        return "127.0.0.1" if self.listen_host == _ALL_INTERFACES else self.listen_host
 
     @property
-    def peer(self) -> str:
+    def peer_url(self) -> str:
         return self.url(self.host, self.peer_port)
 
     @property
-    def spelled_otherwise(self) -> str | None:
-        """The URL for other members in another form; None where the host is no IPv4 address."""
+    def ipv4_mapped_peer_url(self) -> str | None:
+        """The peer URL with an IPv4-mapped IPv6 address, or None if the host is not an IPv4 address."""
         try:
             return self.url(f"::ffff:{ipaddress.IPv4Address(self.host)}", self.peer_port)
         except ipaddress.AddressValueError:
             return None
 
     @property
-    def client(self) -> str:
+    def client_url(self) -> str:
         return self.url(self.host, self.client_port)
 
     def url(self, host: str, port: int) -> str:
-        """Of an etcd of this cluster, as etcd and those who ask it want it."""
+        """Return the URL for a host and port, with this cluster's scheme."""
         scheme = "https" if self.credentials else "http"
-        return f"{scheme}://{bracketed(host)}:{port}"
+        return f"{scheme}://{format_url_host(host)}:{port}"
 
-    def etcd(self, address: str = "") -> Etcd:
-        return Etcd(address or self.local, credentials=self.credentials)
+    def connect(self, address: str = "") -> EtcdClient:
+        return EtcdClient(address or self.local_address, credentials=self.credentials)
 
-    def etcds(self, addresses: Iterable[str]) -> Iterator[Etcd]:
-        """Yield a client of the etcd at each ``host:port``, and close it when it is the next one's turn."""
+    def connect_each(self, addresses: Iterable[str]) -> Iterator[EtcdClient]:
+        """Yield a client for each ``host:port``, closing it before yielding the next."""
         for address in addresses:
-            with contextlib.closing(self.etcd(address)) as etcd:
+            with contextlib.closing(self.connect(address)) as etcd:
                 yield etcd
 
     @property
     def initial_member(self) -> InitialMember:
-        """This node as one that may begin a cluster."""
-        return InitialMember(name=self.name, peer=self.peer)
+        """This node as a founding member of a new cluster."""
+        return InitialMember(name=self.name, peer=self.peer_url)
 
     def bind(self, port: int, setting: str) -> socket.socket:
-        """Return a socket that listens there. Raises Invalid, which names the ``setting``."""
+        """Return a socket listening on ``port``. Raises Invalid, naming ``setting``, if it cannot be
+        bound.
+        """
         try:
-            if self.listen != _EVERYWHERE:
-                family = socket.AF_INET6 if ":" in self.listen else socket.AF_INET
-                return socket.create_server((self.listen, port), family=family)
+            if self.listen_host != _ALL_INTERFACES:
+                family = socket.AF_INET6 if ":" in self.listen_host else socket.AF_INET
+                return socket.create_server((self.listen_host, port), family=family)
             if socket.has_dualstack_ipv6():
                 return socket.create_server(("", port), family=socket.AF_INET6, dualstack_ipv6=True)
             return socket.create_server(("", port))
         except OSError as error:
-            raise misconfigured(
-                f"etcd cannot use port {port} of {self.listen}: {error.strerror}. Stop the program that "
+            raise config_error(
+                f"etcd cannot use port {port} of {self.listen_host}: {error.strerror}. Stop the program that "
                 f"uses it (Debian's etcd: systemctl disable --now etcd), or set {setting}."
             ) from error
 
     @property
-    def data(self) -> Path:
+    def data_dir(self) -> Path:
         """The directory that etcd itself writes."""
-        return self.folder / "data"
+        return self.directory / "data"
 
     @property
     def has_data(self) -> bool:
-        """True if etcd ever wrote there what must not be lost."""
-        return any(self.data.glob("member/wal/*.wal"))
+        """True if etcd has a write-ahead log here."""
+        return any(self.data_dir.glob("member/wal/*.wal"))
 
     @property
-    def left(self) -> Path:
-        """The file that says that this node is to leave its cluster."""
-        return self.folder / "left"
+    def leave_marker(self) -> Path:
+        """The file that marks this node as leaving its cluster."""
+        return self.directory / "left"
 
     @property
-    def alone(self) -> Path:
-        """The file that says that all other members are gone for good."""
-        return self.folder / "alone"
+    def force_new_cluster_marker(self) -> Path:
+        """The file that marks all other members as permanently lost."""
+        return self.directory / "alone"
 
-    def remembered(self) -> Sequence[EtcdMember]:
-        """Return the members as they were last seen; none where nothing is known."""
+    def load_members(self) -> Sequence[EtcdMember]:
+        """Return the last saved member list, which is empty if there is none."""
         with contextlib.suppress(OSError, msgspec.DecodeError, msgspec.ValidationError):
-            return _remembered.decode(self._members.read_bytes())
+            return _members_decoder.decode(self._members_file.read_bytes())
         return []
 
     @property
-    def former(self) -> EtcdMember | None:
-        """This node as the members last knew it; None where they never did."""
-        return next((m for m in self.remembered() if m.name == self.name and m.peers), None)
+    def saved_member(self) -> EtcdMember | None:
+        """This node's entry in the saved member list, if any."""
+        return next((m for m in self.load_members() if m.name == self.name and m.peers), None)
 
-    def remember(self, members: Sequence[EtcdMember]) -> None:
-        """Keep them for a start at which nobody else knows the way."""
-        new = self._members.with_suffix(".new")
-        new.write_bytes(msgspec.json.encode(members))
-        new.replace(self._members)
+    def save_members(self, members: Sequence[EtcdMember]) -> None:
+        """Save the member list, so that the next start can find the cluster without other help."""
+        temp_path = self._members_file.with_suffix(".new")
+        temp_path.write_bytes(msgspec.json.encode(members))
+        temp_path.replace(self._members_file)
 
     @property
-    def _members(self) -> Path:
-        return self.folder / "members.json"
+    def _members_file(self) -> Path:
+        return self.directory / "members.json"
 
 
-def bracketed(host: str) -> str:
-    """Return a host as URLs have it.
+def format_url_host(host: str) -> str:
+    """Put brackets around an IPv6 address.
 
-    >>> bracketed("::1"), bracketed("example.org")
+    >>> format_url_host("::1"), format_url_host("example.org")
     ('[::1]', 'example.org')
     """
     try:
@@ -191,6 +193,6 @@ def host_of(url: str) -> str:
     return address_of(url).rpartition(":")[0].strip("[]")
 
 
-def clients_of(members: Sequence[EtcdMember]) -> list[str]:
-    """``host:port`` of all that serve clients and vote, in order."""
+def voter_addresses(members: Sequence[EtcdMember]) -> list[str]:
+    """Return the sorted client ``host:port`` addresses of the voting members."""
     return sorted(address_of(url) for m in members if not m.learner for url in m.clients)

@@ -1,8 +1,8 @@
-"""Lead etcd to members that have moved.
+"""Route etcd to members whose addresses have changed.
 
-etcd keeps the addresses of its members in its data, and can change them only while a majority works. So a
-member that has moved connects through this proxy, which knows the nodes by their certificates, until each
-has written its new address into the data.
+etcd stores its members' addresses in its data and can change them only with a quorum. So a member that has
+moved connects through this proxy, which identifies nodes by their certificates, until each has stored its
+new address.
 """
 
 from __future__ import annotations
@@ -16,45 +16,44 @@ from socketserver import StreamRequestHandler, ThreadingTCPServer
 from typing import Any
 
 from accord import logs
-from accord.boot.etcd.discovery import Peers, ask
+from accord.boot.etcd.discovery import PeerFinder, probe_peer
 from accord.boot.etcd.paths import EtcdLocation, address_of
 from accord.core.cluster.etcd_bootstrap import EtcdCluster
 from accord.ports.clock import Clock
 from accord.tls.credentials import Credentials
 
-CONNECT = 2.0
-"""Seconds to connect."""
-LOOKED = 2.0
-"""Seconds for which it is known who is where: etcd tries to connect several times a second."""
-_LONGEST_LINE = 4096
-_CHUNK = 1 << 16
+CONNECT_TIMEOUT_SECONDS = 2.0
+ADDRESS_CACHE_TTL_SECONDS = 2.0
+"""Addresses are cached because etcd tries to connect several times per second."""
+_MAX_LINE_BYTES = 4096
+_CHUNK_BYTES = 1 << 16
 
-_log = logs.get("etcd")
+_log = logs.get_logger("etcd")
 
 
-class _Server(ThreadingTCPServer):
+class _ProxyTCPServer(ThreadingTCPServer):
     daemon_threads = True
 
     def handle_error(self, _request: object, client_address: object) -> None:
-        """Log it alone: etcd connects again."""
+        """Only log the error: etcd reconnects."""
         extra = {"action": "broken", "by": str(client_address)}
         _log.debug("A connection to a member ended", extra=extra, exc_info=True)
 
 
 class MemberProxy:
-    """An HTTP proxy for this node's etcd, until ``close``. It serves connections by TLS alone (CONNECT)."""
+    """An HTTP CONNECT proxy for this node's etcd. Runs until ``close``."""
 
     def __init__(
-        self, location: EtcdLocation, credentials: Credentials, others: Peers, clock: Clock
+        self, location: EtcdLocation, credentials: Credentials, peers: PeerFinder, clock: Clock
     ) -> None:
         self._location = location
         self._credentials = credentials
-        self._others = others
+        self._peers = peers
         self._clock = clock
         self._lock = threading.Lock()
-        self._places: Mapping[str, str] = {}
-        self._looked_at = float("-inf")
-        self._server = _Server(("127.0.0.1", 0), self._handler())
+        self._address_by_name: Mapping[str, str] = {}
+        self._refreshed_at = float("-inf")
+        self._server = _ProxyTCPServer(("127.0.0.1", 0), self._make_handler_class())
         self._thread = threading.Thread(
             target=self._server.serve_forever, args=(0.1,), name="moved", daemon=True
         )
@@ -62,9 +61,9 @@ class MemberProxy:
 
     @property
     def env(self) -> Mapping[str, str]:
-        """The variables by which etcd uses it."""
+        """The environment variables that make etcd use this proxy."""
         host, port = self._server.server_address[:2]
-        # it also connects to itself, at the address on which it listens
+        # etcd also connects to its own listen address, which must bypass the proxy.
         return {"HTTPS_PROXY": f"http://{host!s}:{port}", "NO_PROXY": "0.0.0.0,::"}
 
     def close(self) -> None:
@@ -72,62 +71,68 @@ class MemberProxy:
         self._server.server_close()
         self._thread.join()
 
-    def place_of(self, address: str) -> str:
-        """Return where the member is now that etcd knows at ``address``; the same where nobody can tell."""
-        answer = ask(self._location, self._location.local_peer)
-        known = answer.members if isinstance(answer, EtcdCluster) else self._location.remembered()
-        names = {address_of(peer): member.name for member in known for peer in member.peers}
-        return self._look().get(names.get(address, ""), address)
+    def current_address(self, address: str) -> str:
+        """Map a member's stored address to its current one. Return it unchanged if that is unknown."""
+        response = probe_peer(self._location, self._location.local_peer_url)
+        members = (
+            response.members if isinstance(response, EtcdCluster) else self._location.load_members()
+        )
+        names = {address_of(peer): member.name for member in members for peer in member.peers}
+        return self._locate_nodes().get(names.get(address, ""), address)
 
-    def _look(self) -> Mapping[str, str]:
-        """Return where the nodes are, by name."""
+    def _locate_nodes(self) -> Mapping[str, str]:
+        """Return each node's current address, by name."""
         with self._lock:
-            if self._clock.monotonic() - self._looked_at >= LOOKED:
-                places = [address_of(peer) for peer in self._others.known()]
-                with ThreadPoolExecutor(max(1, len(places)), "look") as threads:
-                    found = zip(places, threads.map(self._name_at, places), strict=True)
-                    self._places = {name: place for place, name in found if name}
-                self._looked_at = self._clock.monotonic()
-            return self._places
+            if self._clock.monotonic() - self._refreshed_at >= ADDRESS_CACHE_TTL_SECONDS:
+                addresses = [address_of(peer) for peer in self._peers.peer_urls()]
+                with ThreadPoolExecutor(max(1, len(addresses)), "look") as threads:
+                    identified = zip(
+                        addresses, threads.map(self._node_name_at, addresses), strict=True
+                    )
+                    self._address_by_name = {name: address for address, name in identified if name}
+                self._refreshed_at = self._clock.monotonic()
+            return self._address_by_name
 
-    def _name_at(self, place: str) -> str:
-        found = self._credentials.node_at(*_parted(place))
-        return found.name if found else ""
+    def _node_name_at(self, address: str) -> str:
+        peer = self._credentials.identify_peer(*_split_host_port(address))
+        return peer.name if peer else ""
 
-    def _handler(self) -> type[StreamRequestHandler]:
+    def _make_handler_class(self) -> type[StreamRequestHandler]:
         proxy = self
 
         class Handler(StreamRequestHandler):
             timeout = None
 
             def handle(self) -> None:
-                """Connect, then hand on what either end sends."""
-                asked = self.rfile.readline(_LONGEST_LINE).split()
-                while self.rfile.readline(_LONGEST_LINE).strip():
-                    """The headers say nothing of use."""
-                if len(asked) != 3 or asked[0] != b"CONNECT":
+                """Connect to the member and relay data in both directions."""
+                request_line = self.rfile.readline(_MAX_LINE_BYTES).split()
+                while self.rfile.readline(_MAX_LINE_BYTES).strip():
+                    """Skip the headers."""
+                if len(request_line) != 3 or request_line[0] != b"CONNECT":
                     self.wfile.write(b"HTTP/1.1 405 Method Not Allowed\r\n\r\n")
                     return
-                place = proxy.place_of(asked[1].decode())
-                with socket.create_connection(_parted(place), CONNECT) as there:
-                    there.settimeout(None)
+                address = proxy.current_address(request_line[1].decode())
+                with socket.create_connection(
+                    _split_host_port(address), CONNECT_TIMEOUT_SECONDS
+                ) as upstream:
+                    upstream.settimeout(None)
                     self.wfile.write(b"HTTP/1.1 200 OK\r\n\r\n")
-                    _hand_on(self.connection, there)
+                    _relay(self.connection, upstream)
 
         return Handler
 
 
-def _parted(place: str) -> tuple[str, int]:
-    host, _, port = place.rpartition(":")
+def _split_host_port(address: str) -> tuple[str, int]:
+    host, _, port = address.rpartition(":")
     return host.strip("[]"), int(port)
 
 
-def _hand_on(one: Any, other: Any) -> None:
-    """Send each what the other one sends, until either ends."""
-    ends = {one: other, other: one}
+def _relay(client: Any, upstream: Any) -> None:
+    """Copy data between two sockets until either closes."""
+    destinations = {client: upstream, upstream: client}
     while True:
-        for end in select.select(list(ends), (), ())[0]:
-            sent = end.recv(_CHUNK)
-            if not sent:
+        for source in select.select(list(destinations), (), ())[0]:
+            chunk = source.recv(_CHUNK_BYTES)
+            if not chunk:
                 return
-            ends[end].sendall(sent)
+            destinations[source].sendall(chunk)

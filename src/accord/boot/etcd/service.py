@@ -1,6 +1,7 @@
-"""A node's etcd: started, looked after, and started anew where it was removed.
+"""Run a node's etcd: start it, maintain its membership, and rejoin if it was removed.
 
-Each pass compares what is with what should be, so a crash anywhere is made up for by the next one.
+Each pass reconciles the actual state with the desired one, so the next pass recovers from a crash at any
+point.
 """
 
 from __future__ import annotations
@@ -12,20 +13,20 @@ from contextlib import suppress
 from pathlib import Path
 
 from accord import logs
-from accord.boot.child_server import EtcdOutput, KeptServer, ServerProcess
-from accord.boot.data_dir import set_aside
+from accord.boot.child_server import EtcdLogForwarder, ServerExecutable, ServerProcess
+from accord.boot.data_dir import move_aside
 from accord.boot.etcd.discovery import (
-    ESTABLISHED,
-    ROUND,
+    ESTABLISHED_KEY,
+    PROBE_INTERVAL_SECONDS,
     Discovery,
-    Peers,
-    PeerSilence,
-    Resolve,
-    ask,
+    PeerDowntimeTracker,
+    PeerFinder,
+    Resolver,
+    probe_peer,
 )
-from accord.boot.etcd.paths import EtcdLocation, clients_of
+from accord.boot.etcd.paths import EtcdLocation, voter_addresses
 from accord.boot.etcd.readdress import MemberProxy
-from accord.config import EtcdSettings, misconfigured
+from accord.config import EtcdSettings, config_error
 from accord.core.cluster import etcd_bootstrap
 from accord.core.cluster.etcd_bootstrap import EtcdCluster, EtcdMember, Join
 from accord.core.model.errors import Unavailable
@@ -33,215 +34,232 @@ from accord.ports.clock import Clock
 from accord.stores.etcd.client import EtcdRefused, EtcdStatus
 from accord.tls.credentials import Credentials
 
-PASS = 2.0
-"""Seconds between two passes."""
-EAGER_PASS = 0.1
-"""The same until the member works and has its vote,"""
-EAGER = 15.0
-"""but only for so many seconds: the others may be away for long."""
-UNANSWERED = 20.0
-"""Seconds after which an etcd that answers nobody on its own machine is killed,"""
-UNANSWERED_PASSES = 3
-"""if it was asked in so many passes; this process may have been frozen itself."""
-IDLE_LEARNER = 30.0
-"""Seconds of silence after which a learner is removed; twice as long each further time. etcd admits one
-learner at a time, so a silent one keeps all other nodes from joining."""
-STARTING = 120.0
-"""Seconds that etcd gets for its first answer, in place of ``UNANSWERED``: much data take long."""
-REFUSED_START = 1.0
-"""Seconds before the next search where etcd did not start as the last one found it should."""
-STOP = 8.0
-"""Seconds for an orderly end."""
+RECONCILE_INTERVAL_SECONDS = 2.0
+FAST_RECONCILE_INTERVAL_SECONDS = 0.1
+"""Used until the member is healthy and can vote."""
+FAST_RECONCILE_PERIOD_SECONDS = 15.0
+"""Limits fast polling, because the other members may be down for a long time."""
+HANG_TIMEOUT_SECONDS = 20.0
+"""etcd is killed if it does not respond locally for this long."""
+MIN_FAILED_PROBES = 3
+"""Also required before killing etcd, because this process may itself have been suspended."""
+IDLE_LEARNER_TIMEOUT_SECONDS = 30.0
+"""An unresponsive learner is removed after this long, doubled on each repeat. etcd allows one learner at a
+time, so a dead one blocks all joins.
+"""
+STARTUP_TIMEOUT_SECONDS = 120.0
+"""Replaces the hang timeout until etcd first responds: loading a large database is slow."""
+FAILED_START_RETRY_SECONDS = 1.0
+"""Delay before discovery is repeated after etcd rejected its result."""
+STOP_TIMEOUT_SECONDS = 8.0
 
-_log = logs.get("etcd")
+_log = logs.get_logger("etcd")
 
 
-class _GivesWay(Exception):
-    """The cluster that was begun here is not the one to stay."""
+class _ClusterSuperseded(Exception):
+    """The cluster bootstrapped here must yield to another one."""
 
 
 class MemberService:
-    """See the module's docstring."""
+    """Runs etcd as a cluster member, on judicator nodes."""
 
     def __init__(
         self,
-        program: KeptServer,
+        program: ServerExecutable,
         location: EtcdLocation,
         settings: EtcdSettings,
-        resolved: Resolve,
+        resolver: Resolver,
         clock: Clock,
         stop: threading.Event,
     ) -> None:
         self._program = program
         self._location = location
         self._settings = settings
-        self._resolved = resolved
+        self._resolver = resolver
         self._clock = clock
         self._stop = stop
-        self._others = Peers(location, settings, resolved, member=True)
-        self._silence = PeerSilence(location, clock)
-        self._removed: Counter[str] = Counter()
-        """Removals of each learner, by its URL."""
-        self._etcd = location.etcd()
+        self._peers = PeerFinder(location, settings, resolver, is_member=True)
+        self._downtime = PeerDowntimeTracker(location, clock)
+        self._learner_removals: Counter[str] = Counter()
+        """Number of removals, by peer URL."""
+        self._etcd = location.connect()
         self._established = False
-        self._served = False
-        self._heard_at = 0.0
-        self._patience = 0.0
-        self._unanswered = 0
+        self._has_served_clients = False
+        self._last_response_at = 0.0
+        self._hang_timeout = 0.0
+        self._failed_probes = 0
 
     def run(self) -> None:
-        """Run until ``stop``. Raises Invalid for wrong settings, Unavailable where etcd does not go on."""
-        self._location.folder.mkdir(parents=True, exist_ok=True, mode=0o700)
-        self._location.left.unlink(missing_ok=True)  # who starts again comes back
+        """Run until ``stop`` is set. Raises Invalid for bad settings, and Unavailable if etcd crashes."""
+        self._location.directory.mkdir(parents=True, exist_ok=True, mode=0o700)
+        self._location.leave_marker.unlink(missing_ok=True)  # a restarted node rejoins
         while not self._stop.is_set():
             if self._location.has_data:
                 self._serve(())
                 continue
-            found = Discovery(
-                self._location, self._settings, self._resolved, self._clock, self._stop
+            options = Discovery(
+                self._location, self._settings, self._resolver, self._clock, self._stop
             ).run()
-            if found:
-                self._serve(found)
+            if options:
+                self._serve(options)
 
-    def _serve(self, how: Sequence[str]) -> None:
-        """Run etcd once, until it ends or is no longer wanted."""
+    def _serve(self, cluster_options: Sequence[str]) -> None:
+        """Run one etcd process until it exits or must be stopped."""
         self._location.bind(self._location.client_port, "etcd.client_port").close()
-        output = EtcdOutput()
-        self._established = self._served = False
-        self._note_answer()
-        self._patience = STARTING
-        proxy = self._proxy()
-        # no other proxy lies between nodes, whatever the environment says
+        output = EtcdLogForwarder()
+        self._established = self._has_served_clients = False
+        self._record_response()
+        self._hang_timeout = STARTUP_TIMEOUT_SECONDS
+        proxy = self._start_proxy_if_moved()
+        # Ignore proxies set in the environment: nodes connect directly.
         env = proxy.env if proxy else {"NO_PROXY": "*"}
-        server = ServerProcess(self._argv(how), output.log, env)
+        server = ServerProcess(self._argv(cluster_options), output.log, env)
         _log.info("etcd was started", extra={"action": "started", "pid": server.pid})
-        why = ""
-        eager_until = self._clock.monotonic() + EAGER
+        discard_reason = ""
+        fast_until = self._clock.monotonic() + FAST_RECONCILE_PERIOD_SECONDS
         try:
             while server.exit_code is None and not self._stop.is_set():
-                patient = self._pass(server) or self._clock.monotonic() > eager_until
-                self._pause(server, PASS if patient else EAGER_PASS)
-        except _GivesWay as reason:
-            why = str(reason)
+                poll_slowly = self._reconcile(server) or self._clock.monotonic() > fast_until
+                self._sleep(
+                    server,
+                    RECONCILE_INTERVAL_SECONDS if poll_slowly else FAST_RECONCILE_INTERVAL_SECONDS,
+                )
+        except _ClusterSuperseded as reason:
+            discard_reason = str(reason)
         finally:
-            code = server.stop(STOP)
+            code = server.stop(STOP_TIMEOUT_SECONDS)
             self._etcd.close()
             if proxy:
                 proxy.close()
-        if why:
-            self._set_aside(why)
+        if discard_reason:
+            self._move_data_aside(discard_reason)
         elif not self._stop.is_set():
-            self._after(code, output)
+            self._handle_exit(code, output)
 
-    def _proxy(self) -> MemberProxy | None:
-        """Return what leads etcd to the others, where this node's address is new to them. Only with TLS."""
-        location, former = self._location, self._location.former
-        moved = former is not None and location.peer not in former.peers and location.has_data
-        if not (moved and former and location.credentials):
+    def _start_proxy_if_moved(self) -> MemberProxy | None:
+        """Start a proxy for etcd's peer connections if this node's address has changed. Requires TLS."""
+        location, saved = self._location, self._location.saved_member
+        moved = saved is not None and location.peer_url not in saved.peers and location.has_data
+        if not (moved and saved and location.credentials):
             return None
-        extra = {"action": "moved", "former": former.peers[0], "now": location.peer}
+        extra = {"action": "moved", "former": saved.peers[0], "now": location.peer_url}
         _log.info("This node has a new address", extra=extra)
-        return MemberProxy(location, location.credentials, self._others, self._clock)
+        return MemberProxy(location, location.credentials, self._peers, self._clock)
 
-    def _argv(self, how: Sequence[str]) -> Sequence[str | Path]:
+    def _argv(self, cluster_options: Sequence[str]) -> Sequence[str | Path]:
         location = self._location
         return (
             self._program.path,
             f"--name={location.name}",
-            f"--data-dir={location.data}",
-            f"--listen-peer-urls={location.url(location.listen, location.peer_port)}",
-            f"--listen-client-urls={location.url(location.listen, location.client_port)}",
-            f"--initial-advertise-peer-urls={location.peer}",
-            f"--advertise-client-urls={location.client}",
-            *secured(location.credentials),
+            f"--data-dir={location.data_dir}",
+            f"--listen-peer-urls={location.url(location.listen_host, location.peer_port)}",
+            f"--listen-client-urls={location.url(location.listen_host, location.client_port)}",
+            f"--initial-advertise-peer-urls={location.peer_url}",
+            f"--advertise-client-urls={location.client_url}",
+            *tls_options(location.credentials),
             "--initial-cluster-token=accord",
-            *(how or [f"--initial-cluster={location.name}={location.peer}"]),
-            *(["--force-new-cluster"] if location.alone.exists() else []),
-            "--pre-vote=true",  # who was away does not unseat the leader on coming back
+            *(cluster_options or [f"--initial-cluster={location.name}={location.peer_url}"]),
+            *(["--force-new-cluster"] if location.force_new_cluster_marker.exists() else []),
+            "--pre-vote=true",  # a returning member does not depose the leader
             "--auto-compaction-mode=periodic",
             "--auto-compaction-retention=1h",
             "--logger=zap",
             "--log-outputs=stderr",
         )
 
-    def _pause(self, server: ServerProcess, seconds: float) -> None:
-        until = self._clock.monotonic() + seconds
-        while server.exit_code is None and self._clock.monotonic() < until:
+    def _sleep(self, server: ServerProcess, seconds: float) -> None:
+        deadline = self._clock.monotonic() + seconds
+        while server.exit_code is None and self._clock.monotonic() < deadline:
             if self._clock.wait_event(self._stop, min(seconds, 0.5)):
                 return
 
-    def _after(self, code: int, output: EtcdOutput) -> None:
-        """Handle an end of etcd that nobody asked for."""
-        if code == 0:  # it says so only where it was removed
-            if self._location.left.exists():
+    def _handle_exit(self, code: int, output: EtcdLogForwarder) -> None:
+        """Handle an etcd exit that was not requested."""
+        if code == 0:  # etcd exits with 0 only when it was removed from the cluster
+            if self._location.leave_marker.exists():
                 _log.info("This node has left its cluster", extra={"action": "left"})
                 self._clock.wait_event(self._stop, None)
                 return
-            self._set_aside("it was removed from the cluster")
+            self._move_data_aside("it was removed from the cluster")
         elif self._location.has_data:
             raise Unavailable(
-                f"etcd ended ({_how(code)}). Its last message: {output.complaint}{self._program.misfit}"
+                f"etcd ended ({_describe_exit(code)}). Its last message: {output.last_error}"
+                f"{self._program.version_mismatch_hint}"
             )
         else:
-            extra = {"action": "start_refused", "how": _how(code), "said": output.complaint}
+            extra = {
+                "action": "start_refused",
+                "how": _describe_exit(code),
+                "said": output.last_error,
+            }
             _log.warning("etcd did not start. Looking for a cluster again", extra=extra)
-            self._clock.wait_event(self._stop, REFUSED_START)
+            self._clock.wait_event(self._stop, FAILED_START_RETRY_SECONDS)
 
-    def _set_aside(self, why: str) -> None:
-        if self._location.data.exists():
-            kept = set_aside(self._location.data)
-            extra = {"action": "set_aside", "why": why, "kept": str(kept)}
+    def _move_data_aside(self, reason: str) -> None:
+        if self._location.data_dir.exists():
+            backup = move_aside(self._location.data_dir)
+            extra = {"action": "set_aside", "why": reason, "kept": str(backup)}
             _log.warning("The old data of etcd were renamed. This node joins again", extra=extra)
 
-    # -- a pass ------------------------------------------------------------------------------
+    # -- reconciliation ----------------------------------------------------------------------
 
-    def _pass(self, server: ServerProcess) -> bool:
-        """Look after the member; whether it works and votes."""
+    def _reconcile(self, server: ServerProcess) -> bool:
+        """Run one pass. Return whether the member is healthy and voting."""
         try:
             status = self._etcd.status()
         except Unavailable:
-            self._judge_silence(server)
+            self._handle_no_response(server)
             return False
-        self._served = True
-        self._program.note()
-        self._location.alone.unlink(missing_ok=True)  # else the next start would put out who joined
-        self._note_answer()
+        self._has_served_clients = True
+        self._program.record_version()
+        self._location.force_new_cluster_marker.unlink(
+            missing_ok=True
+        )  # or a restart would evict new members
+        self._record_response()
         if status.learner:
-            self._ask_for_vote(status)
+            self._request_promotion(status)
             return False
         try:
             members = self._etcd.members()
             if not self._established:
                 self._established = self._establish(status, members)
                 return self._established
-            self._tend(status, members)
-        except Unavailable as error:  # the others are away, or changes are not possible now
+            self._maintain_membership(status, members)
+        except Unavailable as error:  # peers are down, or membership cannot change now
             _log.debug("A check was interrupted", extra={"action": "pass", "why": error.message})
         return True
 
-    def _note_answer(self) -> None:
-        self._heard_at = self._clock.monotonic()
-        self._unanswered, self._patience = 0, UNANSWERED
+    def _record_response(self) -> None:
+        self._last_response_at = self._clock.monotonic()
+        self._failed_probes, self._hang_timeout = 0, HANG_TIMEOUT_SECONDS
 
-    def _judge_silence(self, server: ServerProcess) -> None:
-        """Until a cluster works its members answer each other only; after that also clients."""
-        answer = None if self._served else ask(self._location, self._location.local_peer)
-        if isinstance(answer, EtcdCluster):
-            self._note_answer()
-            if not answer.formed and self._rival(answer.id):
-                raise _GivesWay("its cluster never worked, and the other nodes have one that works")
+    def _handle_no_response(self, server: ServerProcess) -> None:
+        """Kill etcd if it hangs. Until the cluster has formed it responds only on the peer port, so probe
+        that.
+        """
+        response = (
+            None
+            if self._has_served_clients
+            else probe_peer(self._location, self._location.local_peer_url)
+        )
+        if isinstance(response, EtcdCluster):
+            self._record_response()
+            if not response.formed and self._find_rival_cluster(response.id):
+                raise _ClusterSuperseded(
+                    "its cluster never worked, and the other nodes have one that works"
+                )
             return
-        self._unanswered += 1
-        silent = self._clock.monotonic() - self._heard_at
-        if silent > self._patience and self._unanswered >= UNANSWERED_PASSES:
+        self._failed_probes += 1
+        downtime = self._clock.monotonic() - self._last_response_at
+        if downtime > self._hang_timeout and self._failed_probes >= MIN_FAILED_PROBES:
             _log.error("etcd does not answer, so it is killed", extra={"action": "hung"})
             server.kill()
 
-    def _ask_for_vote(self, status: EtcdStatus) -> None:
-        # to clients a learner does not tell members
-        known = ask(self._location, self._location.local_peer)
-        voters = clients_of(known.members if isinstance(known, EtcdCluster) else ())
-        for voter in self._location.etcds(voters):
+    def _request_promotion(self, status: EtcdStatus) -> None:
+        # A learner does not serve the member list on its client port.
+        response = probe_peer(self._location, self._location.local_peer_url)
+        voters = voter_addresses(response.members if isinstance(response, EtcdCluster) else ())
+        for voter in self._location.connect_each(voters):
             try:
                 voter.promote(status.id)
             except EtcdRefused:
@@ -252,103 +270,108 @@ class MemberService:
             return
 
     def _establish(self, status: EtcdStatus, members: Sequence[EtcdMember]) -> bool:
-        """Return whether the cluster is one to stay. A newborn one gives way to another that was found."""
-        if self._etcd.get(ESTABLISHED) is not None:
+        """Try to mark the cluster as permanent, and return whether it is. A new one may yield to a rival."""
+        if self._etcd.get(ESTABLISHED_KEY) is not None:
             return True
-        own = f"{status.cluster:x}"
-        rival = self._rival(own)
+        own_id = f"{status.cluster:x}"
+        rival = self._find_rival_cluster(own_id)
         if rival is None or len(members) > 1:
-            return self._etcd.create(ESTABLISHED, self._location.name.encode())
-        if self._is_founded(rival) or rival.id < own:
-            raise _GivesWay("another node has started the cluster")
+            return self._etcd.create(ESTABLISHED_KEY, self._location.name.encode())
+        if self._is_established(rival) or rival.id < own_id:
+            raise _ClusterSuperseded("another node has started the cluster")
         return False
 
-    def _rival(self, own: str) -> EtcdCluster | None:
-        """Return a cluster of the nodes that this one was told of, which works and is not its own."""
-        found = self._others.ask().values()
+    def _find_rival_cluster(self, own_id: str) -> EtcdCluster | None:
+        """Return a formed cluster other than ``own_id`` among the known peers, if any."""
+        responses = self._peers.probe_all().values()
         return next(
-            (a for a in found if isinstance(a, EtcdCluster) and a.formed and a.id != own), None
+            (a for a in responses if isinstance(a, EtcdCluster) and a.formed and a.id != own_id),
+            None,
         )
 
-    def _is_founded(self, cluster: EtcdCluster) -> bool:
-        for etcd in self._location.etcds(clients_of(cluster.members)):
+    def _is_established(self, cluster: EtcdCluster) -> bool:
+        for etcd in self._location.connect_each(voter_addresses(cluster.members)):
             with suppress(Unavailable):
-                return etcd.get(ESTABLISHED) is not None
+                return etcd.get(ESTABLISHED_KEY) is not None
         return False
 
-    def _tend(self, status: EtcdStatus, members: Sequence[EtcdMember]) -> None:
-        if list(members) != list(self._location.remembered()):
-            self._location.remember(members)
-        mine = next((m for m in members if m.id == status.id), None)
-        if mine and mine.peers != (self._location.peer,):
-            self._move(mine)
+    def _maintain_membership(self, status: EtcdStatus, members: Sequence[EtcdMember]) -> None:
+        if list(members) != list(self._location.load_members()):
+            self._location.save_members(members)
+        own_member = next((m for m in members if m.id == status.id), None)
+        if own_member and own_member.peers != (self._location.peer_url,):
+            self._update_peer_url(own_member)
         if status.leader == status.id:
             self._remove_idle_learners(members)
 
-    def _move(self, mine: EtcdMember) -> None:
-        """Tell the members where this node is. etcd refuses an address that it still has for another one. It
-        takes another spelling of it meanwhile: where all have each other's addresses, somebody must be first.
+    def _update_peer_url(self, own_member: EtcdMember) -> None:
+        """Publish this node's new peer URL.
+
+        etcd rejects a URL that is still registered to another member. The IPv4-mapped alias is used
+        meanwhile, which breaks the deadlock when members have swapped addresses.
         """
         try:
-            self._etcd.move(mine.id, self._location.peer)
+            self._etcd.update_peer_url(own_member.id, self._location.peer_url)
         except EtcdRefused:
-            spelled = self._location.spelled_otherwise
-            if spelled is None or mine.peers == (spelled,):
+            alias = self._location.ipv4_mapped_peer_url
+            if alias is None or own_member.peers == (alias,):
                 raise
-            self._etcd.move(mine.id, spelled)
+            self._etcd.update_peer_url(own_member.id, alias)
 
     def _remove_idle_learners(self, members: Sequence[EtcdMember]) -> None:
         for learner in members:
             if not learner.learner:
                 continue
             peer = learner.peers[0]
-            patience = IDLE_LEARNER * 2 ** min(self._removed[peer], 5)
-            if (self._silence.of(peer) or 0.0) >= patience:
-                extra = {"action": "learner_removed", "peer": peer, "silent": patience}
+            timeout = IDLE_LEARNER_TIMEOUT_SECONDS * 2 ** min(self._learner_removals[peer], 5)
+            if (self._downtime.probe_downtime(peer) or 0.0) >= timeout:
+                extra = {"action": "learner_removed", "peer": peer, "silent": timeout}
                 _log.warning("A member that did not start was removed again", extra=extra)
-                self._etcd.remove(learner.id)
-                self._removed[peer] += 1
+                self._etcd.remove_member(learner.id)
+                self._learner_removals[peer] += 1
 
 
-def secured(credentials: Credentials | None) -> Sequence[str]:
-    """Return etcd's options for TLS, with members and clients alike. The issuer of a certificate decides who
-    is let in: its addresses say nothing, since those of machines are translated, and change.
+def tls_options(credentials: Credentials | None) -> Sequence[str]:
+    """Return etcd's TLS options, for both peers and clients.
+
+    Access depends only on a certificate's issuer. Its addresses are not checked, because they change and
+    may be behind NAT.
     """
     if credentials is None:
         return ()
-    node, trusted = credentials.node, credentials.inner
+    node, trusted = credentials.node_pem, credentials.nodes_ca_pem
     return (
         *(f"--cert-file={node}", f"--key-file={node}", f"--trusted-ca-file={trusted}"),
-        *("--client-cert-auth=true", f"--client-crl-file={credentials.revoked}"),
+        *("--client-cert-auth=true", f"--client-crl-file={credentials.crl_pem}"),
         *(f"--peer-cert-file={node}", f"--peer-key-file={node}"),
         *(f"--peer-trusted-ca-file={trusted}", "--peer-client-cert-auth=true"),
-        f"--peer-crl-file={credentials.revoked}",
+        f"--peer-crl-file={credentials.crl_pem}",
         "--experimental-peer-skip-client-san-verification=true",
     )
 
 
-def _how(code: int) -> str:
+def _describe_exit(code: int) -> str:
     return f"exit code {code}" if code >= 0 else f"signal {-code}"
 
 
-HUNG_PASSES = 3
-"""So many looks in a row that fail through the gateway, and do not without it, end the gateway."""
+MAX_FAILED_GATEWAY_CHECKS = 3
+"""The gateway is restarted after this many checks that fail through it but succeed directly."""
 
 
-class GatewayService:
-    """``etcd gateway`` on nodes that are no members. It is started anew whenever the members change."""
+class EtcdGatewayService:
+    """Runs ``etcd gateway`` on non-member nodes, and restarts it when the membership changes."""
 
     def __init__(
         self,
-        program: KeptServer,
+        program: ServerExecutable,
         location: EtcdLocation,
         settings: EtcdSettings,
-        resolved: Resolve,
+        resolver: Resolver,
         clock: Clock,
         stop: threading.Event,
     ) -> None:
-        if not (settings.join or settings.discover or settings.members or location.remembered()):
-            raise misconfigured(
+        if not (settings.join or settings.discover or settings.members or location.load_members()):
+            raise config_error(
                 "This node knows no judicator. Set etcd.join to addresses of judicators (host:client_port), "
                 "or etcd.discover to a DNS name that lists them."
             )
@@ -356,51 +379,51 @@ class GatewayService:
         self._location = location
         self._clock = clock
         self._stop = stop
-        self._others = Peers(location, settings, resolved, member=False)
-        self._etcd = location.etcd()
+        self._peers = PeerFinder(location, settings, resolver, is_member=False)
+        self._etcd = location.connect()
 
     def run(self) -> None:
-        """Until ``stop``. Raises Unavailable where the gateway ends by itself."""
-        self._location.folder.mkdir(parents=True, exist_ok=True, mode=0o700)
-        members = self._location.remembered() or self._find()
+        """Run until ``stop`` is set. Raises Unavailable if the gateway process exits."""
+        self._location.directory.mkdir(parents=True, exist_ok=True, mode=0o700)
+        members = self._location.load_members() or self._discover_members()
         while members and not self._stop.is_set():
             members = self._serve(members)
 
-    def _find(self) -> Sequence[EtcdMember]:
-        said = ""
+    def _discover_members(self) -> Sequence[EtcdMember]:
+        last_reason = ""
         while not self._stop.is_set():
-            step = etcd_bootstrap.decide_by_join(self._others.ask())
+            step = etcd_bootstrap.decide_by_join(self._peers.probe_all())
             if isinstance(step, Join):
-                return self._keep(step.cluster.members)
-            if step.why != said:
-                said = step.why
-                _log.info("Waiting for a cluster: %s", said, extra={"action": "waiting"})
-            self._clock.wait_event(self._stop, ROUND)
+                return self._save_members(step.cluster.members)
+            if step.reason != last_reason:
+                last_reason = step.reason
+                _log.info("Waiting for a cluster: %s", last_reason, extra={"action": "waiting"})
+            self._clock.wait_event(self._stop, PROBE_INTERVAL_SECONDS)
         return ()
 
-    def _keep(self, members: Sequence[EtcdMember]) -> Sequence[EtcdMember]:
-        if list(members) != list(self._location.remembered()):
-            self._location.remember(members)
+    def _save_members(self, members: Sequence[EtcdMember]) -> Sequence[EtcdMember]:
+        if list(members) != list(self._location.load_members()):
+            self._location.save_members(members)
         return members
 
     def _serve(self, members: Sequence[EtcdMember]) -> Sequence[EtcdMember]:
-        """Run the gateway for as long as these are the members; who they are then."""
-        endpoints = clients_of(members)
+        """Run the gateway until the membership changes or it hangs. Return the members for the next run."""
+        endpoints = voter_addresses(members)
         self._location.bind(self._location.client_port, "etcd.client_port").close()
-        output = EtcdOutput()
+        output = EtcdLogForwarder()
         server = ServerProcess(self._argv(endpoints), output.log)
         extra = {"action": "started", "pid": server.pid, "members": endpoints}
         _log.info("The gateway to etcd was started", extra=extra)
-        failed = 0
+        failed_checks = 0
         try:
-            while not self._clock.wait_event(self._stop, PASS):
+            while not self._clock.wait_event(self._stop, RECONCILE_INTERVAL_SECONDS):
                 if server.exit_code is not None:
-                    raise Unavailable(f"etcd gateway ended. Its last message: {output.complaint}")
-                now, through = self._look()
-                failed = 0 if through else failed + bool(now)
-                if now and clients_of(now) != endpoints:
-                    return self._keep(now)
-                if failed >= HUNG_PASSES:
+                    raise Unavailable(f"etcd gateway ended. Its last message: {output.last_error}")
+                current, via_gateway = self._fetch_members()
+                failed_checks = 0 if via_gateway else failed_checks + bool(current)
+                if current and voter_addresses(current) != endpoints:
+                    return self._save_members(current)
+                if failed_checks >= MAX_FAILED_GATEWAY_CHECKS:
                     _log.error("The gateway to etcd does not answer", extra={"action": "hung"})
                     return members
         finally:
@@ -408,15 +431,22 @@ class GatewayService:
             self._etcd.close()
         return ()
 
-    def _look(self) -> tuple[Sequence[EtcdMember], bool]:
-        """Return the members, none where nobody tells; and whether they were told through the gateway."""
+    def _fetch_members(self) -> tuple[Sequence[EtcdMember], bool]:
+        """Return the members (empty if unreachable) and whether the request through the gateway succeeded."""
         try:
             return self._etcd.members(), True
         except Unavailable:
-            step = etcd_bootstrap.decide_by_join(self._others.ask())
+            step = etcd_bootstrap.decide_by_join(self._peers.probe_all())
             return (step.cluster.members if isinstance(step, Join) else ()), False
 
     def _argv(self, endpoints: Sequence[str]) -> Sequence[str | Path]:
-        listen = f"--listen-addr={self._location.local}"
-        listed = f"--endpoints={','.join(endpoints)}"
-        return (self._program.path, "gateway", "start", listed, listen, "--retry-delay=2s")
+        listen_option = f"--listen-addr={self._location.local_address}"
+        endpoints_option = f"--endpoints={','.join(endpoints)}"
+        return (
+            self._program.path,
+            "gateway",
+            "start",
+            endpoints_option,
+            listen_option,
+            "--retry-delay=2s",
+        )

@@ -1,4 +1,4 @@
-"""The mongodb service of a judicator's node. It does without pymongo, which would cost Boot much memory."""
+"""The MongoDB service of a judicator node. This module avoids importing pymongo, to keep Boot small."""
 
 from __future__ import annotations
 
@@ -9,79 +9,83 @@ from pathlib import Path
 
 import msgspec
 
-from accord.boot.pidfile import PidFile, identify
-from accord.config import Settings, address, is_loopback, misconfigured
+from accord.boot.pidfile import PidFile, identify_process
+from accord.config import Settings, config_error, format_address, is_loopback
 
-LEAST_CACHE = 0.25
-"""GiB; mongod takes no less."""
+MIN_CACHE_GIB = 0.25
+"""The minimum that mongod accepts."""
 
 
 class MongodLocation(msgspec.Struct, frozen=True, kw_only=True):
-    """The addresses of a node's mongod, and its folder."""
+    """The addresses and directory of a node's mongod."""
 
     name: str
-    """The node's."""
+    """The node's name."""
     host: str
-    """By which the other nodes reach it."""
+    """The host advertised to other nodes."""
     port: int
-    folder: Path
+    directory: Path
 
     @classmethod
-    def of(cls, settings: Settings) -> MongodLocation:
-        if settings.mongodb.cache < LEAST_CACHE:
-            raise misconfigured(f"mongodb.cache must be at least {LEAST_CACHE}.")
+    def from_settings(cls, settings: Settings) -> MongodLocation:
+        if settings.mongodb.cache < MIN_CACHE_GIB:
+            raise config_error(f"mongodb.cache must be at least {MIN_CACHE_GIB}.")
         return cls(
             name=settings.node.name or platform.node(),
             host=settings.node.host or platform.node(),
             port=settings.mongodb.port,
-            folder=Path(settings.data) / "mongodb",
+            directory=Path(settings.data) / "mongodb",
         )
 
     @property
     def address(self) -> str:
-        return address(self.host.strip("[]"), self.port)
+        return format_address(self.host.strip("[]"), self.port)
 
     @property
-    def local(self) -> str:
-        """``host:port`` for this machine."""
+    def local_address(self) -> str:
+        """The ``host:port`` for clients on this machine."""
         return self.address if is_loopback(self.host) else f"127.0.0.1:{self.port}"
 
     @property
-    def ready(self) -> PidFile:
-        """Names the service's process once its mongod belongs to the cluster's replica set."""
-        return PidFile(self.folder / "ready")
+    def ready_file(self) -> PidFile:
+        """Holds the service's process identity once its mongod is in the cluster's replica set."""
+        return PidFile(self.directory / "ready")
 
-    def tell_ready(self) -> None:
-        own = identify(os.getpid())
-        if own and self.ready.read() != own:
-            self.ready.write(own)
-
-    @property
-    def data(self) -> Path:
-        return self.folder / "data"
+    def mark_ready(self) -> None:
+        identity = identify_process(os.getpid())
+        if identity and self.ready_file.read() != identity:
+            self.ready_file.write(identity)
 
     @property
-    def key(self) -> Path:
-        return self.folder / "key"
+    def data_dir(self) -> Path:
+        return self.directory / "data"
+
+    @property
+    def key_file(self) -> Path:
+        return self.directory / "key"
 
     def prepare(self, key: str) -> None:
-        """Make the folders, and the key file that nobody else may read, else mongod refuses it."""
-        self.data.mkdir(parents=True, exist_ok=True, mode=0o700)
-        new = self.key.with_suffix(".new")
-        new.unlink(missing_ok=True)
-        with os.fdopen(os.open(new, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w") as file:
+        """Create the directories and the key file. mongod rejects a key file that others can read."""
+        self.data_dir.mkdir(parents=True, exist_ok=True, mode=0o700)
+        temp_path = self.key_file.with_suffix(".new")
+        temp_path.unlink(missing_ok=True)
+        with os.fdopen(
+            os.open(temp_path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w"
+        ) as file:
             file.write(key)
-        new.replace(self.key)
-        self.ready.clear()
+        temp_path.replace(self.key_file)
+        self.ready_file.clear()
 
 
 def run(settings: Settings, stop: threading.Event) -> None:
-    """Run the node's mongod until ``stop``. Raises Invalid for wrong settings, Unavailable where it ended."""
+    """Run the node's mongod until ``stop`` is set. Raises Invalid for bad settings, Unavailable if it
+    exits.
+    """
     from accord.boot.mongodb import service
 
     service.run(settings, stop)
 
 
-def ready(settings: Settings) -> bool:
-    """Return whether ``run``, in another process, has mongod in the cluster's replica set, with a primary."""
-    return MongodLocation.of(settings).ready.running() is not None
+def is_ready(settings: Settings) -> bool:
+    """Return whether the service process has reported mongod as a replica set member with a primary."""
+    return MongodLocation.from_settings(settings).ready_file.read_if_alive() is not None

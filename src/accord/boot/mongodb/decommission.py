@@ -1,4 +1,4 @@
-"""Take a member out of the replica set for good: this node's own, or a dead one."""
+"""Permanently remove this node's mongod, or a dead one, from the replica set."""
 
 from __future__ import annotations
 
@@ -9,29 +9,29 @@ from contextlib import closing, contextmanager
 import msgspec
 from pymongo.errors import PyMongoError
 
-from accord.boot.etcd import client
+from accord.boot.etcd import local_client
 from accord.boot.mongodb import MongodLocation
-from accord.boot.mongodb.mongod import MemberState, Mongod, answers
+from accord.boot.mongodb.mongod import MemberState, MongodClient, is_reachable
 from accord.clock import SystemClock
 from accord.config import Settings
-from accord.core.cluster.replica_set import why_it_must_stay
+from accord.core.cluster.replica_set import removal_blocker
 from accord.core.model.errors import Invalid, NotFound, Unavailable
-from accord.stores.etcd.client import Etcd
-from accord.stores.mongodb.client import REGISTERED, registered, shared_key
+from accord.stores.etcd.client import EtcdClient
+from accord.stores.mongodb.client import ETCD_MEMBERS_PREFIX, load_shared_key, registered_members
 
-_PATIENCE = 60.0
-"""Seconds for the primary to remove a member; each change waits for the one before."""
-_POLL = 0.2
+_REMOVAL_TIMEOUT_SECONDS = 60.0
+"""Long, because each reconfiguration waits for the previous one."""
+_POLL_SECONDS = 0.2
 
 
 @contextmanager
-def _connected(settings: Settings) -> Iterator[tuple[MongodLocation, Mongod, Etcd]]:
-    location = MongodLocation.of(settings)
-    with closing(client(settings)) as etcd:
-        key = shared_key(etcd, settings.mongodb.key)
-        with closing(Mongod(location.local, key, etcd.credentials)) as node:
+def _connect(settings: Settings) -> Iterator[tuple[MongodLocation, MongodClient, EtcdClient]]:
+    location = MongodLocation.from_settings(settings)
+    with closing(local_client(settings)) as etcd:
+        key = load_shared_key(etcd, settings.mongodb.key)
+        with closing(MongodClient(location.local_address, key, etcd.credentials)) as mongod:
             try:
-                yield location, node, etcd
+                yield location, mongod, etcd
             except PyMongoError as error:
                 reason = str(error).partition(", full error")[0][:200]
                 raise Unavailable(
@@ -41,93 +41,95 @@ def _connected(settings: Settings) -> Iterator[tuple[MongodLocation, Mongod, Etc
 
 
 def leave(settings: Settings) -> None:
-    """Take this node's mongod out of the replica set for good; nothing where it is no member.
+    """Remove this node's mongod from the replica set. Does nothing if it is not a member.
 
-    To be called while its service runs, which is to be stopped then: it joins when it is started again.
-    Raises Invalid where it is the only member, Unavailable where the others could not go on without it.
+    Call this while the service is running, then stop it: it rejoins when restarted. Raises Invalid if this
+    is the only member, and Unavailable if the others would lose their majority.
     """
-    with _connected(settings) as (own, node, etcd):
-        if not _is_member(node):
-            etcd.delete(REGISTERED + own.name)
+    with _connect(settings) as (location, mongod, etcd):
+        if not _is_member(mongod):
+            etcd.delete(ETCD_MEMBERS_PREFIX + location.name)
             return
-        _check_rest(node, own.address)
-        if node.status().standing is MemberState.PRIMARY:
-            node.step_down()
-        etcd.delete(REGISTERED + own.name, own.address.encode())
-        _wait(lambda: not _is_member(node), own.name)
+        _check_remaining_majority(mongod, location.address)
+        if mongod.status().state is MemberState.PRIMARY:
+            mongod.step_down()
+        etcd.delete(ETCD_MEMBERS_PREFIX + location.name, location.address.encode())
+        _wait_for_removal(lambda: not _is_member(mongod), location.name)
 
 
-def remove(settings: Settings, name: str) -> None:
+def remove_dead_member(settings: Settings, name: str) -> None:
     """Remove the dead mongod of the node ``name``. Raises NotFound, Unavailable, Invalid if it is alive."""
-    with _connected(settings) as (_, node, etcd):
-        known = registered(etcd)
-        there = {member.name: member.address for member in node.members()}
-        address = known.get(name) or there.get(name)
+    with _connect(settings) as (_, mongod, etcd):
+        registrations = registered_members(etcd)
+        member_addresses = {member.name: member.address for member in mongod.members()}
+        address = registrations.get(name) or member_addresses.get(name)
         if address is None:
-            raise NotFound(f"MongoDB has no member {name}. There are: {', '.join(sorted(known))}.")
-        if answers(address, node.credentials):
+            raise NotFound(
+                f"MongoDB has no member {name}. There are: {', '.join(sorted(registrations))}."
+            )
+        if is_reachable(address, mongod.credentials):
             raise Invalid(
                 f"MongoDB of {name} still works. Run 'accord leave' on that node instead."
             )
-        _check_rest(node, address)
-        etcd.delete(REGISTERED + name)
-        _wait(lambda: all(m.address != address for m in node.members()), name)
+        _check_remaining_majority(mongod, address)
+        etcd.delete(ETCD_MEMBERS_PREFIX + name)
+        _wait_for_removal(lambda: all(m.address != address for m in mongod.members()), name)
 
 
 def has_primary(settings: Settings) -> bool:
-    """Return whether a majority of the members works, so that there is a primary."""
+    """Return whether the replica set has a primary, which requires a healthy majority."""
     try:
-        with _connected(settings) as (_, node, _):
-            return node.status().has_primary
+        with _connect(settings) as (_, mongod, _):
+            return mongod.status().has_primary
     except Unavailable:
         return False
 
 
-def forget_others(settings: Settings) -> None:
+def force_single_member(settings: Settings) -> None:
     """Make this node's mongod the only member, with its data. Raises Unavailable."""
-    with _connected(settings) as (location, node, etcd):
-        for name in registered(etcd):
+    with _connect(settings) as (location, mongod, etcd):
+        for name in registered_members(etcd):
             if name != location.name:
-                etcd.delete(REGISTERED + name)
-        own = [m for m in node.members() if m.name == location.name]
-        if not own:
+                etcd.delete(ETCD_MEMBERS_PREFIX + name)
+        own_entries = [m for m in mongod.members() if m.name == location.name]
+        if not own_entries:
             raise Invalid(f"{location.name} is not a member of MongoDB's replica set.")
-        here = msgspec.structs.replace(own[0], address=location.address, votes=True)
-        node.change_to([here], force=True)
+        sole_member = msgspec.structs.replace(own_entries[0], address=location.address, votes=True)
+        mongod.reconfigure([sole_member], force=True)
 
 
-def _is_member(node: Mongod) -> bool:
-    return node.status().standing in {MemberState.MEMBER, MemberState.PRIMARY}
+def _is_member(mongod: MongodClient) -> bool:
+    return mongod.status().state in {MemberState.MEMBER, MemberState.PRIMARY}
 
 
-def _wait(gone: Callable[[], bool], name: str) -> None:
-    clock, never = SystemClock(), threading.Event()
-    until = clock.monotonic() + _PATIENCE
-    while not _holds(gone):
-        if clock.monotonic() >= until:
+def _wait_for_removal(is_removed: Callable[[], bool], name: str) -> None:
+    clock, never_set = SystemClock(), threading.Event()
+    deadline = clock.monotonic() + _REMOVAL_TIMEOUT_SECONDS
+    while not _check_or_false(is_removed):
+        if clock.monotonic() >= deadline:
             raise Unavailable(
                 f"MongoDB has not removed {name} yet. It does this when the other members agree. "
                 "Check that they run."
             )
-        clock.wait_event(never, _POLL)
+        clock.wait_event(never_set, _POLL_SECONDS)
 
 
-def _check_rest(node: Mongod, address: str) -> None:
-    members = node.members()
-    # asked now: a member that has just died is healthy to the others until a heartbeat is missed
-    answering = frozenset(m.address for m in members if answers(m.address, node.credentials))
-    why = why_it_must_stay(members, answering, address)
-    if why is None:
+def _check_remaining_majority(mongod: MongodClient, address: str) -> None:
+    members = mongod.members()
+    # Probe directly: a member that just died looks healthy until it misses a heartbeat.
+    reachable = frozenset(m.address for m in members if is_reachable(m.address, mongod.credentials))
+    reason = removal_blocker(members, reachable, address)
+    if reason is None:
         return
     if len(members) == 1:
-        raise Invalid(f"This member of MongoDB cannot leave. {why}. Stop the node instead.")
+        raise Invalid(f"This member of MongoDB cannot leave. {reason}. Stop the node instead.")
     raise Unavailable(
-        f"This member of MongoDB cannot leave now. {why}. Start them, or remove them."
+        f"This member of MongoDB cannot leave now. {reason}. Start them, or remove them."
     )
 
 
-def _holds(condition: Callable[[], bool]) -> bool:
-    """False also where the members are busy with an election or a change."""
+def _check_or_false(condition: Callable[[], bool]) -> bool:
+    """Evaluate ``condition``, treating errors during an election or reconfiguration as False."""
     try:
         return condition()
     except PyMongoError:

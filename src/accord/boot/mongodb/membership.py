@@ -1,7 +1,8 @@
-"""Have this node's mongod belong to the cluster's one replica set, and that follow the registrations.
+"""Join this node's mongod to the cluster's replica set, and sync the members with the registrations in
+etcd.
 
-The first primary writes the id of the replica set into etcd, so whoever initiates may die at any moment. A
-replica set of another id gives way.
+The first primary writes the replica set's id to etcd, so the initiating node may crash at any point. A
+replica set with a different id yields.
 """
 
 from __future__ import annotations
@@ -14,123 +15,139 @@ from pymongo.errors import PyMongoError
 
 from accord import logs
 from accord.boot.mongodb import MongodLocation
-from accord.boot.mongodb.mongod import MemberState, Mongod, MongodStatus, answers, belongs_to_none
-from accord.boot.service_monitor import backoff
-from accord.config import is_loopback, misconfigured
+from accord.boot.mongodb.mongod import (
+    MemberState,
+    MongodClient,
+    MongodStatus,
+    has_no_replica_set,
+    is_reachable,
+)
+from accord.boot.service_monitor import backoff_seconds
+from accord.config import config_error, is_loopback
 from accord.core.cluster.etcd_bootstrap import majority
 from accord.core.cluster.replica_set import (
-    SetMember,
-    SetView,
+    ReplicaSetMember,
+    ReplicaSetView,
     StepDown,
-    apply,
-    first_members,
-    moved_to,
+    apply_change,
+    initial_members,
     next_change,
+    update_addresses,
     voters,
 )
 from accord.core.model.errors import AccordError, Invalid, Unavailable
 from accord.ports.clock import Clock
-from accord.stores.etcd.client import Etcd
-from accord.stores.mongodb.client import PREFIX, REGISTERED, registered_in
+from accord.stores.etcd.client import EtcdClient
+from accord.stores.mongodb.client import ETCD_MEMBERS_PREFIX, ETCD_PREFIX, parse_registered_members
 
-INITIATOR = PREFIX + "initiator"
-"""The key that names the node which is about to initiate the replica set. It ends with its lease."""
-LEASE = 10.0
+INITIATOR_KEY = ETCD_PREFIX + "initiator"
+"""Names the node that is about to initiate the replica set. Expires with its lease."""
+INITIATOR_LEASE_SECONDS = 10.0
 
-_log = logs.get("mongodb")
+_log = logs.get_logger("mongodb")
 
 
-class Initiation:
-    """The initiation of the replica set by one node, when ``expected`` are there or ``patience`` is over."""
+class ReplicaSetInitiator:
+    """Initiates the replica set from one node, once ``expected_members`` are up or ``timeout`` seconds
+    pass.
+    """
 
     def __init__(
-        self, name: str, node: Mongod, etcd: Etcd, clock: Clock, expected: int, patience: float
+        self,
+        name: str,
+        mongod: MongodClient,
+        etcd: EtcdClient,
+        clock: Clock,
+        expected_members: int,
+        timeout: float,
     ) -> None:
         self._name = name
-        self._node = node
+        self._mongod = mongod
         self._etcd = etcd
         self._clock = clock
-        self._expected = expected
-        self._patience = patience
+        self._expected_members = expected_members
+        self._timeout = timeout
         self._lease: int | None = None
-        self._until = 0.0
+        self._deadline = 0.0
 
-    def go_on(self, registered: Mapping[str, str]) -> None:
-        """Initiate the replica set, if that is this node's to do and the others are there."""
-        if not self._is_mine():
+    def try_initiate(self, registered: Mapping[str, str]) -> None:
+        """Initiate the replica set if this node holds the lease and is done waiting for the others."""
+        if not self._acquire_or_renew_lease():
             return
-        credentials = self._node.credentials
-        new = {name: a for name, a in registered.items() if belongs_to_none(a, credentials)}
-        complete = len(new) == len(registered) >= self._expected
-        if self._name not in new or not (complete or self._clock.monotonic() >= self._until):
+        credentials = self._mongod.credentials
+        uninitialized = {
+            name: a for name, a in registered.items() if has_no_replica_set(a, credentials)
+        }
+        complete = len(uninitialized) == len(registered) >= self._expected_members
+        if self._name not in uninitialized or not (
+            complete or self._clock.monotonic() >= self._deadline
+        ):
             return
-        if not self._is_mine():  # asking took its time
+        if not self._acquire_or_renew_lease():  # the lease may have expired during the probes
             return
-        fields = {"action": "initiate", "nodes": sorted(new)}
+        fields = {"action": "initiate", "nodes": sorted(uninitialized)}
         _log.info("The replica set is initiated", extra=fields)
-        self._node.initiate(first_members(new))
+        self._mongod.initiate(initial_members(uninitialized))
 
-    def over(self) -> None:
-        """There is a replica set; nothing is left to do."""
+    def release_lease(self) -> None:
+        """Call once a replica set exists."""
         if self._lease is not None:
-            self._etcd.revoke(self._lease)
+            self._etcd.revoke_lease(self._lease)
             self._lease = None
 
-    def _is_mine(self) -> bool:
-        if self._lease is not None and self._etcd.keep(self._lease):
+    def _acquire_or_renew_lease(self) -> bool:
+        if self._lease is not None and self._etcd.renew_lease(self._lease):
             return True
         self._lease = None
-        if self._etcd.get(INITIATOR) is not None:
+        if self._etcd.get(INITIATOR_KEY) is not None:
             return False
-        lease = self._etcd.grant(LEASE)
-        if not self._etcd.create(INITIATOR, self._name.encode(), lease):
-            self._etcd.revoke(lease)
+        lease = self._etcd.grant_lease(INITIATOR_LEASE_SECONDS)
+        if not self._etcd.create(INITIATOR_KEY, self._name.encode(), lease):
+            self._etcd.revoke_lease(lease)
             return False
         self._lease = lease
-        self._until = self._clock.monotonic() + self._patience
+        self._deadline = self._clock.monotonic() + self._timeout
         return True
 
 
-SET = PREFIX + "set"
-"""The id of the cluster's replica set."""
-_CALM = 1.0
-"""Seconds between two looks where nothing changes."""
-_BUSY = 0.2
-"""Seconds between two looks while something does."""
-_LONGEST_PAUSE = 8.0
-_ELECTION = 5
-"""So many looks in a row find no primary while the members elect one."""
+REPLICA_SET_ID_KEY = ETCD_PREFIX + "set"
+_IDLE_INTERVAL_SECONDS = 1.0
+_BUSY_INTERVAL_SECONDS = 0.2
+"""Used while the membership is changing."""
+_MAX_BACKOFF_SECONDS = 8.0
+_MAX_CHECKS_WITHOUT_PRIMARY = 5
+"""A normal election can last this many consecutive checks."""
 
 
 class ForeignReplicaSet(Unavailable):
-    """This node's MongoDB belongs to a replica set that is not the cluster's, and is empty."""
+    """This node's mongod is in an empty replica set that is not the cluster's."""
 
 
-class Membership:
-    """Watches over the membership, on its own thread. ``fault`` is what it cannot go on with."""
+class MembershipReconciler:
+    """Reconciles the replica set's members on its own thread. A fatal error is stored in ``fatal_error``."""
 
     def __init__(
         self,
         location: MongodLocation,
-        node: Mongod,
-        etcd: Etcd,
+        mongod: MongodClient,
+        etcd: EtcdClient,
         clock: Clock,
-        initiation: Initiation,
+        initiator: ReplicaSetInitiator,
         replace_after: float,
     ) -> None:
         self._location = location
-        self._node = node
+        self._mongod = mongod
         self._etcd = etcd
         self._clock = clock
-        self._initiation = initiation
-        self._silence = SilentMembers(clock, replace_after)
+        self._initiator = initiator
+        self._downtime = MemberDowntimeTracker(clock, replace_after)
         self._stop = threading.Event()
         self._registered = False
-        self._own_set = False
-        self._without_primary = 0
+        self._in_cluster_set = False
+        self._checks_without_primary = 0
         self.ready = threading.Event()
         """Set once the cluster's replica set has this member and a primary."""
-        self.fault: AccordError | None = None
+        self.fatal_error: AccordError | None = None
         self._thread = threading.Thread(target=self._run, name="membership", daemon=True)
 
     def start(self) -> None:
@@ -138,195 +155,208 @@ class Membership:
             self._thread.start()
 
     def stop(self) -> None:
-        """End; what a hanging member is being asked is not waited for."""
+        """Stop the thread, without waiting for a call to a hung member."""
         self._stop.set()
         if self._thread.ident is not None:
             self._thread.join(timeout=3.0)
 
     def _run(self) -> None:
-        failures, pause = 0, 0.0
-        while not self._clock.wait_event(self._stop, pause):
+        failures, delay = 0, 0.0
+        while not self._clock.wait_event(self._stop, delay):
             try:
-                pause = _CALM if self._look() else _BUSY
+                delay = _IDLE_INTERVAL_SECONDS if self._run_pass() else _BUSY_INTERVAL_SECONDS
                 failures = 0
-            except (Invalid, ForeignReplicaSet) as fault:
-                self.fault = fault
+            except (Invalid, ForeignReplicaSet) as fatal:
+                self.fatal_error = fatal
                 return
-            except Exception as error:  # noqa: BLE001  # else nobody would see to it any more
+            except Exception as error:  # noqa: BLE001  # the loop must survive any error
                 failures += 1
-                pause = backoff(failures, first=_BUSY, most=_LONGEST_PAUSE)
-                _tell_failure(error, failures)
+                delay = backoff_seconds(
+                    failures, initial=_BUSY_INTERVAL_SECONDS, maximum=_MAX_BACKOFF_SECONDS
+                )
+                _log_failure(error, failures)
 
-    def _look(self) -> bool:
-        """See how things stand and do what is next; whether all is as it should be."""
+    def _run_pass(self) -> bool:
+        """Take the next reconciliation step. Return whether the membership has converged."""
         if not self._registered:
             self._register()
             self._registered = True
-        found = self._etcd.list(PREFIX)
-        status = self._node.status()
-        if status.standing is MemberState.NEW:
-            if SET not in found:
-                self._initiation.go_on(registered_in(found))
+        entries = self._etcd.list(ETCD_PREFIX)
+        status = self._mongod.status()
+        if status.state is MemberState.NEW:
+            if REPLICA_SET_ID_KEY not in entries:
+                self._initiator.try_initiate(parse_registered_members(entries))
             return False
-        self._initiation.over()
-        if not self._belongs(found, status):
+        self._initiator.release_lease()
+        if not self._is_in_cluster_set(entries, status):
             return False
-        self._without_primary = 0 if status.has_primary else self._without_primary + 1
+        self._checks_without_primary = 0 if status.has_primary else self._checks_without_primary + 1
         if status.has_primary:
             self.ready.set()
-        elif self._without_primary > _ELECTION:
-            self._reunite(registered_in(found))
-        if status.standing is MemberState.PRIMARY:
-            return self._reconcile(found, status)
-        self._silence.forget()
+        elif self._checks_without_primary > _MAX_CHECKS_WITHOUT_PRIMARY:
+            self._repair_addresses(parse_registered_members(entries))
+        if status.state is MemberState.PRIMARY:
+            return self._apply_next_change(entries, status)
+        self._downtime.reset()
         return True
 
     def _register(self) -> None:
-        """Say where this member is. Raises Invalid where it cannot be one."""
+        """Register this member's address in etcd. Raises Invalid if its name or host conflicts with
+        another's.
+        """
         location = self._location
-        others = registered_in(self._etcd.list(REGISTERED))
-        former = others.pop(location.name, location.address)
-        if former != location.address and self._is_taken(former):
-            raise misconfigured(
-                f"There is already a node {location.name}, with its MongoDB at {former}. "
+        others = parse_registered_members(self._etcd.list(ETCD_MEMBERS_PREFIX))
+        previous_address = others.pop(location.name, location.address)
+        if previous_address != location.address and self._is_name_in_use_at(previous_address):
+            raise config_error(
+                f"There is already a node {location.name}, with its MongoDB at {previous_address}. "
                 "Give this node another name: node.name."
             )
-        check_host(location, others)
+        check_loopback_consistency(location, others)
         for name, address in others.items():
-            if (
-                address == location.address
-            ):  # that node was here before, and will say where it is now
-                self._etcd.delete(REGISTERED + name, address.encode())
-        self._etcd.put(REGISTERED + location.name, location.address.encode())
+            if address == location.address:  # that node has moved and will register its new address
+                self._etcd.delete(ETCD_MEMBERS_PREFIX + name, address.encode())
+        self._etcd.put(ETCD_MEMBERS_PREFIX + location.name, location.address.encode())
 
-    def _is_taken(self, former: str) -> bool:
-        """Return whether another node of this name works there, and not one that has taken the address."""
-        credentials = self._node.credentials
-        if credentials is None:
-            return answers(former, credentials)
-        host, _, port = former.rpartition(":")
-        found = credentials.node_at(host.strip("[]"), int(port))
-        return found is not None and found.name == self._location.name
-
-    def _belongs(self, found: Mapping[str, bytes], status: MongodStatus) -> bool:
-        """Return whether this member's replica set is the cluster's. The first primary's becomes it.
-
-        Raises Foreign where it is another and empty, Invalid where that one holds data.
+    def _is_name_in_use_at(self, address: str) -> bool:
+        """Return whether a node with this name is running at ``address``, rather than one that reused the
+        address.
         """
-        if self._own_set and SET in found:
+        credentials = self._mongod.credentials
+        if credentials is None:
+            return is_reachable(address, credentials)
+        host, _, port = address.rpartition(":")
+        peer = credentials.identify_peer(host.strip("[]"), int(port))
+        return peer is not None and peer.name == self._location.name
+
+    def _is_in_cluster_set(self, entries: Mapping[str, bytes], status: MongodStatus) -> bool:
+        """Return whether this member's replica set is the cluster's. The first primary claims that status.
+
+        For a different set, raises ForeignReplicaSet if it is empty and Invalid if it holds data.
+        """
+        if self._in_cluster_set and REPLICA_SET_ID_KEY in entries:
             return True
-        own = self._node.set_id()
-        if SET not in found:
-            return status.standing is MemberState.PRIMARY and self._declare(own)
-        if found[SET] != own.encode():
-            self._give_way()
-        self._own_set = True
+        own_id = self._mongod.replica_set_id()
+        if REPLICA_SET_ID_KEY not in entries:
+            return status.state is MemberState.PRIMARY and self._publish_set_id(own_id)
+        if entries[REPLICA_SET_ID_KEY] != own_id.encode():
+            self._reject_foreign_set()
+        self._in_cluster_set = True
         return True
 
-    def _declare(self, own: str) -> bool:
-        """Make this the cluster's replica set, unless another is. Its members are registered before."""
-        for member in self._node.members():
-            self._etcd.create(REGISTERED + member.name, member.address.encode())
-        if self._etcd.create(SET, own.encode()):
-            _log.info("The cluster uses this replica set", extra={"action": "declared", "set": own})
-        return False  # the next look finds what is there now
+    def _publish_set_id(self, own_id: str) -> bool:
+        """Register the members, then record this set as the cluster's unless another already is."""
+        for member in self._mongod.members():
+            self._etcd.create(ETCD_MEMBERS_PREFIX + member.name, member.address.encode())
+        if self._etcd.create(REPLICA_SET_ID_KEY, own_id.encode()):
+            _log.info(
+                "The cluster uses this replica set", extra={"action": "declared", "set": own_id}
+            )
+        return False  # the next pass reads which set won
 
-    def _give_way(self) -> None:
-        if self._node.has_data():
-            raise misconfigured(
-                f"{self._location.data} has the data of another cluster. Start this node with another "
+    def _reject_foreign_set(self) -> None:
+        if self._mongod.has_data():
+            raise config_error(
+                f"{self._location.data_dir} has the data of another cluster. Start this node with another "
                 "data directory. If you do not need that cluster any more, you can also move "
                 "this directory away."
             )
         raise ForeignReplicaSet
 
-    def _reunite(self, registered: Mapping[str, str]) -> None:
-        """Where most members have moved, none finds the others by the addresses in the configuration, and no
-        vote can change these. So the first of them writes down where all are now. The same members vote as
-        before, so there can be no second replica set.
-        """
-        there = self._node.members()
-        now = moved_to(there, registered)
-        if now == there or self._location.name not in {m.name for m in now}:
-            return
-        waiting = [m.name for m in voters(now) if self._lacks_primary(m)]
-        if len(waiting) >= majority(len(voters(there))) and self._location.name == min(waiting):
-            extra = {"action": "reunite", "members": {m.name: m.address for m in now}}
-            _log.warning("Most members of MongoDB have new addresses", extra=extra)
-            self._node.change_to(now, force=True)
+    def _repair_addresses(self, registered: Mapping[str, str]) -> None:
+        """Force new addresses into the configuration after a majority of the members has moved.
 
-    def _lacks_primary(self, member: SetMember) -> bool:
-        """Return whether it answers, has been a member, and knows no primary."""
-        with closing(self._node.at(member.address)) as other:
+        The members then cannot find each other or vote on a change, so the one whose name sorts first
+        forces it. The voters stay the same, so this cannot create a second replica set.
+        """
+        configured = self._mongod.members()
+        updated = update_addresses(configured, registered)
+        if updated == configured or self._location.name not in {m.name for m in updated}:
+            return
+        without_primary = [m.name for m in voters(updated) if self._lacks_primary(m)]
+        if len(without_primary) >= majority(len(voters(configured))) and self._location.name == min(
+            without_primary
+        ):
+            extra = {"action": "reunite", "members": {m.name: m.address for m in updated}}
+            _log.warning("Most members of MongoDB have new addresses", extra=extra)
+            self._mongod.reconfigure(updated, force=True)
+
+    def _lacks_primary(self, member: ReplicaSetMember) -> bool:
+        """Return whether the member responds, has been in a replica set, and sees no primary."""
+        with closing(self._mongod.connect_to_member(member.address)) as other:
             try:
                 status = other.status()
             except PyMongoError:
                 return False
-        return status.standing is not MemberState.NEW and not status.has_primary
+        return status.state is not MemberState.NEW and not status.has_primary
 
-    def _reconcile(self, found: Mapping[str, bytes], status: MongodStatus) -> bool:
-        """Make the next change of the members, if there is one; whether there is none."""
-        members, known = self._node.members(), registered_in(found)
-        credentials = self._node.credentials
+    def _apply_next_change(self, entries: Mapping[str, bytes], status: MongodStatus) -> bool:
+        """Apply the next membership change, if any. Return whether the membership has converged."""
+        members, registrations = self._mongod.members(), parse_registered_members(entries)
+        credentials = self._mongod.credentials
         present = {member.address for member in members}
-        view = SetView(
+        view = ReplicaSetView(
             members=members,
             primary=self._location.address,
-            voting=status.voting,
+            active_voters=status.voter_count,
             healthy=status.healthy,
-            dead=self._silence.longest(present - status.healthy),
-            registered=known,
+            dead=self._downtime.find_dead(present - status.healthy),
+            registered=registrations,
             joining=frozenset(
-                a for a in set(known.values()) - present if belongs_to_none(a, credentials)
+                a
+                for a in set(registrations.values()) - present
+                if has_no_replica_set(a, credentials)
             ),
         )
         change = next_change(view)
         if change is None:
-            return status.voting == sum(member.votes for member in members)
+            return status.voter_count == sum(member.votes for member in members)
         _log.info(
             "The members of MongoDB change",
             extra={"action": "members", "change": type(change).__name__, "details": change},
         )
         if isinstance(change, StepDown):
-            self._node.step_down()
+            self._mongod.step_down()
         else:
-            self._node.change_to(apply(members, change))
+            self._mongod.reconfigure(apply_change(members, change))
         return False
 
 
-class SilentMembers:
-    """Since when members have been silent, as far as this node knows."""
+class MemberDowntimeTracker:
+    """Tracks how long this node has seen each member as unreachable."""
 
     def __init__(self, clock: Clock, limit: float) -> None:
         self._clock = clock
         self._limit = limit
-        self._since: dict[str, float] = {}
+        self._down_since: dict[str, float] = {}
 
-    def longest(self, silent: set[str]) -> frozenset[str]:
-        """Return those of the silent that have been so for longer than the limit."""
+    def find_dead(self, unreachable: set[str]) -> frozenset[str]:
+        """Record the unreachable members and return those that have been down for at least the limit."""
         now = self._clock.monotonic()
-        self._since = {address: self._since.get(address, now) for address in silent}
-        return frozenset(a for a, since in self._since.items() if now - since >= self._limit)
+        self._down_since = {address: self._down_since.get(address, now) for address in unreachable}
+        return frozenset(a for a, since in self._down_since.items() if now - since >= self._limit)
 
-    def forget(self) -> None:
-        self._since = {}
+    def reset(self) -> None:
+        self._down_since = {}
 
 
-def check_host(location: MongodLocation, others: Mapping[str, str]) -> None:
-    """MongoDB takes no members by loopback addresses beside others, which could not reach them."""
-    own = is_loopback(location.host)
+def check_loopback_consistency(location: MongodLocation, others: Mapping[str, str]) -> None:
+    """Raise Invalid if loopback and other addresses are mixed, which MongoDB does not allow in a replica
+    set.
+    """
+    own_is_loopback = is_loopback(location.host)
     for name, address in others.items():
         host = address.rpartition(":")[0]
-        if is_loopback(host) != own:
-            raise misconfigured(
+        if is_loopback(host) != own_is_loopback:
+            raise config_error(
                 f"node.host is {location.host} here and {host} on {name}. This does not work: use loopback "
                 "addresses only if all nodes run on one machine. Otherwise, set node.host to the name or "
                 "address at which the other machines reach this one."
             )
 
 
-def _tell_failure(error: Exception, failures: int) -> None:
-    tell: Callable[..., None] = _log.warning if failures > 3 else _log.info  # elections end by then
+def _log_failure(error: Exception, failures: int) -> None:
+    log: Callable[..., None] = _log.warning if failures > 3 else _log.info  # elections end by then
     reason = f"{type(error).__name__}: {str(error)[:300]}"
     fields = {"action": "retry", "failures": failures, "reason": reason}
-    tell("Cannot check the members of MongoDB. Trying again", extra=fields)
+    log("Cannot check the members of MongoDB. Trying again", extra=fields)

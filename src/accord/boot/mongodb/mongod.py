@@ -1,4 +1,4 @@
-"""One mongod, asked directly: whatever the others do, it is this one that answers."""
+"""A direct connection to one mongod, regardless of the state of its replica set."""
 
 from __future__ import annotations
 
@@ -11,30 +11,30 @@ import msgspec
 from pymongo import ReadPreference
 from pymongo.errors import AutoReconnect, OperationFailure, PyMongoError
 
-from accord.core.cluster.replica_set import SetMember
-from accord.stores.mongodb.client import REPLICA_SET, connect_to, renew
+from accord.core.cluster.replica_set import ReplicaSetMember
+from accord.stores.mongodb.client import REPLICA_SET_NAME, connect_to_member, reload_certificate
 from accord.tls.credentials import Credentials
 
-PATIENT = 45.0
-"""Seconds for a change of the members: it waits for others, for 10 s where one is frozen."""
-TIMES = {
+RECONFIG_TIMEOUT_SECONDS = 45.0
+"""A reconfiguration waits for the other members, and for 10 s if one is frozen."""
+ELECTION_SETTINGS = {
     "electionTimeoutMillis": 2000,
     "heartbeatTimeoutSecs": 2,
     "heartbeatIntervalMillis": 500,
 }
-"""They decide how soon another primary is elected; MongoDB's own are 10 s each."""
-SWITCH = "oplogNetworkTimeoutBufferSeconds=1"
-"""A parameter of mongod: how soon a member copies from another one when the one that it copied from hangs."""
+"""Shorter than MongoDB's defaults, for faster failover."""
+OPLOG_TIMEOUT_PARAMETER = "oplogNetworkTimeoutBufferSeconds=1"
+"""Controls how soon a member switches to another sync source when its current one hangs."""
 
-_NO_SET_YET, _REMOVED = 94, 93  # MongoDB's codes
-_NO_DATA = {"admin", "config", "local"}
+_NOT_YET_INITIALIZED_CODE, _INVALID_REPLICA_SET_CONFIG_CODE = 94, 93  # MongoDB's codes
+_SYSTEM_DATABASES = {"admin", "config", "local"}
 
 
 class MemberState(enum.Enum):
     """The state of a mongod in the replica set."""
 
     NEW = "new"
-    """It was never in one."""
+    """Has never been in a replica set."""
     REMOVED = "removed"
     MEMBER = "member"
     PRIMARY = "primary"
@@ -43,123 +43,128 @@ class MemberState(enum.Enum):
 class MongodStatus(msgspec.Struct, frozen=True, kw_only=True):
     """The replica set as one mongod sees it."""
 
-    standing: MemberState
+    state: MemberState
     healthy: frozenset[str] = frozenset()
-    """Addresses of the members that it can reach, and its own."""
-    voting: int = 0
-    """Voters that count."""
+    """Addresses of the reachable members, including itself."""
+    voter_count: int = 0
+    """The number of members whose votes currently count."""
     has_primary: bool = False
 
 
-def belongs_to_none(address: str, credentials: Credentials | None) -> bool:
-    """Return whether the mongod there answers, and says that it is in no replica set."""
-    with connect_to(address, credentials) as client:
+def has_no_replica_set(address: str, credentials: Credentials | None) -> bool:
+    """Return whether the mongod at ``address`` responds and is not in a replica set."""
+    with connect_to_member(address, credentials) as client:
         try:
             return "setName" not in client.admin.command("hello")
         except PyMongoError:
             return False
 
 
-def answers(address: str, credentials: Credentials | None) -> bool:
-    with connect_to(address, credentials) as client:
+def is_reachable(address: str, credentials: Credentials | None) -> bool:
+    with connect_to_member(address, credentials) as client:
         try:
             return bool(client.admin.command("hello")["ok"])
         except PyMongoError:
             return False
 
 
-class Mongod:
-    """A mongod with a key file. Its calls raise PyMongoError."""
+class MongodClient:
+    """An admin client for one mongod, authenticated with the shared key. Methods raise PyMongoError."""
 
     def __init__(self, address: str, key: str, credentials: Credentials | None = None) -> None:
         self.address = address
         self.credentials = credentials
         self._key = key
-        self._prompt = connect_to(address, credentials, key)
-        self._patient = connect_to(address, credentials, key, PATIENT)
+        self._client = connect_to_member(address, credentials, key)
+        self._reconfig_client = connect_to_member(
+            address, credentials, key, RECONFIG_TIMEOUT_SECONDS
+        )
 
-    def at(self, address: str) -> Mongod:
-        return Mongod(address, self._key, self.credentials)
+    def connect_to_member(self, address: str) -> MongodClient:
+        return MongodClient(address, self._key, self.credentials)
 
     def close(self) -> None:
-        self._prompt.close()
-        self._patient.close()
+        self._client.close()
+        self._reconfig_client.close()
 
-    def renew(self) -> None:
-        """Have mongod use the node's present certificate and revocation list for new connections."""
+    def reload_certificates(self) -> None:
+        """Make mongod use the node's current certificate and revocation list for new connections."""
         if self.credentials:
-            self._prompt.admin.command("rotateCertificates")
-            renew(self._prompt, self.credentials)
-            renew(self._patient, self.credentials)
+            self._client.admin.command("rotateCertificates")
+            reload_certificate(self._client, self.credentials)
+            reload_certificate(self._reconfig_client, self.credentials)
 
-    def answers(self) -> bool:
+    def is_responding(self) -> bool:
         try:
-            return bool(self._prompt.admin.command("hello")["ok"])
+            return bool(self._client.admin.command("hello")["ok"])
         except PyMongoError:
             return False
 
     def status(self) -> MongodStatus:
         try:
-            found = self._prompt.admin.command("replSetGetStatus")
+            response = self._client.admin.command("replSetGetStatus")
         except OperationFailure as error:
-            if error.code == _NO_SET_YET:
-                return MongodStatus(standing=MemberState.NEW)
-            if error.code == _REMOVED:
-                return MongodStatus(standing=MemberState.REMOVED)
+            if error.code == _NOT_YET_INITIALIZED_CODE:
+                return MongodStatus(state=MemberState.NEW)
+            if error.code == _INVALID_REPLICA_SET_CONFIG_CODE:
+                return MongodStatus(state=MemberState.REMOVED)
             raise
         return MongodStatus(
-            standing=MemberState.PRIMARY if found["myState"] == 1 else MemberState.MEMBER,
-            healthy=frozenset(m["name"] for m in found["members"] if m["health"] == 1),
-            voting=found["votingMembersCount"],
-            has_primary=any(m["state"] == 1 for m in found["members"]),
+            state=MemberState.PRIMARY if response["myState"] == 1 else MemberState.MEMBER,
+            healthy=frozenset(m["name"] for m in response["members"] if m["health"] == 1),
+            voter_count=response["votingMembersCount"],
+            has_primary=any(m["state"] == 1 for m in response["members"]),
         )
 
-    def members(self) -> tuple[SetMember, ...]:
-        return tuple(_read(document) for document in self._config()["members"])
+    def members(self) -> tuple[ReplicaSetMember, ...]:
+        return tuple(_member_from_document(document) for document in self._config()["members"])
 
-    def set_id(self) -> str:
+    def replica_set_id(self) -> str:
         return str(self._config()["settings"]["replicaSetId"])
 
     def has_data(self) -> bool:
-        """Return whether anything but MongoDB's own is stored here. True where it does not say."""
+        """Return whether any non-system database exists. Assumes True if the query fails."""
         try:
-            found = self._prompt.admin.command(
+            response = self._client.admin.command(
                 {"listDatabases": 1, "nameOnly": True},
                 read_preference=ReadPreference.SECONDARY_PREFERRED,
             )
         except PyMongoError:
             return True
-        return not {one["name"] for one in found["databases"]} <= _NO_DATA
+        return not {database["name"] for database in response["databases"]} <= _SYSTEM_DATABASES
 
-    def initiate(self, members: Iterable[SetMember]) -> None:
-        """Begin a replica set of these members, all of them new and this one among them."""
-        documents = [_written(member) for member in members]
-        asked = {"_id": REPLICA_SET, "members": documents, "settings": TIMES}
-        self._patient.admin.command("replSetInitiate", asked)
+    def initiate(self, members: Iterable[ReplicaSetMember]) -> None:
+        """Initiate a replica set. All ``members`` must be new, and this mongod must be one of them."""
+        documents = [_member_to_document(member) for member in members]
+        config = {"_id": REPLICA_SET_NAME, "members": documents, "settings": ELECTION_SETTINGS}
+        self._reconfig_client.admin.command("replSetInitiate", config)
 
-    def change_to(self, members: Sequence[SetMember], *, force: bool = False) -> None:
-        """Make these the members, with the others' consent; ``force`` is for where the others are gone."""
+    def reconfigure(self, members: Sequence[ReplicaSetMember], *, force: bool = False) -> None:
+        """Replace the member list. This needs a majority unless ``force`` is set."""
         config = dict(self._config())
-        former = {document["_id"]: document for document in config["members"]}
-        config["members"] = [_written(m, former.get(m.id, {})) for m in members]
-        config["settings"] = {**config["settings"], **TIMES}
+        previous = {document["_id"]: document for document in config["members"]}
+        config["members"] = [_member_to_document(m, previous.get(m.id, {})) for m in members]
+        config["settings"] = {**config["settings"], **ELECTION_SETTINGS}
         config["version"] += 1
-        self._patient.admin.command("replSetReconfig", config, force=force)
+        self._reconfig_client.admin.command("replSetReconfig", config, force=force)
 
-    def step_down(self, catch_up: int = 5) -> None:
-        """Have another member take over within ``catch_up`` seconds. Fails where none can."""
-        with contextlib.suppress(AutoReconnect):  # older ones close the connection
-            self._patient.admin.command(
-                {"replSetStepDown": catch_up + 15, "secondaryCatchUpPeriodSecs": catch_up}
+    def step_down(self, catch_up_seconds: int = 5) -> None:
+        """Step down as primary. Fails if no secondary catches up within ``catch_up_seconds``."""
+        with contextlib.suppress(AutoReconnect):  # older versions close the connection
+            self._reconfig_client.admin.command(
+                {
+                    "replSetStepDown": catch_up_seconds + 15,
+                    "secondaryCatchUpPeriodSecs": catch_up_seconds,
+                }
             )
 
     def _config(self) -> Mapping[str, Any]:
-        config: Mapping[str, Any] = self._prompt.admin.command("replSetGetConfig")["config"]
+        config: Mapping[str, Any] = self._client.admin.command("replSetGetConfig")["config"]
         return config
 
 
-def _read(document: Mapping[str, Any]) -> SetMember:
-    return SetMember(
+def _member_from_document(document: Mapping[str, Any]) -> ReplicaSetMember:
+    return ReplicaSetMember(
         id=document["_id"],
         name=document.get("tags", {}).get("node", ""),
         address=document["host"],
@@ -167,12 +172,14 @@ def _read(document: Mapping[str, Any]) -> SetMember:
     )
 
 
-def _written(member: SetMember, former: Mapping[str, Any] = {}) -> Mapping[str, Any]:  # read only
+def _member_to_document(
+    member: ReplicaSetMember, base: Mapping[str, Any] = {}
+) -> Mapping[str, Any]:  # read only
     return {
-        **former,
+        **base,
         "_id": member.id,
         "host": member.address,
         "tags": {"node": member.name},
         "votes": int(member.votes),
-        "priority": int(member.votes),  # who does not vote cannot become primary either
+        "priority": int(member.votes),  # a non-voting member cannot become primary
     }

@@ -1,4 +1,4 @@
-"""Run the mongod of a judicator's node. Where it ends or hangs, the service ends too, and starts again."""
+"""Run a judicator node's mongod. If it exits or hangs, the service exits too and Boot restarts it."""
 
 from __future__ import annotations
 
@@ -10,220 +10,270 @@ from pathlib import Path
 from pymongo.errors import PyMongoError
 
 from accord import logs
-from accord.boot.child_server import MONGOD, KeptServer, MongodOutput, ServerProcess
-from accord.boot.data_dir import set_aside
-from accord.boot.etcd import client
+from accord.boot.child_server import MONGOD, MongodLogForwarder, ServerExecutable, ServerProcess
+from accord.boot.data_dir import move_aside
+from accord.boot.etcd import local_client
 from accord.boot.mongodb import MongodLocation
-from accord.boot.mongodb.membership import ForeignReplicaSet, Initiation, Membership
-from accord.boot.mongodb.mongod import SWITCH, MemberState, Mongod
+from accord.boot.mongodb.membership import (
+    ForeignReplicaSet,
+    MembershipReconciler,
+    ReplicaSetInitiator,
+)
+from accord.boot.mongodb.mongod import OPLOG_TIMEOUT_PARAMETER, MemberState, MongodClient
 from accord.clock import SystemClock, SystemIds
 from accord.config import Settings, is_loopback
 from accord.core.model.errors import Unavailable
-from accord.ports.clock import Clock, Ids
-from accord.stores.etcd.client import Etcd
-from accord.stores.mongodb.client import KEY, REPLICA_SET, shared_key
+from accord.ports.clock import Clock, IdGenerator
+from accord.stores.etcd.client import EtcdClient
+from accord.stores.mongodb.client import ETCD_KEYFILE_KEY, REPLICA_SET_NAME, load_shared_key
 from accord.tls.credentials import Credentials
 
-_PULSE = 1.0
-"""Seconds between two questions whether mongod answers."""
-_IMPATIENT = 0.1
-"""The same until it belongs to the replica set."""
-_MISSED = 3
-"""So many answers at least must be missing, however late the first: the machine may have slept."""
-_HAND_OVER = 4
-"""Seconds that another member gets to catch up with a primary that stops."""
-_STOP = 15.0
-"""Seconds from SIGTERM to SIGKILL."""
+_PROBE_INTERVAL_SECONDS = 1.0
+_STARTUP_PROBE_INTERVAL_SECONDS = 0.1
+"""Used until mongod is in the replica set."""
+_MIN_FAILED_PROBES = 3
+"""Elapsed time alone does not prove a hang: the machine may have been suspended."""
+_STEP_DOWN_CATCH_UP_SECONDS = 4
+"""Time for a secondary to catch up with a primary that is stopping."""
+_STOP_TIMEOUT_SECONDS = 15.0
 
-_LAST_ANSWERS = 200
-"""Milliseconds for which a mongod that stops still says so to those who ask; its own are 15 s."""
+_SHUTDOWN_QUIESCE_MS = 200
+"""How long a stopping mongod keeps telling clients that it is shutting down. Its default is 15 s."""
 
-_log = logs.get("mongodb")
+_log = logs.get_logger("mongodb")
 
 
 def run(settings: Settings, stop: threading.Event) -> None:
-    """Run mongod until ``stop``. Raises Invalid for wrong settings, Unavailable where it ended or hung."""
-    location = MongodLocation.of(settings)
-    program = KeptServer(MONGOD, settings.mongodb.program, location.folder)
-    etcd, clock = client(settings), SystemClock()
+    """Run mongod until ``stop`` is set. Raises Invalid for bad settings, Unavailable if it exits or hangs."""
+    location = MongodLocation.from_settings(settings)
+    program = ServerExecutable(MONGOD, settings.mongodb.program, location.directory)
+    etcd, clock = local_client(settings), SystemClock()
     key = _wait_for_key(settings, location, etcd, clock, stop)
     if key is None:
         return
     location.prepare(key)
-    output = MongodOutput()
+    output = MongodLogForwarder()
     credentials = etcd.credentials
-    files = CertificateRenewal(credentials)
-    argv = [*_command(location, program.path, settings.mongodb.cache), *_secured(credentials)]
+    cert_reloader = CertificateReloader(credentials)
+    argv = [
+        *_mongod_command(location, program.path, settings.mongodb.cache),
+        *_tls_options(credentials),
+    ]
     server = ServerProcess(argv, output.log)
-    node = Mongod(location.local, key, credentials)
-    membership = _membership(settings, location, node, etcd, clock)
-    pulse = HangDetector(clock, settings.mongodb.hung)
+    mongod = MongodClient(location.local_address, key, credentials)
+    membership = _create_membership(settings, location, mongod, etcd, clock)
+    hang_detector = HangDetector(clock, settings.mongodb.hung)
     try:
-        _look_after(server, program, output, location, node, membership, pulse, files, stop)
+        _supervise(
+            server,
+            program,
+            output,
+            location,
+            mongod,
+            membership,
+            hang_detector,
+            cert_reloader,
+            stop,
+        )
     except ForeignReplicaSet:
-        server.stop(_STOP)
+        server.stop(_STOP_TIMEOUT_SECONDS)
         _log.warning(
             "MongoDB starts again without data, because it was alone in its replica set",
-            extra={"action": "set_aside", "kept": str(set_aside(location.data))},
+            extra={"action": "set_aside", "kept": str(move_aside(location.data_dir))},
         )
         raise
     finally:
-        location.ready.clear()
+        location.ready_file.clear()
         membership.stop()
         if server.exit_code is None:
-            _hand_over(node)
-            node.close()  # while it can be told, since pymongo insists on that for seconds
-            server.stop(_STOP)
+            _step_down_if_primary(mongod)
+            mongod.close()  # before mongod stops, or pymongo blocks for seconds
+            server.stop(_STOP_TIMEOUT_SECONDS)
         etcd.close()
 
 
 def _wait_for_key(
-    settings: Settings, location: MongodLocation, etcd: Etcd, clock: Clock, stop: threading.Event
+    settings: Settings,
+    location: MongodLocation,
+    etcd: EtcdClient,
+    clock: Clock,
+    stop: threading.Event,
 ) -> str | None:
-    """Return the key that all members share, made where there is none; None where ``stop`` comes first."""
-    told = False
+    """Return the replica set's shared key, creating it if needed. Return None if ``stop`` is set first."""
+    logged = False
     while True:
         try:
-            return _key(settings, location, etcd, SystemIds())
+            return _get_or_create_key(settings, location, etcd, SystemIds())
         except Unavailable as error:
-            if not told:
+            if not logged:
                 _log.info("Waiting for etcd", extra={"action": "waiting", "reason": error.message})
-                told = True
-        if clock.wait_event(stop, _PULSE):
+                logged = True
+        if clock.wait_event(stop, _PROBE_INTERVAL_SECONDS):
             return None
 
 
-def _key(settings: Settings, location: MongodLocation, etcd: Etcd, ids: Ids) -> str:
+def _get_or_create_key(
+    settings: Settings, location: MongodLocation, etcd: EtcdClient, ids: IdGenerator
+) -> str:
     if not settings.mongodb.key:
-        # what this node had before, else members that were not restarted would not know it
-        known = location.key.read_text(encoding="ascii") if location.key.exists() else ""
-        if etcd.get(KEY) is None:
-            etcd.create(KEY, (known or ids.random() + ids.random()).encode())
-    return shared_key(etcd, settings.mongodb.key)
+        # Reuse this node's previous key: members that were not restarted would reject a new one.
+        previous_key = (
+            location.key_file.read_text(encoding="ascii") if location.key_file.exists() else ""
+        )
+        if etcd.get(ETCD_KEYFILE_KEY) is None:
+            etcd.create(
+                ETCD_KEYFILE_KEY,
+                (previous_key or ids.random_string() + ids.random_string()).encode(),
+            )
+    return load_shared_key(etcd, settings.mongodb.key)
 
 
-def _command(location: MongodLocation, program: Path, cache: float) -> Sequence[str | Path]:
-    alone = is_loopback(location.host)
+def _mongod_command(
+    location: MongodLocation, program: Path, cache_gib: float
+) -> Sequence[str | Path]:
+    loopback_only = is_loopback(location.host)
     return [
         program,
-        *("--replSet", REPLICA_SET, "--dbpath", location.data, "--keyFile", location.key),
+        *(
+            "--replSet",
+            REPLICA_SET_NAME,
+            "--dbpath",
+            location.data_dir,
+            "--keyFile",
+            location.key_file,
+        ),
         *("--port", str(location.port), "--nounixsocket"),
         *(
             ["--ipv6"] if socket.has_dualstack_ipv6() else []
-        ),  # it does not start where there is none
-        *(("--bind_ip", location.host.strip("[]")) if alone else ("--bind_ip_all",)),
-        *("--wiredTigerCacheSizeGB", str(cache), "--quiet"),
-        *("--setParameter", f"shutdownTimeoutMillisForSignaledShutdown={_LAST_ANSWERS}"),
-        *("--setParameter", SWITCH),
+        ),  # mongod fails to start with this option if IPv6 is unavailable
+        *(("--bind_ip", location.host.strip("[]")) if loopback_only else ("--bind_ip_all",)),
+        *("--wiredTigerCacheSizeGB", str(cache_gib), "--quiet"),
+        *("--setParameter", f"shutdownTimeoutMillisForSignaledShutdown={_SHUTDOWN_QUIESCE_MS}"),
+        *("--setParameter", OPLOG_TIMEOUT_PARAMETER),
     ]
 
 
-def _secured(credentials: Credentials | None) -> Sequence[str | Path]:
+def _tls_options(credentials: Credentials | None) -> Sequence[str | Path]:
     if credentials is None:
         return ()
     return (
-        *("--tlsMode", "requireTLS", "--tlsCertificateKeyFile", credentials.node),
-        *("--tlsCAFile", credentials.inner, "--tlsCRLFile", credentials.revoked),
+        *("--tlsMode", "requireTLS", "--tlsCertificateKeyFile", credentials.node_pem),
+        *("--tlsCAFile", credentials.nodes_ca_pem, "--tlsCRLFile", credentials.crl_pem),
         *("--setParameter", "tlsX509ExpirationWarningThresholdDays=0"),  # they are renewed in time
     )
 
 
-def _membership(
-    settings: Settings, location: MongodLocation, node: Mongod, etcd: Etcd, clock: Clock
-) -> Membership:
-    chosen = settings.mongodb
+def _create_membership(
+    settings: Settings,
+    location: MongodLocation,
+    mongod: MongodClient,
+    etcd: EtcdClient,
+    clock: Clock,
+) -> MembershipReconciler:
+    mongodb_settings = settings.mongodb
     expected = len(settings.etcd.members) or settings.etcd.initial_size
-    initiation = Initiation(location.name, node, etcd, clock, expected, chosen.patience)
-    return Membership(location, node, etcd, clock, initiation, chosen.replace_after)
+    initiation = ReplicaSetInitiator(
+        location.name, mongod, etcd, clock, expected, mongodb_settings.patience
+    )
+    return MembershipReconciler(
+        location, mongod, etcd, clock, initiation, mongodb_settings.replace_after
+    )
 
 
 class HangDetector:
-    """Tells a mongod that hangs from one that is late: at its start it reads its journal first."""
+    """Detects a hung mongod. Timing starts at its first response, because it replays its journal at
+    startup.
+    """
 
     def __init__(self, clock: Clock, limit: float) -> None:
         self._clock = clock
         self._limit = limit
-        self._missed = 0
-        self._last: float | None = None
+        self._failed_probes = 0
+        self._last_response_at: float | None = None
 
     @property
-    def began(self) -> bool:
-        """True if it ever answered."""
-        return self._last is not None
+    def has_responded(self) -> bool:
+        return self._last_response_at is not None
 
-    def note(self, *, answered: bool) -> bool:
-        """Take note of an answer or of its absence; whether it hangs."""
+    def record_probe(self, *, responded: bool) -> bool:
+        """Record the result of a probe. Return whether mongod is hung."""
         now = self._clock.monotonic()
-        if answered:
-            self._last, self._missed = now, 0
+        if responded:
+            self._last_response_at, self._failed_probes = now, 0
         else:
-            self._missed += 1
-        return self._last is not None and (
-            self._missed >= _MISSED and now - self._last >= self._limit
+            self._failed_probes += 1
+        return self._last_response_at is not None and (
+            self._failed_probes >= _MIN_FAILED_PROBES
+            and now - self._last_response_at >= self._limit
         )
 
 
-class CertificateRenewal:
-    """Has mongod use the node's certificate, and the list of revoked ones, as soon as they are others."""
+class CertificateReloader:
+    """Makes mongod reload the node's certificate and revocation list when they change."""
 
     def __init__(self, credentials: Credentials | None) -> None:
         self._credentials = credentials
-        self._used = credentials and credentials.served
+        self._loaded = credentials and credentials.server_files_version
 
-    def see_to(self, node: Mongod) -> None:
-        """Look; what fails is done by the next look."""
-        now = self._credentials and self._credentials.served
-        if now == self._used:
+    def reload_if_changed(self, mongod: MongodClient) -> None:
+        """A failed reload is retried on the next call."""
+        current = self._credentials and self._credentials.server_files_version
+        if current == self._loaded:
             return
         try:
-            node.renew()
+            mongod.reload_certificates()
         except PyMongoError as error:
             extra = {"action": "not_renewed", "reason": str(error)[:300]}
             _log.warning("mongod did not load the new certificates. Trying again", extra=extra)
             return
-        self._used = now
+        self._loaded = current
         _log.info("mongod uses new certificates", extra={"action": "renewed"})
 
 
-def _look_after(
+def _supervise(
     server: ServerProcess,
-    program: KeptServer,
-    output: MongodOutput,
+    program: ServerExecutable,
+    output: MongodLogForwarder,
     location: MongodLocation,
-    node: Mongod,
-    membership: Membership,
-    pulse: HangDetector,
-    files: CertificateRenewal,
+    mongod: MongodClient,
+    membership: MembershipReconciler,
+    hang_detector: HangDetector,
+    cert_reloader: CertificateReloader,
     stop: threading.Event,
 ) -> None:
-    """Return when ``stop`` is set; raise what makes it impossible to go on."""
+    """Monitor mongod until ``stop`` is set. Raise on a fatal error."""
     while not stop.is_set():
-        hangs = pulse.note(answered=node.answers())
+        is_hung = hang_detector.record_probe(responded=mongod.is_responding())
         if server.exit_code is not None:
-            server.wait(_PULSE)  # for its last words
+            server.wait(_PROBE_INTERVAL_SECONDS)  # to collect its final output
             raise Unavailable(
-                f"mongod ended (exit code {server.exit_code}): {output.complaint}{program.misfit}"
+                f"mongod ended (exit code {server.exit_code}): {output.last_error}"
+                f"{program.version_mismatch_hint}"
             )
-        if hangs:
+        if is_hung:
             server.kill()
             raise Unavailable("mongod did not answer, so it was killed.")
-        if membership.fault:
-            raise membership.fault
-        if pulse.began:
+        if membership.fatal_error:
+            raise membership.fatal_error
+        if hang_detector.has_responded:
             membership.start()
         if membership.ready.is_set():
-            location.tell_ready()
-            program.note()
-            files.see_to(node)
-        stop.wait(_PULSE if membership.ready.is_set() else _IMPATIENT)
+            location.mark_ready()
+            program.record_version()
+            cert_reloader.reload_if_changed(mongod)
+        stop.wait(
+            _PROBE_INTERVAL_SECONDS
+            if membership.ready.is_set()
+            else _STARTUP_PROBE_INTERVAL_SECONDS
+        )
 
 
-def _hand_over(node: Mongod) -> None:
-    """Have another member become primary, where this one is it and there are others."""
+def _step_down_if_primary(mongod: MongodClient) -> None:
+    """Step down if this member is the primary and another member is healthy."""
     try:
-        status = node.status()
-        if status.standing is MemberState.PRIMARY and len(status.healthy) > 1:
-            node.step_down(_HAND_OVER)
+        status = mongod.status()
+        if status.state is MemberState.PRIMARY and len(status.healthy) > 1:
+            mongod.step_down(_STEP_DOWN_CATCH_UP_SECONDS)
     except PyMongoError as error:
         reason = f"{type(error).__name__}: {str(error)[:300]}"
         _log.info(

@@ -1,4 +1,4 @@
-"""``accord backup`` and ``accord restore``: all that a platform keeps, in one file."""
+"""``accord backup`` and ``accord restore``: save and restore a server's data as a single file."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from typing import IO, TYPE_CHECKING, Annotated
 from typer import Argument, Option
 
 from accord import __version__
-from accord.cli.connection import platform_settings
+from accord.cli.connection import load_server_settings
 from accord.cli.errors import CliError
 from accord.cli.options import Config, Data, Json
 from accord.cli.output import print_json
@@ -31,12 +31,12 @@ def backup(
     data: Data = None,
     config: Config = None,
 ) -> None:
-    """Save everything that a platform stores in one file.
+    """Back up all data of a server to one file.
 
-    These are tasks with their files, batches, users, tokens, executors, and the key of certificates.
-    The platform keeps running.
+    It includes tasks and their files, batches, users, tokens, executors, and the attestation key.
+    The server keeps running.
 
-    The file has secrets, so keep it in a safe place. In a cluster, run this on the machine of a
+    The file contains secrets, so keep it in a safe place. In a cluster, run this on the machine of a
     judicator. It saves the whole cluster.
 
     Examples:
@@ -44,38 +44,44 @@ def backup(
 
       accord backup - | ssh safe 'cat > accord.tar.gz'
     """
-    from accord.stores.backup import write
-    from accord.stores.factory import opened
+    from accord.stores.backup import write_backup
+    from accord.stores.factory import open_storage
 
-    settings = platform_settings(config, data)
+    settings = load_server_settings(config, data)
     with ExitStack() as stack:
-        store, blobs = stack.enter_context(opened(settings))
-        out = sys.stdout.buffer if file == "-" else stack.enter_context(_whole(Path(file)))
-        contents = write(store, blobs, out, __version__)
+        store, blobs = stack.enter_context(open_storage(settings))
+        out = (
+            sys.stdout.buffer
+            if file == "-"
+            else stack.enter_context(_atomic_private_file(Path(file)))
+        )
+        contents = write_backup(store, blobs, out, __version__)
     if file == "-":
         return
     if json:
-        print_json({"file": file, **_numbers(contents)})
+        print_json({"file": file, **_content_counts(contents)})
     else:
-        print(f"{file} contains {_told(contents)}")
+        print(f"{file} contains {_describe_contents(contents)}")
 
 
 @contextmanager
-def _whole(path: Path) -> Iterator[IO[bytes]]:
-    """A file that nobody else reads, and that takes the name once it is whole and on disk."""
-    part = path.with_name(path.name + ".part")
-    part.unlink(missing_ok=True)
+def _atomic_private_file(path: Path) -> Iterator[IO[bytes]]:
+    """Write a file with mode 0600 under a temporary name, then fsync and rename it."""
+    partial_path = path.with_name(path.name + ".part")
+    partial_path.unlink(missing_ok=True)
     try:
-        with os.fdopen(os.open(part, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as out:
+        with os.fdopen(
+            os.open(partial_path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb"
+        ) as out:
             yield out
             out.flush()
             os.fsync(out.fileno())
-        part.replace(path)
+        partial_path.replace(path)
     finally:
-        part.unlink(missing_ok=True)
+        partial_path.unlink(missing_ok=True)
 
 
-def _numbers(contents: BackupContents) -> dict[str, int]:
+def _content_counts(contents: BackupContents) -> dict[str, int]:
     records = contents.records
     return {
         "tasks": records.get("task", 0),
@@ -85,11 +91,11 @@ def _numbers(contents: BackupContents) -> dict[str, int]:
     }
 
 
-def _told(contents: BackupContents) -> str:
-    found = _numbers(contents)
-    mebibytes = found["bytes"] / (1 << 20)
+def _describe_contents(contents: BackupContents) -> str:
+    counts = _content_counts(contents)
+    mebibytes = counts["bytes"] / (1 << 20)
     return (
-        f"{found['tasks']:,} tasks, {found['batches']:,} batches and {found['files']:,} files of "
+        f"{counts['tasks']:,} tasks, {counts['batches']:,} batches and {counts['files']:,} files of "
         f"{mebibytes:,.1f} MiB"
     )
 
@@ -117,43 +123,45 @@ def restore(
       accord restore accord.tar.gz --data /var/lib/accord
     """
     from accord.stores import backup as service
-    from accord.stores.factory import emptied
+    from accord.stores.factory import open_restore_target
 
-    header, contents = service.check(file)
+    header, contents = service.verify_backup(file)
     if not check:
-        settings = platform_settings(config, data, make=True)
+        settings = load_server_settings(config, data, create=True)
         with ExitStack() as stack:
             if not settings.node.role:
-                stack.enter_context(_stopped(Path(settings.data)))
-            store, blobs, proceed = stack.enter_context(emptied(settings, force=force))
-            service.restore(file, store, blobs, proceed)
+                stack.enter_context(_hold_boot_lock(Path(settings.data)))
+            store, blobs, proceed = stack.enter_context(open_restore_target(settings, force=force))
+            service.restore_backup(file, store, blobs, proceed)
             if settings.node.role:
-                _copy_nodes(settings, store)
-    made = datetime.fromtimestamp(header.made, UTC).isoformat(" ", "seconds")
+                _copy_node_records_to_etcd(settings, store)
+    created = datetime.fromtimestamp(header.made, UTC).isoformat(" ", "seconds")
     if json:
-        print_json({"file": str(file), "made": made, "restored": not check, **_numbers(contents)})
+        print_json(
+            {"file": str(file), "made": created, "restored": not check, **_content_counts(contents)}
+        )
     else:
-        done = "is complete and contains" if check else "is restored:"
-        print(f"{file} of {made} {done} {_told(contents)}")
+        outcome = "is complete and contains" if check else "is restored:"
+        print(f"{file} of {created} {outcome} {_describe_contents(contents)}")
 
 
-def _copy_nodes(settings: Settings, store: Store) -> None:
-    from accord.stores.etcd.client import EtcdEntries
+def _copy_node_records_to_etcd(settings: Settings, store: Store) -> None:
+    from accord.stores.etcd.client import EtcdExpiringMap
     from accord.stores.factory import etcd_client
-    from accord.stores.nodes import KeptEntries
+    from accord.stores.nodes import StoreExpiringMap
 
     clock = SystemClock()
     with closing(etcd_client(settings)) as etcd:
-        KeptEntries(store, clock).copy(EtcdEntries(etcd, clock))
+        StoreExpiringMap(store, clock).copy_to(EtcdExpiringMap(etcd, clock))
 
 
 @contextmanager
-def _stopped(data: Path) -> Iterator[None]:
-    """While no platform can start on that directory."""
-    from accord.boot.data_dir import Layout
+def _hold_boot_lock(data: Path) -> Iterator[None]:
+    """Keep a server from starting in the data directory. Raises CliError if one is running."""
+    from accord.boot.data_dir import DataLayout
 
-    layout = Layout(data)
-    layout.make()
+    layout = DataLayout(data)
+    layout.create_dirs()
     lock = layout.lock("boot")
     if not lock.acquire():
         raise CliError(

@@ -1,4 +1,4 @@
-"""``accord cluster``: a whole cluster on this machine, to try it, to break it, and for small labs."""
+"""``accord cluster``: run a whole cluster on one machine, for evaluation, fault testing and small labs."""
 
 from __future__ import annotations
 
@@ -9,21 +9,21 @@ from typing import TYPE_CHECKING, Annotated, Any, Literal
 
 from typer import Argument, Option, Typer
 
-from accord.cli.connection import default_data, load_settings, tell
+from accord.cli.connection import default_data_dir, load_settings, print_progress
 from accord.cli.errors import CliError
 from accord.cli.options import Config, Data, Json
-from accord.cli.output import print_found, print_json
+from accord.cli.output import print_json, print_json_or_table
 from accord.clock import SystemClock
 
 if TYPE_CHECKING:
     from accord.boot.data_dir import LocalNode
-    from accord.cli.admin.local_cluster import Cluster
+    from accord.cli.admin.local_cluster import LocalCluster
 
 app = Typer(
     no_args_is_help=True, help="Run a whole cluster on this machine, to try it or to test it."
 )
 
-Directory = Annotated[
+ClusterDirectory = Annotated[
     Path | None,
     Option(
         "--dir",
@@ -34,19 +34,19 @@ Directory = Annotated[
 ]
 NodeName = Annotated[str, Argument(help="The name of the node, as in accord cluster status.")]
 Role = Literal["judicator", "executor", "gateway"]
-_MOST = 50
+_MAX_NODES_PER_ROLE = 50
 
 
-def _cluster(folder: Path | None) -> Cluster:
-    from accord.cli.admin.local_cluster import Cluster
+def _open_cluster(directory: Path | None) -> LocalCluster:
+    from accord.cli.admin.local_cluster import LocalCluster
 
-    return Cluster(folder or default_data().with_name("accord-cluster"), tell)
+    return LocalCluster(directory or default_data_dir().with_name("accord-cluster"), print_progress)
 
 
-def _existing(folder: Path | None) -> Cluster:
-    cluster = _cluster(folder)
+def _open_existing_cluster(directory: Path | None) -> LocalCluster:
+    cluster = _open_cluster(directory)
     if not cluster.nodes():
-        raise CliError(f"There is no cluster in {cluster.folder}. Create one: accord cluster up")
+        raise CliError(f"There is no cluster in {cluster.directory}. Create one: accord cluster up")
     return cluster
 
 
@@ -58,7 +58,7 @@ def init(
             metavar="DIRECTORY",
             help="Write two reusable tokens into this directory, in the files executor and "
             "gateway. They are valid for ten years. Use them for nodes in containers. "
-            "Existing files stay.",
+            "Existing files are kept.",
         ),
     ] = None,
     data: Data = None,
@@ -72,40 +72,41 @@ def init(
 
       accord cluster init --data ./authority --tokens ./tokens
     """
-    from accord.boot.data_dir import make_private
-    from accord.cli.admin.join_tokens import write_tokens
-    from accord.tls.authority import make_authority
+    from accord.boot.data_dir import make_private_dir
+    from accord.cli.admin.join_tokens import write_token_files
+    from accord.tls.authority import create_authority
     from accord.tls.credentials import Credentials
 
-    home = Path(load_settings(None, data, {}).data)
-    make_private(home)
-    folder = home / "node"
-    if tokens is None or not Credentials(folder).authority_key.exists():
-        make_authority(folder, SystemClock().now())
+    data_dir = Path(load_settings(None, data, {}).data)
+    make_private_dir(data_dir)
+    authority_dir = data_dir / "node"
+    if tokens is None or not Credentials(authority_dir).ca_key.exists():
+        create_authority(authority_dir, SystemClock().now())
     print(
-        f"The certificate authority of the cluster is in {folder}. Keep ca.key secret: it can add any node."
+        f"The certificate authority of the cluster is in {authority_dir}. Keep ca.key "
+        "secret: it can add any node."
     )
     if tokens is not None:
-        write_tokens(folder, tokens)
+        write_token_files(authority_dir, tokens)
         print(f"Its executors and gateways join with the tokens in {tokens}")
         return
-    where = f" --data {data}" if data else ""
-    print(f"Start its first judicator: accord node judicator --node-host HOST{where}")
-    print(f"Then add more judicators:  accord token create --node judicator{where}")
+    data_option = f" --data {data}" if data else ""
+    print(f"Start its first judicator: accord node judicator --node-host HOST{data_option}")
+    print(f"Then add more judicators:  accord token create --node judicator{data_option}")
 
 
 @app.command()
 def up(
     judicators: Annotated[
-        int | None, Option(min=1, max=_MOST, help="The number of judicators: 3 or 5.")
+        int | None, Option(min=1, max=_MAX_NODES_PER_ROLE, help="The number of judicators: 3 or 5.")
     ] = None,
     executors: Annotated[
-        int | None, Option(min=0, max=_MOST, help="The number of executors.")
+        int | None, Option(min=0, max=_MAX_NODES_PER_ROLE, help="The number of executors.")
     ] = None,
     gateways: Annotated[
-        int | None, Option(min=0, max=_MOST, help="The number of gateways.")
+        int | None, Option(min=0, max=_MAX_NODES_PER_ROLE, help="The number of gateways.")
     ] = None,
-    folder: Directory = None,
+    folder: ClusterDirectory = None,
     port: Annotated[
         int | None,
         Option(min=0, max=65535, help="The port of the first gateway. 0 takes a free port."),
@@ -114,14 +115,13 @@ def up(
         bool,
         Option(
             "--plain",
-            help="Nodes speak without TLS, to measure what that costs. Every user of this machine can "
-            "then do everything.",
+            help="Disable TLS between nodes, to measure its overhead. Any local user then has full access.",
         ),
     ] = False,
     config: Config = None,
     json: Json = False,
 ) -> None:
-    """Start a cluster in the background, and wait until it works.
+    """Start a cluster in the background, and wait until it is ready.
 
     A new cluster has 3 judicators, 2 executors and 1 gateway by default. An existing cluster starts
     with the nodes that it has.
@@ -131,101 +131,122 @@ def up(
 
       accord cluster up --judicators 3 --executors 2 --gateways 1 --dir ./cluster --port 7100
     """
-    cluster = _cluster(folder)
+    cluster = _open_cluster(folder)
     counts = {"judicator": judicators, "executor": executors, "gateway": gateways}
-    fresh = not cluster.folder.exists()
-    with cluster.changing():
+    is_new_directory = not cluster.directory.exists()
+    with cluster.lock():
         if cluster.nodes():
-            _check_same(cluster, counts, port, plain=plain)
+            _check_matches_existing(cluster, counts, port, plain=plain)
             cluster.start(cluster.nodes())
         else:
-            usual = {"judicator": 3, "executor": 2, "gateway": 1}
-            wanted = {r: usual[r] if n is None else n for r, n in counts.items()}
-            chosen = 7000 if port is None else port
-            _begin(cluster, wanted, chosen, config, fresh=fresh, tls=not plain)
-    _say_where(cluster, json=json)
+            default_counts = {"judicator": 3, "executor": 2, "gateway": 1}
+            node_counts = {
+                role: default_counts[role] if count is None else count
+                for role, count in counts.items()
+            }
+            gateway_port = 7000 if port is None else port
+            _create_and_start(
+                cluster,
+                node_counts,
+                gateway_port,
+                config,
+                is_new_directory=is_new_directory,
+                tls=not plain,
+            )
+    _print_location(cluster, json=json)
 
 
-def _begin(
-    cluster: Cluster,
+def _create_and_start(
+    cluster: LocalCluster,
     counts: Mapping[str, int],
     port: int,
     config: Path | None,
     *,
-    fresh: bool,
+    is_new_directory: bool,
     tls: bool,
 ) -> None:
-    """Make the nodes and start them. An interrupt leaves nothing of it; ``fresh`` says that the
-    cluster's folder was not there before. Where a node does not start its logs are wanted.
+    """Create the nodes and start them.
+
+    Ctrl-C removes the nodes, and the directory too if it is new. After a failed start they are kept for
+    their logs.
     """
     try:
-        cluster.found(counts, port, config, tls=tls)
+        cluster.create_nodes(counts, port, config, tls=tls)
         cluster.start(cluster.nodes())
     except KeyboardInterrupt:
-        cluster.forget()
-        if fresh:
-            shutil.rmtree(cluster.folder)
+        cluster.delete_all()
+        if is_new_directory:
+            shutil.rmtree(cluster.directory)
         raise
 
 
-def _check_same(
-    cluster: Cluster, counts: dict[str, int | None], port: int | None, *, plain: bool
+def _check_matches_existing(
+    cluster: LocalCluster, counts: dict[str, int | None], port: int | None, *, plain: bool
 ) -> None:
-    """Raise CliError where something else is asked for than there is."""
+    """Raise CliError if the options conflict with the existing cluster."""
     if plain and cluster.nodes()[0].settings.node.tls:
-        raise CliError(f"The nodes in {cluster.folder} use TLS. Create another cluster with --dir")
-    for role, wanted in counts.items():
-        there = len(cluster.nodes(role))
-        if wanted is not None and wanted != there:
+        raise CliError(
+            f"The nodes in {cluster.directory} use TLS. Create another cluster with --dir"
+        )
+    for role, requested in counts.items():
+        existing = len(cluster.nodes(role))
+        if requested is not None and requested != existing:
             raise CliError(
-                f"The cluster in {cluster.folder} has {there} {role}s already. Start it without "
+                f"The cluster in {cluster.directory} has {existing} {role}s already. Start it without "
                 f"--{role}s, then use: accord cluster add {role}, or accord cluster remove NODE"
             )
     if port and not cluster.url.endswith(f":{port}"):
-        raise CliError(f"The site of the cluster in {cluster.folder} is at {cluster.url}.")
+        raise CliError(f"The site of the cluster in {cluster.directory} is at {cluster.url}.")
 
 
-def _say_where(cluster: Cluster, *, json: bool) -> None:
+def _print_location(cluster: LocalCluster, *, json: bool) -> None:
     if json:
-        print_json({"url": cluster.url, "dir": str(cluster.folder)})
+        print_json({"url": cluster.url, "dir": str(cluster.directory)})
         return
     if cluster.url:
         print(f"Accord is at {cluster.url}")
-    print(f"Its nodes are in {cluster.folder}. Stop them with: accord cluster down")
+    print(f"Its nodes are in {cluster.directory}. Stop them with: accord cluster down")
 
 
 @app.command()
-def status(folder: Directory = None, json: Json = False) -> None:
+def status(folder: ClusterDirectory = None, json: Json = False) -> None:
     """Show the state of all nodes, and which of them are leaders."""
-    cluster = _existing(folder)
+    cluster = _open_existing_cluster(folder)
     leaders = cluster.leaders()
-    found = [_described(node, leaders) for node in cluster.nodes()]
+    summaries = [_node_summary(node, leaders) for node in cluster.nodes()]
     columns = ("name", "role", "state", "pid", "leads")
     rows = [
-        (d["name"], d["role"], d["state"], d["pid"] or "", ", ".join(d["leads"])) for d in found
+        (
+            summary["name"],
+            summary["role"],
+            summary["state"],
+            summary["pid"] or "",
+            ", ".join(summary["leads"]),
+        )
+        for summary in summaries
     ]
-    print_found({"url": cluster.url, "nodes": found}, columns, rows, json=json)
+    print_json_or_table({"url": cluster.url, "nodes": summaries}, columns, rows, json=json)
 
 
-def _described(node: LocalNode, leaders: Mapping[str, str]) -> dict[str, Any]:
-    boot = node.boot
+def _node_summary(node: LocalNode, leaders: Mapping[str, str]) -> dict[str, Any]:
+    boot = node.boot_process
     return {
         "name": node.name,
         "role": node.role,
         "state": node.state,
         "pid": boot.pid if boot else None,
-        "leads": [what for what, name in leaders.items() if name == node.name],
-        "dir": str(node.folder),
+        "leads": [title for title, name in leaders.items() if name == node.name],
+        "dir": str(node.data_dir),
     }
 
 
 @app.command()
-def down(folder: Directory = None) -> None:
+def down(folder: ClusterDirectory = None) -> None:
     """Stop all nodes. They keep their data. Start them again with: accord cluster up"""
-    cluster = _existing(folder)
-    with cluster.changing():
+    cluster = _open_existing_cluster(folder)
+    with cluster.lock():
         cluster.stop(cluster.nodes())
-    print(f"Stopped. Everything is in {cluster.folder}")
+    print(f"Stopped. Everything is in {cluster.directory}")
 
 
 @app.command()
@@ -237,7 +258,7 @@ def kill(
         str | None,
         Option(metavar="SERVICE", help="Kill only this service of the node. Boot starts it again."),
     ] = None,
-    folder: Directory = None,
+    folder: ClusterDirectory = None,
 ) -> None:
     """Kill a node suddenly, as in a power failure (SIGKILL to all its processes).
 
@@ -246,46 +267,46 @@ def kill(
 
       accord cluster kill mongodb-primary --only mongodb
     """
-    cluster = _existing(folder)
-    chosen = _resolve(cluster, node)
-    if chosen.boot is None:
+    cluster = _open_existing_cluster(folder)
+    target = _resolve_node(cluster, node)
+    if target.boot_process is None:
         raise CliError(
-            f"{chosen.name} is not running. Start it with: accord cluster start {chosen.name}"
+            f"{target.name} is not running. Start it with: accord cluster start {target.name}"
         )
-    number = cluster.kill(chosen, only)
+    killed_count = cluster.kill(target, only)
     if only:
-        print(f"Killed {only} of {chosen.name}")
+        print(f"Killed {only} of {target.name}")
     else:
         print(
-            f"Killed {chosen.name} ({number} processes). Start it: accord cluster start {chosen.name}"
+            f"Killed {target.name} ({killed_count} processes). Start it: accord cluster start {target.name}"
         )
 
 
-def _resolve(cluster: Cluster, name: str) -> LocalNode:
+def _resolve_node(cluster: LocalCluster, name: str) -> LocalNode:
     if name not in ("leader", "mongodb-primary", "etcd-leader"):
         return cluster.node(name)
     leaders = cluster.leaders()
     if name not in leaders:
-        raise CliError(f"There is no {name} now. Try again in some seconds, or name a node.")
+        raise CliError(f"There is no {name} now. Try again in a few seconds, or name a node.")
     return cluster.node(leaders[name])
 
 
 @app.command()
-def start(node: NodeName, folder: Directory = None) -> None:
-    """Start a node that was killed or stopped, and wait until it works."""
-    cluster = _existing(folder)
-    with cluster.changing():
-        chosen = cluster.node(node)
-        if chosen.boot is not None:
-            raise CliError(f"{node} is already running (pid {chosen.boot.pid}).")
-        cluster.start([chosen])
+def start(node: NodeName, folder: ClusterDirectory = None) -> None:
+    """Start a killed or stopped node, and wait until it is ready."""
+    cluster = _open_existing_cluster(folder)
+    with cluster.lock():
+        target = cluster.node(node)
+        if target.boot_process is not None:
+            raise CliError(f"{node} is already running (pid {target.boot_process.pid}).")
+        cluster.start([target])
 
 
 @app.command()
-def stop(node: NodeName, folder: Directory = None) -> None:
-    """Stop a node in the normal way. It stays in the cluster, and can be started again."""
-    cluster = _existing(folder)
-    with cluster.changing():
+def stop(node: NodeName, folder: ClusterDirectory = None) -> None:
+    """Stop a node gracefully. It stays in the cluster and can be started again."""
+    cluster = _open_existing_cluster(folder)
+    with cluster.lock():
         cluster.stop([cluster.node(node)])
     print(f"Stopped {node}")
 
@@ -296,12 +317,12 @@ def add(
     port: Annotated[
         int, Option(min=0, max=65535, help="The port of a gateway. 0 takes a free port.")
     ] = 0,
-    folder: Directory = None,
+    folder: ClusterDirectory = None,
     config: Config = None,
 ) -> None:
-    """Add a node to the cluster, and wait until it works."""
-    cluster = _existing(folder)
-    with cluster.changing():
+    """Add a node to the cluster, and wait until it is ready."""
+    cluster = _open_existing_cluster(folder)
+    with cluster.lock():
         node = cluster.add(role, port, config)
         cluster.start([node])
     if role == "gateway":
@@ -309,13 +330,13 @@ def add(
 
 
 @app.command()
-def remove(node: NodeName, folder: Directory = None) -> None:
+def remove(node: NodeName, folder: ClusterDirectory = None) -> None:
     """Remove a node from the cluster, and delete its directory. The node may be running or dead.
 
-    A judicator can be removed only if more than half of the other judicators work.
+    A judicator can be removed only if a majority of the other judicators is healthy.
     """
-    cluster = _existing(folder)
-    with cluster.changing():
-        chosen = cluster.node(node)
-        cluster.remove(chosen)
+    cluster = _open_existing_cluster(folder)
+    with cluster.lock():
+        target = cluster.node(node)
+        cluster.remove(target)
     print(f"{node} is removed")

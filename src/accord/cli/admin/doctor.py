@@ -1,4 +1,4 @@
-"""``accord doctor``: what this machine can do, what is missing, and what to do about it."""
+"""``accord doctor``: check this machine's prerequisites and suggest fixes."""
 
 from __future__ import annotations
 
@@ -13,10 +13,10 @@ import msgspec
 import typer
 
 from accord.boot.child_server import ETCD, MONGOD, ServerProgram, find_program
-from accord.boot.uwsgi import try_port
+from accord.boot.uwsgi import check_can_bind
 from accord.cli.connection import load_settings
 from accord.cli.options import Config, Data, Json
-from accord.cli.output import print_json, printable
+from accord.cli.output import escape_unprintable, print_json
 from accord.clock import SystemClock
 from accord.core.model.errors import Unavailable
 from accord.core.model.units import format_size
@@ -24,20 +24,20 @@ from accord.core.model.units import format_size
 if TYPE_CHECKING:
     from accord.config import Settings
 
-LITTLE_SPACE = 1 << 30
-_SIGNS = {"ok": "✓", "missing": "·", "bad": "✗"}
-_COLOURS = {"ok": "green", "missing": "yellow", "bad": "red"}
+LOW_DISK_BYTES = 1 << 30
+_STATE_SYMBOLS = {"ok": "✓", "missing": "·", "bad": "✗"}
+_STATE_COLORS = {"ok": "green", "missing": "yellow", "bad": "red"}
 
 
-State = Literal["ok", "missing", "bad"]
+CheckState = Literal["ok", "missing", "bad"]
 
 
 class MachineCheck(msgspec.Struct, frozen=True):
     """The result of one check."""
 
     subject: str
-    state: State
-    """``missing``: Accord works without it; ``bad``: it does not."""
+    state: CheckState
+    """``missing`` is a warning. ``bad`` means that Accord cannot run."""
     detail: str
     remedy: str = ""
 
@@ -47,45 +47,45 @@ def doctor(json: Json = False, data: Data = None, config: Config = None) -> None
 
     The exit code is 1 if Accord cannot run here.
     """
-    found = []
-    for finding in examine(config, data):
-        found.append(finding)
+    checks = []
+    for check in run_checks(config, data):
+        checks.append(check)
         if not json:
-            _print(finding)
+            _print_check(check)
     if json:
-        print_json([msgspec.to_builtins(finding) for finding in found])
-    raise typer.Exit(1 if any(f.state == "bad" for f in found) else 0)
+        print_json([msgspec.to_builtins(check) for check in checks])
+    raise typer.Exit(1 if any(check.state == "bad" for check in checks) else 0)
 
 
-def _print(finding: MachineCheck) -> None:
-    sign = _SIGNS[finding.state]
+def _print_check(check: MachineCheck) -> None:
+    symbol = _STATE_SYMBOLS[check.state]
     if sys.stdout.isatty():
-        sign = typer.style(sign, fg=_COLOURS[finding.state])
-    print(f"{sign} {finding.subject:12} {printable(finding.detail)}")
-    if finding.remedy:
-        print(f"  {'':12} → {finding.remedy}", flush=True)
+        symbol = typer.style(symbol, fg=_STATE_COLORS[check.state])
+    print(f"{symbol} {check.subject:12} {escape_unprintable(check.detail)}")
+    if check.remedy:
+        print(f"  {'':12} → {check.remedy}", flush=True)
 
 
-def examine(config: Path | None, data: Path | None) -> Iterator[MachineCheck]:
-    """Look at everything, cheapest first. Raises Invalid for a bad configuration."""
+def run_checks(config: Path | None, data: Path | None) -> Iterator[MachineCheck]:
+    """Run all checks, cheapest first. Raises Invalid for a bad configuration."""
     settings = load_settings(config, data, {})
-    yield _python()
-    yield _disk(Path(settings.data))
-    yield _port(settings.gateway.host, settings.gateway.port, "site")
-    yield _program(ETCD, settings.etcd.program)
-    yield _program(MONGOD, settings.mongodb.program)
-    yield from _box(settings)
+    yield _check_python()
+    yield _check_disk(Path(settings.data))
+    yield _check_port(settings.gateway.host, settings.gateway.port, "site")
+    yield _check_program(ETCD, settings.etcd.program)
+    yield _check_program(MONGOD, settings.mongodb.program)
+    yield from _check_sandbox(settings)
 
 
-def _program(program: ServerProgram, configured: str) -> MachineCheck:
+def _check_program(program: ServerProgram, configured: str) -> MachineCheck:
     try:
         return MachineCheck(program.name, "ok", str(find_program(program, configured)))
     except Unavailable as error:
-        why = f"not there; only judicators of a cluster need {program.name}"
-        return MachineCheck(program.name, "missing", why, error.message.partition(". ")[2])
+        detail = f"not found; only judicators of a cluster need {program.name}"
+        return MachineCheck(program.name, "missing", detail, error.message.partition(". ")[2])
 
 
-def _python() -> MachineCheck:
+def _check_python() -> MachineCheck:
     version = ".".join(str(part) for part in sys.version_info[:3])
     if sys.platform != "linux":
         return MachineCheck(
@@ -94,51 +94,55 @@ def _python() -> MachineCheck:
     return MachineCheck("python", "ok", f"{version} on Linux {os.uname().release}")
 
 
-def _disk(data: Path) -> MachineCheck:
+def _check_disk(data: Path) -> MachineCheck:
     remedy = "Choose another directory with --data."
-    there = next(path for path in (data, *data.parents) if os.access(path, os.F_OK))
-    if not os.access(there, os.W_OK):
-        return MachineCheck("disk", "bad", f"{there} cannot be written", remedy)
-    free = shutil.disk_usage(there).free
-    if free < LITTLE_SPACE:
+    nearest_existing = next(path for path in (data, *data.parents) if os.access(path, os.F_OK))
+    if not os.access(nearest_existing, os.W_OK):
+        return MachineCheck("disk", "bad", f"{nearest_existing} cannot be written", remedy)
+    free = shutil.disk_usage(nearest_existing).free
+    if free < LOW_DISK_BYTES:
         detail = f"only {format_size(free)} free for {data}"
-        return MachineCheck("disk", "missing", detail, f"Make room. {remedy}")
+        return MachineCheck("disk", "missing", detail, f"Free some space. {remedy}")
     return MachineCheck("disk", "ok", f"{format_size(free)} free for {data}")
 
 
-def _port(host: str, port: int, what: str) -> MachineCheck:
+def _check_port(host: str, port: int, purpose: str) -> MachineCheck:
     try:
-        try_port(host, port)
+        check_can_bind(host, port)
     except OSError as error:
         remedy = "If Accord does not run already, choose another port: accord up --port 7100"
-        return MachineCheck("port", "missing", f"{port} for the {what}: {error.strerror}", remedy)
-    return MachineCheck("port", "ok", f"{port} for the {what} is free")
+        return MachineCheck(
+            "port", "missing", f"{port} for the {purpose}: {error.strerror}", remedy
+        )
+    return MachineCheck("port", "ok", f"{port} for the {purpose} is free")
 
 
-def _box(settings: Settings) -> Iterator[MachineCheck]:
-    """Check the sandbox, and then each language in a box."""
+def _check_sandbox(settings: Settings) -> Iterator[MachineCheck]:
+    """Check the sandbox and, if it works, each language inside it."""
     from accord.sandbox.diagnose import diagnose
 
-    works = True
-    for found in diagnose(settings.sandbox, SystemClock(), settings.executor.first_uid):
-        works = works and found.ok
-        state: State = "bad" if not found.ok else "missing" if found.open else "ok"
-        yield MachineCheck(found.what, state, found.detail, found.remedy)
-    if works:
-        yield from _languages(settings)
+    all_ok = True
+    for diagnosis in diagnose(settings.sandbox, SystemClock(), settings.executor.first_uid):
+        all_ok = all_ok and diagnosis.ok
+        state: CheckState = (
+            "bad" if not diagnosis.ok else "missing" if diagnosis.inconclusive else "ok"
+        )
+        yield MachineCheck(diagnosis.topic, state, diagnosis.detail, diagnosis.remedy)
+    if all_ok:
+        yield from _check_languages(settings)
 
 
-def _languages(settings: Settings) -> Iterator[MachineCheck]:
+def _check_languages(settings: Settings) -> Iterator[MachineCheck]:
     from accord.core.model.languages import PRESETS
     from accord.executor.probe import probe_languages
 
     versions, absent = probe_languages(settings)
-    for name in (*PRESETS, *(one.name for one in settings.executor.languages)):
+    for name in (*PRESETS, *(language.name for language in settings.executor.languages)):
         if name in versions:
             yield MachineCheck(name, "ok", versions[name])
         else:
             remedy = (
                 f"On Debian: apt-get install {PRESETS[name].package}" if name in PRESETS else ""
             )
-            why = absent.get(name, "its test did not answer")
-            yield MachineCheck(name, "missing", why, remedy)
+            reason = absent.get(name, "its probe returned no result")
+            yield MachineCheck(name, "missing", reason, remedy)

@@ -8,9 +8,9 @@ from typing import Annotated
 from typer import Option
 
 from accord.cli.connection import connect
-from accord.cli.errors import USAGE, CliError
+from accord.cli.errors import EXIT_USAGE, CliError
 from accord.cli.options import Json, Token, Url
-from accord.cli.output import print_json, print_table, printable
+from accord.cli.output import escape_unprintable, print_json, print_table
 from accord.client import Executor, Judicator, Server
 from accord.core.model.units import format_size
 
@@ -37,39 +37,41 @@ def executors(
 
     Example: accord executors --drain lab-3
     """
-    verbs = {"drain": drain, "quarantine": quarantine, "release": release, "forget": forget}
-    wanted = [(verb, name) for verb, name in verbs.items() if name is not None]
-    if len(wanted) > 1:
-        raise CliError("Use only one of --drain, --quarantine, --release and --forget.", USAGE)
+    actions = {"drain": drain, "quarantine": quarantine, "release": release, "forget": forget}
+    requested = [(action, name) for action, name in actions.items() if name is not None]
+    if len(requested) > 1:
+        raise CliError("Use only one of --drain, --quarantine, --release and --forget.", EXIT_USAGE)
     with connect(url, token) as client:
-        for verb, name in wanted:
-            client.steer(name, verb)
-        found = client.executors()
+        for action, name in requested:
+            client.control_executor(name, action)
+        listed = client.executors()
     if json:
-        print_json([executor.raw for executor in found])
+        print_json([executor.raw for executor in listed])
         return
     columns = ("name", "state", "slots", "memory", "isolation", "credit", "languages")
-    print_table(columns, [_row(executor) for executor in found], overflow="fold")
-    for line in _notes(found):
+    print_table(columns, [_executor_row(executor) for executor in listed], overflow="fold")
+    for line in _idle_warnings(listed):
         print(line)
 
 
-def _notes(found: Sequence[Executor]) -> list[str]:
-    """Return sentences about executors that get no work."""
+def _idle_warnings(listed: Sequence[Executor]) -> list[str]:
+    """Return a line for each reason why an executor is not getting work."""
     stalled = [
-        printable(f"{executor.name}: idle, although tasks wait that it can run. Read its log.")
-        for executor in found
+        escape_unprintable(
+            f"{executor.name}: idle, although tasks wait that it can run. Read its log."
+        )
+        for executor in listed
         if executor.stalled_since
     ]
     return stalled + [
-        printable(f"{executor.name}: {standing['note']}.")
-        for executor in found
-        for standing in executor.reliability
-        if standing.get("note")
+        escape_unprintable(f"{executor.name}: {reputation['note']}.")
+        for executor in listed
+        for reputation in executor.reliability
+        if reputation.get("note")
     ]
 
 
-def _row(executor: Executor) -> tuple[object, ...]:
+def _executor_row(executor: Executor) -> tuple[object, ...]:
     return (
         executor.name,
         executor.state,
@@ -87,33 +89,41 @@ def judicators(json: Json = False, url: Url = None, token: Token = None) -> None
     In a cluster, the members of etcd and MongoDB are listed too.
     """
     with connect(url, token) as client:
-        found, servers = client.judicators(), client.servers()
+        statuses, servers = client.judicators(), client.servers()
     if json:
-        print_json({"items": [j.raw for j in found], "servers": [s.raw for s in servers]})
+        print_json({"items": [j.raw for j in statuses], "servers": [s.raw for s in servers]})
         return
     rows = [
-        (j.name, j.version, _standing(j), f"{round(j.clock_offset * 1000):+d} ms", _disk(j))
-        for j in found
+        (
+            j.name,
+            j.version,
+            _judicator_state(j),
+            f"{round(j.clock_offset * 1000):+d} ms",
+            _format_free_disk(j),
+        )
+        for j in statuses
     ]
-    print_table(("name", "version", "state", "clock", "disk"), rows, yielding="state")
+    print_table(("name", "version", "state", "clock", "disk"), rows, shrink_column="state")
     if servers:
         print()
-        print_table(("server", "node", "state", "lag", "version", "address"), map(_server, servers))
+        print_table(
+            ("server", "node", "state", "lag", "version", "address"), map(_server_row, servers)
+        )
 
 
-def _standing(judicator: Judicator) -> str:
+def _judicator_state(judicator: Judicator) -> str:
     if judicator.trouble:
         return judicator.trouble
     return f"leader, term {judicator.term}" if judicator.leader else ""
 
 
-def _disk(judicator: Judicator) -> str:
+def _format_free_disk(judicator: Judicator) -> str:
     if judicator.disk_free is None:
         return ""
     return f"{format_size(judicator.disk_free)} free{', nearly full' if judicator.disk_low else ''}"
 
 
-def _server(server: Server) -> tuple[object, ...]:
+def _server_row(server: Server) -> tuple[object, ...]:
     unit = "s" if server.kind == "mongodb" else "entries"
     lag = "" if server.lag is None else f"{server.lag:g} {unit}"
     return server.kind, server.name, server.state, lag, server.version, server.address

@@ -1,4 +1,4 @@
-"""Join tokens and certificates of nodes, kept in the data directory of a judicator."""
+"""Manages join tokens and node certificates from a judicator's data directory."""
 
 from __future__ import annotations
 
@@ -9,58 +9,60 @@ from pathlib import Path
 
 import psutil
 
-from accord.boot.data_dir import Layout, make_private
-from accord.cli.connection import load_settings, opened_store
-from accord.cli.errors import USAGE, CliError
-from accord.cli.output import print_found, print_json
+from accord.boot.data_dir import DataLayout, make_private_dir
+from accord.cli.connection import load_settings, open_server_store
+from accord.cli.errors import EXIT_USAGE, CliError
+from accord.cli.output import print_json, print_json_or_table
 from accord.clock import SystemClock, SystemIds
-from accord.config import Settings, address, load, network_address
+from accord.config import Settings, format_address, load, outbound_ip_address
 from accord.core.cluster import join_token
 from accord.core.cluster.join_token import JoinToken
-from accord.core.cluster.node_identity import EXECUTOR, GATEWAY, PUBLIC, ROLES
+from accord.core.cluster.node_identity import EXECUTOR, GATEWAY, PUBLIC_ROLE, ROLES
 from accord.core.model import ids
 from accord.core.model.errors import Invalid, Unavailable
-from accord.rpc.discovery import KnownNodes, judicators
-from accord.stores.nodes import KeptEntries, NodeRecords, find
-from accord.tls.authority import authority_in
-from accord.tls.credentials import Credentials, folder_of
+from accord.rpc.discovery import KnownNodes, judicator_source
+from accord.stores.nodes import NodeRecords, StoreExpiringMap, find_node
+from accord.tls.authority import load_authority
+from accord.tls.credentials import Credentials, node_directory
 
-_HOUR = 3600.0
-_DAY = 86400.0
-_MOST = 4
-"""Addresses in a token: each that is wrong costs the new machine two seconds."""
-_LASTING = 3650 * 86400.0
+_HOUR_SECONDS = 3600.0
+_DAY_SECONDS = 86400.0
+_MAX_TOKEN_ADDRESSES = 4
+"""Each unreachable address delays the joining machine by two seconds."""
+_LONG_LIVED_TTL_SECONDS = 3650 * 86400.0
 
 
-def _settings(config: Path | None, data: Path | None) -> Settings:
-    """Return the settings with which the judicator there runs, or those given if it never ran."""
+def _load_judicator_settings(config: Path | None, data: Path | None) -> Settings:
+    """Return the settings that the judicator last ran with, or the configured ones if it never ran."""
     settings = load_settings(config, data, {})
-    written = Layout(Path(settings.data)).config("judicator")
-    return load(written, {}, {}) if written.exists() else settings
+    judicator_config = DataLayout(Path(settings.data)).config_file("judicator")
+    return load(judicator_config, {}, {}) if judicator_config.exists() else settings
 
 
 @contextmanager
-def _roll(config: Path | None, data: Path | None) -> Iterator[NodeRecords]:
-    settings = _settings(config, data)
+def _open_node_records(config: Path | None, data: Path | None) -> Iterator[NodeRecords]:
+    settings = _load_judicator_settings(config, data)
     if settings.judicator.join:
-        with opened_store(config, data) as store:
-            kept = KeptEntries(store, SystemClock())
-            yield NodeRecords(kept, authority_in(folder_of(settings)), SystemClock())
+        with open_server_store(config, data) as store:
+            stored_entries = StoreExpiringMap(store, SystemClock())
+            yield NodeRecords(
+                stored_entries, load_authority(node_directory(settings)), SystemClock()
+            )
         return
     if settings.node.role != "judicator":
         raise CliError(
-            f"No other machine can join the platform in {settings.data}. Start it with accord up --join, or "
+            f"No other machine can join the server in {settings.data}. Start it with accord up --join, or "
             "name another directory with --data."
         )
-    from accord.boot.etcd import client
-    from accord.stores.etcd.client import EtcdEntries
+    from accord.boot.etcd import local_client
+    from accord.stores.etcd.client import EtcdExpiringMap
 
-    with closing(client(settings)) as etcd:
-        entries = EtcdEntries(etcd, SystemClock())
-        yield NodeRecords(entries, authority_in(folder_of(settings)), SystemClock())
+    with closing(local_client(settings)) as etcd:
+        entries = EtcdExpiringMap(etcd, SystemClock())
+        yield NodeRecords(entries, load_authority(node_directory(settings)), SystemClock())
 
 
-def print_token(
+def print_join_token(
     role: str,
     ttl: float | None,
     config: Path | None,
@@ -70,54 +72,59 @@ def print_token(
     reusable: bool,
     json: bool,
 ) -> None:
-    """Print a token by which a node of that role joins, or any executor of that ``owner``. This needs the
-    authority, but no running cluster.
+    """Print a join token for a node of ``role``, or for any executor of ``owner``.
+
+    Needs the certificate authority, but not a running cluster.
     """
     if role not in ROLES:
         raise CliError(f"A node is a {', '.join(ROLES[:-1])} or {ROLES[-1]}, not {role!r}.")
-    settings = _settings(config, data)
-    if not (settings.node.role or Credentials(folder_of(settings)).authority_key.exists()):
+    settings = _load_judicator_settings(config, data)
+    if not (settings.node.role or Credentials(node_directory(settings)).ca_key.exists()):
         raise CliError(
-            f"No other machine can join the platform in {settings.data}. Start it with accord up --join, or "
+            f"No other machine can join the server in {settings.data}. Start it with accord up --join, or "
             "name another directory with --data. For a new cluster, run accord cluster init."
         )
-    there = _judicators(settings)
+    addresses = _judicator_addresses(settings)
     if owner:
         if role != EXECUTOR:
-            raise CliError("Machines of others can only be executors.", USAGE)
-        ids.name(owner, "public")
-        token = _new(PUBLIC, ttl or 30 * _DAY, there, reusable=True, owner=owner)
+            raise CliError("Machines of others can only be executors.", EXIT_USAGE)
+        ids.validate_name(owner, "public")
+        token = _new_join_token(
+            PUBLIC_ROLE, ttl or 30 * _DAY_SECONDS, addresses, reusable=True, owner=owner
+        )
     else:
-        token = _new(role, ttl or _HOUR, there, reusable=reusable)
-    text = authority_in(folder_of(settings)).invite(token)
-    make_private(Path(settings.data))
+        token = _new_join_token(role, ttl or _HOUR_SECONDS, addresses, reusable=reusable)
+    text = load_authority(node_directory(settings)).sign_join_token(token)
+    make_private_dir(Path(settings.data))
     if json:
         print_json({"id": token.name, "role": role, "expires": token.expires, "token": text})
     else:
         print(text)
 
 
-def token_of_machine(settings: Settings) -> str:
-    """Return a token with which any machine can join ``accord up`` for a day."""
-    token = _new(EXECUTOR, _DAY, _judicators(settings), reusable=True)
-    return authority_in(folder_of(settings)).invite(token)
+def create_standalone_join_token(settings: Settings) -> str:
+    """Return a reusable token that lets executors join ``accord up`` for one day."""
+    token = _new_join_token(EXECUTOR, _DAY_SECONDS, _judicator_addresses(settings), reusable=True)
+    return load_authority(node_directory(settings)).sign_join_token(token)
 
 
-def write_tokens(authority: Path, folder: Path) -> None:
-    """Write files with tokens for nodes that start by themselves and know where the judicators are."""
-    folder.mkdir(parents=True, exist_ok=True)
+def write_token_files(authority_dir: Path, directory: Path) -> None:
+    """Write long-lived token files for unattended nodes that already know the judicators' addresses."""
+    directory.mkdir(parents=True, exist_ok=True)
     for role in (EXECUTOR, GATEWAY):
-        path = folder / role
+        path = directory / role
         if not path.exists():
-            token = authority_in(authority).invite(_new(role, _LASTING, (), reusable=True))
-            Credentials(folder).install({path: f"{token}\n".encode()})
+            token = load_authority(authority_dir).sign_join_token(
+                _new_join_token(role, _LONG_LIVED_TTL_SECONDS, (), reusable=True)
+            )
+            Credentials(directory).install({path: f"{token}\n".encode()})
 
 
-def _new(
+def _new_join_token(
     role: str, ttl: float, judicators: tuple[str, ...], *, reusable: bool, owner: str = ""
 ) -> JoinToken:
     return JoinToken(
-        id=bytes.fromhex(SystemIds().token()[0]),
+        id=bytes.fromhex(SystemIds().new_token()[0]),
         role=role,
         expires=int(SystemClock().now() + ttl),
         judicators=judicators,
@@ -126,36 +133,46 @@ def _new(
     )
 
 
-def _judicators(settings: Settings) -> tuple[str, ...]:
-    """Return the addresses that a new node asks: those registered, or else this one; none if it never ran."""
+def _judicator_addresses(settings: Settings) -> tuple[str, ...]:
+    """Return the addresses for a new node to contact: the registered judicators, or else this one.
+
+    Empty if the judicator never ran.
+    """
     if not settings.node.role:
-        return _of_machine(settings) if settings.judicator.join else ()
+        return _local_addresses(settings) if settings.judicator.join else ()
     try:
-        found = tuple(member.address for member in judicators(settings).judicators())
+        addresses = tuple(member.address for member in judicator_source(settings).judicators())
     except Unavailable:
-        found = KnownNodes.read(folder_of(settings)).judicators
-    return found or (f"{settings.node.host}:{settings.judicator.port}",)
+        addresses = KnownNodes.read(node_directory(settings)).judicators
+    return addresses or (f"{settings.node.host}:{settings.judicator.port}",)
 
 
-def _of_machine(settings: Settings) -> tuple[str, ...]:
-    """Return the addresses of this machine in its networks, that of the way out first."""
-    own = settings.node.host or settings.judicator.host
-    if own != "0.0.0.0":  # noqa: S104  # compared, not bound
-        return (address(own, settings.judicator.port),)
-    cards = psutil.net_if_addrs().values()
-    found = [one.address for card in cards for one in card if one.family == socket.AF_INET]
-    others = [host for host in found if not host.startswith(("127.", "169.254."))]
-    hosts = dict.fromkeys(filter(None, (network_address(), *others)))
-    return tuple(address(host, settings.judicator.port) for host in [*hosts][:_MOST])
+def _local_addresses(settings: Settings) -> tuple[str, ...]:
+    """Return this machine's network addresses, the default route's first."""
+    configured_host = settings.node.host or settings.judicator.host
+    if configured_host != "0.0.0.0":  # noqa: S104  # compared, not bound
+        return (format_address(configured_host, settings.judicator.port),)
+    interfaces = psutil.net_if_addrs().values()
+    ipv4_hosts = [
+        entry.address
+        for interface in interfaces
+        for entry in interface
+        if entry.family == socket.AF_INET
+    ]
+    routable = [host for host in ipv4_hosts if not host.startswith(("127.", "169.254."))]
+    hosts = dict.fromkeys(filter(None, (outbound_ip_address(), *routable)))
+    return tuple(
+        format_address(host, settings.judicator.port) for host in [*hosts][:_MAX_TOKEN_ADDRESSES]
+    )
 
 
-def revoke_token(text: str, config: Path | None, data: Path | None) -> None:
+def revoke_join_token(text: str, config: Path | None, data: Path | None) -> None:
     """Revoke a join token."""
-    token = join_token.read(text)
+    token = join_token.decode_unverified(text)
     if token.expires <= SystemClock().now():
         raise Invalid(f"The join token {token.name} has expired already.")
-    with _roll(config, data) as roll:
-        roll.end(token)
+    with _open_node_records(config, data) as records:
+        records.revoke_token(token)
     print(
         f"{token.name} revoked. Nodes that joined with it stay in the cluster. To see them: accord node list"
     )
@@ -163,33 +180,38 @@ def revoke_token(text: str, config: Path | None, data: Path | None) -> None:
 
 def print_nodes(config: Path | None, data: Path | None, *, json: bool) -> None:
     now = SystemClock().now()
-    with _roll(config, data) as roll:
-        found = [(one, max(g.until for g in one.given)) for one in roll.nodes() if one.given]
-    raw = [
-        {"name": n.name, "role": n.role, "owner": n.owner, "expires": until} for n, until in found
+    with _open_node_records(config, data) as records:
+        nodes = [
+            (node, max(certificate.until for certificate in node.given))
+            for node in records.nodes()
+            if node.given
+        ]
+    documents = [
+        {"name": node.name, "role": node.role, "owner": node.owner, "expires": until}
+        for node, until in nodes
     ]
     rows = [
         (
-            n.name,
-            f"{n.role} of {n.owner}" if n.owner else n.role,
+            node.name,
+            f"{node.role} of {node.owner}" if node.owner else node.role,
             f"valid for {(until - now) / 86400:.0f} more days",
         )
-        for n, until in found
+        for node, until in nodes
     ]
-    print_found(raw, ("name", "role", "certificate"), rows, json=json)
+    print_json_or_table(documents, ("name", "role", "certificate"), rows, json=json)
 
 
 def revoke_node(name: str, config: Path | None, data: Path | None) -> None:
-    """Remove the access of a node, and print the tokens by which it could come back."""
-    with _roll(config, data) as roll:
-        peer = find(roll, name)
-        tokens = roll.revoke(peer)
+    """Revoke a node's access, and print the reusable tokens that would let it rejoin."""
+    with _open_node_records(config, data) as records:
+        peer = find_node(records, name)
+        tokens = records.revoke(peer)
     print(
         f"The {peer.role} {peer.name} has no access any more. It can join again with a new token."
     )
-    authority = authority_in(folder_of(_settings(config, data)))
+    authority = load_authority(node_directory(_load_judicator_settings(config, data)))
     for token in tokens:
         print(
-            f"So does the reusable token {token.name}, by which it joined. To end that one: "
-            f"accord token revoke {authority.invite(token)}"
+            f"It can also rejoin with the reusable token {token.name}. To revoke that token: accord "
+            f"token revoke {authority.sign_join_token(token)}"
         )

@@ -1,4 +1,4 @@
-"""Bringing a platform up, or a node of a cluster: settings, checks, Boot."""
+"""Starts a standalone server or a cluster node: validates its settings, checks its ports and runs Boot."""
 
 from __future__ import annotations
 
@@ -16,63 +16,62 @@ from typing import TYPE_CHECKING, Any
 
 from accord import logs
 from accord.boot import decommission, services, uwsgi
-from accord.boot.data_dir import Layout
-from accord.boot.services import ROLES, embedded_services, node_services
-from accord.boot.signals import Signals
+from accord.boot.data_dir import DataLayout
+from accord.boot.services import SERVICES_BY_ROLE, embedded_services, node_services
+from accord.boot.signals import ShutdownSignalHandler
 from accord.boot.supervisor import StartFailed, Supervisor
-from accord.boot.uwsgi import is_free, try_port
-from accord.cli.connection import load_settings, tell
+from accord.boot.uwsgi import check_can_bind, is_port_free
+from accord.cli.connection import load_settings, print_progress
 from accord.cli.errors import CliError
 from accord.clock import SystemClock
-from accord.config import JudicatorSettings, Settings, debug_service, is_loopback
+from accord.config import JudicatorSettings, Settings, debug_service_settings, is_loopback
 from accord.core.model.errors import AccordError, Invalid
 from accord.core.model.user import LOCAL_USER, Role
 
 if TYPE_CHECKING:
-    from accord.boot.enrollment import NodeCertificate
+    from accord.boot.enrollment import NodeCertificateManager
 
 
-def free_ports(count: int, host: str = "127.0.0.1") -> list[int]:
-    """Return ports that nothing uses at the moment, one after the other.
+def find_free_ports(count: int, host: str = "127.0.0.1") -> list[int]:
+    """Return ``count`` consecutive ports that are currently free.
 
-    They lie below those that the kernel hands out to connections, so that a platform that is
-    started again on its ports finds them free; where none do, they are any that are free.
+    They are below the kernel's ephemeral range, so that outgoing connections cannot take them while the
+    server restarts. If no such run is found, falls back to any free ports, which may not be consecutive.
     """
-    span = _first_handed_out() - count - _LOWEST_PORT
-    tries = (_LOWEST_PORT + int.from_bytes(os.urandom(4)) % span for _ in range(100))
-    for first in tries:
-        if all(is_free(host, first + n) for n in range(count)):
+    span = _first_ephemeral_port() - count - _MIN_PORT
+    candidates = (_MIN_PORT + int.from_bytes(os.urandom(4)) % span for _ in range(100))
+    for first in candidates:
+        if all(is_port_free(host, first + n) for n in range(count)):
             return [first + n for n in range(count)]
-    with ExitStack() as held:
-        found = []
+    with ExitStack() as sockets:
+        ports = []
         for _ in range(count):
-            probe = held.enter_context(socket.socket())
+            probe = sockets.enter_context(socket.socket())
             probe.bind((host, 0))
-            found.append(int(probe.getsockname()[1]))
-        return found
+            ports.append(int(probe.getsockname()[1]))
+        return ports
 
 
-_LOWEST_PORT = 10_000
+_MIN_PORT = 10_000
 
 
-def _first_handed_out() -> int:
-    """Return the first port that the kernel gives to connections that ask for none."""
+def _first_ephemeral_port() -> int:
     try:
         first = int(Path("/proc/sys/net/ipv4/ip_local_port_range").read_text().split()[0])
     except (OSError, ValueError, IndexError):
         first = 32768
-    return max(first, _LOWEST_PORT + 1000)
+    return max(first, _MIN_PORT + 1000)
 
 
-def check_port(host: str, port: int, option: str) -> None:
-    """Raise CliError where nothing can listen there, saying what to do."""
+def check_port_available(host: str, port: int, option: str) -> None:
+    """Raise CliError if the port cannot be bound. The message suggests changing ``option``."""
     try:
-        try_port(host, port)
+        check_can_bind(host, port)
     except OSError as error:
-        raise CliError(_cannot_listen(error, host, port, option)) from error
+        raise CliError(_describe_bind_error(error, host, port, option)) from error
 
 
-def _cannot_listen(error: OSError, host: str, port: int, option: str) -> str:
+def _describe_bind_error(error: OSError, host: str, port: int, option: str) -> str:
     if error.errno == errno.EADDRINUSE:
         return f"Port {port} is in use. Stop the program that uses it, or choose another with {option}."
     if error.errno == errno.EACCES:
@@ -80,53 +79,53 @@ def _cannot_listen(error: OSError, host: str, port: int, option: str) -> str:
     return f"Cannot listen on {host}: {error.strerror}. Choose an address of this machine."
 
 
-class Platform:
-    """An embedded platform on one data directory, or a node of a cluster, under Boot."""
+class Launcher:
+    """Runs the services of a standalone server or a cluster node under Boot."""
 
     def __init__(self, settings: Settings, notify: Callable[[str], None] = lambda _: None) -> None:
         self.settings = settings
-        self.layout = Layout(Path(settings.data))
-        self.url = uwsgi.url(settings.gateway)
+        self.layout = DataLayout(Path(settings.data))
+        self.url = uwsgi.gateway_url(settings.gateway)
         self.debug_url = ""
-        """The address of the debug service once it has started; empty if there is none."""
+        """The URL of the debug service after startup. Empty if there is none."""
         self._notify = notify
         self._supervisor: Supervisor | None = None
         self._clock = SystemClock()
-        self._stop_asked = threading.Event()
-        self._trust: NodeCertificate | None = None
+        self._stop_requested = threading.Event()
+        self._node_certificate: NodeCertificateManager | None = None
 
     @contextmanager
-    def logging(self) -> Iterator[None]:
-        """Boot's own log goes to the data directory meanwhile."""
-        self.layout.make()
-        logs.set_up("boot", self.settings.log_level, self.layout.log("boot"))
+    def log_to_data_dir(self) -> Iterator[None]:
+        """Write Boot's own log to the data directory within this context."""
+        self.layout.create_dirs()
+        logs.configure("boot", self.settings.log_level, self.layout.log_file("boot"))
         try:
             yield
         finally:
-            logs.quiet()
+            logs.silence()
 
     @property
     def address(self) -> str:
-        """By which others find it: the site, a judicator's ``host:port``, an executor's name."""
+        """How others refer to it: the website's URL, a judicator's ``host:port``, or an executor's name."""
         settings = self.settings
         if settings.node.role == "judicator":
             return f"{settings.node.host}:{settings.judicator.port}"
         return services.executor_name(settings) if settings.node.role == "executor" else self.url
 
     def start(self) -> None:
-        """Start everything and return when it works. Raises BootError, CliError, Invalid."""
-        from accord.rpc.discovery import connect_own
+        """Start all services and wait until they are ready. Raises BootError, CliError or Invalid."""
+        from accord.rpc.discovery import connect_local
 
-        _check_reachable(self.settings)
-        self._judicator = connect_own(self.settings, patience=5.0)
+        _check_judicator_exposure(self.settings)
+        self._judicator = connect_local(self.settings, response_timeout=5.0)
         if self.settings.node.role:
-            self._be_trusted()
+            self._obtain_certificate()
         elif self.settings.judicator.join:
-            from accord.boot.enrollment import certificate_of_machine
+            from accord.boot.enrollment import standalone_certificate_manager
 
-            self._trust = certificate_of_machine(self.settings, self._clock)
-            self._trust.begin()
-        if self._stop_asked.is_set():
+            self._node_certificate = standalone_certificate_manager(self.settings, self._clock)
+            self._node_certificate.start()
+        if self._stop_requested.is_set():
             return
         services = node_services if self.settings.node.role else embedded_services
         self._supervisor = Supervisor(
@@ -136,86 +135,88 @@ class Platform:
             self._notify,
             self._before_start,
         )
-        if self._stop_asked.is_set():
+        if self._stop_requested.is_set():
             return
         self._supervisor.start()
-        if not self._stop_asked.is_set():
-            self.layout.address.write_text(self.address + "\n", encoding="utf-8")
+        if not self._stop_requested.is_set():
+            self.layout.url_file.write_text(self.address + "\n", encoding="utf-8")
 
-    def _be_trusted(self) -> None:
-        """Have a certificate, for which another node may have to be waited for."""
-        from accord.boot.enrollment import NodeCertificate
-        from accord.rpc.discovery import judicators
+    def _obtain_certificate(self) -> None:
+        """Obtain the node's TLS certificate. This may wait for another node."""
+        from accord.boot.enrollment import NodeCertificateManager
+        from accord.rpc.discovery import judicator_source
 
-        known = judicators(self.settings)
-        self._trust = NodeCertificate(self.settings, self._clock, known.judicators, self._notify)
-        if not self._stop_asked.is_set():
-            self.settings = self._trust.begin()
+        discovery = judicator_source(self.settings)
+        self._node_certificate = NodeCertificateManager(
+            self.settings, self._clock, discovery.judicators, self._notify
+        )
+        if not self._stop_requested.is_set():
+            self.settings = self._node_certificate.start()
 
     def _before_start(self) -> None:
-        for host, port, option in _ports(self.settings):
-            check_port(host, port, option)
-        names = ROLES.get(self.settings.node.role, EMBEDDED)
-        if "gateway" in names:
-            self._look_for_debug()
-            if self.settings.gateway.secure:
+        for host, port, option in _required_ports(self.settings):
+            check_port_available(host, port, option)
+        service_names = SERVICES_BY_ROLE.get(self.settings.node.role, STANDALONE_SERVICES)
+        if "gateway" in service_names:
+            self._check_debug_port()
+            if self.settings.gateway.uses_https:
                 from accord.tls import website
 
-                website.prepare(self.settings, self._clock.now())
-        services.write_configuration(self.settings, self.layout, names)
+                website.ensure_certificate(self.settings, self._clock.now())
+        services.write_configuration(self.settings, self.layout, service_names)
 
-    def _look_for_debug(self) -> None:
-        """Nobody waits for the debug service, so it is done without where its port is taken."""
-        wanted = debug_service(self.settings.gateway)
-        if wanted is None:
+    def _check_debug_port(self) -> None:
+        """Skip the debug service if its port is in use, because it is optional."""
+        debug = debug_service_settings(self.settings.gateway)
+        if debug is None:
             return
-        ours = wanted.port in {port for _, port, _ in _ports(self.settings)}
-        self.debug_url = "" if ours else uwsgi.debug_url(self.settings.gateway)
+        conflicts = debug.port in {port for _, port, _ in _required_ports(self.settings)}
+        self.debug_url = "" if conflicts else uwsgi.debug_url(self.settings.gateway)
         if not self.debug_url:
             self._notify(
-                f"There is no debug service, since port {wanted.port} is in use. Choose another one with "
+                f"There is no debug service, since port {debug.port} is in use. Choose another one with "
                 "--gateway-debug-port"
             )
 
     def stop(self) -> None:
-        """Stop everything; returns when nothing is left. May be called twice."""
-        self._stop_asked.set()
+        """Stop all services and wait until they have exited. Idempotent."""
+        self._stop_requested.set()
         if self._supervisor:
-            with self._left():
+            with self._leave_cluster_if_configured():
                 self._supervisor.stop()
             self._judicator.close()
-        if self._trust:
-            self._trust.stop()
+        if self._node_certificate:
+            self._node_certificate.stop()
 
     @contextmanager
-    def _left(self) -> Iterator[None]:
-        """Out of the cluster for good, where it is to leave on a stop and can."""
+    def _leave_cluster_if_configured(self) -> Iterator[None]:
+        """Leave the cluster permanently if ``node.leave_on_stop`` is set. A failure is only reported."""
         with ExitStack() as stack:
-            if self.settings.node.leave_on_stop and self.layout.address.exists():
+            if self.settings.node.leave_on_stop and self.layout.url_file.exists():
                 try:
-                    stack.enter_context(decommission.left(self.settings, self.layout))
+                    stack.enter_context(decommission.leave_cluster(self.settings, self.layout))
                 except AccordError as error:
                     self._notify(f"It stays in the cluster: {error.message.rstrip('.')}")
             yield
 
-    def ask_stop(self) -> None:
-        """Make a start that is under way return; ``stop`` is then to be called."""
-        self._stop_asked.set()
-        if self._trust:
-            self._trust.ask_stop()
+    def request_stop(self) -> None:
+        """Interrupt a ``start`` in progress. The caller must still call ``stop``."""
+        self._stop_requested.set()
+        if self._node_certificate:
+            self._node_certificate.request_stop()
         if self._supervisor:
-            self._supervisor.ask_stop()
+            self._supervisor.request_stop()
 
-    def hurry(self) -> None:
-        """Wait for nothing any more."""
+    def force_stop(self) -> None:
+        """Stop waiting for a graceful shutdown."""
         if self._supervisor:
-            self._supervisor.hurry()
+            self._supervisor.skip_grace_period()
 
 
-def _check_reachable(settings: Settings) -> None:
-    """Raise Invalid where others could reach the judicator without a certificate."""
-    judicator, usual = settings.judicator, JudicatorSettings()
-    changed = (judicator.host, judicator.port) != (usual.host, usual.port)
+def _check_judicator_exposure(settings: Settings) -> None:
+    """Raise Invalid if other machines could reach the judicator without a certificate."""
+    judicator, defaults = settings.judicator, JudicatorSettings()
+    changed = (judicator.host, judicator.port) != (defaults.host, defaults.port)
     if not settings.node.role and changed and not judicator.join:
         raise Invalid(
             "The judicator of accord up has a port only if other machines may join. Add --join, or remove "
@@ -224,18 +225,17 @@ def _check_reachable(settings: Settings) -> None:
         )
     if settings.node.role and not settings.node.tls and not is_loopback(judicator.host):
         raise Invalid(
-            "Without certificates whoever reaches a judicator's port can do anything, so judicator.host must "
+            "Without certificates anyone who reaches a judicator has full access, so judicator.host must "
             "be a loopback address here. Executors elsewhere need a cluster: accord cluster init.",
             field="configuration",
         )
 
 
-EMBEDDED = ("judicator", "executor", "gateway")
-"""The services of an embedded platform."""
+STANDALONE_SERVICES = ("judicator", "executor", "gateway")
 
 
-def _ports(settings: Settings) -> list[tuple[str, int, str]]:
-    """Return host and port of its services, with the option for each."""
+def _required_ports(settings: Settings) -> list[tuple[str, int, str]]:
+    """Return ``(host, port, option that sets it)`` for each port that the services listen on."""
     role, host = settings.node.role, settings.node.host
     gateway = (settings.gateway.host, settings.gateway.port)
     if not role:
@@ -243,86 +243,89 @@ def _ports(settings: Settings) -> list[tuple[str, int, str]]:
         return [(*gateway, "--port"), *([judicator] if settings.judicator.join else [])]
     if role == "executor":
         return []
-    near = host if role == "judicator" and is_loopback(host) else "127.0.0.1"
-    found = [(near, settings.etcd.client_port, "--etcd-client-port")]
+    etcd_client_host = host if role == "judicator" and is_loopback(host) else "127.0.0.1"
+    ports = [(etcd_client_host, settings.etcd.client_port, "--etcd-client-port")]
     if role == "judicator":
-        # a name server may not know this node before it runs
-        own = host if is_loopback(host) else ""
-        found += [
-            (own, settings.etcd.peer_port, "--etcd-peer-port"),
-            (own, settings.mongodb.port, "--mongodb-port"),
+        # DNS may not resolve this node's name before it is running.
+        bind_host = host if is_loopback(host) else ""
+        ports += [
+            (bind_host, settings.etcd.peer_port, "--etcd-peer-port"),
+            (bind_host, settings.mongodb.port, "--mongodb-port"),
             (settings.judicator.host, settings.judicator.port, "--judicator-port"),
         ]
-    return [*found, (*gateway, "--gateway-port")] if role == "gateway" else found
+    return [*ports, (*gateway, "--gateway-port")] if role == "gateway" else ports
 
 
-def run_until_stopped(settings: Settings, started: Callable[[Platform], None]) -> None:
-    """Keep a platform or node running until SIGTERM or Ctrl-C; ``started`` is called once it works."""
+def run_until_stopped(settings: Settings, on_ready: Callable[[Launcher], None]) -> None:
+    """Run a server or node until SIGTERM or Ctrl-C. Call ``on_ready`` once it has started."""
     os.umask(0o077)  # for Boot's own log and files
-    platform = Platform(settings, tell)
-    ended = threading.Event()
+    launcher = Launcher(settings, print_progress)
+    stop_requested = threading.Event()
 
-    def end() -> None:
-        platform.ask_stop()
-        ended.set()
+    def request_stop() -> None:
+        launcher.request_stop()
+        stop_requested.set()
 
-    with platform.logging(), Signals(first=end, again=platform.hurry):
+    with (
+        launcher.log_to_data_dir(),
+        ShutdownSignalHandler(on_first=request_stop, on_repeat=launcher.force_stop),
+    ):
         try:
-            platform.start()
-            if not ended.is_set():
-                started(platform)
-            ended.wait()
-            tell("Stopping. Press Ctrl-C again to stop at once")
+            launcher.start()
+            if not stop_requested.is_set():
+                on_ready(launcher)
+            stop_requested.wait()
+            print_progress("Stopping. Press Ctrl-C again to stop at once")
         finally:
-            platform.stop()
+            launcher.stop()
 
 
 def run_node(settings: Settings) -> int:
-    """Keep a node of a cluster running until SIGTERM or Ctrl-C; its exit code."""
+    """Run a cluster node until SIGTERM or Ctrl-C, and return the exit code."""
     node = settings.node
 
-    def started(platform: Platform) -> None:
-        tell(f"The {node.role} {node.name} works, at {platform.address}")
-        if platform.debug_url:
-            tell(f"Its debug service is at {platform.debug_url}")
+    def on_ready(launcher: Launcher) -> None:
+        print_progress(f"The {node.role} {node.name} works, at {launcher.address}")
+        if launcher.debug_url:
+            print_progress(f"Its debug service is at {launcher.debug_url}")
 
-    run_until_stopped(settings, started)
+    run_until_stopped(settings, on_ready)
     return 0
 
 
 @contextmanager
-def private_platform(
-    given: Mapping[str, Mapping[str, Any]] = MappingProxyType({}),
+def temporary_server(
+    overrides: Mapping[str, Mapping[str, Any]] = MappingProxyType({}),
 ) -> Iterator[tuple[str, str]]:
-    """A platform of our own in a temporary directory on a free port, with these settings besides;
-    yields its address, and the token that keeps other users of the machine out.
+    """Run a server in a temporary directory on a free port. Yield its URL and an admin token.
 
-    The directory goes with it, save where it did not start: then its logs are wanted.
+    The token keeps other local users out. The directory is deleted afterwards, except after a failed
+    start, when its logs are needed.
     """
-    from accord.cli.admin.users import new_token
+    from accord.cli.admin.users import create_token
     from accord.stores.factory import open_store
 
-    folder = Path(tempfile.mkdtemp(prefix="accord-"))
-    (port,) = free_ports(1)
-    chosen: dict[str, Mapping[str, Any]] = {
-        **given,
+    directory = Path(tempfile.mkdtemp(prefix="accord-"))
+    (port,) = find_free_ports(1)
+    merged_overrides: dict[str, Mapping[str, Any]] = {
+        **overrides,
         "gateway": {"port": port, "host": "127.0.0.1", "tokens": True, "debug": False},
-        # should we be killed, nobody waits for what runs
-        "executor": {"drain": 1.0, **given.get("executor", {})},
+        # If this process is killed, no client is waiting for the running tasks.
+        "executor": {"drain": 1.0, **overrides.get("executor", {})},
     }
-    platform = Platform(load_settings(None, folder / "data", chosen))
+    launcher = Launcher(load_settings(None, directory / "data", merged_overrides))
     try:
-        with platform.logging():
-            with closing(open_store(platform.settings)) as store:
-                _, secret = new_token(store, LOCAL_USER, Role.ADMIN)
+        with launcher.log_to_data_dir():
+            with closing(open_store(launcher.settings)) as store:
+                _, secret = create_token(store, LOCAL_USER, Role.ADMIN)
             try:
-                platform.start()
-                yield platform.url, secret
+                launcher.start()
+                yield launcher.url, secret
             finally:
-                platform.stop()
+                launcher.stop()
     except StartFailed:
         raise
     except BaseException:
-        shutil.rmtree(folder, ignore_errors=True)
+        shutil.rmtree(directory, ignore_errors=True)
         raise
-    shutil.rmtree(folder, ignore_errors=True)
+    shutil.rmtree(directory, ignore_errors=True)

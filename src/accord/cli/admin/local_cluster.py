@@ -1,4 +1,4 @@
-"""A whole cluster on this machine: a folder for each node, with its settings and a Boot in the background."""
+"""A cluster on one machine. Each node has its own directory, settings and background Boot process."""
 
 from __future__ import annotations
 
@@ -17,91 +17,102 @@ import msgspec
 import psutil
 
 from accord.boot import decommission, pidfile, services
-from accord.boot.data_dir import HOST, FileLock, Layout, LocalNode, Placement, make_private
-from accord.boot.process_tree import processes
-from accord.boot.services import ROLES, with_defaults
-from accord.cli.admin.launcher import check_port, free_ports
+from accord.boot.data_dir import (
+    LOOPBACK_HOST,
+    DataLayout,
+    FileLock,
+    LocalNode,
+    NodePlacement,
+    make_private_dir,
+)
+from accord.boot.process_tree import list_processes
+from accord.boot.services import SERVICES_BY_ROLE, with_node_defaults
+from accord.cli.admin.launcher import check_port_available, find_free_ports
 from accord.cli.errors import CliError
 from accord.clock import SystemClock, SystemIds
-from accord.config import Settings, debug_service, dump, load
+from accord.config import Settings, debug_service_settings, dump, load
 from accord.core.cluster.join_token import JoinToken
 from accord.core.model.errors import AccordError, NotFound
-from accord.rpc.discovery import connect_own
-from accord.tls.authority import authority_in, make_authority
+from accord.rpc.discovery import connect_local
+from accord.tls.authority import create_authority, load_authority
 
-STOP = 120.0
-"""Seconds for a node to stop; its services have time-outs of their own."""
-_POLL = 0.1
-_TOKEN = 3650 * 86400.0
-"""Seconds for which a node may wait for its first start."""
+NODE_STOP_TIMEOUT_SECONDS = 120.0
+"""Generous, because each service has its own stop timeout."""
+_POLL_INTERVAL_SECONDS = 0.1
+_JOIN_TOKEN_TTL_SECONDS = 3650 * 86400.0
+"""Ten years, so that a node's first start can be arbitrarily late."""
 
 
-class Cluster:
-    """See the module's docstring. ``tell`` takes sentences for a person."""
+class LocalCluster:
+    """Creates, starts and stops the nodes in a directory. ``notify`` receives progress messages."""
 
     def __init__(
         self,
-        folder: Path,
-        tell: Callable[[str], None] = lambda _: None,
-        places: Placement = Placement(),
+        directory: Path,
+        notify: Callable[[str], None] = lambda _: None,
+        placement: NodePlacement = NodePlacement(),
     ) -> None:
-        self.folder = folder.absolute()
-        self._tell = tell
-        self._places = places
+        self.directory = directory.absolute()
+        self._notify = notify
+        self._placement = placement
         self._clock = SystemClock()
-        self._started: list[subprocess.Popen[bytes]] = []
+        self._boot_processes: list[subprocess.Popen[bytes]] = []
 
     def nodes(self, role: str = "") -> list[LocalNode]:
-        found = [self._read(path) for path in self.folder.glob("*/node.json")]
-        order = list(ROLES)
-        chosen = [node for node in found if role in ("", node.role)]
-        return sorted(chosen, key=lambda n: (order.index(n.role), len(n.name), n.name))
+        all_nodes = [self._load_node(path) for path in self.directory.glob("*/node.json")]
+        role_order = list(SERVICES_BY_ROLE)
+        matching = [node for node in all_nodes if role in ("", node.role)]
+        return sorted(matching, key=lambda n: (role_order.index(n.role), len(n.name), n.name))
 
-    def _read(self, path: Path) -> LocalNode:
+    def _load_node(self, path: Path) -> LocalNode:
         return LocalNode(path.parent, load(path, {}, {}))
 
     def node(self, name: str) -> LocalNode:
-        """Return the node of that name. Raises CliError."""
-        known = self.nodes()
-        found = next((node for node in known if node.name == name), None)
-        if found is None:
-            names = ", ".join(node.name for node in known) or "none"
-            raise CliError(f"There is no node {name} in {self.folder}. There are: {names}.")
-        return found
+        """Return the named node. Raises CliError if there is none."""
+        all_nodes = self.nodes()
+        matching = next((node for node in all_nodes if node.name == name), None)
+        if matching is None:
+            names = ", ".join(node.name for node in all_nodes) or "none"
+            raise CliError(f"There is no node {name} in {self.directory}. There are: {names}.")
+        return matching
 
     @property
     def url(self) -> str:
-        """The address of the first gateway's site, empty where there is no gateway."""
-        found = self.nodes("gateway")
-        return f"http://{HOST}:{found[0].settings.gateway.port}" if found else ""
+        """The URL of the first gateway. Empty if there is no gateway."""
+        gateways = self.nodes("gateway")
+        return f"http://{LOOPBACK_HOST}:{gateways[0].settings.gateway.port}" if gateways else ""
 
     def leaders(self) -> dict[str, str]:
-        """Return the names of the nodes that are ``leader`` of the judicators, ``mongodb-primary`` and
-        ``etcd-leader``, as far as a judicator knows.
+        """Map ``leader``, ``mongodb-primary`` and ``etcd-leader`` to node names.
+
+        Uses the first judicator that responds. Empty if none does.
         """
         for node in self.nodes("judicator"):
-            if node.boot is None:
+            if node.boot_process is None:
                 continue
-            client = connect_own(node.settings, patience=5.0)
+            client = connect_local(node.settings, response_timeout=5.0)
             try:
-                pongs, servers = client.judicators(), client.servers()
+                statuses, servers = client.judicators(), client.servers()
             except AccordError:
                 continue
             finally:
                 client.close()
-            found = [("leader", pong.name) for pong in pongs if pong.leader]
+            leaders = [("leader", status.name) for status in statuses if status.leader]
             titles = {"mongodb": "mongodb-primary", "etcd": "etcd-leader"}
-            return dict(found + [(titles[one.kind], one.name) for one in servers if one.leads])
+            return dict(
+                leaders + [(titles[server.kind], server.name) for server in servers if server.leads]
+            )
         return {}
 
     @contextlib.contextmanager
-    def changing(self) -> Iterator[None]:
-        """Keep other commands from changing the cluster meanwhile. Raises CliError if one does already."""
-        make_private(self.folder)
-        lock = FileLock(self.folder / "lock")
+    def lock(self) -> Iterator[None]:
+        """Lock the cluster against other commands. Raises CliError if it is already locked."""
+        make_private_dir(self.directory)
+        lock = FileLock(self.directory / "lock")
         if not lock.acquire():
             raise CliError(
-                f"Another command changes the cluster in {self.folder}. Wait for its end."
+                f"Another command is changing the cluster in {self.directory}. Wait until it "
+                "finishes."
             )
         try:
             yield
@@ -110,240 +121,276 @@ class Cluster:
 
     # -- making nodes --------------------------------------------------------------------
 
-    def found(
+    def create_nodes(
         self, counts: Mapping[str, int], port: int, config: Path | None, *, tls: bool = True
     ) -> None:
-        """Make the first nodes, so many of each role; they are not started. Raises CliError."""
+        """Create the initial nodes, ``counts[role]`` of each role, without starting them. Raises CliError."""
         if tls:
-            self.make_authority()
+            self.create_authority()
         names = [f"judicator-{n + 1}" for n in range(counts["judicator"])]
-        ports = self._free_ports(4 * len(names), port)
-        homes = [self._places.home(name, "judicator") for name in names]
-        peers = [f"{n}={homes[i]}:{ports[4 * i + 1]}" for i, n in enumerate(names)]
+        # Four ports per judicator: etcd client, etcd peer, MongoDB and Thrift.
+        ports = self._allocate_ports(4 * len(names), port)
+        hosts = [self._placement.host_for(name, "judicator") for name in names]
+        peers = [f"{n}={hosts[i]}:{ports[4 * i + 1]}" for i, n in enumerate(names)]
         for i, name in enumerate(names):
-            self._judicator(name, ports[4 * i : 4 * i + 4], {"members": peers}, config)
-        for role in ("gateway", "executor"):  # so that nobody else takes the site's port
+            self._create_judicator(name, ports[4 * i : 4 * i + 4], {"members": peers}, config)
+        for role in ("gateway", "executor"):  # gateways first, to reserve the website's port
             for n in range(counts[role]):
-                self._other(role, f"{role}-{n + 1}", 0 if n else port, config)
+                self._create_executor_or_gateway(role, f"{role}-{n + 1}", 0 if n else port, config)
 
     def add(self, role: str, port: int, config: Path | None) -> LocalNode:
-        """Make one more node, which joins the others when it is started."""
+        """Create another node. It joins the cluster when it is started."""
         taken = {int(node.name.rpartition("-")[2]) for node in self.nodes(role)}
         name = f"{role}-{max(taken, default=0) + 1}"
         if role == "judicator":
-            return self._judicator(name, self._free_ports(4), {"join": self._judicators()}, config)
-        return self._other(role, name, port, config)
+            return self._create_judicator(
+                name, self._allocate_ports(4), {"join": self._etcd_endpoints()}, config
+            )
+        return self._create_executor_or_gateway(role, name, port, config)
 
-    def _free_ports(self, count: int, chosen: int = 0) -> list[int]:
-        """Ports that nothing uses and no node has, be it stopped, and that are not the ``chosen`` one."""
-        taken = {chosen}
+    def _allocate_ports(self, count: int, reserved: int = 0) -> list[int]:
+        """Return free ports, excluding ``reserved`` and the ports of all nodes, even stopped ones."""
+        taken = {reserved}
         for node in self.nodes():
-            found = node.settings
-            taken |= {found.etcd.client_port, found.etcd.peer_port, found.mongodb.port}
-            taken |= {found.judicator.port, found.gateway.port}
-            debug = debug_service(found.gateway)
+            settings = node.settings
+            taken |= {settings.etcd.client_port, settings.etcd.peer_port, settings.mongodb.port}
+            taken |= {settings.judicator.port, settings.gateway.port}
+            debug = debug_service_settings(settings.gateway)
             taken |= {debug.port} if debug else set()
-        while taken.intersection(ports := free_ports(count)):
+        while taken.intersection(ports := find_free_ports(count)):
             pass
         return ports
 
-    def make_authority(self) -> None:
-        """Make the authority by which the nodes trust each other."""
-        make_authority(self._authority, self._clock.now())
+    def create_authority(self) -> None:
+        """Create the cluster's certificate authority."""
+        create_authority(self._authority_dir, self._clock.now())
 
     @property
-    def _authority(self) -> Path:
-        """The folder of the authority. It does not exist if the nodes do not use TLS."""
-        return self.folder / "authority"
+    def _authority_dir(self) -> Path:
+        """The certificate authority's directory. It does not exist if TLS is off."""
+        return self.directory / "authority"
 
-    def trusting(self, role: str, judicators: Sequence[str]) -> dict[str, Any]:
-        """Return the settings by which a new node joins the cluster with these ``judicators``."""
-        if not self._authority.exists():
+    def join_settings(self, role: str, judicators: Sequence[str]) -> dict[str, Any]:
+        """Return the settings with which a new node joins the cluster through ``judicators``."""
+        if not self._authority_dir.exists():
             return {"tls": False, "judicators": judicators}
         if role == "judicator":
-            return {"authority": str(self._authority)}
+            return {"authority": str(self._authority_dir)}
         token = JoinToken(
-            id=bytes.fromhex(SystemIds().token()[0]),
+            id=bytes.fromhex(SystemIds().new_token()[0]),
             role=role,
-            expires=int(self._clock.now() + _TOKEN),
+            expires=int(self._clock.now() + _JOIN_TOKEN_TTL_SECONDS),
             judicators=tuple(judicators),
         )
-        return {"join": authority_in(self._authority).invite(token)}
+        return {"join": load_authority(self._authority_dir).sign_join_token(token)}
 
-    def _judicators(self) -> list[str]:
-        return [node.etcd for node in self.nodes("judicator")]
+    def _etcd_endpoints(self) -> list[str]:
+        return [node.etcd_address for node in self.nodes("judicator")]
 
-    def _judicator(
-        self, name: str, ports: Sequence[int], others: Mapping[str, Any], config: Path | None
+    def _create_judicator(
+        self,
+        name: str,
+        ports: Sequence[int],
+        etcd_membership: Mapping[str, Any],
+        config: Path | None,
     ) -> LocalNode:
-        client, peer, mongodb, thrift = ports
-        chosen = {
-            "etcd": {"client_port": client, "peer_port": peer, **others},
-            "mongodb": {"port": mongodb},
-            "judicator": {"port": thrift},
+        etcd_client_port, etcd_peer_port, mongodb_port, thrift_port = ports
+        overrides = {
+            "etcd": {
+                "client_port": etcd_client_port,
+                "peer_port": etcd_peer_port,
+                **etcd_membership,
+            },
+            "mongodb": {"port": mongodb_port},
+            "judicator": {"port": thrift_port},
         }
-        return self._make("judicator", name, chosen, config)
+        return self._create_node("judicator", name, overrides, config)
 
-    def _other(self, role: str, name: str, port: int, config: Path | None) -> LocalNode:
-        client, site, *_ = self._free_ports(4, port)  # the last for the debug service
-        chosen: dict[str, Any] = {"etcd": {"client_port": client, "join": self._judicators()}}
+    def _create_executor_or_gateway(
+        self, role: str, name: str, port: int, config: Path | None
+    ) -> LocalNode:
+        etcd_client_port, website_port, *_ = self._allocate_ports(
+            4, port
+        )  # the last is for the debug service
+        overrides: dict[str, Any] = {
+            "etcd": {"client_port": etcd_client_port, "join": self._etcd_endpoints()}
+        }
         if role == "executor":
             number = int(name.rpartition("-")[2])
-            first = load(config, os.environ, {}).executor.first_uid
-            chosen["executor"] = {"first_uid": first + (number - 1) * services.UIDS}
+            first_uid = load(config, os.environ, {}).executor.first_uid
+            overrides["executor"] = {
+                "first_uid": first_uid + (number - 1) * services.UIDS_PER_EXECUTOR
+            }
         else:
             if port:
-                check_port(HOST, port, "--port")
-            chosen["gateway"] = {"host": HOST, "port": port or site}
-        return self._make(role, name, chosen, config)
+                check_port_available(LOOPBACK_HOST, port, "--port")
+            overrides["gateway"] = {"host": LOOPBACK_HOST, "port": port or website_port}
+        return self._create_node(role, name, overrides, config)
 
-    def _make(self, role: str, name: str, chosen: dict[str, Any], config: Path | None) -> LocalNode:
-        folder = self.folder / name
-        home = self._places.home(name, role)
-        known = [
-            f"{one.settings.node.host}:{one.settings.judicator.port}"
-            for one in self.nodes("judicator")
+    def _create_node(
+        self, role: str, name: str, overrides: dict[str, Any], config: Path | None
+    ) -> LocalNode:
+        directory = self.directory / name
+        host = self._placement.host_for(name, role)
+        judicator_addresses = [
+            f"{judicator.settings.node.host}:{judicator.settings.judicator.port}"
+            for judicator in self.nodes("judicator")
         ]
-        node = {"role": role, "name": name, "host": home, **self.trusting(role, known)}
-        chosen = {**chosen, "data": str(folder), "node": node}
-        settings = _metrics_apart(with_defaults(load(config, os.environ, chosen)))
-        Layout(folder).make()
-        file = folder / "node.json"
-        file.touch(0o600)  # a join token may be in it
+        node = {
+            "role": role,
+            "name": name,
+            "host": host,
+            **self.join_settings(role, judicator_addresses),
+        }
+        overrides = {**overrides, "data": str(directory), "node": node}
+        settings = _with_unique_metrics_port(
+            with_node_defaults(load(config, os.environ, overrides))
+        )
+        DataLayout(directory).create_dirs()
+        file = directory / "node.json"
+        file.touch(0o600)  # it may contain a join token
         file.write_text(dump(settings), encoding="utf-8")
-        return LocalNode(folder, settings)
+        return LocalNode(directory, settings)
 
     # -- starting ------------------------------------------------------------------------
 
     def start(self, nodes: Iterable[LocalNode]) -> None:
-        """Start those of them that are stopped, in the background, and return when all of them work.
-        Where one does not, or the wait is interrupted, all that were started are stopped. Raises CliError
-        with what the node said at its end.
+        """Start the stopped nodes in the background, and wait until all are ready.
+
+        On a failure or interrupt, stops the nodes that it started. Raises CliError with the failed node's
+        last message.
         """
-        chosen = [node for node in nodes if node.boot is None]
+        stopped = [node for node in nodes if node.boot_process is None]
         started: dict[str, subprocess.Popen[bytes]] = {}
         try:
-            for node in chosen:
+            for node in stopped:
                 started[node.name] = self._spawn(node)
-            self._await(chosen, started)
+            self._wait_until_ready(stopped, started)
         except BaseException:
-            self._end(list(started.values()))
+            self._terminate(list(started.values()))
             raise
 
-    def _await(
+    def _wait_until_ready(
         self, nodes: Sequence[LocalNode], started: Mapping[str, subprocess.Popen[bytes]]
     ) -> None:
         waiting = list(nodes)
         while waiting:
             for node in list(waiting):
                 if started[node.name].poll() is not None:
-                    raise CliError(f"{node.name} does not start: {_last_words(node)}")
+                    raise CliError(f"{node.name} does not start: {_failure_message(node)}")
                 if node.state == "ready":
-                    self._tell(f"{node.name} works")
+                    self._notify(f"{node.name} works")
                     waiting.remove(node)
-            self._clock.wait_event(threading.Event(), _POLL)
+            self._clock.wait_event(threading.Event(), _POLL_INTERVAL_SECONDS)
 
-    def _end(self, started: Sequence[subprocess.Popen[bytes]]) -> None:
-        """Stop Boots that may not have written down yet that they run."""
+    def _terminate(self, started: Sequence[subprocess.Popen[bytes]]) -> None:
+        """Stop Boot processes that may not have written their pid files yet."""
         for process in started:
             process.terminate()
         for process in started:
             process.wait()
 
     def _spawn(self, node: LocalNode) -> subprocess.Popen[bytes]:
-        node.layout.make()
-        node.layout.address.unlink(missing_ok=True)  # of a Boot that was killed
+        node.layout.create_dirs()
+        node.layout.url_file.unlink(missing_ok=True)  # stale if Boot was killed
         self._reap()
-        config = str(node.folder / "node.json")
+        config = str(node.data_dir / "node.json")
         argv = [sys.executable, "-m", "accord", "serve", "node", "--config", config]
-        process = services.in_background(self._places.within(node, argv), node.folder, _said(node))
-        self._started.append(process)
+        process = services.start_detached(
+            self._placement.wrap_command(node, argv), node.data_dir, _output_path(node)
+        )
+        self._boot_processes.append(process)
         return process
 
     def _reap(self) -> None:
-        """Have the system forget those Boots of ours that have ended, since we may outlive them."""
-        self._started = [process for process in self._started if process.poll() is None]
+        """Reap the Boot processes that have exited, so that they do not remain as zombies."""
+        self._boot_processes = [
+            process for process in self._boot_processes if process.poll() is None
+        ]
 
     # -- ending --------------------------------------------------------------------------
 
     def stop(self, nodes: Iterable[LocalNode]) -> None:
-        """Stop these; returns when nothing of them is left. Judicators go last, since the others hand
-        back to them what they hold.
+        """Stop the nodes and wait until they have exited. Raises CliError on timeout.
+
+        Judicators stop last, because the other nodes hand their work back to them.
         """
-        chosen = list(nodes)
-        judicators = [node for node in chosen if node.role == "judicator"]
-        for group in ([node for node in chosen if node not in judicators], judicators):
-            running = [(node, node.boot) for node in group]
+        targets = list(nodes)
+        judicators = [node for node in targets if node.role == "judicator"]
+        for group in ([node for node in targets if node not in judicators], judicators):
+            running = [(node, node.boot_process) for node in group]
             for _, boot in running:
                 if boot:
-                    pidfile.send(boot, signal.SIGTERM)
+                    pidfile.send_signal(boot, signal.SIGTERM)
             for node, boot in running:
-                if boot and not pidfile.wait_gone(boot, STOP):
+                if boot and not pidfile.wait_for_exit(boot, NODE_STOP_TIMEOUT_SECONDS):
                     raise CliError(
-                        f"{node.name} (pid {boot.pid}) does not stop. See {_said(node)}."
+                        f"{node.name} (pid {boot.pid}) does not stop. See {_output_path(node)}."
                     )
         self._reap()
 
     def kill(self, node: LocalNode, only: str | None = None) -> int:
-        """Kill everything of a node at once, as a power cut would, or everything of one service; how
-        many processes that were. Raises CliError for an unknown service.
+        """SIGKILL all processes of a node, or of its service ``only``, and return their number.
+
+        Simulates a power failure. Raises CliError for an unknown service.
         """
-        if only is not None and only not in ROLES[node.role]:
-            known = ", ".join(ROLES[node.role])
-            raise CliError(f"{node.name} has no service {only!r}. It has: {known}.")
-        found = processes(node, only or "boot")
-        for process in found:  # the parent first, so that it starts nothing again
+        if only is not None and only not in SERVICES_BY_ROLE[node.role]:
+            service_names = ", ".join(SERVICES_BY_ROLE[node.role])
+            raise CliError(f"{node.name} has no service {only!r}. It has: {service_names}.")
+        victims = list_processes(node, only or "boot")
+        for process in victims:  # parent first, so that it cannot restart its children
             with contextlib.suppress(psutil.NoSuchProcess):
                 process.kill()
-        psutil.wait_procs(found, timeout=10.0)
+        psutil.wait_procs(victims, timeout=10.0)
         self._reap()
-        return len(found)
+        return len(victims)
 
     def remove(self, node: LocalNode) -> None:
-        """Take a node out for good, with its folder. Raises CliError, and Unavailable where the others
-        are too few.
+        """Remove a node permanently and delete its directory.
+
+        Raises CliError if no other judicator runs, and Unavailable if too few do.
         """
-        if node.boot is not None:
-            with decommission.left(node.settings, node.layout):
+        if node.boot_process is not None:
+            with decommission.leave_cluster(node.settings, node.layout):
                 self.stop([node])
         elif node.role == "judicator":
             self._remove_dead(node)
-        self.drop(node)
+        self.delete_node_directory(node)
 
     def _remove_dead(self, node: LocalNode) -> None:
         alive = next((n for n in self.nodes("judicator") if n.state == "ready"), None)
         if alive is None:
             raise CliError("No other judicator runs. Start the cluster first.")
-        with contextlib.suppress(NotFound):  # it was taken out already
-            decommission.remove(alive.settings, node.name)
+        with contextlib.suppress(NotFound):  # already removed
+            decommission.remove_dead_judicator(alive.settings, node.name)
 
-    def forget(self) -> None:
-        """Remove what ``found`` has made."""
+    def delete_all(self) -> None:
+        """Delete all nodes and the certificate authority."""
         for node in self.nodes():
-            self.drop(node)
-        shutil.rmtree(self._authority, ignore_errors=True)
+            self.delete_node_directory(node)
+        shutil.rmtree(self._authority_dir, ignore_errors=True)
 
-    def drop(self, node: LocalNode) -> None:
-        shutil.rmtree(node.folder)
+    def delete_node_directory(self, node: LocalNode) -> None:
+        shutil.rmtree(node.data_dir)
 
 
-def _metrics_apart(settings: Settings) -> Settings:
-    """Give each judicator and each executor its own port for Prometheus: the first the one of the settings,
-    the second the next one, and so on.
-    """
+def _with_unique_metrics_port(settings: Settings) -> Settings:
+    """Offset the Prometheus port by the node's number, so that nodes of one role do not collide."""
     role, number = settings.node.role, int(settings.node.name.rpartition("-")[2])
-    own = getattr(settings, role)
-    if role == "gateway" or not own.metrics_port:
+    role_settings = getattr(settings, role)
+    if role == "gateway" or not role_settings.metrics_port:
         return settings
-    own = msgspec.structs.replace(own, metrics_port=own.metrics_port + number - 1)
-    return msgspec.structs.replace(settings, **{role: own})
+    role_settings = msgspec.structs.replace(
+        role_settings, metrics_port=role_settings.metrics_port + number - 1
+    )
+    return msgspec.structs.replace(settings, **{role: role_settings})
 
 
-def _said(node: LocalNode) -> Path:
-    return node.layout.logs / "node.out"
+def _output_path(node: LocalNode) -> Path:
+    return node.layout.log_dir / "node.out"
 
 
-def _last_words(node: LocalNode) -> str:
-    lines = _said(node).read_text(encoding="utf-8", errors="replace").splitlines()
+def _failure_message(node: LocalNode) -> str:
+    lines = _output_path(node).read_text(encoding="utf-8", errors="replace").splitlines()
     last = lines[-1].removeprefix("accord: ") if lines else "it ended without a message."
-    return f"{last} Its logs are in {node.layout.logs}"
+    return f"{last} Its logs are in {node.layout.log_dir}"

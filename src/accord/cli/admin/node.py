@@ -1,4 +1,4 @@
-"""``accord node``: one node of a cluster, kept running here; ``accord leave`` takes it out for good."""
+"""Commands that run a cluster node or change its membership: ``node``, ``join``, ``leave``, ``recover``."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ from typing import Annotated, Any
 from msgspec.structs import replace
 from typer import Argument, Context, Exit, Option, Typer
 
-from accord.cli.admin.up import JUDICATOR
-from accord.cli.connection import default_data, layout_of, load_settings, tell
+from accord.cli.admin.up import JUDICATOR_SETTING_GROUPS
+from accord.cli.connection import data_dir_layout, default_data_dir, load_settings, print_progress
 from accord.cli.errors import CliError
 from accord.cli.options import Config, Data, Json
-from accord.cli.settings import ANY_OPTION_OWN_HELP, parse
+from accord.cli.settings import ALLOW_EXTRA_OPTIONS_NO_HELP, run_with_setting_options
 from accord.clock import SystemClock, SystemIds
 from accord.config import Settings, load
 from accord.core.cluster import join_token
@@ -23,47 +23,45 @@ from accord.core.cluster.node_identity import EXECUTOR
 
 app = Typer(no_args_is_help=True, help="Run a node of a cluster, or list the nodes.")
 
-STOP = 120.0
-"""Seconds for a node to stop; its services have time-outs of their own."""
-_PAUSE = 0.5
-"""Seconds between two looks whether a name lists this node."""
-_GROUPS = {
-    "judicator": ("node", "etcd", "mongodb", *JUDICATOR),
+NODE_STOP_TIMEOUT_SECONDS = 120.0
+"""Generous, because each service has its own stop timeout."""
+_DNS_POLL_INTERVAL_SECONDS = 0.5
+_SETTING_GROUPS_BY_ROLE = {
+    "judicator": ("node", "etcd", "mongodb", *JUDICATOR_SETTING_GROUPS),
     "executor": ("node", "executor", "sandbox"),
     "gateway": ("node", "etcd", "gateway"),
 }
-"""Groups of settings that a node of each role reads."""
 
 
-@app.command(context_settings=ANY_OPTION_OWN_HELP)
+@app.command(context_settings=ALLOW_EXTRA_OPTIONS_NO_HELP)
 def judicator(context: Context) -> None:
     """Run a judicator with its etcd and MongoDB until Ctrl-C. Every setting is an option.
 
     Example: accord node judicator --node-host j1.lab
     """
-    _run("judicator", judicator.__doc__, context)
+    _run_node_command("judicator", judicator.__doc__, context)
 
 
-@app.command(context_settings=ANY_OPTION_OWN_HELP)
+@app.command(context_settings=ALLOW_EXTRA_OPTIONS_NO_HELP)
 def executor(context: Context) -> None:
     """Run an executor until Ctrl-C. Every setting is an option.
 
     Example: accord node executor --node-join TOKEN --executor-tags gpu
     """
-    _run("executor", executor.__doc__, context)
+    _run_node_command("executor", executor.__doc__, context)
 
 
-@app.command(context_settings=ANY_OPTION_OWN_HELP)
+@app.command(context_settings=ALLOW_EXTRA_OPTIONS_NO_HELP)
 def gateway(context: Context) -> None:
     """Run a gateway with the website and the API until Ctrl-C. Every setting is an option.
 
     Example: accord node gateway --node-join TOKEN --gateway-host 0.0.0.0
     """
-    _run("gateway", gateway.__doc__, context)
+    _run_node_command("gateway", gateway.__doc__, context)
 
 
 @app.command(name="list")
-def list_(json: Json = False, data: Data = None, config: Config = None) -> None:
+def list_nodes(json: Json = False, data: Data = None, config: Config = None) -> None:
     """List the nodes that have certificates. Run this on the machine of a judicator."""
     from accord.cli.admin.join_tokens import print_nodes
 
@@ -78,25 +76,27 @@ def revoke(
     data: Data = None,
     config: Config = None,
 ) -> None:
-    """Remove the access of a node within seconds. Run this on the machine of a judicator."""
+    """Revoke a node's access. Takes effect within seconds. Run this on a judicator's machine."""
     from accord.cli.admin.join_tokens import revoke_node
 
     revoke_node(name, config, data)
 
 
-def _run(role: str, about: str | None, context: Context) -> None:
-    def node(given: dict[str, Any], data: Data = None, config: Config = None) -> int:
-        return _start(role, given, data, config)
+def _run_node_command(role: str, help_text: str | None, context: Context) -> None:
+    def node(setting_values: dict[str, Any], data: Data = None, config: Config = None) -> int:
+        return _start_node(role, setting_values, data, config)
 
-    node.__doc__ = about
-    code = parse(context.args, _GROUPS[role], node, context.command_path)
+    node.__doc__ = help_text
+    code = run_with_setting_options(
+        context.args, _SETTING_GROUPS_BY_ROLE[role], node, context.command_path
+    )
     raise Exit(code if isinstance(code, int) else 0)
 
 
 def join(context: Context) -> None:
-    """Let this machine run tasks of another one until Ctrl-C.
+    """Join another server as an executor, and run its tasks until Ctrl-C.
 
-    It needs the token only for the first start. Every setting of an executor is an option.
+    The token is needed only for the first start. Every setting of an executor is an option.
 
     Examples:
       accord join TOKEN
@@ -104,8 +104,8 @@ def join(context: Context) -> None:
       accord join --executor-slots 2
     """
 
-    def joined(
-        given: dict[str, Any],
+    def run_executor(
+        setting_values: dict[str, Any],
         token: Annotated[
             str | None,
             Argument(help="The join token, or a file with it. accord up --join prints one."),
@@ -113,73 +113,86 @@ def join(context: Context) -> None:
         data: Data = None,
         config: Config = None,
     ) -> int:
-        from accord.boot.services import with_defaults
+        from accord.boot.services import with_node_defaults
         from accord.cli.admin.launcher import run_until_stopped
 
-        given.setdefault("node", {})["role"] = EXECUTOR
+        setting_values.setdefault("node", {})["role"] = EXECUTOR
         if token:
-            given["node"]["join"] = token
-        settings = load_settings(config, data, given)
-        if settings.data == str(default_data()):  # which a platform of this machine may have
+            setting_values["node"]["join"] = token
+        settings = load_settings(config, data, setting_values)
+        if settings.data == str(default_data_dir()):  # a local server may be using it
             settings = replace(settings, data=f"{settings.data}-joined")
-        settings = with_defaults(_named(settings))
+        settings = with_node_defaults(_with_node_name(settings))
         name = settings.node.name
-        told = f"{name} runs tasks now. Ctrl-C stops it, and accord join starts it again"
-        run_until_stopped(settings, lambda _: tell(told))
+        ready_message = f"{name} runs tasks now. Ctrl-C stops it, and accord join starts it again"
+        run_until_stopped(settings, lambda _: print_progress(ready_message))
         return 0
 
-    joined.__doc__ = join.__doc__
-    code = parse(context.args, _GROUPS[EXECUTOR], joined, context.command_path)
+    run_executor.__doc__ = join.__doc__
+    code = run_with_setting_options(
+        context.args, _SETTING_GROUPS_BY_ROLE[EXECUTOR], run_executor, context.command_path
+    )
     raise Exit(code if isinstance(code, int) else 0)
 
 
-def _named(settings: Settings) -> Settings:
-    """Return the settings with the name that this machine has already, or one that no other has. A token of
-    another platform takes the place of what it had.
-    """
-    from accord.boot.enrollment import token_in
-    from accord.tls import authority
-    from accord.tls.credentials import Credentials, folder_of
+def _with_node_name(settings: Settings) -> Settings:
+    """Fill in the node name: the one in the existing certificate, or a new unique one.
 
-    known, text = Credentials(folder_of(settings)), token_in(settings)
-    token = join_token.read(text) if text else None
-    holder = authority.holder_of(known.node.read_bytes()) if known.node.exists() else None
+    Deletes the existing certificate if the join token is for another cluster or owner.
+    """
+    from accord.boot.enrollment import read_join_token
+    from accord.tls import authority
+    from accord.tls.credentials import Credentials, node_directory
+
+    credentials, token_text = Credentials(node_directory(settings)), read_join_token(settings)
+    token = join_token.decode_unverified(token_text) if token_text else None
+    holder = (
+        authority.certificate_peer(credentials.node_pem.read_bytes())
+        if credentials.node_pem.exists()
+        else None
+    )
     if token and holder:
-        same = authority.fingerprint(known.authority.read_bytes()) == token.authority
-        if not same or holder.owner != token.owner:
-            known.node.unlink()
+        same_authority = (
+            authority.ca_fingerprint(credentials.ca_pem.read_bytes()) == token.authority
+        )
+        if not same_authority or holder.owner != token.owner:
+            credentials.node_pem.unlink()
             holder = None
     if settings.node.name or settings.executor.name:
         return settings
     host = "".join(c if c.isalnum() and c.isascii() else "-" for c in platform.node())[:24]
-    parts = (token.owner if token else "", host.strip("-"), SystemIds().random()[-4:].lower())
+    parts = (
+        token.owner if token else "",
+        host.strip("-"),
+        SystemIds().random_string()[-4:].lower(),
+    )
     name = holder.name if holder else "-".join(filter(None, parts))
     return replace(settings, node=replace(settings.node, name=name))
 
 
-def _start(role: str, given: dict[str, Any], data: Path | None, config: Path | None) -> int:
-    from accord.boot.services import with_defaults
+def _start_node(
+    role: str, setting_values: dict[str, Any], data: Path | None, config: Path | None
+) -> int:
+    from accord.boot.services import with_node_defaults
     from accord.cli.admin.launcher import run_node
 
-    given.setdefault("node", {})["role"] = role
-    settings = load_settings(config, data, given)
+    setting_values.setdefault("node", {})["role"] = role
+    settings = load_settings(config, data, setting_values)
     if role == "judicator" and settings.etcd.discover and not settings.node.host:
-        settings = _located(settings)
-    return run_node(with_defaults(settings))
+        settings = _with_discovered_host(settings)
+    return run_node(with_node_defaults(settings))
 
 
-def _located(settings: Settings) -> Settings:
-    """With the address by which the others find this node: that of its own which the name lists. Waits
-    until it does.
-    """
+def _with_discovered_host(settings: Settings) -> Settings:
+    """Wait until ``etcd.discover`` resolves to an address of this machine, and use it as the node's host."""
     from accord.boot import etcd
 
-    clock, told = SystemClock(), False
-    while (host := etcd.host(settings)) is None:
-        if not told:
-            tell(f"Waiting until {settings.etcd.discover} lists this node")
-            told = True
-        clock.wait_event(threading.Event(), _PAUSE)
+    clock, announced = SystemClock(), False
+    while (host := etcd.advertised_host(settings)) is None:
+        if not announced:
+            print_progress(f"Waiting until {settings.etcd.discover} lists this node")
+            announced = True
+        clock.wait_event(threading.Event(), _DNS_POLL_INTERVAL_SECONDS)
     return replace(settings, node=replace(settings.node, host=host))
 
 
@@ -188,35 +201,37 @@ def leave(
         str | None,
         Option(
             metavar="NAME",
-            help="Remove this judicator instead of the own node. It must be lost forever.",
+            help="Remove this permanently lost judicator instead of the local node.",
         ),
     ] = None,
     data: Data = None,
 ) -> None:
-    """Remove the node of this machine from its cluster, and stop it.
+    """Remove this machine's node from its cluster, and stop it.
 
-    This is possible only if more than half of the other judicators work. To stop a node for a short
-    time, send it SIGTERM instead. It then stays in the cluster.
+    This requires a healthy majority of the other judicators. To stop a node temporarily, send it SIGTERM
+    instead. It then stays in the cluster.
     """
     from accord.boot import decommission, pidfile
 
-    layout = layout_of(data)
-    boot = layout.pid_file("boot").running()
-    written = [path for name in ("etcd", "executor") if (path := layout.config(name)).exists()]
-    settings = load(written[0], {}, {}) if written else None
+    layout = data_dir_layout(data)
+    boot = layout.pid_file("boot").read_if_alive()
+    config_paths = [
+        path for name in ("etcd", "executor") if (path := layout.config_file(name)).exists()
+    ]
+    settings = load(config_paths[0], {}, {}) if config_paths else None
     if settings is None or not settings.node.role:
         raise CliError(f"There is no node of a cluster in {layout.data}. Name one with --data.")
     if dead is not None:
-        decommission.remove(settings, dead)
+        decommission.remove_dead_judicator(settings, dead)
         print(f"{dead} is removed from the cluster")
         return
     if boot is None:
         raise CliError(
             f"The node {settings.node.name} does not run. Start it, so that it can leave."
         )
-    with decommission.left(settings, layout):
-        pidfile.send(boot, signal.SIGTERM)
-        if not pidfile.wait_gone(boot, STOP):
+    with decommission.leave_cluster(settings, layout):
+        pidfile.send_signal(boot, signal.SIGTERM)
+        if not pidfile.wait_for_exit(boot, NODE_STOP_TIMEOUT_SECONDS):
             raise CliError(f"{settings.node.name} (pid {boot.pid}) has left, but does not stop.")
     print(f"{settings.node.name} has left the cluster")
 
@@ -241,16 +256,16 @@ def recover(
     """
     from accord.boot import decommission
 
-    layout = layout_of(data)
-    if layout.pid_file("boot").running() is None or not layout.config("etcd").exists():
+    layout = data_dir_layout(data)
+    if layout.pid_file("boot").read_if_alive() is None or not layout.config_file("etcd").exists():
         raise CliError(
             f"No node of a cluster runs in {layout.data}. Start it, or name it by --data."
         )
-    settings = load(layout.config("etcd"), {}, {})
+    settings = load(layout.config_file("etcd"), {}, {})
     if not yes:
         raise CliError(
-            f"{settings.node.name} would go on without the other judicators, and these could never come "
-            "back with their data. If they are gone for good, say so with --yes."
+            f"{settings.node.name} would continue without the other judicators, which could never "
+            "rejoin with their data. If they are permanently lost, confirm with --yes."
         )
-    decommission.go_on_alone(settings, layout, SystemClock())
+    decommission.force_single_node_cluster(settings, layout, SystemClock())
     print(f"{settings.node.name} continues alone. Add judicators, so that there are three again.")

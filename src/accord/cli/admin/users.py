@@ -1,8 +1,7 @@
-"""Commands for users and tokens. They work on the data directory itself.
+"""Commands for users and tokens, including join tokens.
 
-Whoever can write to that directory is its administrator anyway, so this needs no running platform
-and no token. In a cluster it is that of a judicator's node, and the store is MongoDB. Nodes join by
-tokens, too.
+They open the store directly and need no running server or token, because write access to the data
+directory already implies full control. In a cluster they run on a judicator node and use MongoDB.
 """
 
 from __future__ import annotations
@@ -13,23 +12,25 @@ from typing import Annotated
 import msgspec
 from typer import Argument, Option, Typer
 
-from accord.cli.connection import opened_store
-from accord.cli.errors import USAGE, CliError
-from accord.cli.options import Config, Data, Json, seconds, size
-from accord.cli.output import print_found, print_json
+from accord.cli.connection import open_server_store
+from accord.cli.errors import EXIT_USAGE, CliError
+from accord.cli.options import Config, Data, Json, parse_duration, parse_size
+from accord.cli.output import print_json, print_json_or_table
 from accord.clock import SystemIds
 from accord.core.cluster.join_token import is_join_token
 from accord.core.cluster.node_identity import EXECUTOR
 from accord.core.model import ids
 from accord.core.model.units import format_size
-from accord.core.model.user import Role, Token, User, hash_of
+from accord.core.model.user import Role, Token, User, hash_token
 from accord.ports.store import Store
 
-tokens = Typer(no_args_is_help=True, help="Manage tokens. Users and nodes need them for access.")
-users = Typer(no_args_is_help=True, help="Manage users and their share of the executors.")
+tokens_app = Typer(
+    no_args_is_help=True, help="Manage tokens. Users and nodes need them for access."
+)
+users_app = Typer(no_args_is_help=True, help="Manage users and their share of the executors.")
 
 
-@tokens.command()
+@tokens_app.command()
 def create(
     user: Annotated[str | None, Option(help="The user who gets the token.")] = None,
     role: Annotated[Role, Option(help="The role: what the token allows.")] = Role.SUBMITTER,
@@ -37,7 +38,7 @@ def create(
     expires: Annotated[
         float | None,
         Option(
-            parser=seconds,
+            parser=parse_duration,
             metavar="TIME",
             help="When it expires, such as 90d. Default for nodes: 1h, with --public 30d.",
         ),
@@ -52,8 +53,8 @@ def create(
         str | None,
         Option(
             metavar="OWNER",
-            help="Create a join token for the machines of somebody else, whom you call OWNER. They get only "
-            "public tasks.",
+            help="Create a join token for the machines of a volunteer named OWNER. They run only public "
+            "tasks.",
         ),
     ] = None,
     json: Json = False,
@@ -70,72 +71,80 @@ def create(
       accord token create --public grace
     """
     if node is not None or public is not None:
-        from accord.cli.admin.join_tokens import print_token
+        from accord.cli.admin.join_tokens import print_join_token
 
-        role_, owner = node or EXECUTOR, public or ""
-        print_token(role_, expires, config, data, owner=owner, reusable=reusable, json=json)
+        node_role, owner = node or EXECUTOR, public or ""
+        print_join_token(
+            node_role, expires, config, data, owner=owner, reusable=reusable, json=json
+        )
         return
     if user is None:
         raise CliError(
-            "The user is missing. Name one with --user, or a kind of node with --node.", USAGE
+            "The user is missing. Name one with --user, or a kind of node with --node.", EXIT_USAGE
         )
-    name = ids.UserName(ids.name(user, "user"))
-    with opened_store(config, data, make=True) as store:
-        id_, secret = new_token(store, name, role, expires, note)
+    name = ids.UserName(ids.validate_name(user, "user"))
+    with open_server_store(config, data, create=True) as store:
+        token_id, secret = create_token(store, name, role, expires, note)
     if json:
-        print_json({"id": id_, "user": name, "role": role, "token": secret})
+        print_json({"id": token_id, "user": name, "role": role, "token": secret})
     else:
         print(secret)
 
 
-def new_token(
-    store: Store, user: ids.UserName, role: Role, expires: float | None = None, note: str = ""
+def create_token(
+    store: Store, user: ids.UserName, role: Role, ttl_seconds: float | None = None, note: str = ""
 ) -> tuple[ids.TokenId, str]:
-    """Store a new token that expires in so many seconds. Return its id and its secret.
+    """Store a new token and return its id and secret.
 
-    Tokens that a course gave to this name end: a teacher knows them, and may have chosen the name for that.
+    Revokes the tokens that a course issued under this user name: a teacher knows them, and may have picked
+    the name in order to take over the account.
     """
-    id_, secret = SystemIds().token()
+    token_id, secret = SystemIds().new_token()
     now = store.now()
-    for one in store.tokens():
-        if one.user == user and one.course and one.revoked is None:
-            store.put_token(msgspec.structs.replace(one, revoked=now), User(name=user))
+    for existing in store.tokens():
+        if existing.user == user and existing.course and existing.revoked is None:
+            store.put_token(msgspec.structs.replace(existing, revoked=now), User(name=user))
     token = Token(
-        id=id_,
+        id=token_id,
         user=user,
         role=Role.SUBMITTER if role is Role.TEACHER else role,
         teacher=role is Role.TEACHER,
-        hash=hash_of(secret),
+        hash=hash_token(secret),
         created=now,
-        expires=now + expires if expires else None,
+        expires=now + ttl_seconds if ttl_seconds else None,
         note=note,
     )
     store.put_token(token, User(name=user, created=now))
-    return id_, secret
+    return token_id, secret
 
 
-@tokens.command(name="list")
+@tokens_app.command(name="list")
 def list_tokens(json: Json = False, data: Data = None, config: Config = None) -> None:
     """List the tokens. Their secrets are not stored, so they cannot be shown."""
-    with opened_store(config, data) as store:
+    with open_server_store(config, data) as store:
         now = store.now()
-        found = store.tokens()
-    rows = [(t.id, t.user, t.allows, _state(t, now), t.note) for t in found]
+        stored = store.tokens()
+    rows = [
+        (token.id, token.user, token.effective_role, _describe_validity(token, now), token.note)
+        for token in stored
+    ]
     columns = ("id", "user", "role", "state", "note")
-    print_found([dict(zip(columns, row, strict=True)) for row in rows], columns, rows, json=json)
+    print_json_or_table(
+        [dict(zip(columns, row, strict=True)) for row in rows], columns, rows, json=json
+    )
 
 
-def _state(token: Token, now: float) -> str:
+def _describe_validity(token: Token, now: float) -> str:
     if token.revoked is not None:
         return "revoked"
-    if not token.alive(now):
+    if not token.is_valid(now):
         return "expired"
     if token.expires is None:
         return "valid"
     return f"valid for {(token.expires - now) / 86400:.0f} more days"
 
 
-@tokens.command()
+@tokens_app.command()
 def revoke(
     token_id: Annotated[
         str,
@@ -149,75 +158,76 @@ def revoke(
 ) -> None:
     """Revoke a token. It stops working within seconds."""
     if is_join_token(token_id):
-        from accord.cli.admin.join_tokens import revoke_token
+        from accord.cli.admin.join_tokens import revoke_join_token
 
-        revoke_token(token_id, config, data)
+        revoke_join_token(token_id, config, data)
         return
 
-    with opened_store(config, data) as store:
+    with open_server_store(config, data) as store:
         token = store.token_by_id(ids.TokenId(token_id))
         if token is None:
             raise CliError(f"There is no token {token_id}. See: accord token list")
         if token.revoked is None:
-            ended = msgspec.structs.replace(token, revoked=store.now())
-            store.put_token(ended, User(name=token.user, created=ended.created))
+            revoked = msgspec.structs.replace(token, revoked=store.now())
+            store.put_token(revoked, User(name=token.user, created=revoked.created))
     print(f"{token_id} revoked")
 
 
-@users.command(name="list")
+@users_app.command(name="list")
 def list_users(json: Json = False, data: Data = None, config: Config = None) -> None:
-    """List the users with their weights and limits. All other users have the weight 1, and the limit of
-    the platform.
+    """List users with their weights and storage quotas.
+
+    Unlisted users have weight 1 and the server's default quota.
     """
-    with opened_store(config, data) as store:
-        found = store.users()
-    rows = [(user.name, f"{user.weight:g}", format_size(user.storage)) for user in found]
-    raw = [{"user": u.name, "weight": u.weight, "storage": u.storage} for u in found]
-    print_found(raw, ("user", "weight", "storage"), rows, json=json)
+    with open_server_store(config, data) as store:
+        stored = store.users()
+    rows = [(user.name, f"{user.weight:g}", format_size(user.storage)) for user in stored]
+    documents = [{"user": u.name, "weight": u.weight, "storage": u.storage} for u in stored]
+    print_json_or_table(documents, ("user", "weight", "storage"), rows, json=json)
 
 
-@users.command()
+@users_app.command()
 def weight(
     user: Annotated[str, Argument(help="The name of the user.")],
     value: Annotated[float, Argument(metavar="WEIGHT", help="The new weight. The default is 1.")],
     data: Data = None,
     config: Config = None,
 ) -> None:
-    """Set the weight of a user. It decides how many tasks of this user run while others wait.
+    """Set a user's fair-share weight, which applies when users compete for executors.
 
     A user with weight 2 gets twice as much as a user with weight 1.
 
     Example: accord user weight ada 2
     """
-    name = _change(user, config, data, weight=value)
+    name = _update_user(user, config, data, weight=value)
     print(f"{name} has weight {value:g}")
 
 
-@users.command()
+@users_app.command()
 def storage(
     user: Annotated[str, Argument(help="The name of the user.")],
     limit: Annotated[
-        str, Argument(metavar="SIZE", help="The new limit, such as 50G. default: as all others.")
+        str, Argument(metavar="SIZE", help="The new quota, such as 50G, or 'default'.")
     ],
     data: Data = None,
     config: Config = None,
 ) -> None:
-    """Set how much a user can store.
+    """Set a user's storage quota.
 
     Example: accord user storage ada 50G
     """
-    value = None if limit == "default" else size(limit)
-    name = _change(user, config, data, storage=value)
+    value = None if limit == "default" else parse_size(limit)
+    name = _update_user(user, config, data, storage=value)
     print(f"{name} can store {'as much as others' if value is None else format_size(value)}")
 
 
-def _change(user: str, config: Path | None, data: Path | None, **changes: object) -> str:
-    """Change what is stored of a user; the name."""
-    name = ids.UserName(ids.name(user, "user"))
-    with opened_store(config, data) as store:
-        known = next((one for one in store.users() if one.name == name), None)
-        known = known or User(name=name, created=store.now())
-        changed = msgspec.structs.replace(known, **changes)
-        changed.check()
-        store.put_user(changed)
+def _update_user(user: str, config: Path | None, data: Path | None, **changes: object) -> str:
+    """Update a user's record, creating it if needed. Return the validated name."""
+    name = ids.UserName(ids.validate_name(user, "user"))
+    with open_server_store(config, data) as store:
+        record = next((stored for stored in store.users() if stored.name == name), None)
+        record = record or User(name=name, created=store.now())
+        updated = msgspec.structs.replace(record, **changes)
+        updated.check()
+        store.put_user(updated)
     return name

@@ -1,4 +1,4 @@
-"""``accord batch``: many tasks as one thing, from its submission to its results."""
+"""``accord batch``: submit, monitor and collect a group of tasks."""
 
 from __future__ import annotations
 
@@ -14,68 +14,70 @@ from typing import Annotated, Any, TextIO
 
 from typer import Argument, Exit, Option, Typer
 
-from accord.cli.connection import connect, known
-from accord.cli.errors import FAILED, UNREACHABLE, USAGE, CliError, complain
+from accord.cli.connection import connect, resolve_dependency_ids
+from accord.cli.errors import EXIT_FAILURE, EXIT_UNAVAILABLE, EXIT_USAGE, CliError, print_error
 from accord.cli.options import (
-    CASES,
-    FEW_LIMITS,
-    LIMITS,
-    QUORUM,
-    RUN,
+    BASIC_LIMIT_OPTIONS,
+    EXECUTION_OPTIONS,
+    LIMIT_OPTIONS,
+    QUORUM_OPTIONS,
+    TEST_CASE_OPTIONS,
     Args,
-    Asked,
     Files,
+    IdempotencyKey,
     Json,
-    Keep,
-    Key,
     Labels,
     Language,
     Limit,
     Name,
-    NewFiles,
+    OutputPath,
+    OutputPatterns,
     Quiet,
+    ReplacementFiles,
+    SearchText,
     Since,
     Source,
     Stdin,
-    Text,
-    ToFile,
+    TaskFields,
     Token,
     Until,
     Url,
-    User,
+    UserFilter,
     Wait,
     WaitStopped,
-    given,
-    labels,
-    takes,
+    parse_labels,
+    with_task_options,
+    without_none,
 )
-from accord.cli.output import print_facts, print_json, print_json_lines, print_status, print_table
-from accord.cli.progress import display, speed, state_of
+from accord.cli.output import print_fields, print_json, print_json_lines, print_status, print_table
+from accord.cli.progress import batch_progress, create_progress_display, format_rate
 from accord.cli.user import batch_params
 from accord.cli.user.download import get_batch
-from accord.cli.user.run import changes
+from accord.cli.user.run import retry_overrides
 from accord.client import AccordClientError, Batch, Client, Unreachable, fresh_key
-from accord.client.batches import row_of
+from accord.client.batches import flatten_result
 from accord.clock import SystemClock
 from accord.core.model.units import format_duration
 
-_STREAMS = frozenset({".ndjson", ".jsonl"})
-_LONGEST_NAME = 200
-app = Typer(help="Submit many tasks as one batch, and watch them.", no_args_is_help=True)
+_NDJSON_SUFFIXES = frozenset({".ndjson", ".jsonl"})
+_MAX_NAME_CHARS = 200
+app = Typer(help="Submit and monitor batches of tasks.", no_args_is_help=True)
 
-BatchId = Annotated[str, Argument(help="The id of the batch, its beginning, or last.")]
-BatchIds = Annotated[list[str], Argument(help="The ids of the batches, or last.")]
+BatchId = Annotated[str, Argument(help="The batch id, an id prefix, or 'last'.")]
+BatchIds = Annotated[list[str], Argument(help="The batch ids, or 'last'.")]
 
 
-class Format(enum.StrEnum):
-    """A format of results."""
+class ResultFormat(enum.StrEnum):
+    """An output format of ``accord batch results``."""
 
     JSONL = "jsonl"
     CSV = "csv"
 
 
 @app.command()
-@takes("after", "on_finish", "environment", "secret_env", "public", *LIMITS, *QUORUM)
+@with_task_options(
+    "after", "on_finish", "environment", "secret_env", "public", *LIMIT_OPTIONS, *QUORUM_OPTIONS
+)
 def submit(
     file: Annotated[
         str | None,
@@ -104,19 +106,18 @@ def submit(
     arg: Args = None,
     stdin: Stdin = None,
     files: Files = None,
-    keep: Keep = None,
+    keep: OutputPatterns = None,
     name: Name = None,
     label: Labels = None,
     finish: Annotated[
         str | None,
         Option(
-            help="The finishing task: a source file, or a .json file with a task. It gets all "
-            "results."
+            help="The reduce task, which receives all results: a source file, or a .json file with a task."
         ),
     ] = None,
     finish_keep: Annotated[
         list[str] | None,
-        Option(help="Output files of the finishing task to keep. Can be repeated."),
+        Option(help="Output files of the reduce task to keep. Can be repeated."),
     ] = None,
     cushion: Annotated[
         int | None, Option(min=1, help="How many tasks are created in advance.")
@@ -124,9 +125,9 @@ def submit(
     open_: Annotated[
         bool, Option("--open", help="Keep the batch open, so that tasks can be added.")
     ] = False,
-    key: Key = None,
+    key: IdempotencyKey = None,
     *,
-    asked: Asked,
+    asked: TaskFields,
     wait: Wait = False,
     quiet: Quiet = False,
     json: Json = False,
@@ -145,55 +146,65 @@ def submit(
 
       generate-tasks | accord batch submit - --name night --finish report.py
     """
-    order: Asked = {name: asked.pop(name) for name in ("after", "on_finish") if name in asked}
+    workflow_fields: TaskFields = {
+        name: asked.pop(name) for name in ("after", "on_finish") if name in asked
+    }
     if (file is None) == (template is None):
         raise CliError(
             "Name a file with tasks, or a template, such as --template 'echo {n}' --param n=1..10.",
-            USAGE,
+            EXIT_USAGE,
         )
     if template is None and any(
         value is not None for value in (language, arg, stdin, files, keep, asked or None)
     ):
         raise CliError(
             "These options do not work with a file of tasks. Write arguments, input, "
-            "limits, quorum and kept files into the file.",
-            USAGE,
+            "limits, quorum and output files into the file.",
+            EXIT_USAGE,
         )
-    head = given(
+    batch_fields = without_none(
         name=name or None,
-        labels=labels(label) or None,
-        finish=batch_params.keeping(batch_params.finishing(finish), finish_keep, "--finish-keep"),
+        labels=parse_labels(label) or None,
+        finish=batch_params.with_output_patterns(
+            batch_params.load_reduce_task(finish), finish_keep, "--finish-keep"
+        ),
         open=open_ or None,
         key=key or fresh_key(),
     )
-    parameters = batch_params.parameters(param or ()) or None
-    sweep = given(parameters=parameters, csv=_text(csv), cushion=cushion)
+    parameters = batch_params.parse_parameters(param or ()) or None
+    sweep = without_none(parameters=parameters, csv=_read_utf8(csv), cushion=cushion)
     if template is not None:
-        head.setdefault("name", named(template))
-        filled = batch_params.template(
+        batch_fields.setdefault("name", default_batch_name(template))
+        task_template = batch_params.build_template(
             template, language, arg or (), stdin, asked.get("limits"), files
         )
-        kept = batch_params.keeping(filled, keep, "--keep")
-        shared = batch_params.with_secrets(kept, asked.get("env", {}))
-        filled = batch_params.redundant(template, shared, asked.get("redundancy")) or {}
+        with_outputs = batch_params.with_output_patterns(task_template, keep, "--keep")
+        with_env = batch_params.with_secrets(with_outputs, asked.get("env", {}))
+        task_template = (
+            batch_params.with_redundancy(template, with_env, asked.get("redundancy")) or {}
+        )
         header = next(tables.reader([sweep.get("csv", "").partition("\n")[0]]), [])
-        batch_params.check_used(filled, [*(parameters or {}), *header])
-        more = given(environment=asked.get("environment"), public=asked.get("public"))
-        sweep["template"] = {**filled, **more}
+        batch_params.check_parameters_used(task_template, [*(parameters or {}), *header])
+        extra_fields = without_none(
+            environment=asked.get("environment"), public=asked.get("public")
+        )
+        sweep["template"] = {**task_template, **extra_fields}
     with connect(url, token) as client:
-        batch = _submit(client, file, {**head, **known(client, order)}, sweep)
+        batch = _create_batch(
+            client, file, {**batch_fields, **resolve_dependency_ids(client, workflow_fields)}, sweep
+        )
         if not json:
             print(batch.id, flush=True)
         elif not wait:
             print_json(batch.raw)
         if wait:
-            batch = _followed(client, batch.id, quiet)
+            batch = _wait_with_progress(client, batch.id, quiet)
             if json:
                 print_json(batch.raw)
-            _exit(batch)
+            _exit_with_batch_status(batch)
 
 
-def _text(path: Path | None) -> str | None:
+def _read_utf8(path: Path | None) -> str | None:
     if path is None:
         return None
     try:
@@ -202,54 +213,61 @@ def _text(path: Path | None) -> str | None:
         raise CliError(f"{path} is not a UTF-8 file. Save it as UTF-8.") from error
 
 
-def named(what: str) -> str:
-    """Return the name of a batch that was given none: that of its file, or its command."""
-    name = "" if what == "-" else Path(what).name if Path(what).is_file() else what
-    return "".join(c if c.isprintable() else " " for c in name)[:_LONGEST_NAME]
+def default_batch_name(file_or_command: str) -> str:
+    """Derive a batch name from the file name or the command."""
+    name = (
+        ""
+        if file_or_command == "-"
+        else Path(file_or_command).name
+        if Path(file_or_command).is_file()
+        else file_or_command
+    )
+    return "".join(c if c.isprintable() else " " for c in name)[:_MAX_NAME_CHARS]
 
 
-def _submit(
-    client: Client, file: str | None, head: Mapping[str, Any], sweep: Mapping[str, Any]
+def _create_batch(
+    client: Client, file: str | None, batch_fields: Mapping[str, Any], sweep: Mapping[str, Any]
 ) -> Batch:
     if file is None:
-        return client.create_batch(**head, **sweep)
-    default = {"name": named(file)}
-    if not _is_stream(file):
-        found = batch_params.document(file)
+        return client.create_batch(**batch_fields, **sweep)
+    default = {"name": default_batch_name(file)}
+    if not _is_ndjson(file):
+        from_file = batch_params.read_json_object(file)
         if "parameters" in sweep:
-            both = {**found.get("parameters", {}), **sweep["parameters"]}
-            sweep = {**sweep, "parameters": both}
-        return client.create_batch(**{**default, **found, **head, **sweep})
+            merged_parameters = {**from_file.get("parameters", {}), **sweep["parameters"]}
+            sweep = {**sweep, "parameters": merged_parameters}
+        return client.create_batch(**{**default, **from_file, **batch_fields, **sweep})
     if sweep:
         raise CliError(
-            "--param, --csv and --cushion need a --template. They do not work with a stream.", USAGE
+            "--param, --csv and --cushion need a --template. They do not work with a stream.",
+            EXIT_USAGE,
         )
-    with _resumable(head["key"]):
-        return client.stream_batch(_lines(file), **{**default, **head})
+    with _resume_hint_on_error(batch_fields["key"]):
+        return client.stream_batch(_read_lines(file), **{**default, **batch_fields})
 
 
-def _is_stream(file: str) -> bool:
+def _is_ndjson(file: str) -> bool:
     suffix = Path(file).suffix.lower()
-    if file == "-" or suffix in _STREAMS:
+    if file == "-" or suffix in _NDJSON_SUFFIXES:
         return True
     if suffix == ".json":
         return False
     raise CliError(
         f"The format of {file} is unknown. Name it .json if it has tasks or a template, or .ndjson if it "
         "has one task per line. For a program, use --template.",
-        USAGE,
+        EXIT_USAGE,
     )
 
 
-def _lines(file: str) -> Iterable[bytes]:
+def _read_lines(file: str) -> Iterable[bytes]:
     if file == "-":
         return (line for line in sys.stdin.buffer if line.strip())
-    Path(file).open("rb").close()  # what cannot be read is told before anything is made
+    Path(file).open("rb").close()  # fail before the batch is created
     return _FileLines(file)
 
 
 class _FileLines:
-    """The lines of a file. They can be read again."""
+    """The non-blank lines of a file. Can be iterated more than once."""
 
     def __init__(self, file: str) -> None:
         self._file = file
@@ -260,63 +278,63 @@ class _FileLines:
 
 
 @contextmanager
-def _resumable(key: str) -> Iterator[None]:
-    """Say how to continue a stream that breaks off."""
+def _resume_hint_on_error(key: str) -> Iterator[None]:
+    """Tell the user how to resume if the upload of a task stream is interrupted."""
     hint = f"To continue, send everything again with --key {key}. No task runs twice."
     try:
         yield
     except KeyboardInterrupt:
-        complain(f"The stream was interrupted. {hint}")
+        print_error(f"The stream was interrupted. {hint}")
         raise
     except Unreachable as error:
-        raise CliError(f"{error.message} {hint}", UNREACHABLE) from error
+        raise CliError(f"{error.message} {hint}", EXIT_UNAVAILABLE) from error
     except AccordClientError as error:
         if "batch" not in error.document:
             raise
         raise CliError(f"{error.message} Its key is set by --key {key}.") from error
 
 
-def _followed(client: Client, id_: str, quiet: bool) -> Batch:
+def _wait_with_progress(client: Client, batch_id: str, quiet: bool) -> Batch:
     """Show the progress of a batch, and return it when it is done."""
-    shown = display(SystemClock(), quiet=quiet)
+    progress = create_progress_display(SystemClock(), quiet=quiet)
     batch: Batch | None = None
     try:
-        for batch in client.batch_events(id_):
-            shown.show(state_of(batch))
+        for batch in client.batch_events(batch_id):
+            progress.update(batch_progress(batch))
     except KeyboardInterrupt:
-        shown.end(None)
-        complain(f"batch {id_} continues. To cancel it: accord batch cancel {id_}")
+        progress.finish(None)
+        print_error(f"batch {batch_id} continues. To cancel it: accord batch cancel {batch_id}")
         raise
     except AccordClientError:
-        shown.end(None)
+        progress.finish(None)
         raise
-    shown.end(state_of(batch) if batch else None)
-    return client.batch(id_)
+    progress.finish(batch_progress(batch) if batch else None)
+    return client.batch(batch_id)
 
 
-def _exit(*batches: Batch) -> None:
-    """Exit with 0 if all tasks succeeded, and else say which batches have failed tasks."""
-    bad = [batch for batch in batches if not batch.ok]
-    for batch in bad:
-        complain(f"batch {batch.id}: {batch.explanation}")
-    raise Exit(FAILED if bad else 0)
+def _exit_with_batch_status(*batches: Batch) -> None:
+    """Exit with 0 if all tasks succeeded. Otherwise report the failed batches and exit with 1."""
+    unsuccessful = [batch for batch in batches if not batch.ok]
+    for batch in unsuccessful:
+        print_error(f"batch {batch.id}: {batch.explanation}")
+    raise Exit(EXIT_FAILURE if unsuccessful else 0)
 
 
 @app.command()
 def status(batch_ids: BatchIds, json: Json = False, url: Url = None, token: Token = None) -> None:
     """Show the progress of batches, and the reason for their state."""
     with connect(url, token) as client:
-        for number, id_ in enumerate(batch_ids):
-            batch = client.batch(id_)
+        for number, batch_id in enumerate(batch_ids):
+            batch = client.batch(batch_id)
             if json:
                 print_json_lines([batch.raw])
                 continue
             if number:
                 print()
-            print_facts(_facts(batch))
+            print_fields(_batch_fields(batch))
 
 
-def _facts(batch: Batch) -> list[tuple[str, object]]:
+def _batch_fields(batch: Batch) -> list[tuple[str, object]]:
     counts = [f"{number} {status}" for status, number in batch.counts.items()]
     counts += [f"{batch.to_generate} not created yet"] if batch.to_generate else []
     return [
@@ -327,7 +345,7 @@ def _facts(batch: Batch) -> list[tuple[str, object]]:
         ("status", batch.status),
         ("why", batch.explanation),
         ("tasks", f"{batch.total}{' so far' if batch.open else ''}: {', '.join(counts)}"),
-        ("speed", speed(batch.rate) if batch.rate else ""),
+        ("speed", format_rate(batch.rate) if batch.rate else ""),
         ("left", format_duration(batch.eta) if batch.eta is not None else ""),
         ("finish", f"{batch.finish_task} {batch.finish_status}".strip()),
         ("created", batch.created),
@@ -336,16 +354,16 @@ def _facts(batch: Batch) -> list[tuple[str, object]]:
 
 
 @app.command(name="list")
-def list_(
+def list_batches(
     live: Annotated[
         bool | None,
         Option("--live/--done", help="Only batches that are not done, or only done ones."),
     ] = None,
     label: Labels = None,
-    user: User = None,
+    user: UserFilter = None,
     since: Since = None,
     until: Until = None,
-    text: Text = None,
+    text: SearchText = None,
     limit: Limit = 20,
     json: Json = False,
     url: Url = None,
@@ -364,15 +382,15 @@ def list_(
         "text": text,
     }
     with connect(url, token) as client:
-        found = client.batches(limit=limit, **filters)
+        batches = client.batches(limit=limit, **filters)
         if json:
-            print_json_lines(batch.raw for batch in found)
+            print_json_lines(batch.raw for batch in batches)
             return
         columns = ("id", "name", "status", "done", "failed", "created")
-        print_table(columns, [_row(batch) for batch in found], yielding="name")
+        print_table(columns, [_batch_row(batch) for batch in batches], shrink_column="name")
 
 
-def _row(batch: Batch) -> tuple[object, ...]:
+def _batch_row(batch: Batch) -> tuple[object, ...]:
     return (
         batch.id,
         batch.name,
@@ -396,10 +414,10 @@ def wait(
     The exit code is 0 only if all their tasks succeeded.
     """
     with connect(url, token) as client:
-        done = [_followed(client, id_, quiet) for id_ in batch_ids]
+        done = [_wait_with_progress(client, batch_id, quiet) for batch_id in batch_ids]
     if json:
         print_json_lines(batch.raw for batch in done)
-    _exit(*done)
+    _exit_with_batch_status(*done)
 
 
 app.command(name="get")(get_batch)
@@ -415,21 +433,21 @@ def cancel(
 ) -> None:
     """Cancel batches. Their running programs are killed."""
     with connect(url, token) as client:
-        for id_ in batch_ids:
-            batch = client.cancel_batch(id_)
-            print_status(client.wait_batch(id_) if wait else batch, json=json)
+        for batch_id in batch_ids:
+            batch = client.cancel_batch(batch_id)
+            print_status(client.wait_batch(batch_id) if wait else batch, json=json)
 
 
 @app.command()
-@takes(*FEW_LIMITS, *RUN, *CASES)
+@with_task_options(*BASIC_LIMIT_OPTIONS, *EXECUTION_OPTIONS, *TEST_CASE_OPTIONS)
 def retry(
     batch_id: BatchId,
     source: Source = None,
-    files: NewFiles = None,
+    files: ReplacementFiles = None,
     stdin: Stdin = None,
     arg: Args = None,
     *,
-    asked: Asked,
+    asked: TaskFields,
     wait: Wait = False,
     quiet: Quiet = False,
     json: Json = False,
@@ -438,21 +456,21 @@ def retry(
 ) -> None:
     """Run the failed tasks of a batch again, in the same batch.
 
-    A cancelled batch continues with all tasks that are not done. Options change the tasks that run again.
+    A cancelled batch resumes its unfinished tasks. Options override the settings of the retried tasks.
 
     Examples:
       accord batch retry last --source fixed.py --wait
 
       accord batch retry last --memory 2G
     """
-    different = changes(source, stdin, arg, asked, files)
+    overrides = retry_overrides(source, stdin, arg, asked, files)
     with connect(url, token) as client:
-        batch = client.retry_batch(batch_id, **different)
+        batch = client.retry_batch(batch_id, **overrides)
         if wait:
-            batch = _followed(client, batch_id, quiet)
+            batch = _wait_with_progress(client, batch_id, quiet)
     print_status(batch, json=json)
     if wait:
-        _exit(batch)
+        _exit_with_batch_status(batch)
 
 
 @app.command()
@@ -467,7 +485,9 @@ def add(
     token: Token = None,
 ) -> None:
     """Add tasks to an open batch."""
-    tasks = _lines(file) if _is_stream(file) else batch_params.document(file).get("tasks")
+    tasks = (
+        _read_lines(file) if _is_ndjson(file) else batch_params.read_json_object(file).get("tasks")
+    )
     if not isinstance(tasks, Iterable):
         raise CliError(f'{file} must hold {{"tasks": [...]}}.')
     with connect(url, token) as client:
@@ -485,17 +505,17 @@ def close(batch_id: BatchId, json: Json = False, url: Url = None, token: Token =
 def purge(batch_ids: BatchIds, url: Url = None, token: Token = None) -> None:
     """Delete done batches and all their tasks. They cannot be restored."""
     with connect(url, token) as client:
-        for id_ in batch_ids:
-            client.purge_batch(id_)
+        for batch_id in batch_ids:
+            client.purge_batch(batch_id)
 
 
 @app.command()
 def results(
     batch_id: BatchId,
     format_: Annotated[
-        Format, Option("--format", help="ndjson: one JSON object per line. csv: a table.")
-    ] = Format.JSONL,
-    output: ToFile = None,
+        ResultFormat, Option("--format", help="jsonl: one JSON object per line. csv: a table.")
+    ] = ResultFormat.JSONL,
+    output: OutputPath = None,
     url: Url = None,
     token: Token = None,
 ) -> None:
@@ -504,32 +524,32 @@ def results(
     Example: accord batch results 01J… --format csv --output sweep.csv
     """
     with connect(url, token) as client:
-        found = client.batch_results(batch_id)
-        first = next(found, None)  # what is wrong is told before a file is touched
-        rows = itertools.chain([] if first is None else [first], found)
-        write = _write_csv if format_ is Format.CSV else _write_lines
+        remaining = client.batch_results(batch_id)
+        first = next(remaining, None)  # fail before overwriting the output file
+        rows = itertools.chain([] if first is None else [first], remaining)
+        write = _write_csv if format_ is ResultFormat.CSV else _write_jsonl
         if output is None:
             write(rows, first, sys.stdout)
             return
-        with output.open("w", encoding="utf-8", newline="") as to:
-            write(rows, first, to)
+        with output.open("w", encoding="utf-8", newline="") as stream:
+            write(rows, first, stream)
 
 
-Result = Mapping[str, Any]
+ResultRow = Mapping[str, Any]
 
 
-def _write_lines(rows: Iterator[Result], _: Result | None, to: TextIO) -> None:
+def _write_jsonl(rows: Iterator[ResultRow], _: ResultRow | None, stream: TextIO) -> None:
     for row in rows:
-        to.write(jsons.dumps(row, ensure_ascii=False) + "\n")
+        stream.write(jsons.dumps(row, ensure_ascii=False) + "\n")
 
 
-def _write_csv(rows: Iterator[Result], first: Result | None, to: TextIO) -> None:
-    names = list(row_of(first)) if first else ["index", "id"]
-    table = tables.DictWriter(to, names, extrasaction="ignore", lineterminator="\n")
-    table.writeheader()
-    for row in map(row_of, rows):
-        table.writerow({name: _cell(value) for name, value in row.items()})
+def _write_csv(rows: Iterator[ResultRow], first: ResultRow | None, stream: TextIO) -> None:
+    columns = list(flatten_result(first)) if first else ["index", "id"]
+    writer = tables.DictWriter(stream, columns, extrasaction="ignore", lineterminator="\n")
+    writer.writeheader()
+    for row in map(flatten_result, rows):
+        writer.writerow({name: _csv_cell(value) for name, value in row.items()})
 
 
-def _cell(value: object) -> object:
+def _csv_cell(value: object) -> object:
     return str(value).lower() if isinstance(value, bool) else value

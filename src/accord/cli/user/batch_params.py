@@ -1,4 +1,4 @@
-"""Templates, parameters and finishing tasks as they are written on a command line."""
+"""Parses the templates, parameters and reduce tasks given on the command line."""
 
 from __future__ import annotations
 
@@ -10,87 +10,90 @@ from decimal import ROUND_FLOOR, Decimal
 from pathlib import Path
 from typing import Any
 
-from accord.cli.errors import USAGE, CliError, complain
-from accord.cli.user.run import program, read, with_files
+from accord.cli.errors import EXIT_USAGE, CliError, print_error
+from accord.cli.user.run import program_fields, read_file_or_stdin, with_files
 from accord.client import spec
-from accord.core.model.languages import by_suffix
-from accord.core.model.parameters import names_in
+from accord.core.model.languages import language_from_suffix
+from accord.core.model.parameters import placeholder_names
 
-_NUMBER = r"-?\d+(?:\.\d+)?"
-_RANGE = re.compile(rf"({_NUMBER})\.\.({_NUMBER})(?:\.\.({_NUMBER}))?")
-_DASHED = re.compile(r"(\d+)-(\d+)")
-_PADDED = re.compile(r"(?:^|[ -])0\d")
-_MOST_PADDED = 10_000
+_NUMBER_PATTERN = r"-?\d+(?:\.\d+)?"
+_RANGE_PATTERN = re.compile(
+    rf"({_NUMBER_PATTERN})\.\.({_NUMBER_PATTERN})(?:\.\.({_NUMBER_PATTERN}))?"
+)
+_DASH_RANGE_PATTERN = re.compile(r"(\d+)-(\d+)")
+_ZERO_PADDED_PATTERN = re.compile(r"(?:^|[ -])0\d")
+_MAX_ZERO_PADDED_VALUES = 10_000
+"""Zero-padded ranges are sent as explicit lists."""
 
 Number = int | float
 
 
-def parameters(given: Sequence[str]) -> dict[str, dict[str, Any]]:
-    """Return parameters that are written as ``NAME=VALUES``. Raises CliError.
+def parse_parameters(definitions: Sequence[str]) -> dict[str, dict[str, Any]]:
+    """Parse ``NAME=VALUES`` definitions. Raises CliError if one is malformed or repeated.
 
-    >>> parameters(["n=1..1000", "c=a,b"])
+    >>> parse_parameters(["n=1..1000", "c=a,b"])
     {'n': {'range': [1, 1001]}, 'c': {'list': ['a', 'b']}}
     """
-    found: dict[str, dict[str, Any]] = {}
-    for text in given:
-        name, sign, values = text.partition("=")
-        if not name or not sign or not values:
+    axes: dict[str, dict[str, Any]] = {}
+    for text in definitions:
+        name, separator, values = text.partition("=")
+        if not name or not separator or not values:
             raise CliError(f"{text!r}: write a parameter as n=1..1000, n=0..1..0.1 or c=a,b,c.")
-        if name in found:
+        if name in axes:
             raise CliError(f"The parameter {name} is given twice. Rename one.")
-        found[name] = _axis(text, values)
-    return found
+        axes[name] = _parse_axis(text, values)
+    return axes
 
 
-def _axis(text: str, values: str) -> dict[str, Any]:
-    match = _RANGE.fullmatch(values)
+def _parse_axis(text: str, values: str) -> dict[str, Any]:
+    match = _RANGE_PATTERN.fullmatch(values)
     if match:
-        return _range(text, match[1], match[2], match[3])
+        return _parse_range(text, match[1], match[2], match[3])
     if re.fullmatch(r"[^,/]+\.\.[^,/]*", values):
         raise CliError(f"{text!r} is not a range. Write it like 1..1000, 10..1 or 0..1..0.1.")
-    if match := _DASHED.fullmatch(values):
-        raise CliError(f"{text!r} is one text. For a range write {match[1]}..{match[2]}.")
-    return {"list": [value_of(value) for value in values.split(",")]}
+    if match := _DASH_RANGE_PATTERN.fullmatch(values):
+        raise CliError(f"{text!r} is a single string. For a range write {match[1]}..{match[2]}.")
+    return {"list": [parse_value(value) for value in values.split(",")]}
 
 
-def _range(text: str, first: str, last: str, step: str | None) -> dict[str, Any]:
-    """Return a range as in bash: with its end, up or down, and with zeros in front."""
+def _parse_range(text: str, first: str, last: str, step: str | None) -> dict[str, Any]:
+    """Parse a range as bash does: inclusive, ascending or descending, optionally zero-padded."""
     begin, end, stride = Decimal(first), Decimal(last), abs(Decimal(step or "1"))
     if not stride:
         raise CliError(f"{text!r}: the step must not be 0. Write it like 0..1..0.1.")
     if end < begin:
         stride = -stride
-    size = int(((end - begin) / stride).to_integral_value(ROUND_FLOOR)) + 1
-    if _PADDED.search(f"{first} {last}") and "." not in f"{first}{last}{step}":
-        return {"list": _padded(text, first, last, stride, size)}
-    stop = begin + size * stride
+    count = int(((end - begin) / stride).to_integral_value(ROUND_FLOOR)) + 1
+    if _ZERO_PADDED_PATTERN.search(f"{first} {last}") and "." not in f"{first}{last}{step}":
+        return {"list": _zero_padded_values(text, first, last, stride, count)}
+    stop = begin + count * stride
     numbers = [begin, stop] if stride == 1 else [begin, stop, stride]
-    return {"range": [_number(number) for number in numbers]}
+    return {"range": [_to_number(number) for number in numbers]}
 
 
-def _padded(text: str, first: str, last: str, stride: Decimal, size: int) -> list[str]:
-    if size > _MOST_PADDED:
+def _zero_padded_values(text: str, first: str, last: str, stride: Decimal, count: int) -> list[str]:
+    if count > _MAX_ZERO_PADDED_VALUES:
         raise CliError(
-            f"{text!r}: at most {_MOST_PADDED} numbers with zeros in front. "
-            "Leave the zeros out, and let the command put them in, as by printf %05d {n}."
+            f"{text!r}: at most {_MAX_ZERO_PADDED_VALUES} zero-padded numbers are allowed. "
+            "Omit the zeros and pad in the command instead, such as with printf %05d {n}."
         )
     width = max(len(first), len(last))
-    return [f"{int(first) + number * int(stride):0{width}d}" for number in range(size)]
+    return [f"{int(first) + number * int(stride):0{width}d}" for number in range(count)]
 
 
-def _number(value: Decimal) -> Number:
+def _to_number(value: Decimal) -> Number:
     return int(value) if value.as_tuple().exponent == 0 else float(value)
 
 
-def value_of(text: str) -> str | Number:
-    """Return a number if it would be written in the same way, and else the text.
+def parse_value(text: str) -> str | Number:
+    """Convert a string to a number if the conversion round-trips. Otherwise return it unchanged.
 
-    >>> value_of("7"), value_of("0.5"), value_of("007"), value_of("1.50"), value_of("a")
+    >>> parse_value("7"), parse_value("0.5"), parse_value("007"), parse_value("1.50"), parse_value("a")
     (7, 0.5, '007', '1.50', 'a')
     """
-    for kind in (int, float):
+    for number_type in (int, float):
         try:
-            number = kind(text)
+            number = number_type(text)
         except ValueError:
             continue
         if str(number) == text and text not in {"inf", "-inf", "nan"}:
@@ -98,128 +101,148 @@ def value_of(text: str) -> str | Number:
     return text
 
 
-def template(
-    what: str,
+def build_template(
+    file_or_command: str,
     language: str | None = None,
     args: Sequence[str] = (),
     stdin: str | None = None,
     limits: Mapping[str, float] | None = None,
     files: Sequence[Path] | None = None,
 ) -> dict[str, Any]:
-    """Return the task that ``what`` stands for: a JSON file with one, the source of a program, or a
-    command for the shell, which gets the files here that it names. Raises CliError.
+    """Build a task template from a .json task file, a source file or a shell command.
+
+    Local files that a shell command mentions are attached. Raises CliError if the language of a file is
+    unknown or the JSON is invalid.
     """
     limits = dict(limits or {})
-    if what.endswith(".json") and language is None and not _is_command(what):
-        return _from_json(what, args, limits, {**_stdin(stdin), **with_files({}, files)})
-    if language is not None or (by_suffix(what) and not _is_command(what)):
-        found = with_files(program(what, language, stdin, list(args)), files)
-        return spec(limits=limits, **{**found, "name": ""})
-    if _is_file(what):
-        raise CliError(f"The language of {what} is unknown. Name it with --language.")
-    given = {**_stdin(stdin), **with_files({}, [*(files or ()), *_named(what, files or ())])}
-    return spec(execute=what, args=args, limits=limits, **given)
+    if file_or_command.endswith(".json") and language is None and not _is_command(file_or_command):
+        return _template_from_json(
+            file_or_command, args, limits, {**_stdin_field(stdin), **with_files({}, files)}
+        )
+    if language is not None or (
+        language_from_suffix(file_or_command) and not _is_command(file_or_command)
+    ):
+        fields = with_files(program_fields(file_or_command, language, stdin, list(args)), files)
+        return spec(limits=limits, **{**fields, "name": ""})
+    if _is_file(file_or_command):
+        raise CliError(f"The language of {file_or_command} is unknown. Name it with --language.")
+    inputs = {
+        **_stdin_field(stdin),
+        **with_files({}, [*(files or ()), *_files_in_command(file_or_command, files or ())]),
+    }
+    return spec(execute=file_or_command, args=args, limits=limits, **inputs)
 
 
-def _named(command: str, sent: Sequence[Path]) -> Iterator[Path]:
-    """Yield the files here that a command names. Says so if it names one that it will not find."""
+def _files_in_command(command: str, attached: Sequence[Path]) -> Iterator[Path]:
+    """Yield the local files that a command mentions. Warn about paths that cannot be attached
+    automatically.
+    """
     words = shlex.shlex(command, posix=True, punctuation_chars=True)
     words.whitespace_split, words.commenters = True, ""
     try:
         paths = dict.fromkeys(Path(word) for word in words)
-    except ValueError:  # bash knows more quotes
+    except ValueError:  # bash accepts quoting that shlex does not
         return
     for path in paths:
-        own = path.is_relative_to(Path.home()) or not path.is_absolute()
-        if path in sent or path == Path() or not own or not (path.is_dir() or _is_file(str(path))):
+        is_user_path = path.is_relative_to(Path.home()) or not path.is_absolute()
+        if (
+            path in attached
+            or path == Path()
+            or not is_user_path
+            or not (path.is_dir() or _is_file(str(path)))
+        ):
             continue
         if path.is_absolute() or ".." in path.parts:
-            complain(f"{path} is not sent. Add --file {path}, and write {path.name} in the command")
+            print_error(
+                f"{path} is not sent. Add --file {path}, and write {path.name} in the command"
+            )
         elif path.is_dir():
-            complain(f"the folder {path} is not sent. If the command needs it, add --file {path}")
+            print_error(f"directory {path} is not sent. If the command needs it, add --file {path}")
         else:
             yield path
 
 
-def _is_command(what: str) -> bool:
-    """Return True if it is no file. A name with spaces is one only if there is such a file."""
-    return bool(re.search(r"\s", what)) and not Path(what).is_file()
+def _is_command(text: str) -> bool:
+    """Return whether the string contains whitespace and is not the name of an existing file."""
+    return bool(re.search(r"\s", text)) and not Path(text).is_file()
 
 
-def _is_file(what: str) -> bool:
+def _is_file(text: str) -> bool:
     try:
-        return Path(what).is_file()
-    except OSError:  # too long for a name
+        return Path(text).is_file()
+    except OSError:  # too long for a file name
         return False
 
 
-def _from_json(
-    file: str, args: Sequence[str], limits: Mapping[str, float], more: Mapping[str, Any]
+def _template_from_json(
+    file: str, args: Sequence[str], limits: Mapping[str, float], extra_fields: Mapping[str, Any]
 ) -> dict[str, Any]:
-    found = document(file)
-    given = spec(args=args, **more)
-    for name in given.keys() & found.keys():
+    from_file = read_json_object(file)
+    from_options = spec(args=args, **extra_fields)
+    for name in from_options.keys() & from_file.keys():
         raise CliError(
             f"{file} has {name} already. Set it in the file or on the command line, not in both."
         )
-    wishes = {**found.get("limits", {}), **limits}
-    return {**found, **given, **({"limits": wishes} if wishes else {})}
+    merged_limits = {**from_file.get("limits", {}), **limits}
+    return {**from_file, **from_options, **({"limits": merged_limits} if merged_limits else {})}
 
 
-def _stdin(stdin: str | None) -> dict[str, bytes]:
-    return {} if stdin is None else {"stdin": read(stdin)}
+def _stdin_field(stdin: str | None) -> dict[str, bytes]:
+    return {} if stdin is None else {"stdin": read_file_or_stdin(stdin)}
 
 
-def document(file: str) -> dict[str, Any]:
-    """Return the JSON object in a file. Raises CliError."""
+def read_json_object(file: str) -> dict[str, Any]:
+    """Read a JSON object from a file. Raises CliError if the file holds anything else."""
     try:
-        found = json.loads(Path(file).read_bytes())
+        parsed = json.loads(Path(file).read_bytes())
     except ValueError as error:
         raise CliError(f"{file} is not valid JSON: {error}.") from error
-    if not isinstance(found, dict):
+    if not isinstance(parsed, dict):
         raise CliError(f"{file} must hold a JSON object, {{…}}.")
-    return found
+    return parsed
 
 
-def finishing(file: str | None) -> dict[str, Any] | None:
-    """Return the finishing task in a file: a task as JSON, or the source of a program."""
+def load_reduce_task(file: str | None) -> dict[str, Any] | None:
+    """Load the reduce task from a .json task file or a source file."""
     if file is None:
         return None
     if file.endswith(".json"):
-        return document(file)
-    return spec(**program(file, None, None, None))
+        return read_json_object(file)
+    return spec(**program_fields(file, None, None, None))
 
 
-def check_used(task: Mapping[str, Any], names: Sequence[str]) -> None:
-    """Check that every parameter is used in a template. Raises CliError, which also names a placeholder
-    that may be meant.
+def check_parameters_used(task: Mapping[str, Any], names: Sequence[str]) -> None:
+    """Raise CliError if the template does not use every parameter. The message points out a likely typo.
 
-    >>> check_used({"execute": {"command": "echo {n}"}}, ["n"])
+    >>> check_parameters_used({"execute": {"command": "echo {n}"}}, ["n"])
     """
-    written = list(names_in(json.dumps({**task, "source": None}, default=repr)))
-    unused = [name for name in names if name not in written]
-    unknown = [one for one in written if one not in names]
+    placeholders = list(placeholder_names(json.dumps({**task, "source": None}, default=repr)))
+    unused = [name for name in names if name not in placeholders]
+    unknown = [placeholder for placeholder in placeholders if placeholder not in names]
     if not unused:
-        for name in dict.fromkeys(unknown):  # no error, since awk '{print}' looks the same
-            complain(
+        for name in dict.fromkeys(unknown):  # only warn: awk '{print}' looks the same
+            print_error(
                 f"{{{name}}} has no parameter, and stays as it is. To fill it: --param {name}=…"
             )
         return
     name = unused[0]
-    meant = f" There is {{{unknown[0]}}}, but no parameter {unknown[0]}." if unknown else ""
-    place = f"-a '{{{name}}}'" if task.get("language") else f"{{{name}}} in the command"
-    raise CliError(f"The template does not use the parameter {name}.{meant} Write {place}.", USAGE)
+    typo_hint = f" There is {{{unknown[0]}}}, but no parameter {unknown[0]}." if unknown else ""
+    suggestion = f"-a '{{{name}}}'" if task.get("language") else f"{{{name}}} in the command"
+    raise CliError(
+        f"The template does not use the parameter {name}.{typo_hint} Write {suggestion}.",
+        EXIT_USAGE,
+    )
 
 
-def redundant(
-    what: str, task: dict[str, Any] | None, policy: Mapping[str, Any] | None
+def with_redundancy(
+    template_name: str, task: dict[str, Any] | None, policy: Mapping[str, Any] | None
 ) -> dict[str, Any] | None:
-    """Return the task with that redundancy. Raises CliError if it has another."""
+    """Return the task with the redundancy policy added. Raises CliError if it already has one."""
     if task is None or policy is None:
         return task
     if "redundancy" in task:
         raise CliError(
-            f"{what} has redundancy already. Set it in the file or on the command line, not in both."
+            f"{template_name} has redundancy already. Set it in the file or on the command line, not in both."
         )
     return {**task, "redundancy": dict(policy)}
 
@@ -227,7 +250,7 @@ def redundant(
 def with_secrets(
     task: dict[str, Any] | None, env: Mapping[str, Mapping[str, str]]
 ) -> dict[str, Any] | None:
-    """Return the task with these variables added.
+    """Return the task with these secret environment variables added.
 
     >>> with_secrets({"env": {"A": "1"}}, {"T": {"secret": "x"}})
     {'env': {'A': '1', 'T': {'secret': 'x'}}}
@@ -240,16 +263,18 @@ def with_secrets(
     return {**task, "execute": {**step, "env": {**step.get("env", {}), **env}}}
 
 
-def keeping(
+def with_output_patterns(
     task: dict[str, Any] | None, globs: Sequence[str] | None, option: str
 ) -> dict[str, Any] | None:
-    """Return the task with more output files to keep. Raises CliError if there is no task.
+    """Return the task with more output file patterns. Raises CliError if there is no task.
 
-    >>> keeping({"outputs": ["a"]}, ["b"], "--keep")
+    >>> with_output_patterns({"outputs": ["a"]}, ["b"], "--keep")
     {'outputs': ['a', 'b']}
     """
     if not globs:
         return task
     if task is None:
-        raise CliError(f"{option} says what a task keeps, and there is none. Give it as well.")
+        raise CliError(
+            f"{option} selects the output files of a task, but that task is missing. Specify it too."
+        )
     return {**task, "outputs": [*task.get("outputs", ()), *globs]}

@@ -11,9 +11,9 @@ from typing import Annotated
 from typer import Argument, Option
 
 from accord.cli.connection import connect
-from accord.cli.errors import USAGE, CliError
-from accord.cli.options import TaskId, ToFile, Token, Url
-from accord.cli.output import print_facts
+from accord.cli.errors import EXIT_USAGE, CliError
+from accord.cli.options import OutputPath, TaskId, Token, Url
+from accord.cli.output import print_fields
 from accord.core.lifecycle.certificate import (
     MOST,
     CertifiedPart,
@@ -36,7 +36,7 @@ _HOW = (
 
 def certificate(
     task_id: TaskId,
-    output: ToFile = None,
+    output: OutputPath = None,
     url: Url = None,
     token: Token = None,
 ) -> None:
@@ -47,7 +47,7 @@ def certificate(
     Example: accord certificate ID -o result.certificate.json
     """
     with connect(url, token) as client:
-        data = client.certificate(task_id)
+        data = client.attestation(task_id)
     if output is None:
         sys.stdout.buffer.write(data)
     else:
@@ -93,11 +93,11 @@ def verify(
             parse(data)  # what is no certificate needs no key
             raise CliError(
                 f"The key of the cluster is missing. The key in the certificate proves nothing. {_HOW}",
-                USAGE,
+                EXIT_USAGE,
             )
         statement = check(data, _key(key), signing.verify)
     except Unreadable as error:
-        raise CliError(f"{name}: {error.message}", USAGE) from error
+        raise CliError(f"{name}: {error.message}", EXIT_USAGE) from error
     except Refused as error:
         raise CliError(f"{name} is not valid. {error.message}") from error
     if output is not None:
@@ -121,11 +121,13 @@ def _key(file: Path) -> bytes:
     except OSError as error:
         raise _unread(str(file), error) from error
     except Invalid as error:
-        raise CliError(f"{file}: {error.message} {_HOW}", USAGE) from error
+        raise CliError(f"{file}: {error.message} {_HOW}", EXIT_USAGE) from error
 
 
 def _unread(file: str, error: OSError) -> CliError:
-    return CliError(f"{file} cannot be read: {error.strerror}. Check the name of the file.", USAGE)
+    return CliError(
+        f"{file} cannot be read: {error.strerror}. Check the name of the file.", EXIT_USAGE
+    )
 
 
 def _compare(file: Path, certified: CertifiedPart | None) -> None:
@@ -148,7 +150,7 @@ def _tell(statement: Statement, output: Path | None) -> None:
     print("Valid: the cluster signed this certificate.")
     kept = [("kept", f"{path}: {_sum(piece)}") for path, piece in statement.kept.items()]
     compared = [("compared", f"{output} is the certified output")] if output else []
-    print_facts([*_facts(statement), *kept, *compared])
+    print_fields([*_facts(statement), *kept, *compared])
 
 
 def _facts(statement: Statement) -> list[tuple[str, str]]:

@@ -1,4 +1,4 @@
-"""``accord get`` and ``accord batch get``: bring the files home that tasks kept."""
+"""``accord get`` and ``accord batch get``: download output files."""
 
 from __future__ import annotations
 
@@ -9,91 +9,104 @@ from typing import Annotated
 from typer import Argument, Option
 
 from accord.cli.connection import connect
-from accord.cli.errors import CliError, complain
+from accord.cli.errors import CliError, print_error
 from accord.cli.options import TaskId, Token, Url
 from accord.client import Client, Task
 
-_HOW = "Name them when you submit: --keep '*.csv'."
+_OUTPUT_FILES_HINT = "Name them when you submit: --keep '*.csv'."
 
-Folder = Annotated[
-    Path, Option("--output", "-o", help="The folder for the files. It is made if it is not there.")
+OutputDirectory = Annotated[
+    Path, Option("--output", "-o", help="The directory to save the files in. Created if missing.")
 ]
-Force = Annotated[bool, Option("--force", help="Replace files that are there already.")]
+Force = Annotated[bool, Option("--force", help="Overwrite existing files.")]
 
 
 def get(
     task_id: TaskId,
-    output: Folder = Path(),
+    output: OutputDirectory = Path(),
     force: Force = False,
     url: Url = None,
     token: Token = None,
 ) -> None:
-    """Save the files that a task kept, and print their names.
+    """Download the output files of a task, and print their paths.
 
     Example: accord get last -o results
     """
     with connect(url, token) as client:
         task = client.get(task_id)
         if not task.outputs:
-            raise CliError(f"Task {task.id} ({task.status}) has no kept files. {_HOW}")
-        for path in save(client, task, output, force=force):
+            raise CliError(
+                f"Task {task.id} ({task.status}) has no output files. {_OUTPUT_FILES_HINT}"
+            )
+        for path in save_output_files(client, task, output, force=force):
             print(path)
 
 
 def get_batch(
-    batch_id: Annotated[str, Argument(help="The id of the batch, its beginning, or last.")],
-    output: Folder = Path(),
+    batch_id: Annotated[str, Argument(help="The batch id, an id prefix, or 'last'.")],
+    output: OutputDirectory = Path(),
     force: Force = False,
     url: Url = None,
     token: Token = None,
 ) -> None:
-    """Save the files that the tasks of a batch kept, and print their names.
+    """Download the output files of a batch, and print their paths.
 
-    The files of each task are in a folder with its number. Those of the finishing task are not in a
-    folder.
+    Each task's files go into a subdirectory named after its index. The reduce task's files go into the top
+    directory.
 
     Example: accord batch get last -o results
     """
-    found = False
+    has_files = False
     with connect(url, token) as client:
         batch = client.batch(batch_id)
-        for line in client.batch_results(batch.id):
-            if line["files"]:
-                found = True
-                folder = output / str(line["index"])
-                for path in _saved(client, line["id"], line["files"], folder, force=force):
+        for result in client.batch_results(batch.id):
+            if result["files"]:
+                has_files = True
+                directory = output / str(result["index"])
+                for path in _download_files(
+                    client, result["id"], result["files"], directory, force=force
+                ):
                     print(path)
         if batch.finish_task:
-            for path in save(client, client.get(batch.finish_task), output, force=force):
-                found = True
+            for path in save_output_files(
+                client, client.get(batch.finish_task), output, force=force
+            ):
+                has_files = True
                 print(path)
-    if not found:
-        raise CliError(f"No task of batch {batch.id} ({batch.status}) has kept files. {_HOW}")
+    if not has_files:
+        raise CliError(
+            f"No task of batch {batch.id} ({batch.status}) has output files. {_OUTPUT_FILES_HINT}"
+        )
     if not batch.done:
-        complain(f"batch {batch.id} is {batch.status}, so more files may come")
+        print_error(f"batch {batch.id} is {batch.status}, so more files may come")
 
 
-def save(client: Client, task: Task, folder: Path, *, force: bool) -> list[Path]:
-    """Save the kept files of a task in a folder, and return their paths. Raises CliError."""
-    kept = [str(file["name"]).removeprefix("outputs/") for file in task.outputs]
-    return _saved(client, task.id, kept, folder, force=force)
+def save_output_files(client: Client, task: Task, directory: Path, *, force: bool) -> list[Path]:
+    """Download a task's output files and return their paths.
+
+    Raises CliError if a path escapes the directory, or if a file exists and ``force`` is not set.
+    """
+    paths = [str(file["name"]).removeprefix("outputs/") for file in task.outputs]
+    return _download_files(client, task.id, paths, directory, force=force)
 
 
-def _saved(
-    client: Client, task: str, paths: Iterable[str], folder: Path, *, force: bool
+def _download_files(
+    client: Client, task_id: str, paths: Iterable[str], directory: Path, *, force: bool
 ) -> list[Path]:
     saved = []
     for path in paths:
-        if Path(path).is_absolute() or ".." in Path(path).parts:  # a program chose the name
-            raise CliError(f"The file {path!r} would be outside of {folder}. It is not saved.")
-        target = folder / path
+        if Path(path).is_absolute() or ".." in Path(path).parts:  # the name is untrusted
+            raise CliError(f"The file {path!r} would be outside of {directory}. It is not saved.")
+        target = directory / path
         target.parent.mkdir(parents=True, exist_ok=True)
-        if not target.resolve().is_relative_to(folder.resolve()):
-            raise CliError(f"{target} goes through a link to another folder. Name one with -o.")
+        if not target.resolve().is_relative_to(directory.resolve()):
+            raise CliError(
+                f"{target} follows a symlink to another directory. Choose a directory with -o."
+            )
         if target.exists() and not force:
             raise CliError(
-                f"{target} is there already. Name another folder with -o, or add --force."
+                f"{target} already exists. Choose another directory with -o, or add --force."
             )
-        target.write_bytes(client.file(task, f"outputs/{path}"))
+        target.write_bytes(client.file(task_id, f"outputs/{path}"))
         saved.append(target)
     return saved

@@ -1,4 +1,4 @@
-"""``accord env``: Python packages, installed here and kept on the platform for programs."""
+"""``accord env``: Python environments that are built locally and stored on the server."""
 
 from __future__ import annotations
 
@@ -8,20 +8,20 @@ from typing import Annotated
 from typer import Argument, Option, Typer
 
 from accord.cli.connection import connect
-from accord.cli.errors import USAGE, CliError
+from accord.cli.errors import EXIT_USAGE, CliError
 from accord.cli.options import Json, Token, Url
-from accord.cli.output import print_found
+from accord.cli.output import print_json_or_table
 from accord.client import environments
 from accord.core.model.units import format_size
 
-app = Typer(help="Keep Python packages for your programs.", no_args_is_help=True)
+app = Typer(help="Manage Python environments for your programs.", no_args_is_help=True)
 
-_NAME = Argument(help="The name of the environment.")
+_NAME_ARGUMENT = Argument(help="The name of the environment.")
 
 
 @app.command()
 def create(
-    name: Annotated[str, _NAME],
+    name: Annotated[str, _NAME_ARGUMENT],
     packages: Annotated[
         list[str] | None, Argument(help="Packages, such as numpy or pandas==2.2.")
     ] = None,
@@ -32,16 +32,16 @@ def create(
     python: Annotated[
         str | None,
         Option(
-            help="The version of Python, such as 3.12. Default: yours. If no executor has it, the "
-            "environment brings it along."
+            help="The Python version, such as 3.12. Default: the local version. If no executor has it, "
+            "the interpreter is bundled with the environment."
         ),
     ] = None,
     url: Url = None,
     token: Token = None,
 ) -> None:
-    """Install packages here with uv or pip, and keep them on the platform.
+    """Install packages locally with uv or pip, and upload them to the server.
 
-    Programs with --environment NAME can import them. If the name is taken already, new tasks get the new
+    Programs with --environment NAME can import them. If the name already exists, new tasks get the new
     packages.
 
     Examples:
@@ -49,31 +49,32 @@ def create(
 
       accord run plot.py --environment sci
     """
-    wanted = [
+    install_args = [
         *(packages or ()),
         *(word for file in requirements or () for word in ("-r", str(file))),
     ]
-    if not wanted and not python:
-        raise CliError("Name packages, or a file that lists them: -r requirements.txt", USAGE)
+    if not install_args and not python:
+        raise CliError("Name packages, or a file that lists them: -r requirements.txt", EXIT_USAGE)
     with connect(url, token) as client:
-        target = environments.target_of(client, python or environments.OWN_VERSION)
-        environments.create(client, name, wanted, target)
+        target = environments.detect_target(client, python or environments.LOCAL_PYTHON_VERSION)
+        environments.create_environment(client, name, install_args, target)
     print(name)
 
 
 @app.command(name="list")
-def list_(json: Json = False, url: Url = None, token: Token = None) -> None:
+def list_environments(json: Json = False, url: Url = None, token: Token = None) -> None:
     """List your environments."""
     with connect(url, token) as client:
-        found = client.environments()
+        items = client.environments()
     rows = [
-        (one["name"], one["python"], format_size(one["size"]), one["sha256"][:12]) for one in found
+        (item["name"], item["python"], format_size(item["size"]), item["sha256"][:12])
+        for item in items
     ]
-    print_found(found, ("name", "python", "size", "digest"), rows, json=json)
+    print_json_or_table(items, ("name", "python", "size", "digest"), rows, json=json)
 
 
 @app.command()
-def delete(name: Annotated[str, _NAME], url: Url = None, token: Token = None) -> None:
-    """Delete an environment. Tasks that have it keep it."""
+def delete(name: Annotated[str, _NAME_ARGUMENT], url: Url = None, token: Token = None) -> None:
+    """Delete an environment. Existing tasks that use it are not affected."""
     with connect(url, token) as client:
         client.delete_environment(name)

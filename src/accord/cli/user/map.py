@@ -1,7 +1,7 @@
-"""``accord map``: one command on many arguments, in the habit of GNU parallel.
+"""``accord map``: run one command on many arguments, like GNU parallel.
 
-The jobs are the tasks of an open batch, added while there is room in flight, so that neither the
-arguments nor the results are ever all in memory.
+Jobs are tasks of an open batch. They are submitted in a sliding window, so memory never has to hold all
+arguments or all results.
 """
 
 from __future__ import annotations
@@ -23,63 +23,57 @@ import msgspec
 from typer import Argument, Exit, Option
 
 from accord.cli.connection import connect
-from accord.cli.errors import INTERRUPTED, USAGE, CliError, complain
+from accord.cli.errors import EXIT_INTERRUPTED, EXIT_USAGE, CliError, print_error
 from accord.cli.options import (
-    LIMITS,
-    QUORUM,
-    Asked,
+    LIMIT_OPTIONS,
+    QUORUM_OPTIONS,
     Files,
-    Keep,
     Labels,
     Language,
     Name,
+    OutputPatterns,
     Quiet,
+    TaskFields,
     Token,
     Url,
-    given,
-    labels,
-    takes,
+    parse_labels,
+    with_task_options,
+    without_none,
 )
-from accord.cli.progress import Display, ProgressState, display
-from accord.cli.user.batch import named
-from accord.cli.user.batch_params import template
-from accord.cli.user.download import Force, save
-from accord.cli.user.run import described
+from accord.cli.progress import ProgressDisplay, ProgressState, create_progress_display
+from accord.cli.user.batch import default_batch_name
+from accord.cli.user.batch_params import build_template
+from accord.cli.user.download import Force, save_output_files
+from accord.cli.user.run import describe_outcome
 from accord.client import AccordClientError, Batch, Client, Task, fresh_key
-from accord.client.batch_watcher import Following
-from accord.client.model import OPEN
-from accord.client.specs import plain
+from accord.client.batch_watcher import BatchWatcher
+from accord.client.model import UNFINISHED_STATUSES
+from accord.client.specs import to_json_value
 from accord.clock import SystemClock
-from accord.core.model.languages import preset
+from accord.core.model.languages import get_preset
 from accord.ports.clock import Clock
 
-WINDOW = 1000
-"""The default number of jobs in flight."""
-PORTION = 100
-"""The highest number of jobs that one call adds."""
-SPAN = 10_000
-"""The highest number of jobs from the first one that is not written yet to the last one that began."""
-MANY_FAILED = 101
-"""The exit code for more than 100 failed jobs."""
-BROKEN = 255
-"""The exit code if anything but a job went wrong, as in GNU parallel."""
-LONGEST_WAIT = 1.0
-"""Seconds for which the oldest job is waited for before the others are looked at."""
-INPUT_WAIT = 0.25
-"""Seconds for which it is waited for where arguments may come meanwhile."""
-PATIENCE = 15.0
-"""Seconds that a cancellation may take."""
-_PIECE = 64 * 1024
-"""Bytes of arguments that are read at once."""
-_REPLACED = "\ufffd"
-"""The character that replaces bytes that are no text."""
-_PLACES = re.compile(r"\{[.#]?\}")
-_PATTERNS = "To search in folders too, write: --keep '**/*.png'."
-_SHOWN = 60
-"""Characters of an argument that a complaint shows."""
+DEFAULT_MAX_IN_FLIGHT = 1000
+MAX_JOBS_PER_REQUEST = 100
+MAX_BUFFERED_JOBS = 10_000
+"""Limits how many finished jobs wait for an earlier one before their output is printed."""
+EXIT_MANY_FAILED = 101
+"""More than 100 jobs failed."""
+EXIT_OTHER_ERROR = 255
+"""Any error other than a failed job, as in GNU parallel."""
+POLL_TIMEOUT_SECONDS = 1.0
+INPUT_POLL_TIMEOUT_SECONDS = 0.25
+"""The shorter timeout used while more arguments may arrive on stdin."""
+CANCEL_TIMEOUT_SECONDS = 15.0
+_READ_CHUNK_BYTES = 64 * 1024
+_REPLACEMENT_CHARACTER = "\ufffd"
+"""Stands for bytes that are not valid UTF-8."""
+_PLACEHOLDER_PATTERN = re.compile(r"\{[.#]?\}")
+_RECURSIVE_GLOB_HINT = "To search in subdirectories too, write: --keep '**/*.png'."
+_MAX_ARGUMENT_CHARS_SHOWN = 60
 
 
-class Halt(enum.StrEnum):
+class HaltPolicy(enum.StrEnum):
     """The effect of the first failure on the other jobs."""
 
     NOW = "now"
@@ -90,11 +84,11 @@ class MapJob(msgspec.Struct, frozen=True, kw_only=True):
     """One argument with its number."""
 
     number: int
-    """The first one is 1."""
+    """Starts at 1."""
     argument: str
 
 
-@takes("environment", "public", *LIMITS, *QUORUM)
+@with_task_options("environment", "public", *LIMIT_OPTIONS, *QUORUM_OPTIONS)
 def map_(
     command: Annotated[
         str,
@@ -106,14 +100,17 @@ def map_(
     arguments: Annotated[
         list[str] | None,
         Argument(
-            help="The arguments. Without arguments, or with -, each line of stdin is one. Files that "
-            "they name are sent along."
+            help="The arguments. If omitted or -, they are read from stdin, one per line. Arguments that "
+            "name local files are uploaded."
         ),
     ] = None,
     jobs: Annotated[
         int | None,
         Option(
-            "--jobs", "-j", min=1, help="How many jobs wait or run at the same time. Default: 1000."
+            "--jobs",
+            "-j",
+            min=1,
+            help="The maximum number of pending or running jobs. Default: 1000.",
         ),
     ] = None,
     keep_order: Annotated[
@@ -128,26 +125,26 @@ def map_(
         bool, Option("--tag", help="Print the argument before each line of its output.")
     ] = False,
     halt: Annotated[
-        Halt | None,
+        HaltPolicy | None,
         Option(help="At the first failure: now kills all jobs, soon starts no new ones."),
     ] = None,
     files: Files = None,
-    keep: Keep = None,
-    into: Annotated[Path, Option("-o", help="The folder for kept files.")] = Path(),
+    keep: OutputPatterns = None,
+    into: Annotated[Path, Option("-o", help="Where to save output files.")] = Path(),
     force: Force = False,
     language: Language = None,
     name: Name = None,
     label: Labels = None,
     *,
-    asked: Asked,
+    asked: TaskFields,
     quiet: Quiet = False,
     url: Url = None,
     token: Token = None,
 ) -> None:
     """Run a command, or a source file, once for each argument.
 
-    If an argument is the name of a file here, the job gets the file. With --keep, files that the jobs
-    write are saved here.
+    If an argument names a local file, the job gets that file. With --keep, files that the jobs
+    write are downloaded.
 
     The output of the jobs is printed job by job. The exit code is the number of failed jobs, 101 if
     more than 100 jobs failed, and 255 for any other error. Ctrl-C cancels all jobs.
@@ -162,36 +159,41 @@ def map_(
       accord map main.cpp 10 20 30 --wall 10
     """
     clock = SystemClock()
-    with no_count():
-        task = job_task(command, language, asked.get("limits", {}), files)
-        task |= {n: v for n, v in asked.items() if n != "limits"} | given(outputs=keep)
-        source = Arguments(_given(arguments or []))
-        about = {"name": name or named(command), "labels": labels(label)}
-    with no_count(), connect(url, token) as client:
-        shown = display(clock, quiet=quiet)
-        flight = Flight(client, maker(command, client.sharing(task)), about)
-        home = partial(save, client, folder=into, force=force) if keep else None
-        writer = Writer(client, tag=tag, shown=shown, home=home)
-        window = jobs or WINDOW
-        run = MapRun(flight, writer, clock, window=window, keep_order=keep_order, halt=halt)
-        raise Exit(guarded(run, flight, source, shown))
+    with errors_exit_255():
+        task = build_base_task(command, language, asked.get("limits", {}), files)
+        task |= {n: v for n, v in asked.items() if n != "limits"} | without_none(outputs=keep)
+        source = ArgumentReader(_explicit_arguments(arguments or []))
+        batch_fields = {"name": name or default_batch_name(command), "labels": parse_labels(label)}
+    with errors_exit_255(), connect(url, token) as client:
+        progress = create_progress_display(clock, quiet=quiet)
+        in_flight = InFlightJobs(
+            client, task_builder(command, client.upload_shared_content(task)), batch_fields
+        )
+        save_outputs = (
+            partial(save_output_files, client, directory=into, force=force) if keep else None
+        )
+        writer = JobOutputWriter(client, tag=tag, progress=progress, save_outputs=save_outputs)
+        window = jobs or DEFAULT_MAX_IN_FLIGHT
+        run = MapRunner(in_flight, writer, clock, window=window, keep_order=keep_order, halt=halt)
+        raise Exit(run_or_cancel(run, in_flight, source, progress))
 
 
 @contextmanager
-def no_count() -> Iterator[None]:
-    """Whatever fails in here is not taken for a number of failed jobs, save for a wrong command
-    line. Raises CliError.
+def errors_exit_255() -> Iterator[None]:
+    """Re-raise errors as CliError with exit code 255, so that they are not read as a count of failed jobs.
+
+    Usage errors keep their exit code.
     """
     try:
         yield
     except CliError as error:
-        code = USAGE if error.exit_code == USAGE else BROKEN
+        code = EXIT_USAGE if error.exit_code == EXIT_USAGE else EXIT_OTHER_ERROR
         raise CliError(str(error), code) from error
     except (FileNotFoundError, IsADirectoryError, PermissionError) as error:
-        raise CliError(f"{error.filename}: {error.strerror}", BROKEN) from error
+        raise CliError(f"{error.filename}: {error.strerror}", EXIT_OTHER_ERROR) from error
 
 
-def _given(arguments: list[str]) -> list[str] | None:
+def _explicit_arguments(arguments: list[str]) -> list[str] | None:
     """Return the arguments, or None to read them from stdin. Raises CliError."""
     if arguments[:1] == [":::"]:
         return arguments[1:]
@@ -201,7 +203,7 @@ def _given(arguments: list[str]) -> list[str] | None:
         raise CliError(
             "There are no arguments. Write them after the command, or send them to stdin, "
             "one per line.",
-            USAGE,
+            EXIT_USAGE,
         )
     return arguments or None
 
@@ -209,55 +211,59 @@ def _given(arguments: list[str]) -> list[str] | None:
 # -- what a job runs -------------------------------------------------------------------------
 
 
-def job_task(
+def build_base_task(
     command: str,
     language: str | None = None,
     limits: Mapping[str, float] | None = None,
     files: Sequence[Path] | None = None,
 ) -> dict[str, Any]:
-    """Return what the tasks of all jobs have in common. Raises CliError."""
+    """Return the fields shared by all jobs. Raises CliError if the command is empty or invalid."""
     if not command.strip():
         raise CliError("The command is empty. Write a command.")
-    found = template(command, language, (), None, limits, files)
-    if "source" not in found and found.get("execute") != {"command": command}:
-        raise CliError("The command is missing. Write a command, or name a source file.", USAGE)
-    return found
+    task = build_template(command, language, (), None, limits, files)
+    if "source" not in task and task.get("execute") != {"command": command}:
+        raise CliError(
+            "The command is missing. Write a command, or name a source file.", EXIT_USAGE
+        )
+    return task
 
 
-def maker(command: str, task: Mapping[str, Any]) -> Callable[[MapJob], dict[str, Any]]:
-    """Return a function that makes a task from a job: a shell command, or a program with the argument."""
+def task_builder(command: str, task: Mapping[str, Any]) -> Callable[[MapJob], dict[str, Any]]:
+    """Return a function that builds a job's task, by filling in the command or passing the argument."""
     if task.get("execute") == {"command": command}:
-        return lambda job: {**task, "execute": {"command": filled(command, job)}}
-    return lambda job: {**task, "execute": {"args": [inside(job.argument)]}}
+        return lambda job: {**task, "execute": {"command": expand_placeholders(command, job)}}
+    return lambda job: {**task, "execute": {"args": [argument_in_sandbox(job.argument)]}}
 
 
-def filled(command: str, job: MapJob) -> str:
-    """Return the command with the argument in its place, or else at its end.
+def expand_placeholders(command: str, job: MapJob) -> str:
+    """Substitute the job into the command's placeholders. If there are none, append the argument.
 
-    >>> filled("convert {} {.}.png", MapJob(number=1, argument="a.b/c.jpg"))
+    >>> expand_placeholders("convert {} {.}.png", MapJob(number=1, argument="a.b/c.jpg"))
     'convert a.b/c.jpg a.b/c.png'
 
-    >>> filled("wc -c {} > {#}", MapJob(number=3, argument="a b"))
+    >>> expand_placeholders("wc -c {} > {#}", MapJob(number=3, argument="a b"))
     "wc -c 'a b' > 3"
-    >>> filled("echo", MapJob(number=1, argument="$HOME"))
-    "echo '$HOME'"
+    >>> expand_placeholders("echo", MapJob(number=1, argument="$HOME"))
+    "echo '$HOME'
     """
-    argument = inside(job.argument)
+    argument = argument_in_sandbox(job.argument)
     values = {
         "{}": shlex.quote(argument),
-        "{.}": shlex.quote(os.path.splitext(argument)[0]),  # noqa: PTH122  # any text may come
+        "{.}": shlex.quote(os.path.splitext(argument)[0]),  # noqa: PTH122  # may not be a path
         "{#}": str(job.number),
     }
-    if not _PLACES.search(command):
+    if not _PLACEHOLDER_PATTERN.search(command):
         return f"{command} {values['{}']}"
-    return _PLACES.sub(lambda match: values[match[0]], command)
+    return _PLACEHOLDER_PATTERN.sub(lambda match: values[match[0]], command)
 
 
-def inside(argument: str) -> str:
-    """Return an argument as the program gets it: a file that lies elsewhere here is in its work directory."""
+def argument_in_sandbox(argument: str) -> str:
+    """Return the argument as the program sees it. Files outside the current directory keep only their
+    name.
+    """
     path = Path(argument)
-    elsewhere = path.is_absolute() or ".." in path.parts
-    return path.name if elsewhere and is_file(argument) else argument
+    is_outside_cwd = path.is_absolute() or ".." in path.parts
+    return path.name if is_outside_cwd and is_file(argument) else argument
 
 
 def is_file(argument: str) -> bool:
@@ -267,347 +273,378 @@ def is_file(argument: str) -> bool:
         return False
 
 
-def with_file(client: Client, task: dict[str, Any], argument: str) -> dict[str, Any]:
-    """Return a task with the file that its argument names, if it does."""
+def attach_argument_file(client: Client, task: dict[str, Any], argument: str) -> dict[str, Any]:
+    """If the argument names a local file, return the task with that file attached."""
     if not is_file(argument):
         return task
-    own = {inside(argument): plain(client.content(Path(argument).read_bytes()))}
+    attachment = {
+        argument_in_sandbox(argument): to_json_value(
+            client.upload_if_large(Path(argument).read_bytes())
+        )
+    }
     source = task.get("source") or {}
     if not isinstance(source, dict) or not source.keys() & {"files", "zip"}:
-        source = {"files": {preset(task["language"]).file: source}} if source else {}
-    return {**task, "source": {**source, "files": {**source.get("files", {}), **own}}}
+        source = {"files": {get_preset(task["language"]).file: source}} if source else {}
+    return {**task, "source": {**source, "files": {**source.get("files", {}), **attachment}}}
 
 
 # -- arguments -------------------------------------------------------------------------------
 
 
-class Arguments:
-    """Arguments as jobs: those given, or else the lines of a file, which are read no sooner than needed.
+class ArgumentReader:
+    """Produces jobs from a list of arguments, or lazily from the lines of a file descriptor.
 
-    A thread that reads would be simpler, but Python cannot end while one waits for stdin.
+    A reader thread would be simpler, but Python cannot exit while one is blocked on stdin.
     """
 
-    def __init__(self, given: Sequence[str] | None, file: int = 0) -> None:
-        self.total = None if given is None else len(given)
+    def __init__(self, arguments: Sequence[str] | None, fd: int = 0) -> None:
+        self.total = None if arguments is None else len(arguments)
         """The number of arguments; None for a file."""
-        self.number = 0
-        """The number of arguments that were taken."""
-        self._file = file
-        self._there: collections.deque[str | bytes] = collections.deque(given or ())
-        self._rest = b""
-        self._ended = given is not None
+        self.taken_count = 0
+        self._fd = fd
+        self._buffered: collections.deque[str | bytes] = collections.deque(arguments or ())
+        self._partial_line = b""
+        self._at_eof = arguments is not None
 
     @property
-    def over(self) -> bool:
-        """True if no more will come."""
-        return self._ended and not self._there
+    def is_exhausted(self) -> bool:
+        """Whether all arguments have been taken."""
+        return self._at_eof and not self._buffered
 
     @property
-    def ready(self) -> bool:
-        """True if there is one to take."""
-        return self._wait(0.0)
+    def has_available(self) -> bool:
+        """Whether an argument can be taken without blocking."""
+        return self._wait_for_argument(0.0)
 
-    def take(self, most: int, patience: float) -> list[MapJob]:
-        """Return those that are there, up to ``most``. Waits only for the first one, so many seconds."""
-        found: list[MapJob] = []
-        while len(found) < most and self._wait(0.0 if found else patience):
-            self.number += 1
-            found.append(MapJob(number=self.number, argument=self._text(self._there.popleft())))
-        return found
+    def take(self, max_jobs: int, timeout: float) -> list[MapJob]:
+        """Return up to ``max_jobs`` available jobs, waiting up to ``timeout`` seconds for the first."""
+        jobs: list[MapJob] = []
+        while len(jobs) < max_jobs and self._wait_for_argument(0.0 if jobs else timeout):
+            self.taken_count += 1
+            jobs.append(
+                MapJob(number=self.taken_count, argument=self._decode(self._buffered.popleft()))
+            )
+        return jobs
 
-    def _text(self, argument: str | bytes) -> str:
+    def _decode(self, argument: str | bytes) -> str:
         try:
             return argument if isinstance(argument, str) else argument.decode()
         except UnicodeDecodeError as error:
             raise CliError(
-                f"Line {self.number} of stdin is not UTF-8. Send it as UTF-8."
+                f"Line {self.taken_count} of stdin is not UTF-8. Send it as UTF-8."
             ) from error
 
-    def _wait(self, patience: float) -> bool:
-        while not self._there and not self._ended:
-            if not select.select([self._file], [], [], patience)[0]:
+    def _wait_for_argument(self, timeout: float) -> bool:
+        while not self._buffered and not self._at_eof:
+            if not select.select([self._fd], [], [], timeout)[0]:
                 return False
-            self._read()
-        return bool(self._there)
+            self._read_chunk()
+        return bool(self._buffered)
 
-    def _read(self) -> None:
-        data = os.read(self._file, _PIECE)
-        *lines, self._rest = (self._rest + data).split(b"\n")
-        self._there.extend(lines)
+    def _read_chunk(self) -> None:
+        data = os.read(self._fd, _READ_CHUNK_BYTES)
+        *lines, self._partial_line = (self._partial_line + data).split(b"\n")
+        self._buffered.extend(lines)
         if not data:
-            self._ended = True
-            self._there.extend([self._rest] if self._rest else [])
+            self._at_eof = True
+            self._buffered.extend([self._partial_line] if self._partial_line else [])
 
 
 # -- jobs in flight --------------------------------------------------------------------------
 
 
-class Ended(msgspec.Struct, frozen=True, kw_only=True):
-    """A job that has ended."""
+class FinishedJob(msgspec.Struct, frozen=True, kw_only=True):
+    """A finished job with the id of its task."""
 
     job: MapJob
-    id: str
+    task_id: str
 
 
-class Flight:
-    """The jobs of a batch that were begun and are not known to have ended."""
+class InFlightJobs:
+    """Submits jobs to a batch and tracks them until they finish."""
 
     def __init__(
         self,
         client: Client,
-        make: Callable[[MapJob], dict[str, Any]],
-        about: Mapping[str, Any] | None = None,
+        build_task: Callable[[MapJob], dict[str, Any]],
+        batch_fields: Mapping[str, Any] | None = None,
     ) -> None:
         self._client = client
-        self._make = make
-        self._creation: dict[str, Any] = {"open": True, "key": fresh_key(), **(about or {})}
+        self._build_task = build_task
+        self._create_request: dict[str, Any] = {
+            "open": True,
+            "key": fresh_key(),
+            **(batch_fields or {}),
+        }
         self._batch: Batch | None = None
-        self._following: Following | None = None
+        self._watcher: BatchWatcher | None = None
         self._jobs: dict[int, MapJob] = {}
-        """By their places in the batch."""
-        self.begun = 0
-        self.ended = 0
+        """Keyed by index in the batch."""
+        self.submitted = 0
+        self.finished = 0
         self.failed = 0
 
     def __len__(self) -> int:
         return len(self._jobs)
 
-    def begin(self, jobs: Sequence[MapJob]) -> None:
-        """Submit these; the first ones make the batch."""
-        specs = [with_file(self._client, self._make(job), job.argument) for job in jobs]
+    def submit(self, jobs: Sequence[MapJob]) -> None:
+        """Submit jobs. The first call creates the batch."""
+        specs = [
+            attach_argument_file(self._client, self._build_task(job), job.argument) for job in jobs
+        ]
         if self._batch is None:
-            self._creation["tasks"] = specs
-            self._batch = self._client.create_batch(**self._creation)
-            self._following = Following(self._client, self._batch.id)
+            self._create_request["tasks"] = specs
+            self._batch = self._client.create_batch(**self._create_request)
+            self._watcher = BatchWatcher(self._client, self._batch.id)
         else:
-            self._client.extend_batch(self._batch.id, specs, at=self.begun)
-        self._jobs.update(enumerate(jobs, self.begun))
-        self.begun += len(jobs)
+            self._client.extend_batch(self._batch.id, specs, at=self.submitted)
+        self._jobs.update(enumerate(jobs, self.submitted))
+        self.submitted += len(jobs)
 
-    def landed(self, longest: float) -> Iterator[Ended]:
-        """Yield those that have ended since, then wait at most so many seconds for the next one."""
-        if self._following is None:
+    def poll_finished(self, timeout: float) -> Iterator[FinishedJob]:
+        """Yield the jobs that finished since the last call, then wait up to ``timeout`` seconds for more."""
+        if self._watcher is None:
             return
-        before = self.ended
-        for line in self._following.look():
-            if line["status"] not in OPEN and line["index"] in self._jobs:
-                self.ended += 1
-                self.failed += line["status"] != "success"
-                yield Ended(job=self._jobs.pop(line["index"]), id=line["id"])
+        finished_before = self.finished
+        for result in self._watcher.poll():
+            if result["status"] not in UNFINISHED_STATUSES and result["index"] in self._jobs:
+                self.finished += 1
+                self.failed += result["status"] != "success"
+                yield FinishedJob(job=self._jobs.pop(result["index"]), task_id=result["id"])
         if self._jobs:
-            self._following.wait(longest, news=self.ended > before)
+            self._watcher.wait(timeout, had_results=self.finished > finished_before)
 
     def close(self) -> None:
-        """All was begun: the batch ends with its last task."""
+        """Close the batch after the last job has been submitted."""
         if self._batch is not None:
             self._client.close_batch(self._batch.id)
 
     def cancel(self) -> str:
-        """Kill what is in flight; returns what became of that, in a sentence."""
-        if "tasks" not in self._creation:
+        """Cancel the batch and return a message that describes the outcome."""
+        if "tasks" not in self._create_request:
             return "cancelled before the first job"
         try:
-            # With its key this finds the batch also where we were interrupted while making it.
-            batch = self._batch or self._client.create_batch(**self._creation)
+            # If creation was interrupted, repeating it with the idempotency key finds the batch.
+            batch = self._batch or self._client.create_batch(**self._create_request)
             self._client.cancel_batch(batch.id)
-            batch = self._client.wait_batch(batch.id, PATIENCE)
+            batch = self._client.wait_batch(batch.id, CANCEL_TIMEOUT_SECONDS)
         except (AccordClientError, TimeoutError) as error:
             return f"jobs may still run: {error}"
-        before = batch.ended - batch.counts.get("cancelled", 0)
-        return f"cancelled batch {batch.id}; jobs that had ended before: {before}"
+        already_finished = batch.ended - batch.counts.get("cancelled", 0)
+        return f"cancelled batch {batch.id}; jobs that had ended before: {already_finished}"
 
 
 # -- what comes of them ----------------------------------------------------------------------
 
 
-class Writer:
-    """Writes what jobs wrote."""
+class JobOutputWriter:
+    """Prints the output of finished jobs and saves their output files."""
 
     def __init__(
         self,
         client: Client,
         *,
         tag: bool,
-        shown: Display,
-        home: Callable[[Task], object] | None = None,
+        progress: ProgressDisplay,
+        save_outputs: Callable[[Task], object] | None = None,
     ) -> None:
         self._client = client
-        self._home = home
-        """Saves the kept files of a task here."""
+        self._save_outputs = save_outputs
+        """Downloads a task's output files. None without ``--keep``."""
         self._tag = tag
-        self._shown = shown
-        self._told = False
-        """Whether we said that a job kept no file."""
+        self._progress = progress
+        self._warned_no_files = False
 
-    def write(self, ended: Ended) -> None:
-        """Write its output to ours, byte for byte, and a line about an end that is no exit."""
-        task = self._client.get(ended.id)
+    def write(self, finished: FinishedJob) -> None:
+        """Print a job's output byte for byte, and the reason if it did not exit normally."""
+        task = self._client.get(finished.task_id)
         streams = [("stdout", sys.stdout.buffer), ("stderr", sys.stderr.buffer)]
         if task.status == "compile_failed":
             streams = [(name, sys.stderr.buffer) for name in ("compile_stdout", "compile_stderr")]
-        for name, to in streams:
-            data = self._exact(task, name)
+        for name, destination in streams:
+            data = self._stream_bytes(task, name)
             if data:
-                self._copy(tagged(data, ended.job.argument) if self._tag else data, to)
-        if self._home is not None:
-            self._save(self._home, task, ended.job.number)
+                self._write_bytes(
+                    tag_lines(data, finished.job.argument) if self._tag else data, destination
+                )
+        if self._save_outputs is not None:
+            self._save_files(self._save_outputs, task, finished.job.number)
         if not task.ok:
-            self._tell(ended.job, task)
+            self._report_failure(finished.job, task)
 
-    def _save(self, home: Callable[[Task], object], task: Task, number: int) -> None:
+    def _save_files(
+        self, save_outputs: Callable[[Task], object], task: Task, job_number: int
+    ) -> None:
         try:
-            home(task)
+            save_outputs(task)
         except CliError as error:
-            with self._shown.hidden():
-                complain(f"{error} The files are still there: accord get {task.id}")
-        if task.ok and not task.outputs and not self._told:
-            self._told = True
-            with self._shown.hidden():
-                complain(f"job {number} wrote no file that matches --keep. {_PATTERNS}")
+            with self._progress.suspended():
+                print_error(f"{error} The files are still there: accord get {task.id}")
+        if task.ok and not task.outputs and not self._warned_no_files:
+            self._warned_no_files = True
+            with self._progress.suspended():
+                print_error(
+                    f"job {job_number} wrote no file that matches --keep. {_RECURSIVE_GLOB_HINT}"
+                )
 
-    def _copy(self, data: bytes, to: BinaryIO) -> None:
-        with self._shown.hidden(open_line=to.isatty() and not data.endswith(b"\n")):
-            to.write(data)
-            to.flush()
+    def _write_bytes(self, data: bytes, destination: BinaryIO) -> None:
+        with self._progress.suspended(
+            partial_line=destination.isatty() and not data.endswith(b"\n")
+        ):
+            destination.write(data)
+            destination.flush()
 
-    def _exact(self, task: Task, stream: str) -> bytes:
-        """The bytes of a stream: from the task where its text tells them, else asked for."""
+    def _stream_bytes(self, task: Task, stream: str) -> bytes:
+        """Return the exact bytes of a stream, downloading them if the task's copy is truncated or not
+        UTF-8.
+        """
         text = str(getattr(task, stream))
-        if task.raw.get(f"{stream}_truncated") or _REPLACED in text:
+        if task.raw.get(f"{stream}_truncated") or _REPLACEMENT_CHARACTER in text:
             return self._client.file(task.id, stream)
         return text.encode()
 
-    def _tell(self, job: MapJob, task: Task) -> None:
-        said = described(task, self._client)
-        if said:
-            with self._shown.hidden():
-                complain(f"job {job.number} ({job.argument[:_SHOWN]}): {said}")
+    def _report_failure(self, job: MapJob, task: Task) -> None:
+        description = describe_outcome(task, self._client)
+        if description:
+            with self._progress.suspended():
+                print_error(
+                    f"job {job.number} ({job.argument[:_MAX_ARGUMENT_CHARS_SHOWN]}): {description}"
+                )
 
 
-def tagged(data: bytes, argument: str) -> bytes:
+def tag_lines(data: bytes, argument: str) -> bytes:
     r"""Return output with the argument and a tab before each line.
 
-    >>> tagged(b"one\ntwo", "x")
+    >>> tag_lines(b"one\ntwo", "x")
     b'x\tone\nx\ttwo'
     """
     prefix = argument.encode() + b"\t"
     return b"".join(prefix + line for line in data.splitlines(keepends=True))
 
 
-class MapRun:
-    """Begins jobs while there is room, and has their output written in the order asked for."""
+class MapRunner:
+    """Keeps the window of in-flight jobs full and prints their output in the requested order."""
 
     def __init__(
         self,
-        flight: Flight,
-        writer: Writer,
+        in_flight: InFlightJobs,
+        writer: JobOutputWriter,
         clock: Clock,
         *,
-        window: int = WINDOW,
+        window: int = DEFAULT_MAX_IN_FLIGHT,
         keep_order: bool = True,
-        halt: Halt | None = None,
+        halt: HaltPolicy | None = None,
     ) -> None:
-        self._flight = flight
+        self._in_flight = in_flight
         self._writer = writer
         self._clock = clock
         self._window = window
-        self._portion = max(1, min(PORTION, window // 4))
+        self._min_chunk_size = max(1, min(MAX_JOBS_PER_REQUEST, window // 4))
         self._keep_order = keep_order
         self._halt = halt
-        self._kept: dict[int, Ended] = {}
-        """Those that ended before their turn to be written, by their numbers."""
-        self._turn = 1
-        self._began = clock.monotonic()
+        self._reorder_buffer: dict[int, FinishedJob] = {}
+        """Jobs that finished out of order, keyed by job number."""
+        self._next_to_write = 1
+        self._started_at = clock.monotonic()
 
     @property
-    def _halted(self) -> bool:
-        return self._halt is not None and self._flight.failed > 0
+    def _is_halted(self) -> bool:
+        return self._halt is not None and self._in_flight.failed > 0
 
-    def run(self, source: Arguments, shown: Display) -> int:
-        """Run all jobs; returns how many failed."""
+    def run(self, source: ArgumentReader, progress: ProgressDisplay) -> int:
+        """Run all jobs and return the number that failed."""
         while True:
-            self._begin(source)
-            if not self._flight and (source.over or self._halted):
+            self._submit_next_chunk(source)
+            if not self._in_flight and (source.is_exhausted or self._is_halted):
                 break
-            for ended in self._flight.landed(self._patience(source)):
-                self._take(ended)
-                shown.show(self.state(source))
-            if self._halted and self._halt is Halt.NOW:
-                return self._stop()
-            shown.show(self.state(source))
-        self._flight.close()
-        return self._flight.failed
+            for finished in self._in_flight.poll_finished(self._poll_timeout(source)):
+                self._handle_finished(finished)
+                progress.update(self.progress_state(source))
+            if self._is_halted and self._halt is HaltPolicy.NOW:
+                return self._abort()
+            progress.update(self.progress_state(source))
+        self._in_flight.close()
+        return self._in_flight.failed
 
-    def _begin(self, source: Arguments) -> None:
-        """A portion of jobs, where there is room for one; waits for one where none is in flight."""
-        room = min(self._window - len(self._flight), SPAN - len(self._kept))
-        if source.over or self._halted or room < self._portion:
+    def _submit_next_chunk(self, source: ArgumentReader) -> None:
+        """Submit a chunk of jobs if there is capacity. Wait for input only if nothing is in flight."""
+        capacity = min(
+            self._window - len(self._in_flight), MAX_BUFFERED_JOBS - len(self._reorder_buffer)
+        )
+        if source.is_exhausted or self._is_halted or capacity < self._min_chunk_size:
             return
-        jobs = source.take(min(room, PORTION), 0.0 if self._flight else LONGEST_WAIT)
+        jobs = source.take(
+            min(capacity, MAX_JOBS_PER_REQUEST), 0.0 if self._in_flight else POLL_TIMEOUT_SECONDS
+        )
         if jobs:
-            self._flight.begin(jobs)
+            self._in_flight.submit(jobs)
 
-    def _patience(self, source: Arguments) -> float:
-        """Return the seconds to wait for an end: none if more jobs can begin, few if more arguments may
-        come.
-        """
-        if source.over or self._halted or self._window - len(self._flight) < self._portion:
-            return LONGEST_WAIT
-        return 0.0 if source.ready else INPUT_WAIT
+    def _poll_timeout(self, source: ArgumentReader) -> float:
+        """Return how many seconds to wait for results: 0 if more jobs can start, less if input may arrive."""
+        if (
+            source.is_exhausted
+            or self._is_halted
+            or self._window - len(self._in_flight) < self._min_chunk_size
+        ):
+            return POLL_TIMEOUT_SECONDS
+        return 0.0 if source.has_available else INPUT_POLL_TIMEOUT_SECONDS
 
-    def _take(self, ended: Ended) -> None:
+    def _handle_finished(self, finished: FinishedJob) -> None:
         if not self._keep_order:
-            self._writer.write(ended)
+            self._writer.write(finished)
             return
-        self._kept[ended.job.number] = ended
-        while self._turn in self._kept:
-            self._writer.write(self._kept.pop(self._turn))
-            self._turn += 1
+        self._reorder_buffer[finished.job.number] = finished
+        while self._next_to_write in self._reorder_buffer:
+            self._writer.write(self._reorder_buffer.pop(self._next_to_write))
+            self._next_to_write += 1
 
-    def _stop(self) -> int:
-        """Kill what runs; what had ended before is still written."""
-        complain(f"a job failed; {self._flight.cancel()}")
-        for number in sorted(self._kept):
-            self._writer.write(self._kept.pop(number))
-        return self._flight.failed
+    def _abort(self) -> int:
+        """Cancel the running jobs, and print the output of those that had already finished."""
+        print_error(f"a job failed; {self._in_flight.cancel()}")
+        for number in sorted(self._reorder_buffer):
+            self._writer.write(self._reorder_buffer.pop(number))
+        return self._in_flight.failed
 
-    def state(self, source: Arguments) -> ProgressState:
-        """Return how many jobs there are, ended and failed."""
-        flight = self._flight
-        total = flight.begun if source.total is None else source.total
-        seconds = self._clock.monotonic() - self._began
-        rate = flight.ended / seconds if seconds else 0.0
-        whole = source.total is not None or source.over
+    def progress_state(self, source: ArgumentReader) -> ProgressState:
+        in_flight = self._in_flight
+        total = in_flight.submitted if source.total is None else source.total
+        elapsed = self._clock.monotonic() - self._started_at
+        rate = in_flight.finished / elapsed if elapsed else 0.0
+        total_is_final = source.total is not None or source.is_exhausted
         return ProgressState(
             total=total,
-            ended=flight.ended,
-            failed=flight.failed,
+            finished=in_flight.finished,
+            failed=in_flight.failed,
             rate=rate,
-            eta=(total - flight.ended) / rate if rate and whole else None,
-            whole=whole,
+            eta=(total - in_flight.finished) / rate if rate and total_is_final else None,
+            total_is_final=total_is_final,
         )
 
 
-def guarded(run: MapRun, flight: Flight, source: Arguments, shown: Display) -> int:
-    """Return the exit code. Whatever breaks off the run, nothing goes on running."""
+def run_or_cancel(
+    run: MapRunner, in_flight: InFlightJobs, source: ArgumentReader, progress: ProgressDisplay
+) -> int:
+    """Run all jobs and return the exit code. On an interrupt or error, cancel the remaining jobs."""
     try:
-        failed = run.run(source, shown)
-        shown.end(run.state(source) if source.number else None)
-        return min(failed, MANY_FAILED)
+        failed = run.run(source, progress)
+        progress.finish(run.progress_state(source) if source.taken_count else None)
+        return min(failed, EXIT_MANY_FAILED)
     except (KeyboardInterrupt, BrokenPipeError) as error:
-        shown.end(None)
-        complain(flight.cancel())
+        progress.finish(None)
+        print_error(in_flight.cancel())
         if isinstance(error, BrokenPipeError):
             raise
-        return INTERRUPTED
+        return EXIT_INTERRUPTED
     except (AccordClientError, CliError, OSError) as error:
-        shown.end(None)
-        raise CliError(f"{error}{_left(flight, error)}", BROKEN) from error
+        progress.finish(None)
+        raise CliError(
+            f"{error}{_cancel_after_error(in_flight, error)}", EXIT_OTHER_ERROR
+        ) from error
 
 
-def _left(flight: Flight, error: Exception) -> str:
-    """Return a sentence about the jobs that were begun; empty if there can be none."""
+def _cancel_after_error(in_flight: InFlightJobs, error: Exception) -> str:
+    """Cancel any submitted jobs and describe the outcome. Return an empty string if there can be none."""
     refused = isinstance(error, AccordClientError) and not error.retry
-    if not flight.begun and (refused or isinstance(error, CliError)):
+    if not in_flight.submitted and (refused or isinstance(error, CliError)):
         return ""
-    return f" Of what was begun: {flight.cancel().rstrip('.')}."
+    return f" Submitted jobs: {in_flight.cancel().rstrip('.')}."

@@ -1,4 +1,4 @@
-"""``accord run``: one program, as if it ran here."""
+"""``accord run``: run one program as if it were a local process."""
 
 from __future__ import annotations
 
@@ -16,46 +16,61 @@ from typing import Annotated, Any
 
 from typer import Argument, Exit
 
-from accord.cli.connection import answers, connect
-from accord.cli.errors import INTERRUPTED, CliError, complain
+from accord.cli.connection import connect, is_reachable
+from accord.cli.errors import EXIT_INTERRUPTED, CliError, print_error
 from accord.cli.options import (
-    CASES,
-    LIMITS,
-    QUORUM,
-    RUN,
+    EXECUTION_OPTIONS,
+    LIMIT_OPTIONS,
+    QUORUM_OPTIONS,
+    TEST_CASE_OPTIONS,
     Args,
-    Asked,
     Files,
     Language,
     Stdin,
+    TaskFields,
     Token,
     Url,
-    takes,
+    with_task_options,
 )
 from accord.client import DEFAULT_URL, AccordClientError, Client, Conflict, Event, Task
-from accord.core.lifecycle.admission import tidy_path
-from accord.core.model.languages import below_top, by_files, by_suffix, preset
+from accord.core.lifecycle.admission import normalize_path
+from accord.core.model.languages import (
+    get_preset,
+    language_from_files,
+    language_from_suffix,
+    strip_top_directory,
+)
 
-COMPILE_FAILED = 65
-TIME_LIMIT = 124
-MEMORY_LIMIT = 137
-OTHER = 1
-_PATIENCE = 5.0
-"""Seconds to wait for the beginning of an input that nobody has promised."""
-_NOT_SENT = frozenset({".git", ".venv", "__pycache__", "node_modules"})
-"""Folders that are not sent with the folder of a program."""
-_LIMIT_CODES: Mapping[str, int] = {"time_limit": TIME_LIMIT, "memory_limit": MEMORY_LIMIT}
+EXIT_COMPILE_FAILED = 65
+EXIT_TIME_LIMIT = 124
+EXIT_MEMORY_LIMIT = 137
+EXIT_OTHER_FAILURE = 1
+_STDIN_TIMEOUT_SECONDS = 5.0
+"""How long to wait for the first byte on stdin if ``--stdin`` was not given."""
+_EXCLUDED_DIRECTORIES = frozenset({".git", ".venv", "__pycache__", "node_modules"})
+"""Skipped when a directory is uploaded."""
+_LIMIT_EXIT_CODES: Mapping[str, int] = {
+    "time_limit": EXIT_TIME_LIMIT,
+    "memory_limit": EXIT_MEMORY_LIMIT,
+}
 
 
-@takes("environment", "secret_env", *LIMITS, *RUN, *QUORUM, *CASES)
+@with_task_options(
+    "environment",
+    "secret_env",
+    *LIMIT_OPTIONS,
+    *EXECUTION_OPTIONS,
+    *QUORUM_OPTIONS,
+    *TEST_CASE_OPTIONS,
+)
 def run(
-    file: Annotated[str, Argument(help="A source file, a folder, a .zip file, or - for stdin.")],
+    file: Annotated[str, Argument(help="A source file, a directory, a .zip file, or - for stdin.")],
     language: Language = None,
     stdin: Stdin = None,
     arg: Args = None,
     files: Files = None,
     *,
-    asked: Asked,
+    asked: TaskFields,
     url: Url = None,
     token: Token = None,
 ) -> None:
@@ -67,7 +82,7 @@ def run(
     With --expected, --check or --cases, the exit code is 1 if the output is wrong. With --quorum,
     the output is printed when the results agree. If they do not agree, the exit code is 1.
 
-    If no platform runs on this machine, the command starts one and stops it at the end. Ctrl-C
+    If no server is running on this machine, a temporary one is started for the run. Ctrl-C
     cancels the program.
 
     Examples:
@@ -85,323 +100,336 @@ def run(
 
       accord run main.cpp --quorum 2 --comparator lines --distinct none
     """
-    piped = stdin is None and file != "-" and _is_piped()
-    fields = with_files(program(file, language, "-" if piped else stdin, arg), files)
-    fields["live"] = not asked.keys() & set(CASES)  # who has an output judged does not watch it
+    piped = stdin is None and file != "-" and _has_piped_stdin()
+    fields = with_files(program_fields(file, language, "-" if piped else stdin, arg), files)
+    fields["live"] = not asked.keys() & set(TEST_CASE_OPTIONS)  # checked output is not streamed
     with _connect_or_start(url, token) as client:
         task = client.submit(**fields, **asked)
-        raise Exit(follow(client, task.id))
+        raise Exit(follow_task(client, task.id))
 
 
-def _is_piped() -> bool:
-    """Return whether somebody gives us an input. Many programs start others with a pipe to which nobody ever
-    writes, so we do not wait for long.
+def _has_piped_stdin() -> bool:
+    """Return whether input is piped or redirected to stdin.
+
+    Many programs start their children with a pipe that they never write to, so the wait is short.
     """
     try:
-        kind = os.fstat(0).st_mode
+        mode = os.fstat(0).st_mode
     except OSError:  # it is closed
         return False
-    if not (stat.S_ISFIFO(kind) or stat.S_ISREG(kind) or stat.S_ISSOCK(kind)):
+    if not (stat.S_ISFIFO(mode) or stat.S_ISREG(mode) or stat.S_ISSOCK(mode)):
         return False
-    if select.select([0], [], [], _PATIENCE)[0]:
+    if select.select([0], [], [], _STDIN_TIMEOUT_SECONDS)[0]:
         return True
-    complain("no input came, so the program gets none. To wait for it, use: --stdin -")
+    print_error("no input came, so the program gets none. To wait for it, use: --stdin -")
     return False
 
 
 @contextmanager
 def _connect_or_start(url: str | None, token: str | None) -> Iterator[Client]:
-    """Connect to a platform. If none is named and none runs here, start a private one for the moment."""
+    """Connect to a server. If no URL is given and none runs locally, start a temporary one."""
     with Client(DEFAULT_URL, token) as client:
-        private = url is None and not answers(client)
-    if not private:
+        needs_temporary_server = url is None and not is_reachable(client)
+    if not needs_temporary_server:
         with connect(url, token) as client:
             yield client
         return
-    from accord.cli.admin.launcher import private_platform
+    from accord.cli.admin.launcher import temporary_server
 
-    with private_platform() as (own, secret), Client(own, secret) as client:
+    with temporary_server() as (temporary_url, secret), Client(temporary_url, secret) as client:
         yield client
 
 
-def program(
+def program_fields(
     file: str,
     language: str | None,
     stdin: str | None,
     args: list[str] | None,
     commands: Mapping[str, str] | None = None,
 ) -> dict[str, Any]:
-    """Return the fields of a submission for a file, a folder or a zip, its language and its input. With
-    ``commands`` of its own it needs no language. Raises CliError.
+    """Return the submission fields for a source file, directory or zip archive.
+
+    A directory or archive with explicit ``commands`` needs no language. Raises CliError if the language is
+    unknown, and OSError if a file cannot be read.
     """
     if file == "-" and stdin == "-":
         raise CliError(
             "stdin cannot be both the source and the input. Put one of them into a file."
         )
     if file != "-":
-        Path(file).stat()  # a file that is missing has no unknown language
-    packed = _packed(Path(file))
-    if packed is None:
-        language = language or by_suffix(file)
+        Path(file).stat()  # report a missing file before an unknown language
+    archive = _read_as_zip(Path(file))
+    if archive is None:
+        language = language or language_from_suffix(file)
     elif not commands:
-        language = language or _language_of(packed)
-    if language is None and not (packed and commands):
+        language = language or _detect_archive_language(archive)
+    if language is None and not (archive and commands):
         raise CliError(
             f"The language of {file} is unknown. Name it with --language, such as -l python."
         )
-    found: dict[str, Any] = {"args": args or (), **(in_language(language) if language else {})}
-    found |= {"source": read(file)} if packed is None else {"archive": packed}
-    found["name"] = "" if file == "-" else Path(file).resolve().name
+    fields: dict[str, Any] = {"args": args or (), **(language_fields(language) if language else {})}
+    fields |= {"source": read_file_or_stdin(file)} if archive is None else {"archive": archive}
+    fields["name"] = "" if file == "-" else Path(file).resolve().name
     if stdin is not None:
-        found["stdin"] = read(stdin)
-    return {**found, **(commands or {})}
+        fields["stdin"] = read_file_or_stdin(stdin)
+    return {**fields, **(commands or {})}
 
 
 def with_files(fields: dict[str, Any], paths: Sequence[Path] | None) -> dict[str, Any]:
-    """Return the fields of a submission with more files and folders in the work directory. Raises OSError."""
-    folders = {path: _place(path) for path in paths or () if path.is_dir()}
+    """Return the submission fields with extra files for the working directory. Raises OSError."""
+    directories = {path: _path_in_sandbox(path) for path in paths or () if path.is_dir()}
     files: dict[str, Any] = {
-        str(_place(p)): p.read_bytes() for p in paths or () if p not in folders
+        str(_path_in_sandbox(p)): p.read_bytes() for p in paths or () if p not in directories
     }
-    found = dict(fields)
-    if folders and "archive" in found:  # the program may be in a folder of the zip
-        files |= {str(place): file.read_bytes() for file, place in _within(folders)}
-    elif folders:
-        found["archive"] = _zipped(_within(folders))
-    if "source" in found and (files or folders):
-        files[preset(found["language"]).file] = found["source"]
-    return {**found, "source": files} if files else found
+    updated = dict(fields)
+    if directories and "archive" in updated:  # the program may be in a subdirectory
+        files |= {
+            str(destination): file.read_bytes() for file, destination in _walk_files(directories)
+        }
+    elif directories:
+        updated["archive"] = _zip_files(_walk_files(directories))
+    if "source" in updated and (files or directories):
+        files[get_preset(updated["language"]).file] = updated["source"]
+    return {**updated, "source": files} if files else updated
 
 
-def _place(path: Path) -> Path:
-    """Return the place in the work directory of a file or folder of ours: its own path, if it is below us.
+def _path_in_sandbox(path: Path) -> Path:
+    """Map a local path into the working directory. Paths outside the current directory keep only their
+    name.
 
-    >>> str(_place(Path("./data/a.csv"))), str(_place(Path("../other/b.csv")))
+    >>> str(_path_in_sandbox(Path("./data/a.csv"))), str(_path_in_sandbox(Path("../other/b.csv")))
     ('data/a.csv', 'b.csv')
     """
-    elsewhere = path.is_absolute() or ".." in path.parts
-    return Path(path.resolve().name) if elsewhere else path
+    is_outside_cwd = path.is_absolute() or ".." in path.parts
+    return Path(path.resolve().name) if is_outside_cwd else path
 
 
-def _packed(path: Path) -> bytes | None:
-    """Return a folder as a zip, and a zip as it is; None for another file."""
+def _read_as_zip(path: Path) -> bytes | None:
+    """Zip a directory or read a zip file. Return None for any other file."""
     if not path.is_dir():
         return path.read_bytes() if path.suffix.lower() == ".zip" else None
-    return _zipped(_within({path: Path()}))
+    return _zip_files(_walk_files({path: Path()}))
 
 
-def _within(folders: Mapping[Path, Path]) -> Iterator[tuple[Path, Path]]:
-    """Yield the files in folders, each with its place."""
-    for top, place in folders.items():
-        for folder, below, names in os.walk(top):
-            below[:] = sorted(name for name in below if name not in _NOT_SENT)
-            for file in (Path(folder, name) for name in sorted(names)):
+def _walk_files(directories: Mapping[Path, Path]) -> Iterator[tuple[Path, Path]]:
+    """Yield ``(local path, destination)`` for every file in the directories."""
+    for root, destination in directories.items():
+        for directory, subdirectories, names in os.walk(root):
+            subdirectories[:] = sorted(
+                name for name in subdirectories if name not in _EXCLUDED_DIRECTORIES
+            )
+            for file in (Path(directory, name) for name in sorted(names)):
                 if file.is_file():
-                    yield file, place / file.relative_to(top)
+                    yield file, destination / file.relative_to(root)
 
 
-def _zipped(files: Iterable[tuple[Path, Path]]) -> bytes:
-    target = io.BytesIO()
-    with zipfile.ZipFile(target, "w", zipfile.ZIP_DEFLATED, strict_timestamps=False) as archive:
-        for file, place in files:
-            archive.write(file, place)
-    return target.getvalue()
+def _zip_files(files: Iterable[tuple[Path, Path]]) -> bytes:
+    buffer = io.BytesIO()
+    with zipfile.ZipFile(buffer, "w", zipfile.ZIP_DEFLATED, strict_timestamps=False) as archive:
+        for file, destination in files:
+            archive.write(file, destination)
+    return buffer.getvalue()
 
 
-def _language_of(packed: bytes) -> str | None:
+def _detect_archive_language(zip_bytes: bytes) -> str | None:
     try:
-        with zipfile.ZipFile(io.BytesIO(packed)) as archive:
-            paths = [tidy_path(name) for name in archive.namelist() if not name.endswith("/")]
+        with zipfile.ZipFile(io.BytesIO(zip_bytes)) as archive:
+            paths = [normalize_path(name) for name in archive.namelist() if not name.endswith("/")]
     except zipfile.BadZipFile as error:
         raise CliError("This is not a zip file.") from error
-    return by_files(below_top(paths)) or by_files(paths)
+    return language_from_files(strip_top_directory(paths)) or language_from_files(paths)
 
 
-def in_language(language: str) -> dict[str, Any]:
-    """Return the fields of a submission for a language, whose version may stand after an @.
+def language_fields(language: str) -> dict[str, Any]:
+    """Return the submission fields for ``LANGUAGE`` or ``LANGUAGE@VERSION``.
 
-    >>> in_language("python@3.11")
+    >>> language_fields("python@3.11")
     {'language': 'python', 'requires': {'language_version': '3.11'}}
     """
     name, _, version = language.partition("@")
-    wish = {"requires": {"language_version": version}} if version else {}
-    return {"language": name, **wish}
+    requirement = {"requires": {"language_version": version}} if version else {}
+    return {"language": name, **requirement}
 
 
-def changes(
+def retry_overrides(
     source: str | None,
     stdin: str | None,
     args: list[str] | None,
-    asked: Asked,
+    asked: TaskFields,
     files: Sequence[Path] | None = None,
 ) -> dict[str, Any]:
-    """Return the fields that change when a task runs again. Raises CliError."""
+    """Return the fields to override when a task is retried. Raises CliError for conflicting options."""
     if files and (source is not None or any(path.is_dir() for path in files)):
         raise CliError(
-            "--file replaces files by their names. It works without folders and --source."
+            "--file replaces files by name. It cannot be used with directories or --source."
         )
-    new = with_files({}, files)
+    replacements = with_files({}, files)
     return {
-        "source": {"files": new["source"]} if new else None if source is None else read(source),
-        "stdin": None if stdin is None else read(stdin),
+        "source": {"files": replacements["source"]}
+        if replacements
+        else None
+        if source is None
+        else read_file_or_stdin(source),
+        "stdin": None if stdin is None else read_file_or_stdin(stdin),
         "args": args or None,
         **asked,
     }
 
 
-def read(file: str) -> bytes:
-    """Return the content of a file, or of our stdin for -."""
+def read_file_or_stdin(file: str) -> bytes:
+    """Return the content of a file, or of stdin for ``-``."""
     return sys.stdin.buffer.read() if file == "-" else Path(file).read_bytes()
 
 
-class Copy:
-    """Copies a task's output to ours, byte for byte, as it comes."""
+class OutputStreamer:
+    """Copies a task's stdout and stderr to this process's, byte for byte, as they arrive."""
 
-    def __init__(self, client: Client, id_: str) -> None:
+    def __init__(self, client: Client, task_id: str) -> None:
         self._client = client
-        self._id = id_
-        self._written = {"stdout": 0, "stderr": 0}
+        self._task_id = task_id
+        self._bytes_written = {"stdout": 0, "stderr": 0}
         self._attempt: int | None = None
 
-    def so_far(self) -> None:
-        """Copy what there is by now."""
-        for event in self._client.events(self._id):
-            self._take(event)
-            if event.id:  # all that was there when we asked
+    def copy_available(self) -> None:
+        """Copy the output produced so far."""
+        for event in self._client.events(self._task_id):
+            self._handle_event(event)
+            if event.id:  # caught up with the existing output
                 return
 
-    def to_the_end(self) -> Task:
-        """Copy until the task is done; returns it. Where results are compared, there is nothing to
-        copy before.
+    def copy_until_done(self) -> Task:
+        """Copy output until the task is done, and return the task.
+
+        The output of a replicated task is only copied at the end, after the results have been compared.
         """
-        if self._client.get(self._id).target_replicas < 2:
-            for event in self._client.events(self._id):
-                self._take(event)
-        task = self._client.wait(self._id)
-        if task.verdict is not None and _ran(task):
-            self._write_rest()
+        if self._client.get(self._task_id).target_replicas < 2:
+            for event in self._client.events(self._task_id):
+                self._handle_event(event)
+        task = self._client.wait(self._task_id)
+        if task.verdict is not None and _reached_execution(task):
+            self._write_remaining()
         return task
 
-    def _take(self, event: Event) -> None:
-        if event.stream not in self._written:
+    def _handle_event(self, event: Event) -> None:
+        if event.stream not in self._bytes_written:
             return
         if self._attempt not in (None, event.attempt):
-            complain("the machine was lost, so the program starts again")
-            self._written = dict.fromkeys(self._written, 0)
+            print_error("the machine was lost, so the program starts again")
+            self._bytes_written = dict.fromkeys(self._bytes_written, 0)
         self._attempt = event.attempt
-        have = self._written[event.stream]
-        fresh = event.data[max(0, have - event.offset) :]
-        if event.offset <= have and fresh:
-            self._write(event.stream, fresh)
+        written = self._bytes_written[event.stream]
+        new_data = event.data[max(0, written - event.offset) :]
+        if event.offset <= written and new_data:
+            self._write(event.stream, new_data)
 
     def _write(self, stream: str, data: bytes) -> None:
-        to = sys.stdout.buffer if stream == "stdout" else sys.stderr.buffer
-        to.write(data)
-        to.flush()
-        self._written[stream] += len(data)
+        destination = sys.stdout.buffer if stream == "stdout" else sys.stderr.buffer
+        destination.write(data)
+        destination.flush()
+        self._bytes_written[stream] += len(data)
 
-    def _write_rest(self) -> None:
-        """Write the rest of the result, since the live output may lag or have gaps."""
-        for stream, written in self._written.items():
-            rest = self._client.file(self._id, stream, written)
+    def _write_remaining(self) -> None:
+        """Write the remaining output from the result, because live output may lag or have gaps."""
+        for stream, written in self._bytes_written.items():
+            rest = self._client.file(self._task_id, stream, written)
             if rest:
                 self._write(stream, rest)
 
 
-def _ran(task: Task) -> bool:
+def _reached_execution(task: Task) -> bool:
     return task.status != "compile_failed"
 
 
-def follow(client: Client, id_: str) -> int:
-    """Print the output of a task and return the exit code of its end. An interrupt cancels it."""
+def follow_task(client: Client, task_id: str) -> int:
+    """Stream a task's output and return its exit code. Ctrl-C or a broken pipe cancels the task."""
     try:
-        return ending(Copy(client, id_).to_the_end(), client)
+        return report_outcome(OutputStreamer(client, task_id).copy_until_done(), client)
     except (KeyboardInterrupt, BrokenPipeError) as error:
-        _cancel(client, id_)
+        _cancel_and_wait(client, task_id)
         if isinstance(error, BrokenPipeError):
             raise
-        return INTERRUPTED
+        return EXIT_INTERRUPTED
 
 
-def _cancel(client: Client, id_: str) -> None:
+def _cancel_and_wait(client: Client, task_id: str) -> None:
     try:
-        client.cancel(id_)
-        client.wait(id_, 10.0)
-        complain("cancelled")
+        client.cancel(task_id)
+        client.wait(task_id, 10.0)
+        print_error("cancelled")
     except Conflict:
-        complain("interrupted after the end of the program")
+        print_error("interrupted after the end of the program")
     except (AccordClientError, TimeoutError) as error:
-        complain(f"interrupted; task {id_} may still run: {error}")
+        print_error(f"interrupted; task {task_id} may still run: {error}")
 
 
-def ending(task: Task, client: Client) -> int:
-    """Return the exit code of a done task. Another end than the program's own exit is explained in a line."""
-    if _not_compiled(task):
-        _show_compiler(task, client)
-    said = described(task, client)
-    if said:
-        complain(said)
+def report_outcome(task: Task, client: Client) -> int:
+    """Return the exit code for a done task. Unless the program exited normally, print the reason."""
+    if _has_compile_error(task):
+        _print_compiler_output(task, client)
+    description = describe_outcome(task, client)
+    if description:
+        print_error(description)
     return exit_code_of(task)
 
 
-def _not_compiled(task: Task) -> bool:
+def _has_compile_error(task: Task) -> bool:
     return task.status == "compile_failed" and task.verdict == "compile_error"
 
 
-def described(task: Task, client: Client) -> str:
-    """Return a sentence about the end of a task; empty for a program that exited by itself."""
-    if _not_compiled(task):
-        why = f", because it hit the limit {task.limit}" if task.limit else ""
-        return f"the program does not compile{why}"
+def describe_outcome(task: Task, client: Client) -> str:
+    """Describe how a task ended. Return an empty string if the program simply exited."""
+    if _has_compile_error(task):
+        reason = f", because it hit the limit {task.limit}" if task.limit else ""
+        return f"the program does not compile{reason}"
     if task.status == "cancelled":
         return "the task was cancelled"
     if task.verdict is None:
         return client.explain(task.id)
     if task.verdict.endswith("_limit"):
-        return _limit_hit(task)
+        return _describe_exceeded_limit(task)
     if task.signal is not None:
         return f"the program was killed by {_signal_name(task.signal)}"
     if task.finding is not None:
-        return f"{task.verdict.replace('_', ' ')}: {task.finding.message}{_in_cases(task)}"
-    return score(task)
+        return f"{task.verdict.replace('_', ' ')}: {task.finding.message}{_score_suffix(task)}"
+    return format_score(task)
 
 
-def score(task: Task) -> str:
-    """Return the points of a task, such as ``7 of 10 points``; empty for a task without points."""
+def format_score(task: Task) -> str:
+    """Format the score, such as ``7 of 10 points``. Return an empty string if there is none."""
     if task.score is None or task.most_score is None:
         return ""
     return f"{task.score:g} of {task.most_score:g} points"
 
 
-def _in_cases(task: Task) -> str:
-    return f" ({score(task)})" if task.cases else ""
+def _score_suffix(task: Task) -> str:
+    return f" ({format_score(task)})" if task.cases else ""
 
 
 def exit_code_of(task: Task) -> int:
-    """Return the exit code by which we tell how a task ended: that of its program, if it has one."""
-    if _not_compiled(task):
-        return COMPILE_FAILED
+    """Return the command's exit code for a done task: the program's own, if it has one."""
+    if _has_compile_error(task):
+        return EXIT_COMPILE_FAILED
     if task.status == "cancelled":
-        return INTERRUPTED
+        return EXIT_INTERRUPTED
     if task.verdict is None or task.verdict.endswith("_limit"):
-        return _LIMIT_CODES.get(task.verdict or "", OTHER)
+        return _LIMIT_EXIT_CODES.get(task.verdict or "", EXIT_OTHER_FAILURE)
     if task.signal is not None:
         return 128 + task.signal
     if task.finding is not None:
-        return OTHER
-    return task.exit_code if task.exit_code is not None else OTHER
+        return EXIT_OTHER_FAILURE
+    return task.exit_code if task.exit_code is not None else EXIT_OTHER_FAILURE
 
 
-def _show_compiler(task: Task, client: Client) -> None:
+def _print_compiler_output(task: Task, client: Client) -> None:
     for stream in ("compile_stdout", "compile_stderr"):
         sys.stderr.buffer.write(client.file(task.id, stream))
     sys.stderr.buffer.flush()
 
 
-def _limit_hit(task: Task) -> str:
+def _describe_exceeded_limit(task: Task) -> str:
     step = "the compiler" if task.status == "compile_failed" else "the program"
-    which = f" ({task.limit})" if task.limit else ""
-    return f"{step} hit the {(task.verdict or '').replace('_', ' ')}{which}"
+    limit_suffix = f" ({task.limit})" if task.limit else ""
+    return f"{step} hit the {(task.verdict or '').replace('_', ' ')}{limit_suffix}"
 
 
 def _signal_name(number: int) -> str:

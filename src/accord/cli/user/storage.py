@@ -1,4 +1,4 @@
-"""``accord storage`` and ``accord purge``: show and free what a user has stored."""
+"""``accord storage`` and ``accord purge``: show and free a user's storage."""
 
 from __future__ import annotations
 
@@ -8,36 +8,39 @@ from typing import Annotated
 from typer import Argument, Option
 
 from accord.cli.connection import connect
-from accord.cli.errors import USAGE, CliError
-from accord.cli.options import Json, Token, Url, seconds
-from accord.cli.output import print_json, print_table, printable
+from accord.cli.errors import EXIT_USAGE, CliError
+from accord.cli.options import Json, Token, Url, parse_duration
+from accord.cli.output import escape_unprintable, print_json, print_table
 from accord.client import Client
 from accord.clock import SystemClock
 from accord.core.lifecycle.status import Status
 from accord.core.model.units import format_size
 
-DONE = [status.value for status in Status if status.done]
+DONE_STATUSES = [status.value for status in Status if status.done]
 
 
 def storage(json: Json = False, url: Url = None, token: Token = None) -> None:
-    """Show how much you have stored, and how much you can store.
+    """Show your storage usage and quota.
 
     Administrators see all users.
     """
     with connect(url, token) as client:
-        found = client.storage()
+        usage = client.storage()
     if json:
-        print_json(found)
+        print_json(usage)
         return
-    sizes = ("used", "limit", "tasks", "files", "uploads")
-    rows = [(one["user"], *(format_size(one[name]) for name in sizes)) for one in found["items"]]
-    print_table(("user", *sizes), rows)
+    size_columns = ("used", "limit", "tasks", "files", "uploads")
+    rows = [
+        (item["user"], *(format_size(item[name]) for name in size_columns))
+        for item in usage["items"]
+    ]
+    print_table(("user", *size_columns), rows)
     free, size, reserve = (
-        format_size(found[f"disk_{name}"]) for name in ("free", "size", "reserve")
+        format_size(usage[f"disk_{name}"]) for name in ("free", "size", "reserve")
     )
     print(f"\n{free} of {size} are free on the disk. New tasks need more than {reserve}.")
-    if found["warning"]:
-        print(printable(found["warning"]))
+    if usage["warning"]:
+        print(escape_unprintable(usage["warning"]))
 
 
 def purge(
@@ -45,7 +48,9 @@ def purge(
     done: Annotated[bool, Option("--done", help="All your done tasks and batches.")] = False,
     older: Annotated[
         float | None,
-        Option(parser=seconds, metavar="TIME", help="With --done: only those older than this."),
+        Option(
+            parser=parse_duration, metavar="TIME", help="With --done: only those older than this."
+        ),
     ] = None,
     url: Url = None,
     token: Token = None,
@@ -55,25 +60,25 @@ def purge(
     Example: accord purge --done --older 7d
     """
     if bool(ids) == done:
-        raise CliError("Name the tasks, or delete all that are done with --done.", USAGE)
+        raise CliError("Name the tasks, or delete all that are done with --done.", EXIT_USAGE)
     with connect(url, token) as client:
-        for id_ in ids or ():
-            client.purge(id_)
+        for task_id in ids or ():
+            client.purge(task_id)
         if done:
             tasks, batches = _purge_done(client, older or 0.0)
             print(f"{tasks} tasks and {batches} batches deleted")
 
 
-def _purge_done(client: Client, older: float) -> tuple[int, int]:
-    """Delete what the caller has that is done and was submitted so many seconds ago; how much it was."""
-    until = datetime.fromtimestamp(SystemClock().now() - older, UTC).isoformat()
+def _purge_done(client: Client, min_age_seconds: float) -> tuple[int, int]:
+    """Delete the caller's done tasks and batches of at least this age. Return the two counts."""
+    until = datetime.fromtimestamp(SystemClock().now() - min_age_seconds, UTC).isoformat()
     user = client.storage()["user"]
-    batches = [one.id for one in client.batches(user=user, live="false", until=until)]
-    for id_ in batches:
-        client.purge_batch(id_)
-    tasks = 0
-    for task in client.list(user=user, status=DONE, until=until):
-        if not task.batch:  # those of a batch go with it
+    batch_ids = [batch.id for batch in client.batches(user=user, live="false", until=until)]
+    for batch_id in batch_ids:
+        client.purge_batch(batch_id)
+    task_count = 0
+    for task in client.list(user=user, status=DONE_STATUSES, until=until):
+        if not task.batch:  # tasks of a batch are deleted with the batch
             client.purge(task.id)
-            tasks += 1
-    return tasks, len(batches)
+            task_count += 1
+    return task_count, len(batch_ids)

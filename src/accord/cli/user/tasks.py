@@ -1,4 +1,4 @@
-"""Commands for tasks: submit, list, show, logs, cancel, retry, and those for dead letters."""
+"""Task commands: submit, list, show, logs, cancel, retry, and the dead letter commands."""
 
 from __future__ import annotations
 
@@ -6,61 +6,67 @@ from typing import Annotated
 
 from typer import Argument, Exit, Option, Typer
 
-from accord.cli.connection import connect, known
-from accord.cli.errors import complain
+from accord.cli.connection import connect, resolve_dependency_ids
+from accord.cli.errors import print_error
 from accord.cli.options import (
-    ANSWER,
-    CASES,
-    FEW_LIMITS,
-    LIMITS,
-    QUORUM,
-    RUN,
+    BASIC_LIMIT_OPTIONS,
+    EXECUTION_OPTIONS,
+    EXPECTED_OUTPUT_OPTIONS,
+    LIMIT_OPTIONS,
+    QUORUM_OPTIONS,
+    TEST_CASE_OPTIONS,
     Args,
-    Asked,
     Files,
+    IdempotencyKey,
     Json,
-    Keep,
-    Key,
     Labels,
     Language,
     Limit,
     Name,
-    NewFiles,
+    OutputPatterns,
+    ReplacementFiles,
+    SearchText,
     Since,
     Source,
     Stdin,
+    TaskFields,
     TaskId,
-    Text,
     Token,
     Until,
     Url,
-    User,
+    UserFilter,
     Wait,
     WaitStopped,
-    given,
-    labels,
-    takes,
+    parse_labels,
+    with_task_options,
+    without_none,
 )
 from accord.cli.output import (
-    print_facts,
-    print_found,
+    escape_unprintable,
+    print_fields,
     print_json,
     print_json_lines,
+    print_json_or_table,
     print_status,
     print_table,
-    printable,
 )
-from accord.cli.user.run import Copy, changes, exit_code_of, program, score, with_files
+from accord.cli.user.run import (
+    OutputStreamer,
+    exit_code_of,
+    format_score,
+    program_fields,
+    retry_overrides,
+    with_files,
+)
 from accord.client import Case, Client, Replica, Task
 from accord.core.model.units import format_seconds, format_size
 
-dead = Typer(
-    help="List tasks that failed for good by reason, and run them again.", no_args_is_help=True
+dead_letters_app = Typer(
+    help="List permanently failed tasks by cause, and replay them.", no_args_is_help=True
 )
 
-_DIGEST = 12
-"""Characters of a digest that are shown."""
-_AGREEMENT = {
+_DIGEST_PREFIX_CHARS = 12
+_VALIDITY_LABELS = {
     "init": "not compared yet",
     "valid": "agrees",
     "invalid": "differs",
@@ -70,9 +76,18 @@ _AGREEMENT = {
 }
 
 
-@takes("after", "on_finish", "environment", "secret_env", *LIMITS, *RUN, *QUORUM, *CASES)
+@with_task_options(
+    "after",
+    "on_finish",
+    "environment",
+    "secret_env",
+    *LIMIT_OPTIONS,
+    *EXECUTION_OPTIONS,
+    *QUORUM_OPTIONS,
+    *TEST_CASE_OPTIONS,
+)
 def submit(
-    file: Annotated[str, Argument(help="A source file, a folder, a .zip file, or - for stdin.")],
+    file: Annotated[str, Argument(help="A source file, a directory, a .zip file, or - for stdin.")],
     language: Language = None,
     stdin: Stdin = None,
     arg: Args = None,
@@ -93,10 +108,10 @@ def submit(
             help="Higher priorities run first. Above 0: only for administrators.",
         ),
     ] = 0,
-    keep: Keep = None,
-    key: Key = None,
+    keep: OutputPatterns = None,
+    key: IdempotencyKey = None,
     *,
-    asked: Asked,
+    asked: TaskFields,
     wait: Wait = False,
     json: Json = False,
     url: Url = None,
@@ -115,44 +130,44 @@ def submit(
 
       accord submit project.zip --compile 'make' --execute './main' --keep 'out/*'
     """
-    commands = given(compile=compile_, execute=execute)
-    fields = with_files(program(file, language, stdin, arg, commands), files)
+    commands = without_none(compile=compile_, execute=execute)
+    fields = with_files(program_fields(file, language, stdin, arg, commands), files)
     fields["name"] = name or fields["name"]
     with connect(url, token) as client:
-        fields |= {"labels": labels(label), "priority": priority, "outputs": keep or ()}
-        task = client.submit(key=key, **fields, **known(client, asked))
+        fields |= {"labels": parse_labels(label), "priority": priority, "outputs": keep or ()}
+        task = client.submit(key=key, **fields, **resolve_dependency_ids(client, asked))
         if wait:
-            task = await_(client, task.id)
+            task = wait_for_task(client, task.id)
     if json:
         print_json(task.raw)
     elif wait:
-        print(" ".join(filter(None, (task.id, task.status, score(task)))))
-        show_cases(task)
+        print(" ".join(filter(None, (task.id, task.status, format_score(task)))))
+        print_cases(task)
     else:
         print(task.id)
     if wait:
         raise Exit(exit_code_of(task))
 
 
-def await_(client: Client, id_: str) -> Task:
-    """Return the task when it is done. Whoever interrupts that is told how to cancel it."""
+def wait_for_task(client: Client, task_id: str) -> Task:
+    """Wait until the task is done and return it. On Ctrl-C, print how to cancel it."""
     try:
-        return client.wait(id_)
+        return client.wait(task_id)
     except KeyboardInterrupt:
-        complain(f"task {id_} continues. To cancel it: accord cancel {id_}")
+        print_error(f"task {task_id} continues. To cancel it: accord cancel {task_id}")
         raise
 
 
-def list_(
+def list_tasks(
     status: Annotated[
         list[str] | None, Option(help="Only tasks with this status. Can be repeated.")
     ] = None,
     label: Labels = None,
     batch: Annotated[str | None, Option(help="Only tasks of this batch.")] = None,
-    user: User = None,
+    user: UserFilter = None,
     since: Since = None,
     until: Until = None,
-    text: Text = None,
+    text: SearchText = None,
     dead: Annotated[
         str | None,
         Option(help="Only this group of dead letters. accord dead list shows the groups."),
@@ -179,15 +194,15 @@ def list_(
         "order": "oldest" if oldest else None,
     }
     with connect(url, token) as client:
-        found = client.list(limit=limit, **filters)
+        tasks = client.list(limit=limit, **filters)
         if json:
-            print_json_lines(task.raw for task in found)
+            print_json_lines(task.raw for task in tasks)
             return
         columns = ("id", "name", "language", "status", "verdict", "time", "memory")
-        print_table(columns, [_row(task) for task in found], yielding="name")
+        print_table(columns, [_task_row(task) for task in tasks], shrink_column="name")
 
 
-def _row(task: Task) -> tuple[object, ...]:
+def _task_row(task: Task) -> tuple[object, ...]:
     return (
         task.id,
         task.name,
@@ -202,76 +217,76 @@ def _row(task: Task) -> tuple[object, ...]:
 def show(
     task_id: TaskId, json: Json = False, wait: Wait = False, url: Url = None, token: Token = None
 ) -> None:
-    """Show a task: its status, its result and its output.
+    """Show a task's status, result and output.
 
-    If the task ran more than once, a table shows all replicas, and whether their results agree. The
-    result of the task has a *.
+    If the task ran more than once, a table lists its replicas and whether their results agree. The
+    canonical result is marked with *.
     """
     with connect(url, token) as client:
         task = client.wait(task_id) if wait else client.get(task_id)
-        why = client.explain(task_id)
+        explanation = client.explain(task_id)
     if json:
-        print_json({**task.raw, "explanation": why})
+        print_json({**task.raw, "explanation": explanation})
         return
-    print_facts(_facts(task, why))
+    print_fields(_task_fields(task, explanation))
     if len(task.replicas) > 1:
         columns = ("replica", "executor", "state", "verdict", "agreement", "output", "time")
         print()
-        print_table(columns, map(replica_row, task.replicas), yielding="executor")
+        print_table(columns, map(replica_row, task.replicas), shrink_column="executor")
         print()
-    show_cases(task)
+    print_cases(task)
     for stream in ("compile_stdout", "compile_stderr", "stdout", "stderr"):
-        _show_text(stream, getattr(task, stream))
-    _show_exception(task)
+        _print_stream(stream, getattr(task, stream))
+    _print_exception(task)
 
 
-def _failed_as(task: Task) -> str | None:
+def _format_error_class(task: Task) -> str | None:
     same = task.error_code == task.error_class
     return task.error_class if same else f"{task.error_class} ({task.error_code})"
 
 
-def _show_exception(task: Task) -> None:
-    """Print the lines that a Python program was at, with the values of its variables."""
+def _print_exception(task: Task) -> None:
+    """Print the stack frames of a Python exception, with their local variables."""
     if task.exception is None or not task.exception.frames:
         return
-    print(f"\n--- {printable(task.exception.type)}: values of the variables")
+    print(f"\n--- {escape_unprintable(task.exception.type)}: values of the variables")
     for frame in task.exception.frames:
-        print(printable(f"{frame['file']}:{frame['line']} {frame['function']}"))
+        print(escape_unprintable(f"{frame['file']}:{frame['line']} {frame['function']}"))
         for name, value in frame["locals"].items():
-            print(printable(f"    {name} = {value}"))
+            print(escape_unprintable(f"    {name} = {value}"))
 
 
-def _facts(task: Task, why: str) -> list[tuple[str, object]]:
+def _task_fields(task: Task, explanation: str) -> list[tuple[str, object]]:
     return [
         ("id", task.id),
         ("name", task.name),
         ("user", task.user),
         ("language", task.language),
         ("status", task.status),
-        ("why", why),
+        ("why", explanation),
         ("verdict", task.verdict),
-        ("score", score(task)),
+        ("score", format_score(task)),
         ("exit code", task.exit_code),
         ("signal", task.signal),
-        ("failed as", _failed_as(task)),
+        ("failed as", _format_error_class(task)),
         ("compiled", "before (cached)" if task.compile_cached else None),
         ("time", format_seconds(task.wall_time)),
-        ("processor", format_seconds(task.cpu_time)),
+        ("CPU time", format_seconds(task.cpu_time)),
         ("memory", format_size(task.peak_memory)),
         ("written", format_size(task.written)),
         ("added", task.add_time),
         ("done", task.done_time),
         ("runs", len(task.replicas)),
-        ("agreement", agreement(task)),
+        ("agreement", format_agreement(task)),
         ("kept", ", ".join(str(f.get("name", "")) for f in task.outputs)),
         ("not kept", ", ".join(task.outputs_dropped)),
     ]
 
 
-def _show_text(stream: str, text: str) -> None:
+def _print_stream(stream: str, text: str) -> None:
     if text:
         print(f"--- {stream}")
-        print("\n".join(printable(line) for line in text.splitlines()))
+        print("\n".join(escape_unprintable(line) for line in text.splitlines()))
 
 
 def logs(
@@ -284,11 +299,11 @@ def logs(
 ) -> None:
     """Print the output of a task."""
     with connect(url, token) as client:
-        copy = Copy(client, task_id)
+        streamer = OutputStreamer(client, task_id)
         if follow or client.get(task_id).done:
-            copy.to_the_end()
+            streamer.copy_until_done()
         else:
-            copy.so_far()
+            streamer.copy_available()
 
 
 def cancel(
@@ -300,33 +315,33 @@ def cancel(
 ) -> None:
     """Cancel tasks. Their running programs are killed."""
     with connect(url, token) as client:
-        for id_ in task_ids:
-            task = client.cancel(id_)
-            print_status(client.wait(id_) if wait else task, json=json)
+        for task_id in task_ids:
+            task = client.cancel(task_id)
+            print_status(client.wait(task_id) if wait else task, json=json)
 
 
-@takes(*FEW_LIMITS, *RUN, *CASES)
+@with_task_options(*BASIC_LIMIT_OPTIONS, *EXECUTION_OPTIONS, *TEST_CASE_OPTIONS)
 def retry(
     task_id: TaskId,
     source: Source = None,
-    files: NewFiles = None,
+    files: ReplacementFiles = None,
     stdin: Stdin = None,
     arg: Args = None,
     *,
-    asked: Asked,
+    asked: TaskFields,
     json: Json = False,
     url: Url = None,
     token: Token = None,
 ) -> None:
     """Run a done task again as a new task, and print the new id.
 
-    Options change the new task.
+    Options override the original task's settings.
 
-    Example: accord retry 01JGZ4T3V5 --source mended.py --memory 1G
+    Example: accord retry 01JGZ4T3V5 --source fixed.py --memory 1G
     """
-    different = changes(source, stdin, arg, asked, files)
+    overrides = retry_overrides(source, stdin, arg, asked, files)
     with connect(url, token) as client:
-        task = client.retry(task_id, **different)
+        task = client.retry(task_id, **overrides)
     if json:
         print_json(task.raw)
     else:
@@ -336,43 +351,45 @@ def retry(
 # -- dead letters ---------------------------------------------------------------------------
 
 
-@dead.command(name="list")
-def list_dead(json: Json = False, url: Url = None, token: Token = None) -> None:
+@dead_letters_app.command(name="list")
+def list_dead_letters(json: Json = False, url: Url = None, token: Token = None) -> None:
     """List the groups of dead letters, the largest group first.
 
     Example: accord dead list
     """
     with connect(url, token) as client:
-        groups = client.dead()
-    rows = [(one["name"], one["number"], one["latest"]["id"], one["why"]) for one in groups]
-    print_found(groups, ("group", "tasks", "latest", "why"), rows, json=json)
+        groups = client.dead_letters()
+    rows = [
+        (group["name"], group["number"], group["latest"]["id"], group["why"]) for group in groups
+    ]
+    print_json_or_table(groups, ("group", "tasks", "latest", "why"), rows, json=json)
 
 
-@dead.command()
-@takes(*FEW_LIMITS, *RUN, *ANSWER)
+@dead_letters_app.command()
+@with_task_options(*BASIC_LIMIT_OPTIONS, *EXECUTION_OPTIONS, *EXPECTED_OUTPUT_OPTIONS)
 def replay(
     group: Annotated[str, Argument(help="The group's name, from the list.")],
     source: Source = None,
     stdin: Stdin = None,
     arg: Args = None,
     *,
-    asked: Asked,
+    asked: TaskFields,
     json: Json = False,
     url: Url = None,
     token: Token = None,
 ) -> None:
     """Submit all tasks of a group again, and print the new ids.
 
-    Options change the new tasks.
+    Options override the original tasks' settings.
 
     Examples:
       accord dead replay memory_limit:memory_limit:1f2e3d4c --memory 2G
 
-      accord dead replay runtime_error:exception:1f2e3d4c --source mended.py
+      accord dead replay runtime_error:exception:1f2e3d4c --source fixed.py
     """
-    different = changes(source, stdin, arg, asked)
+    overrides = retry_overrides(source, stdin, arg, asked)
     with connect(url, token) as client:
-        ids = client.replay(group, **different)
+        ids = client.replay(group, **overrides)
     if json:
         print_json(ids)
     else:
@@ -382,8 +399,8 @@ def replay(
 # -- how tasks are shown ---------------------------------------------------------------------
 
 
-def show_cases(task: Task) -> None:
-    """Print a table of a task's cases, if it has any."""
+def print_cases(task: Task) -> None:
+    """Print a table of the task's test cases, if it has any."""
     columns = ("case", "verdict", "points", "time", "memory", "what is wrong")
     if task.cases:
         print_table(columns, map(_case_row, task.cases), overflow="fold")
@@ -402,31 +419,31 @@ def _case_row(case: Case) -> tuple[object, ...]:
     )
 
 
-def agreement(task: Task) -> str:
-    """Return how many results agree with the task's; empty for a task that wants one result."""
+def format_agreement(task: Task) -> str:
+    """Describe how many results agree with the canonical one. Empty if the quorum is 1."""
     if task.quorum < 2:
         return ""
-    if not task.agreeing:
+    if not task.agreeing_count:
         return f"{task.quorum // 2 + 1} of {task.quorum} must agree"
-    return f"{task.agreeing} of {task.results} agree"
+    return f"{task.agreeing_count} of {task.result_count} agree"
 
 
 def replica_row(replica: Replica) -> tuple[object, ...]:
     """Return the cells of a replica in the table of ``accord show``."""
-    where = f"{replica.executor} of {replica.owner}" if replica.owner else replica.executor
+    executor = f"{replica.executor} of {replica.owner}" if replica.owner else replica.executor
     return (
         f"{replica.number}{' *' if replica.canonical else ''}",
-        where,
+        executor,
         replica.outcome or replica.phase or replica.state,
         replica.verdict or "",
-        _agreement(replica),
-        (replica.digest or "")[:_DIGEST],
+        _validity_label(replica),
+        (replica.digest or "")[:_DIGEST_PREFIX_CHARS],
         format_seconds(replica.wall_time),
     )
 
 
-def _agreement(replica: Replica) -> str:
+def _validity_label(replica: Replica) -> str:
     if replica.outcome == "validate_error":
         return "unreadable"
-    known = _AGREEMENT.get(replica.validity, replica.validity)
-    return known if replica.outcome == "success" else ""
+    label = _VALIDITY_LABELS.get(replica.validity, replica.validity)
+    return label if replica.outcome == "success" else ""

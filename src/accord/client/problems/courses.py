@@ -1,4 +1,4 @@
-"""The part of the client that speaks of courses: people, problems in an order, and scores."""
+"""The client's methods for courses: members, an ordered list of problems, and scores."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from urllib.parse import quote
 
 from accord.client.problems.methods import ProblemMethods
 
-_PATH = "/api/v1/courses"
+_COURSES_PATH = "/api/v1/courses"
 
 
 class CourseMethods(ProblemMethods):
@@ -16,47 +16,53 @@ class CourseMethods(ProblemMethods):
 
     def courses(self) -> Sequence[Mapping[str, Any]]:
         """Return the courses that you are in or teach."""
-        found: Sequence[Mapping[str, Any]] = self._http.json("GET", _PATH, repeat=True)["items"]
-        return found
+        courses: Sequence[Mapping[str, Any]] = self._http.json("GET", _COURSES_PATH, repeat=True)[
+            "items"
+        ]
+        return courses
 
-    def change_course(self, name: str, **fields: Any) -> Mapping[str, Any]:
-        """Make a course, or change its ``title``, ``people``, ``teachers`` or ``problems``. Return it.
+    def update_course(self, name: str, **fields: Any) -> Mapping[str, Any]:
+        """Create a course, or update its ``title``, ``people``, ``teachers`` or ``problems``, and return
+        it.
 
-        What you leave out stays as it is.
+        Omitted fields are unchanged.
         """
-        found: Mapping[str, Any] = self._http.json("PUT", _path(name), repeat=True, json=fields)
-        return found
+        course: Mapping[str, Any] = self._http.json(
+            "PUT", _course_path(name), repeat=True, json=fields
+        )
+        return course
 
     def delete_course(self, name: str) -> None:
-        """Delete a course. What its people submitted stays."""
-        self._http.request("DELETE", _path(name), repeat=False)
+        """Delete a course. Its members' submissions are kept."""
+        self._http.request("DELETE", _course_path(name), repeat=False)
 
     def add_people(
-        self, course: str, people: Sequence[str], *, again: bool = False
+        self, course: str, people: Sequence[str], *, reissue_tokens: bool = False
     ) -> Sequence[Mapping[str, str | None]]:
-        """Add users to a course, which may be new. Return for each ``user`` the ``token`` and a ``link`` for
-        signing in; None if they had a token already.
+        """Add users to a course, creating it if necessary.
 
-        No token can be read again. ``again``: make a new one for all, in place of the one that they had.
+        Returns each ``user`` with a ``token`` and a sign-in ``link``, or None if the user already had a
+        token. Tokens cannot be retrieved later. ``reissue_tokens`` replaces the token of every listed
+        user.
         """
-        body = {"people": list(people), "again": again}
-        found: Sequence[Mapping[str, str | None]] = self._http.json(
-            "POST", f"{_path(course)}/people", json=body
+        body = {"people": list(people), "again": reissue_tokens}
+        credentials: Sequence[Mapping[str, str | None]] = self._http.json(
+            "POST", f"{_course_path(course)}/people", json=body
         )["items"]
-        return found
+        return credentials
 
     def course_scores(self, course: str, problem: str = "") -> Mapping[str, Any]:
-        """Return the scores of a course: people by problems, or by the tests of one problem."""
-        path, asked = f"{_path(course)}/scores", {"problem": problem}
-        found: Mapping[str, Any] = self._http.json("GET", path, repeat=True, params=asked)
-        return found
+        """Return a course's scoreboard: users by problem, or by test case if ``problem`` is given."""
+        path, query = f"{_course_path(course)}/scores", {"problem": problem}
+        scores: Mapping[str, Any] = self._http.json("GET", path, repeat=True, params=query)
+        return scores
 
-    def course_table(self, course: str, problem: str = "") -> str:
-        """Return the same as CSV."""
-        asked = {"problem": problem, "format": "csv"}
-        path = f"{_path(course)}/scores"
-        return self._http.request("GET", path, repeat=True, params=asked).text
+    def course_scores_csv(self, course: str, problem: str = "") -> str:
+        """Return the scoreboard of ``course_scores`` as CSV."""
+        query = {"problem": problem, "format": "csv"}
+        path = f"{_course_path(course)}/scores"
+        return self._http.request("GET", path, repeat=True, params=query).text
 
 
-def _path(name: str) -> str:
-    return f"{_PATH}/{quote(name, safe='')}"
+def _course_path(name: str) -> str:
+    return f"{_COURSES_PATH}/{quote(name, safe='')}"

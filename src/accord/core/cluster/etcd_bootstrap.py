@@ -1,6 +1,7 @@
-"""Decide how a judicator's etcd finds its cluster: begin one, join one, or wait.
+"""Decide whether a judicator's etcd bootstraps a cluster, joins one, or waits.
 
-Two that start together must never make two clusters. Silence is no answer: who does not speak may have one.
+Nodes that start together must never form two clusters. A node that does not respond may already have one,
+so silence is never taken as "no cluster".
 """
 
 from __future__ import annotations
@@ -19,51 +20,51 @@ class EtcdMember(msgspec.Struct, frozen=True, kw_only=True):
     name: str
     """Empty until a member that was added later has started for the first time."""
     peers: tuple[str, ...]
-    """URLs by which members reach it."""
+    """Its peer URLs."""
     clients: tuple[str, ...]
-    """URLs by which clients do; none until it has started in a cluster that works."""
+    """Its client URLs. Empty until it has started in a working cluster."""
     learner: bool
     """True if it has no vote yet."""
 
 
 class InitialMember(msgspec.Struct, frozen=True, kw_only=True):
-    """A node that may begin a cluster, alone or with others."""
+    """A node that may bootstrap a cluster, alone or with others."""
 
     name: str
     peer: str
-    """The URL by which other members will reach it."""
+    """Its peer URL."""
 
 
 class NoCluster(msgspec.Struct, frozen=True, kw_only=True):
-    """An answer: alive, no cluster."""
+    """A probe response: the node is up, but has no cluster."""
 
     initial_member: InitialMember
     instance: str = ""
-    """Tells one process from another at the same address."""
+    """Distinguishes processes at the same address."""
 
 
 class EtcdCluster(msgspec.Struct, frozen=True, kw_only=True):
-    """An answer: these are the members of my cluster."""
+    """A probe response: the members of the node's cluster."""
 
     id: str
     members: tuple[EtcdMember, ...]
 
     @property
     def formed(self) -> bool:
-        """True if it ever worked. Until then its members are only meant to be that."""
+        """True if the cluster has ever worked. Until then, its members are only planned."""
         return any(member.clients for member in self.members)
 
 
-Answer: TypeAlias = NoCluster | EtcdCluster | None
-"""The answer of an address; None: there was none."""
+ProbeResponse: TypeAlias = NoCluster | EtcdCluster | None
+"""None if the node did not respond."""
 
 
-class Begin(msgspec.Struct, frozen=True, kw_only=True):
-    """Begin a cluster of these, each of which does the same."""
+class Bootstrap(msgspec.Struct, frozen=True, kw_only=True):
+    """Bootstrap a cluster with these members, each of which does the same."""
 
     initial_members: tuple[InitialMember, ...]
-    follows: bool = False
-    """True if another of them has begun already."""
+    already_started: bool = False
+    """True if another of them has already started it."""
 
 
 class Join(msgspec.Struct, frozen=True, kw_only=True):
@@ -73,107 +74,115 @@ class Join(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Wait(msgspec.Struct, frozen=True, kw_only=True):
-    """Ask again."""
+    """Probe again later."""
 
-    why: str
-    """For a person who wonders."""
-
-
-Step: TypeAlias = Begin | Join | Wait
+    reason: str
+    """Human-readable."""
 
 
-def decide_by_join(heard: Mapping[str, Answer]) -> Join | Wait:
-    """For a node that was told whom to join. It never begins a cluster."""
-    formed = _formed(heard)
+BootstrapDecision: TypeAlias = Bootstrap | Join | Wait
+
+
+def decide_by_join(responses: Mapping[str, ProbeResponse]) -> Join | Wait:
+    """Decide for a node that was given addresses to join. It never bootstraps a cluster."""
+    formed = _working_cluster(responses)
     if formed is not None:
         return Join(cluster=formed)
-    return Wait(why=f"none of {', '.join(heard) or 'the others'} has a cluster that works")
+    return Wait(reason=f"none of {', '.join(responses) or 'the others'} has a working cluster")
 
 
 def decide_by_members(
-    initial_members: Sequence[InitialMember], heard: Mapping[str, Answer]
-) -> Step:
-    """For a node that was told all ``initial_members``, itself among them.
+    initial_members: Sequence[InitialMember], responses: Mapping[str, ProbeResponse]
+) -> BootstrapDecision:
+    """Decide for a node that was given all ``initial_members``, including itself.
 
-    Their list is the cluster's identity, and it works only once most of them are there: so two
-    cannot arise. That most have answered before makes sure that this node has not merely lost its
-    data while the others are away.
+    The list identifies the cluster, which works only with a majority, so two clusters cannot form. Waiting
+    for a majority of responses first rules out that this node has merely lost its data while the others
+    are down.
     """
-    formed = _formed(heard)
+    formed = _working_cluster(responses)
     if formed is not None:
         return Join(cluster=formed)
-    for address, answer in heard.items():
-        if isinstance(answer, EtcdCluster) and not _same(answer, initial_members):
-            return Wait(why=f"{address} was told other first members; the list must be the same")
-    there = 1 + sum(answer is not None for answer in heard.values())
-    if there < majority(len(initial_members)):
+    for address, response in responses.items():
+        if isinstance(response, EtcdCluster) and not _has_same_peers(response, initial_members):
+            return Wait(
+                reason=f"{address} has different initial members; the list must be the same"
+            )
+    reachable = 1 + sum(response is not None for response in responses.values())
+    if reachable < majority(len(initial_members)):
         return Wait(
-            why=f"{there} of {len(initial_members)} first members are there, which is no majority"
+            reason=f"{reachable} of {len(initial_members)} initial members are up, which is not a majority"
         )
-    return Begin(initial_members=tuple(initial_members))
+    return Bootstrap(initial_members=tuple(initial_members))
 
 
 def decide_by_discovery(
-    me: InitialMember, address: str, heard: Mapping[str, Answer], initial_size: int = 0
-) -> Step:
-    """For a node that finds the others' addresses under a name. ``heard`` has what each answered.
+    me: InitialMember, address: str, responses: Mapping[str, ProbeResponse], initial_size: int = 0
+) -> BootstrapDecision:
+    """Decide for a node that discovers the others' addresses by name.
 
-    The lowest address begins once every other has answered that it waits, which is also its promise
-    not to begin one itself: alone, so that the others join it; where ``initial_size`` is known, with
-    that many.
+    The lowest address bootstraps once all others have responded that they have no cluster, which is also
+    their promise not to bootstrap one. It starts with ``initial_size`` members if that is set, and
+    otherwise alone, for the others to join.
     """
-    formed = _formed(heard)
+    formed = _working_cluster(responses)
     if formed is not None:
         return Join(cluster=formed)
-    for answer in heard.values():
-        if isinstance(answer, EtcdCluster):
-            return _follow(me, answer)
-    if 1 + len(heard) < initial_size:
-        return Wait(why=f"{1 + len(heard)} of {initial_size} first judicators are there")
-    silent = [other for other, answer in heard.items() if answer is None]
+    for response in responses.values():
+        if isinstance(response, EtcdCluster):
+            return _decide_for_forming_cluster(me, response)
+    if 1 + len(responses) < initial_size:
+        return Wait(reason=f"{1 + len(responses)} of {initial_size} initial judicators are up")
+    silent = [other for other, response in responses.items() if response is None]
     if silent:
-        return Wait(why=f"no answer from {', '.join(silent)}, where there may be a cluster")
-    order = by_address([address, *heard])
+        return Wait(reason=f"no response from {', '.join(silent)}, where there may be a cluster")
+    order = sort_addresses([address, *responses])
     if order[0] != address:
-        return Wait(why=f"{order[0]} has the lowest address and begins the cluster")
-    waiting = {
-        a: answer.initial_member for a, answer in heard.items() if isinstance(answer, NoCluster)
+        return Wait(reason=f"{order[0]} has the lowest address and bootstraps the cluster")
+    candidates = {
+        a: response.initial_member
+        for a, response in responses.items()
+        if isinstance(response, NoCluster)
     }
-    first = order[: max(1, initial_size)]
-    return Begin(initial_members=tuple({**waiting, address: me}[a] for a in first))
+    chosen = order[: max(1, initial_size)]
+    return Bootstrap(initial_members=tuple({**candidates, address: me}[a] for a in chosen))
 
 
-def _follow(me: InitialMember, begun: EtcdCluster) -> Step:
-    """Another has begun a cluster, which does not work yet."""
-    initial_members = tuple(InitialMember(name=m.name, peer=m.peers[0]) for m in begun.members)
+def _decide_for_forming_cluster(me: InitialMember, forming: EtcdCluster) -> BootstrapDecision:
+    """Decide after another node has bootstrapped a cluster that does not work yet."""
+    initial_members = tuple(InitialMember(name=m.name, peer=m.peers[0]) for m in forming.members)
     if me in initial_members:
-        return Begin(initial_members=initial_members, follows=True)
-    return Wait(why="the first judicators begin their cluster")
+        return Bootstrap(initial_members=initial_members, already_started=True)
+    return Wait(reason="the initial judicators are bootstrapping the cluster")
 
 
-def _formed(heard: Mapping[str, Answer]) -> EtcdCluster | None:
-    """Return the cluster that works; the largest, should there be several."""
-    found = [a for a in heard.values() if isinstance(a, EtcdCluster) and a.formed]
-    return max(found, key=lambda cluster: (len(cluster.members), cluster.id), default=None)
+def _working_cluster(responses: Mapping[str, ProbeResponse]) -> EtcdCluster | None:
+    """Return the working cluster, if any; the largest if there are several."""
+    clusters = [
+        response
+        for response in responses.values()
+        if isinstance(response, EtcdCluster) and response.formed
+    ]
+    return max(clusters, key=lambda cluster: (len(cluster.members), cluster.id), default=None)
 
 
-def _same(cluster: EtcdCluster, initial_members: Sequence[InitialMember]) -> bool:
+def _has_same_peers(cluster: EtcdCluster, initial_members: Sequence[InitialMember]) -> bool:
     peers = sorted(peer for member in cluster.members for peer in member.peers)
     return peers == sorted(initial_member.peer for initial_member in initial_members)
 
 
-def by_address(addresses: Sequence[str]) -> list[str]:
-    """IP addresses in an order that is the same for everybody.
+def sort_addresses(addresses: Sequence[str]) -> list[str]:
+    """Sort and deduplicate IP addresses, in an order that is the same on every node.
 
-    >>> by_address(["10.0.0.10", "fd00::1", "10.0.0.9"])
+    >>> sort_addresses(["10.0.0.10", "fd00::1", "10.0.0.9"])
     ['10.0.0.9', '10.0.0.10', 'fd00::1']
     """
 
-    def place(address: str) -> tuple[int, int]:
+    def sort_key(address: str) -> tuple[int, int]:
         parsed = ipaddress.ip_address(address)
         return parsed.version, int(parsed)
 
-    return sorted(set(addresses), key=place)
+    return sorted(set(addresses), key=sort_key)
 
 
 def majority(voters: int) -> int:
@@ -185,12 +194,13 @@ def majority(voters: int) -> int:
     return voters // 2 + 1
 
 
-def initial_cluster(me: InitialMember, members: Sequence[EtcdMember]) -> str:
-    """Return the members as etcd wants them from one that joins. Those without a name get one of their own,
-    since etcd takes members of one name for one member.
+def format_initial_cluster(me: InitialMember, members: Sequence[EtcdMember]) -> str:
+    """Return etcd's ``--initial-cluster`` value for a joining node.
+
+    Unnamed members are named by their id, because etcd treats entries with the same name as one member.
 
     >>> joiner = EtcdMember(id=10, name="", peers=("http://b:2380",), clients=(), learner=True)
-    >>> initial_cluster(InitialMember(name="b", peer="http://b:2380"), [joiner])
+    >>> format_initial_cluster(InitialMember(name="b", peer="http://b:2380"), [joiner])
     'b=http://b:2380'
     """
     return ",".join(

@@ -1,7 +1,7 @@
-"""The token by which a node joins a cluster, signed by the cluster's authority.
+"""The signed token with which a node joins a cluster.
 
-It says for what role it is and until when, and by what the new node knows the cluster, so that nobody can
-pose as it.
+It carries the node's role, an expiry time, and the fingerprint of the cluster's certificate authority
+(CA), so that nobody can impersonate the cluster to the new node.
 """
 
 from __future__ import annotations
@@ -15,13 +15,12 @@ import msgspec
 
 from accord.core.model.errors import Forbidden, Invalid
 
-_BEGINNING = "accord-node-"
-_MAC = 24
-"""Bytes of the signature."""
+_TOKEN_PREFIX = "accord-node-"
+_MAC_BYTES = 24
 
 
 class JoinToken(msgspec.Struct, frozen=True, kw_only=True, array_like=True):
-    """The content of a token."""
+    """The payload of a join token."""
 
     id: bytes
     """8 random bytes."""
@@ -30,72 +29,74 @@ class JoinToken(msgspec.Struct, frozen=True, kw_only=True, array_like=True):
     expires: int
     """Seconds since the epoch, by the judicators' clocks."""
     authority: bytes = b""
-    """The SHA-256 of the authority's certificate."""
+    """The SHA-256 of the CA certificate."""
     judicators: tuple[str, ...] = ()
-    """``host:port`` of judicators that may be there."""
+    """``host:port`` of judicators to try."""
     reusable: bool = False
-    """True if any number of nodes may join by it until it expires; else one."""
+    """True if any number of nodes may use it until it expires. Otherwise only one may."""
 
     owner: str = ""
-    """Of a token for machines of somebody else: who that is."""
+    """For a volunteer's token: the volunteer's name."""
 
     @property
     def name(self) -> str:
-        """The id as people write it."""
+        """The id in hexadecimal, for display."""
         return self.id.hex()
 
 
 _decoder = msgspec.msgpack.Decoder(JoinToken)
 
 
-def written(token: JoinToken, secret: bytes) -> str:
-    """The token as text, signed with the authority's ``secret``.
+def encode_token(token: JoinToken, secret: bytes) -> str:
+    """Encode a token as a string, signed with the CA's ``secret``.
 
     >>> token = JoinToken(id=b"12345678", role="executor", expires=9, authority=bytes(32))
-    >>> text = written(token, b"secret")
-    >>> read(text) == token, check(text, b"secret", now=8.0) == token
+    >>> text = encode_token(token, b"secret")
+    >>> decode_unverified(text) == token, verify_token(text, b"secret", now=8.0) == token
     (True, True)
     """
     body = msgspec.msgpack.encode(token)
-    return _BEGINNING + base64.urlsafe_b64encode(_mac(body, secret) + body).decode().rstrip("=")
+    return _TOKEN_PREFIX + base64.urlsafe_b64encode(_mac(body, secret) + body).decode().rstrip("=")
 
 
-def read(text: str) -> JoinToken:
-    """Return what a token says, whoever signed it. Raises Invalid where the text is none."""
-    return _parts(text)[1]
+def decode_unverified(text: str) -> JoinToken:
+    """Decode a token without verifying its signature. Raises Invalid if it is malformed."""
+    return _split_token(text)[1]
 
 
-def check(text: str, secret: bytes, now: float) -> JoinToken:
-    """Return what a token says that was signed with ``secret``. Raises Forbidden, Invalid."""
-    mac, token, body = _parts(text)
+def verify_token(text: str, secret: bytes, now: float) -> JoinToken:
+    """Decode and verify a token. Raises Invalid if it is malformed, Forbidden if foreign or expired."""
+    mac, token, body = _split_token(text)
     if not hmac.compare_digest(mac, _mac(body, secret)):
-        raise Forbidden(f"This join token belongs to another cluster. {_ANOTHER}")
+        raise Forbidden(f"This join token belongs to another cluster. {_NEW_TOKEN_HINT}")
     if now >= token.expires:
-        raise Forbidden(f"This join token has expired. {_ANOTHER}")
+        raise Forbidden(f"This join token has expired. {_NEW_TOKEN_HINT}")
     return token
 
 
-_ANOTHER = (
+_NEW_TOKEN_HINT = (
     "Create another one on the machine of a judicator, or where accord up runs: accord token create --node "
     "ROLE"
 )
 
 
-def _parts(text: str) -> tuple[bytes, JoinToken, bytes]:
-    coded = text.strip().removeprefix(_BEGINNING)
+def _split_token(text: str) -> tuple[bytes, JoinToken, bytes]:
+    """Return (MAC, token, signed bytes)."""
+    encoded = text.strip().removeprefix(_TOKEN_PREFIX)
     try:
-        data = base64.b64decode(coded + "=" * (-len(coded) % 4), altchars=b"-_", validate=True)
-        return data[:_MAC], _decoder.decode(data[_MAC:]), data[_MAC:]
+        data = base64.b64decode(encoded + "=" * (-len(encoded) % 4), altchars=b"-_", validate=True)
+        return data[:_MAC_BYTES], _decoder.decode(data[_MAC_BYTES:]), data[_MAC_BYTES:]
     except (binascii.Error, ValueError, msgspec.MsgspecError) as error:
         raise Invalid(
-            f"This is not a join token. A join token is one word and begins with {_BEGINNING}. {_ANOTHER}",
+            "This is not a join token. A join token is one word and begins with "
+            f"{_TOKEN_PREFIX}. {_NEW_TOKEN_HINT}",
             field="token",
         ) from error
 
 
 def is_join_token(text: str) -> bool:
-    return text.startswith(_BEGINNING)
+    return text.startswith(_TOKEN_PREFIX)
 
 
 def _mac(body: bytes, secret: bytes) -> bytes:
-    return hmac.digest(secret, body, hashlib.sha256)[:_MAC]
+    return hmac.digest(secret, body, hashlib.sha256)[:_MAC_BYTES]

@@ -1,4 +1,4 @@
-"""The identity of a cluster's node: its certificate has the URI ``accord://ROLE/NAME``."""
+"""The identity of a node: the URI ``accord://ROLE/NAME`` in its TLS certificate."""
 
 from __future__ import annotations
 
@@ -12,77 +12,81 @@ from accord.core.model.errors import Forbidden, Invalid
 
 JUDICATOR, EXECUTOR, GATEWAY = "judicator", "executor", "gateway"
 ROLES = (JUDICATOR, EXECUTOR, GATEWAY)
-PUBLIC = "public"
-"""The role in certificates and tokens of executors that belong to others. They get only public tasks. Former
-versions know no such role, and let none of them in.
+PUBLIC_ROLE = "public"
+"""The role in the certificates and tokens of volunteers' executors, which get only public tasks.
+
+Older versions do not know this role, and so reject these executors.
 """
 
 _SCHEME = "accord://"
-_LONGEST = 128
+_MAX_NAME_CHARS = 128
 
 
 class Peer(msgspec.Struct, frozen=True, kw_only=True):
-    """The node at the other end of a connection, by its certificate."""
+    """The node at the other end of a connection, as its certificate identifies it."""
 
     role: str
     name: str
     serial: str = ""
-    """The certificate's number, in upper case hexadecimal digits."""
+    """The certificate's serial number, in uppercase hexadecimal."""
     owner: str = ""
-    """Of an executor that belongs to somebody else: who that is. It gets only public tasks."""
+    """For a volunteer's executor: the volunteer's name. Such an executor gets only public tasks."""
 
     @property
     def uri(self) -> str:
-        """As the certificate has it.
+        """The URI in its certificate.
 
         >>> Peer(role="executor", name="lab 7").uri
         'accord://executor/lab%207'
         >>> Peer(role="executor", name="pi", owner="ada").uri
         'accord://public/ada/pi'
         """
-        parts = (PUBLIC, self.owner, self.name) if self.owner else (self.role, self.name)
+        parts = (PUBLIC_ROLE, self.owner, self.name) if self.owner else (self.role, self.name)
         return _SCHEME + "/".join(quote(part, safe="") for part in parts)
 
 
-def peer(role: str, name: str) -> Peer:
-    """Return the node that wants a certificate. Raises Invalid if role or name are not possible."""
+def validate_peer(role: str, name: str) -> Peer:
+    """Return the identity for a certificate request. Raises Invalid for a bad role or name."""
     if role not in ROLES:
         raise Invalid(
             f"The role of a node must be one of {', '.join(ROLES)}, not {role!r}.", field="role"
         )
-    if not 0 < len(name) <= _LONGEST or not name.isprintable():
+    if not 0 < len(name) <= _MAX_NAME_CHARS or not name.isprintable():
         raise Invalid(
-            f"The name of a node must have 1 to {_LONGEST} printable characters.", field="name"
+            f"The name of a node must have 1 to {_MAX_NAME_CHARS} printable characters.",
+            field="name",
         )
     return Peer(role=role, name=name)
 
 
-def peer_of(certificate: Mapping[str, Any] | None) -> Peer | None:
-    """Whom a certificate names that was checked already, in the form of ``ssl.SSLSocket.getpeercert``;
-    None where there is none, or it names no node.
+def peer_from_certificate(certificate: Mapping[str, Any] | None) -> Peer | None:
+    """Return the node that a verified certificate names, or None if there is no certificate or no such
+    name.
+
+    ``certificate`` has the format of ``ssl.SSLSocket.getpeercert``.
 
     >>> names = (("DNS", "localhost"), ("URI", "accord://executor/lab%207"))
-    >>> peer_of({"serialNumber": "0A", "subjectAltName": names})
+    >>> peer_from_certificate({"serialNumber": "0A", "subjectAltName": names})
     Peer(role='executor', name='lab 7', serial='0A', owner='')
-    >>> peer_of({"subjectAltName": (("URI", "accord://public/ada/pi"),)})
+    >>> peer_from_certificate({"subjectAltName": (("URI", "accord://public/ada/pi"),)})
     Peer(role='executor', name='pi', serial='', owner='ada')
-    >>> peer_of({"subjectAltName": (("URI", "accord://root/x"),)}), peer_of(None)
+    >>> peer_from_certificate({"subjectAltName": (("URI", "accord://root/x"),)}), peer_from_certificate(None)
     (None, None)
     """
-    found = certificate or {}
-    for kind, value in found.get("subjectAltName", ()):
+    fields = certificate or {}
+    for kind, value in fields.get("subjectAltName", ()):
         role, *names = map(unquote, value.removeprefix(_SCHEME).split("/"))
         if kind != "URI" or not value.startswith(_SCHEME) or not all(names):
             continue
-        serial = found.get("serialNumber", "")
+        serial = fields.get("serialNumber", "")
         if role in ROLES and len(names) == 1:
             return Peer(role=role, name=names[0], serial=serial)
-        if role == PUBLIC and len(names) == 2:  # the owner and the name
+        if role == PUBLIC_ROLE and len(names) == 2:  # the owner and the name
             return Peer(role=EXECUTOR, name=names[1], serial=serial, owner=names[0])
     return None
 
 
-def shut_out(node: Peer) -> Forbidden:
+def revoked_error(node: Peer) -> Forbidden:
     return Forbidden(
         f"The certificate of the {node.role} {node.name} was revoked. A new token lets the node in "
         "again: accord token create --node ROLE"

@@ -1,7 +1,7 @@
-"""Decide who is a member of the cluster's MongoDB, and who votes: one change at a time.
+"""Decide the members and voters of the MongoDB replica set, one change at a time.
 
-The primary compares its replica set with the registered nodes and asks ``next_change`` until there is none.
-A silent member stays, unless its registration was removed or a new one takes its place.
+The primary compares its replica set with the registered nodes, and calls ``next_change`` until it returns
+None. An unreachable member stays unless its registration is removed or a new member replaces it.
 """
 
 from __future__ import annotations
@@ -10,221 +10,229 @@ from collections.abc import Iterable, Mapping, Sequence
 
 import msgspec
 
-MOST_VOTERS = 7
-"""MongoDB allows no more; further members keep the data and do not vote."""
-MOST_MEMBERS = 50
-"""MongoDB allows no more."""
+MAX_VOTERS = 7
+"""MongoDB's limit. Further members replicate the data but do not vote."""
+MAX_MEMBERS = 50
+"""MongoDB's limit."""
 
 
-class SetMember(msgspec.Struct, frozen=True, kw_only=True):
-    """A member as the replica set's configuration has it."""
+class ReplicaSetMember(msgspec.Struct, frozen=True, kw_only=True):
+    """A member in the replica set's configuration."""
 
     id: int
-    """Tells it from all other members of the same configuration."""
+    """Unique within one configuration."""
     name: str
-    """The node's."""
+    """The name of its node."""
     address: str
     """``host:port``."""
     votes: bool = True
     """True if it may vote and become primary."""
 
 
-class SetView(msgspec.Struct, frozen=True, kw_only=True):
-    """The replica set as the primary sees it at one moment."""
+class ReplicaSetView(msgspec.Struct, frozen=True, kw_only=True):
+    """A snapshot of the replica set, as seen by the primary."""
 
-    members: tuple[SetMember, ...]
+    members: tuple[ReplicaSetMember, ...]
     primary: str
-    """Its own address."""
-    voting: int
-    """Voters that count already: a new one counts when it has all data."""
+    """The primary's own address."""
+    active_voters: int
+    """The number of voters that already count. A new voter counts once it has all the data."""
     healthy: frozenset[str]
-    """Addresses of members that answer, its own included."""
+    """Addresses of the members that respond, including the primary."""
     dead: frozenset[str] = frozenset()
-    """Addresses of members that have been silent for so long that others may take their places."""
+    """Addresses of members that have been unreachable for so long that they may be replaced."""
     registered: Mapping[str, str]
-    """Nodes' names and the addresses at which they say that their MongoDB is."""
+    """The MongoDB address that each node advertises, by node name."""
     joining: frozenset[str] = frozenset()
-    """Registered addresses that are no members, answer, and belong to no replica set."""
+    """Registered addresses that respond and do not belong to any replica set yet."""
 
 
-class Add(msgspec.Struct, frozen=True, kw_only=True):
-    """Make it a member, in the place of a dead one where ``instead_of`` names it."""
+class AddMember(msgspec.Struct, frozen=True, kw_only=True):
+    """Add a member, replacing a dead one if ``replaces`` is set."""
 
-    member: SetMember
-    instead_of: SetMember | None = None
+    member: ReplicaSetMember
+    replaces: ReplicaSetMember | None = None
 
 
-class Remove(msgspec.Struct, frozen=True, kw_only=True):
+class RemoveMember(msgspec.Struct, frozen=True, kw_only=True):
     """Remove a member."""
 
-    member: SetMember
+    member: ReplicaSetMember
 
 
 class GiveVote(msgspec.Struct, frozen=True, kw_only=True):
-    """Let a member vote, since there is room for one more."""
+    """Make a member a voter, because there are fewer than the maximum."""
 
-    member: SetMember
+    member: ReplicaSetMember
 
 
-class Rename(msgspec.Struct, frozen=True, kw_only=True):
-    """Call a member after the node that has its address now."""
+class RenameMember(msgspec.Struct, frozen=True, kw_only=True):
+    """Rename a member after the node that now has its address."""
 
-    member: SetMember
+    member: ReplicaSetMember
     name: str
 
 
 class StepDown(msgspec.Struct, frozen=True, kw_only=True):
-    """Hand over: the primary itself is to be removed, which only another one can do."""
+    """Step down: the primary itself must be removed, which only another primary can do."""
 
 
-Change = Add | Remove | GiveVote | Rename | StepDown
+MembershipChange = AddMember | RemoveMember | GiveVote | RenameMember | StepDown
 
 
-def next_change(view: SetView) -> Change | None:
-    """Return the next change; None if all is as it should be, or the last change must be waited for.
+def next_change(view: ReplicaSetView) -> MembershipChange | None:
+    """Return the next change, or None if none is needed or the last one has not taken effect.
 
-    Each change adds or takes the vote of one member that counts, and waits until the last one that
-    was added counts too; only what is silent can be removed meanwhile.
+    Each change adds or removes at most one active voter, and waits until the last added voter counts.
+    Meanwhile, only unreachable members can be removed.
     """
-    settled = view.voting == len(voters(view.members))
-    change = _renaming(view) or _removal(view, settled=settled)
+    settled = view.active_voters == len(voters(view.members))
+    change = _next_rename(view) or _next_removal(view, settled=settled)
     if change or not settled:
-        return change or _dead_newcomer(view)
-    return _addition(view) or _vote(view)
+        return change or _remove_dead_newcomer(view)
+    return _next_addition(view) or _next_vote(view)
 
 
-def apply(members: Sequence[SetMember], change: Change) -> tuple[SetMember, ...]:
+def apply_change(
+    members: Sequence[ReplicaSetMember], change: MembershipChange
+) -> tuple[ReplicaSetMember, ...]:
     match change:
-        case Add(member=member, instead_of=former):
-            return (*(m for m in members if m != former), member)
-        case Remove(member=member):
+        case AddMember(member=member, replaces=replaced):
+            return (*(m for m in members if m != replaced), member)
+        case RemoveMember(member=member):
             return tuple(m for m in members if m != member)
         case GiveVote(member=member):
             voter = msgspec.structs.replace(member, votes=True)
             return tuple(voter if m == member else m for m in members)
-        case Rename(member=member, name=name):
+        case RenameMember(member=member, name=name):
             renamed = msgspec.structs.replace(member, name=name)
             return tuple(renamed if m == member else m for m in members)
         case StepDown():
             return tuple(members)
 
 
-def first_members(registered: Mapping[str, str]) -> tuple[SetMember, ...]:
-    """Return the members with which a replica set begins.
+def initial_members(registered: Mapping[str, str]) -> tuple[ReplicaSetMember, ...]:
+    """Return the members of a new replica set.
 
-    >>> [(m.id, m.name, m.votes) for m in first_members({"b": "b:27017", "a": "a:27017"})]
+    >>> [(m.id, m.name, m.votes) for m in initial_members({"b": "b:27017", "a": "a:27017"})]
     [(0, 'a', True), (1, 'b', True)]
     """
     return tuple(
-        SetMember(id=n, name=name, address=address, votes=n < MOST_VOTERS)
-        for n, (name, address) in enumerate(sorted(registered.items())[:MOST_MEMBERS])
+        ReplicaSetMember(id=n, name=name, address=address, votes=n < MAX_VOTERS)
+        for n, (name, address) in enumerate(sorted(registered.items())[:MAX_MEMBERS])
     )
 
 
-def moved_to(members: Sequence[SetMember], registered: Mapping[str, str]) -> tuple[SetMember, ...]:
-    """Return the members, each at the address at which its node is registered now; without those that are not
-    registered any more, and whose address another node has. MongoDB wants an address to keep its id.
+def update_addresses(
+    members: Sequence[ReplicaSetMember], registered: Mapping[str, str]
+) -> tuple[ReplicaSetMember, ...]:
+    """Return the members with the addresses that their nodes are registered at now.
 
-    >>> kept = SetMember(id=0, name="a", address="10.0.0.1:27017")
-    >>> [m.address for m in moved_to([kept], {"a": "10.0.0.9:27017"})]
+    An unregistered member is dropped if another node has its address. Ids stay with their addresses, as
+    MongoDB requires.
+
+    >>> kept = ReplicaSetMember(id=0, name="a", address="10.0.0.1:27017")
+    >>> [m.address for m in update_addresses([kept], {"a": "10.0.0.9:27017"})]
     ['10.0.0.9:27017']
     """
     taken = set(registered.values())
     staying = [m for m in members if m.name in registered or m.address not in taken]
-    places = [registered.get(m.name, m.address) for m in staying]
+    addresses = [registered.get(m.name, m.address) for m in staying]
     ids = {m.address: m.id for m in members}
-    free = iter([m.id for m in members if m.address not in places])
+    free_ids = iter([m.id for m in members if m.address not in addresses])
     return tuple(
         msgspec.structs.replace(
-            member, address=place, id=ids[place] if place in ids else next(free)
+            member, address=address, id=ids[address] if address in ids else next(free_ids)
         )
-        for member, place in zip(staying, places, strict=True)
+        for member, address in zip(staying, addresses, strict=True)
     )
 
 
-def voters(members: Iterable[SetMember]) -> list[SetMember]:
+def voters(members: Iterable[ReplicaSetMember]) -> list[ReplicaSetMember]:
     return [m for m in members if m.votes]
 
 
-def why_it_must_stay(
-    members: Sequence[SetMember], answering: Iterable[str], address: str
+def removal_blocker(
+    members: Sequence[ReplicaSetMember], reachable: Iterable[str], address: str
 ) -> str | None:
-    """Return the reason why the member at ``address`` cannot leave without harm; None if it can."""
-    rest = [m for m in members if m.address != address]
-    if len(rest) == len(members):
+    """Return why the member at ``address`` cannot be removed safely, or None if it can."""
+    remaining = [m for m in members if m.address != address]
+    if len(remaining) == len(members):
         return None
-    if not rest:
+    if not remaining:
         return "It is the only one that has the data"
-    others, alive = voters(rest), set(answering)
-    silent = [m.name or m.address for m in others if m.address not in alive]
-    if (len(others) - len(silent)) * 2 > len(others):
+    others, alive = voters(remaining), set(reachable)
+    unreachable = [m.name or m.address for m in others if m.address not in alive]
+    if (len(others) - len(unreachable)) * 2 > len(others):
         return None
-    return f"Too few of the others would be left to decide: {', '.join(silent)} cannot be reached"
+    return (
+        f"The remaining members would have no majority: {', '.join(unreachable)} cannot be reached"
+    )
 
 
-def _renaming(view: SetView) -> Rename | None:
-    """Where nodes have taken each other's addresses, MongoDB's members are still the same addresses."""
+def _next_rename(view: ReplicaSetView) -> RenameMember | None:
+    """Fix names after nodes swap addresses, since MongoDB identifies its members by address."""
     names = {address: name for name, address in view.registered.items()}
     for member in view.members:
         name = names.get(member.address, member.name)
         if name != member.name:
-            return Rename(member=member, name=name)
+            return RenameMember(member=member, name=name)
     return None
 
 
-def _removal(view: SetView, *, settled: bool) -> Remove | StepDown | None:
-    """Of those that are not registered (any more), first of all the silent ones."""
-    known = set(view.registered.values())
-    gone = [m for m in view.members if m.address not in known]
-    for member in sorted(gone, key=lambda m: m.address in view.healthy):
+def _next_removal(view: ReplicaSetView, *, settled: bool) -> RemoveMember | StepDown | None:
+    """Remove an unregistered member, unreachable ones first."""
+    registered_addresses = set(view.registered.values())
+    unregistered = [m for m in view.members if m.address not in registered_addresses]
+    for member in sorted(unregistered, key=lambda m: m.address in view.healthy):
         if member.address not in view.healthy:
-            return Remove(member=member)
-        if not settled or why_it_must_stay(view.members, view.healthy, member.address):
+            return RemoveMember(member=member)
+        if not settled or removal_blocker(view.members, view.healthy, member.address):
             continue
-        return StepDown() if member.address == view.primary else Remove(member=member)
+        return StepDown() if member.address == view.primary else RemoveMember(member=member)
     return None
 
 
-def _dead_newcomer(view: SetView) -> Remove | None:
+def _remove_dead_newcomer(view: ReplicaSetView) -> RemoveMember | None:
     """Return the removal of a new member that died before it counted, if another can take its place."""
-    addition = _addition(view)
-    return Remove(member=addition.instead_of) if addition and addition.instead_of else None
+    addition = _next_addition(view)
+    return RemoveMember(member=addition.replaces) if addition and addition.replaces else None
 
 
-def _addition(view: SetView) -> Add | None:
+def _next_addition(view: ReplicaSetView) -> AddMember | None:
     present = {m.address for m in view.members}
     for name, address in sorted(view.registered.items()):
         if address in present or address not in view.joining:
             continue
-        former = _replaceable(view)
-        remaining = [m for m in view.members if m != former]
-        if len(remaining) >= MOST_MEMBERS:
+        replaced = _member_to_replace(view)
+        remaining = [m for m in view.members if m != replaced]
+        if len(remaining) >= MAX_MEMBERS:
             return None
-        newcomer = SetMember(
+        newcomer = ReplicaSetMember(
             id=_free_id(view.members),
             name=name,
             address=address,
-            votes=len(voters(remaining)) < MOST_VOTERS,
+            votes=len(voters(remaining)) < MAX_VOTERS,
         )
-        return Add(member=newcomer, instead_of=former)
+        return AddMember(member=newcomer, replaces=replaced)
     return None
 
 
-def _free_id(members: Iterable[SetMember]) -> int:
-    """Not that of the member that it replaces, for whom it would be taken."""
+def _free_id(members: Iterable[ReplicaSetMember]) -> int:
+    """Return an unused id. Reusing the replaced member's id would make MongoDB confuse the two."""
     taken = {m.id for m in members}
     return next(n for n in range(len(taken) + 1) if n not in taken)
 
 
-def _replaceable(view: SetView) -> SetMember | None:
-    """Return the dead member in whose place a new one comes, voters first."""
+def _member_to_replace(view: ReplicaSetView) -> ReplicaSetMember | None:
+    """Return a dead member for a new one to replace, preferring voters."""
     dead = [m for m in view.members if m.address in view.dead]
     return max(dead, key=lambda m: m.votes, default=None)
 
 
-def _vote(view: SetView) -> GiveVote | None:
-    if len(voters(view.members)) >= MOST_VOTERS:
+def _next_vote(view: ReplicaSetView) -> GiveVote | None:
+    if len(voters(view.members)) >= MAX_VOTERS:
         return None
-    able = (m for m in view.members if not m.votes and m.address in view.healthy)
-    member = next(able, None)
+    candidates = (m for m in view.members if not m.votes and m.address in view.healthy)
+    member = next(candidates, None)
     return GiveVote(member=member) if member else None

@@ -1,10 +1,10 @@
-"""Packs: many tests in one blob, with all that judges them, in a form that is read by offset.
+"""Case packs: many test cases and their checks in one blob that supports random access.
 
-A pack begins with a mark, the SHA-256 and the length of its header. The header is a ``TestSet``, in which
-contents are only digests and sizes. After it come the bytes of these contents, each once, in the order in
-which the header names them. So an executor reads what one test needs, and never unpacks the rest.
+A pack starts with a magic string, then the SHA-256 and the length of its header. The header is a
+``TestSet`` whose contents are only digests and sizes. The bytes of each distinct content follow, in the
+order in which the header names them. An executor thus reads only what one test case needs.
 
-Nobody can confirm a guess by the digest of a pack, as its salt is random.
+A random salt prevents anyone from confirming a guess about the test cases from the pack's digest.
 """
 
 from __future__ import annotations
@@ -16,90 +16,93 @@ from typing import Any
 
 import msgspec
 
-from accord.core.grading.cases import largest
-from accord.core.grading.checks import judging_time
+from accord.core.grading.cases import fieldwise_max
+from accord.core.grading.checks import max_check_seconds
 from accord.core.model import serialization
 from accord.core.model.errors import Corrupt
 from accord.core.model.ids import Digest
 from accord.core.model.result import CaseResult, Content, Verdict
 from accord.core.model.spec import (
-    Answer,
     Case,
-    Form,
+    CasePackRef,
+    ExpectedLines,
+    ExpectedOutput,
+    FormatCheck,
     Interactor,
-    LinesAnswer,
     Source,
     Spec,
-    Tests,
     contents_in,
 )
 
-_MARK = b"ACCORD-TESTS-1\n"
-_DIGEST = 32
-_LENGTH = 8
-_HEAD = len(_MARK) + _DIGEST + _LENGTH
-_LARGEST_HEADER = 256 << 20
-_PIECE = 1 << 20
+_MAGIC = b"ACCORD-TESTS-1\n"
+_DIGEST_BYTES = 32
+_LENGTH_BYTES = 8
+_PREAMBLE_BYTES = len(_MAGIC) + _DIGEST_BYTES + _LENGTH_BYTES
+_MAX_HEADER_BYTES = 256 << 20
+_CHUNK_BYTES = 1 << 20
 
 replace = msgspec.structs.replace
 
 
 class TestGroup(msgspec.Struct, frozen=True, kw_only=True):
-    """Tests that follow each other in a set, and count together."""
+    """Consecutive test cases that are scored together."""
 
     name: str = ""
-    """The name that people see."""
+    """The display name."""
     sample: bool = False
-    """True if everybody may see these tests and what a program makes of them."""
+    """True if these test cases, and a program's output for them, are public."""
     points: float | None = None
-    """Points for passing all of them. None: each test counts by itself."""
+    """The points for passing all of them. If None, each test case is scored separately."""
     number: int
-    """Of its tests."""
+    """The number of test cases in the group."""
 
 
 class TestSet(msgspec.Struct, frozen=True, kw_only=True):
-    """Tests, and all that judges them."""
+    """Test cases and their checks."""
 
     salt: bytes = b""
-    """Random bytes."""
+    """Random bytes that make the pack's digest unguessable."""
     cases: tuple[Case, ...]
-    """The tests."""
+    """The test cases."""
     groups: tuple[TestGroup, ...] = ()
-    """Their groups, in the same order. None: each test counts by itself, and none is a sample."""
-    check: tuple[Form, ...] = ()
-    """The form that each output must have. None: that of the task."""
-    expected: Answer | None = None
-    """The rule by which outputs are compared with the answers. None: that of the task."""
+    """Their groups, in the same order. If empty, each test case is scored separately and none is a sample."""
+    check: tuple[FormatCheck, ...] = ()
+    """The format checks for each output. If empty, those of the task."""
+    expected: ExpectedOutput | None = None
+    """How outputs are compared with the expected outputs. If None, as the task specifies."""
     interactor: Interactor | None = None
-    """A program that talks with the submission through pipes, and decides."""
+    """A program that interacts with the submission through pipes and decides the verdict."""
     files: Mapping[str, Content] = {}
-    """Files that lie beside the submission, by relative path. They replace its own."""
+    """Files added to the submission, by relative path. They replace its files of the same name."""
 
 
-_read_tests = serialization.Reader(TestSet)
+_decode_test_set = serialization.Decoder(TestSet)
 
 
-def packed(tests: TestSet, read: Callable[[Content], Iterable[bytes]]) -> Iterator[bytes]:
-    """Yield the bytes of a pack. ``read`` gives those of a content that is not inline. Raises Corrupt if they
-    are not what its digest says.
+def encode_pack(tests: TestSet, read: Callable[[Content], Iterable[bytes]]) -> Iterator[bytes]:
+    """Yield the bytes of a pack. ``read`` supplies contents that are not inline.
+
+    Raises Corrupt if a content does not match its digest.
     """
-    header = serialization.encode(_without_bytes(tests))
-    yield _MARK + hashlib.sha256(header).digest() + len(header).to_bytes(_LENGTH)
+    header = serialization.encode(_strip_inline_bytes(tests))
+    yield _MAGIC + hashlib.sha256(header).digest() + len(header).to_bytes(_LENGTH_BYTES)
     yield header
-    for content in _distinct(tests).values():
-        pieces = (content.inline,) if content.inline is not None else read(content)
-        yield from _checked(content, pieces)
+    for content in _distinct_contents(tests).values():
+        chunks = (content.inline,) if content.inline is not None else read(content)
+        yield from _verify_chunks(content, chunks)
 
 
-def described(tests: TestSet, pack: Content, problem: str = "", version: int = 0) -> Tests:
-    """Return what a task says of its tests, which lie in that blob."""
-    own = [case.limits for case in tests.cases if case.limits]
-    return Tests(
+def make_pack_ref(
+    tests: TestSet, pack: Content, problem: str = "", version: int = 0
+) -> CasePackRef:
+    """Return the reference that a task holds to ``tests``, which are stored in the blob ``pack``."""
+    case_limits = [case.limits for case in tests.cases if case.limits]
+    return CasePackRef(
         pack=pack,
         number=len(tests.cases),
-        points=most_points(tests),
-        limits=largest(own) if own else None,
-        judging=judging_time(
+        points=max_points(tests),
+        limits=fieldwise_max(case_limits) if case_limits else None,
+        judging=max_check_seconds(
             (*tests.check, tests.expected) if tests.expected else tests.check, tests.interactor
         ),
         beside=tests.interactor.execute.limits.memory if tests.interactor else 0,
@@ -108,53 +111,54 @@ def described(tests: TestSet, pack: Content, problem: str = "", version: int = 0
     )
 
 
-class Pack:
-    """A pack that is read by offset. ``read`` gives the bytes from an offset on, at most as many as asked.
-
-    Raises Corrupt for anything but a pack.
-    """
+class PackReader:
+    """Random access to a pack, through ``read(offset, max_bytes)``. Raises Corrupt for an invalid pack."""
 
     def __init__(self, read: Callable[[int, int], bytes]) -> None:
         self._read = read
-        head = b"".join(self._pieces(0, _HEAD))
-        size = int.from_bytes(head[-_LENGTH:])
-        if not head.startswith(_MARK) or size > _LARGEST_HEADER:
-            raise Corrupt("This is not a pack of tests.")
-        header = b"".join(self._pieces(_HEAD, size))
-        if hashlib.sha256(header).digest() != head[len(_MARK) : -_LENGTH]:
+        preamble = b"".join(self._read_chunks(0, _PREAMBLE_BYTES))
+        header_size = int.from_bytes(preamble[-_LENGTH_BYTES:])
+        if not preamble.startswith(_MAGIC) or header_size > _MAX_HEADER_BYTES:
+            raise Corrupt("This is not a pack of test cases.")
+        header = b"".join(self._read_chunks(_PREAMBLE_BYTES, header_size))
+        if hashlib.sha256(header).digest() != preamble[len(_MAGIC) : -_LENGTH_BYTES]:
             raise Corrupt("The tests are damaged: their checksum does not match.")
-        self.tests = _read_tests(header)
-        """The tests. Their contents are read with ``chunks``."""
-        found = _distinct(self.tests)
-        begins = itertools.accumulate((c.size for c in found.values()), initial=_HEAD + size)
-        self._begins = dict(zip(found, begins, strict=False))
+        self.tests = _decode_test_set(header)
+        """The header. Read its contents with ``chunks``."""
+        contents = _distinct_contents(self.tests)
+        offsets = itertools.accumulate(
+            (content.size for content in contents.values()), initial=_PREAMBLE_BYTES + header_size
+        )
+        self._offsets = dict(zip(contents, offsets, strict=False))
 
     def __contains__(self, content: Content) -> bool:
-        """Return whether these bytes are in here."""
-        return content.digest in self._begins
+        return content.digest in self._offsets
 
     def chunks(self, content: Content) -> Iterator[bytes]:
-        """Yield the bytes of a content that is in here. Raises Corrupt if they are damaged."""
-        return _checked(content, self._pieces(self._begins[content.digest], content.size))
+        """Yield the bytes of a content in this pack. Raises Corrupt if they do not match its digest."""
+        return _verify_chunks(
+            content, self._read_chunks(self._offsets[content.digest], content.size)
+        )
 
-    def part(self, content: Content, begin: int, size: int) -> bytes:
-        """Return at most so many bytes of a content that is in here, from there on."""
-        size = min(size, content.size - begin, _PIECE)
-        return self._read(self._begins[content.digest] + begin, size) if size > 0 else b""
+    def read_range(self, content: Content, offset: int, size: int) -> bytes:
+        """Return at most ``size`` bytes (capped at 1 MiB) of a content in this pack, from ``offset``."""
+        size = min(size, content.size - offset, _CHUNK_BYTES)
+        return self._read(self._offsets[content.digest] + offset, size) if size > 0 else b""
 
-    def _pieces(self, begin: int, size: int) -> Iterator[bytes]:
-        end = begin + size
-        while begin < end:
-            piece = self._read(begin, min(_PIECE, end - begin))
-            if not piece:
+    def _read_chunks(self, offset: int, size: int) -> Iterator[bytes]:
+        end = offset + size
+        while offset < end:
+            chunk = self._read(offset, min(_CHUNK_BYTES, end - offset))
+            if not chunk:
                 raise Corrupt("The tests are damaged: their end is missing.")
-            begin += len(piece)
-            yield piece
+            offset += len(chunk)
+            yield chunk
 
 
-def expanded(spec: Spec, tests: TestSet) -> Spec:
-    """Return the description of a task as if its tests stood in it. Only a problem itself says how its tests
-    are judged: another checker could tell what is hidden.
+def expand_spec(spec: Spec, tests: TestSet) -> Spec:
+    """Return the spec with the pack's test cases, checks and files inlined.
+
+    For a problem, the submitter's own checks are discarded: their checker could leak hidden test cases.
     """
     if spec.tests and spec.tests.problem:
         spec = replace(spec, check=(), expected=None, interactor=None)
@@ -163,7 +167,7 @@ def expanded(spec: Spec, tests: TestSet) -> Spec:
         source = source or Source()
         source = replace(source, files={**source.files, **tests.files})
     if expected is None and any(case.expected for case in tests.cases):
-        expected = LinesAnswer()
+        expected = ExpectedLines()
     return replace(
         spec,
         source=source,
@@ -176,72 +180,75 @@ def expanded(spec: Spec, tests: TestSet) -> Spec:
 
 
 def groups_of(tests: TestSet) -> tuple[TestGroup, ...]:
-    """Return the groups. Tests that are in none make one."""
+    """Return the groups, or a single group of all test cases if there are none."""
     return tests.groups or (TestGroup(number=len(tests.cases)),)
 
 
-def samples_of(tests: TestSet) -> frozenset[int]:
-    """Return the places of the tests that everybody may see, from 0."""
-    return frozenset(place for group, places in _places(tests) if group.sample for place in places)
-
-
-def most_points(tests: TestSet) -> float:
-    """Return the points of a program that passes all tests."""
-    return sum(
-        sum(tests.cases[n].points for n in places) if group.points is None else group.points
-        for group, places in _places(tests)
+def sample_indexes(tests: TestSet) -> frozenset[int]:
+    """Return the zero-based indexes of the public test cases."""
+    return frozenset(
+        index for group, indexes in _group_ranges(tests) if group.sample for index in indexes
     )
 
 
-def points_made(tests: TestSet, results: Sequence[CaseResult]) -> float:
-    """Return the points for the results of the first tests. What was not run gives none. A group that counts
-    as a whole gets the share of its worst test.
+def max_points(tests: TestSet) -> float:
+    """Return the score of a program that passes every test case."""
+    return sum(
+        sum(tests.cases[n].points for n in indexes) if group.points is None else group.points
+        for group, indexes in _group_ranges(tests)
+    )
+
+
+def earned_points(tests: TestSet, results: Sequence[CaseResult]) -> float:
+    """Return the score for ``results``, which cover a prefix of the test cases; the rest score 0.
+
+    A group that is scored as a whole gets the share of its worst test case.
     """
     shares = [result.share * (result.verdict is Verdict.OK) for result in results]
     shares += [0.0] * (len(tests.cases) - len(results))
     return sum(
-        sum(tests.cases[n].points * shares[n] for n in places)
+        sum(tests.cases[n].points * shares[n] for n in indexes)
         if group.points is None
-        else group.points * min((shares[n] for n in places), default=0.0)
-        for group, places in _places(tests)
+        else group.points * min((shares[n] for n in indexes), default=0.0)
+        for group, indexes in _group_ranges(tests)
     )
 
 
-def _places(tests: TestSet) -> Iterator[tuple[TestGroup, range]]:
-    """Yield each group with the places of its tests, as far as there are so many."""
-    begin = 0
+def _group_ranges(tests: TestSet) -> Iterator[tuple[TestGroup, range]]:
+    """Yield each group with the indexes of its test cases, clamped to those that exist."""
+    start = 0
     for group in groups_of(tests):
-        end = min(begin + group.number, len(tests.cases))
-        yield group, range(begin, end)
-        begin = end
+        end = min(start + group.number, len(tests.cases))
+        yield group, range(start, end)
+        start = end
 
 
-def _distinct(tests: TestSet) -> dict[Digest, Content]:
-    """Return each content once, in the order in which the set names them."""
-    found: dict[Digest, Content] = {}
+def _distinct_contents(tests: TestSet) -> dict[Digest, Content]:
+    """Return each content once, in order of first appearance."""
+    contents: dict[Digest, Content] = {}
     for _, content in contents_in(tests):
-        found.setdefault(content.digest, content)
-    return found
+        contents.setdefault(content.digest, content)
+    return contents
 
 
-def _without_bytes(value: Any) -> Any:
-    """Return the value with contents that are only digests and sizes."""
+def _strip_inline_bytes(value: Any) -> Any:
+    """Return a copy in which every content has only its digest and size."""
     if isinstance(value, Content):
         return replace(value, inline=None) if value.inline else value
     if isinstance(value, msgspec.Struct):
         fields = {name: getattr(value, name) for name in value.__struct_fields__}
-        return type(value)(**{name: _without_bytes(inner) for name, inner in fields.items()})
+        return type(value)(**{name: _strip_inline_bytes(child) for name, child in fields.items()})
     if isinstance(value, tuple):
-        return tuple(map(_without_bytes, value))
+        return tuple(map(_strip_inline_bytes, value))
     if isinstance(value, dict):
-        return {key: _without_bytes(inner) for key, inner in value.items()}
+        return {key: _strip_inline_bytes(child) for key, child in value.items()}
     return value
 
 
-def _checked(content: Content, pieces: Iterable[bytes]) -> Iterator[bytes]:
+def _verify_chunks(content: Content, chunks: Iterable[bytes]) -> Iterator[bytes]:
     digest = hashlib.sha256()
-    for piece in pieces:
-        digest.update(piece)
-        yield piece
+    for chunk in chunks:
+        digest.update(chunk)
+        yield chunk
     if digest.hexdigest() != content.digest:
         raise Corrupt("The contents of a test are damaged: their digest is wrong.")

@@ -1,4 +1,4 @@
-"""Test cases: the spec and limits of each, their points, and the result that they add up to."""
+"""Test cases: the spec and limits of each, their points, and their combined result."""
 
 from __future__ import annotations
 
@@ -14,18 +14,18 @@ from accord.core.model.limits import Limits
 from accord.core.model.result import (
     CaseResult,
     Content,
-    Finding,
-    ManyCases,
+    Feedback,
     Result,
+    SpilledCases,
     StepResult,
     Verdict,
 )
 from accord.core.model.serialization import encode
 from accord.core.model.spec import (
-    CASES_INLINE,
+    MAX_INLINE_CASES,
     Case,
+    CustomChecker,
     Interactor,
-    ProgramAnswer,
     Spec,
     Step,
 )
@@ -36,14 +36,14 @@ replace = msgspec.structs.replace
 # -- cases -------------------------------------------------------------------------------
 
 
-_FINDINGS = 16 << 10
-"""Characters of all that is said of outputs that were wrong; of what comes after, only the verdict."""
-_FINDINGS_OF_MANY = 1 << 20
-"""The same for the file of many cases."""
+_MAX_INLINE_FEEDBACK_CHARS = 16 << 10
+"""The total feedback in a task's document. Test cases beyond it keep only their verdict."""
+_MAX_SPILLED_FEEDBACK_CHARS = 1 << 20
+"""The same limit for results that are spilled to a blob."""
 
 
-def spec_for(spec: Spec, case: Case) -> Spec:
-    """Return the description of a task that has only this case."""
+def spec_for_case(spec: Spec, case: Case) -> Spec:
+    """Return the spec that runs only this test case."""
     step, expected = spec.execute, spec.expected
     step = replace(step, stdin=case.stdin or step.stdin, limits=case.limits or step.limits)
     if expected is not None and case.expected is not None:
@@ -51,92 +51,96 @@ def spec_for(spec: Spec, case: Case) -> Spec:
     interactor = spec.interactor
     if case.judge_args:
         interactor = interactor and _with_args(interactor, case.judge_args)
-        if isinstance(expected, ProgramAnswer):
+        if isinstance(expected, CustomChecker):
             expected = _with_args(expected, case.judge_args)
     return replace(spec, execute=step, expected=expected, interactor=interactor, cases=())
 
 
-Judge = TypeVar("Judge", ProgramAnswer, Interactor)
+CheckerT = TypeVar("CheckerT", CustomChecker, Interactor)
 
 
-def _with_args(judge: Judge, more: tuple[str, ...]) -> Judge:
-    step: Step = judge.execute
-    return replace(judge, execute=replace(step, args=(*step.args, *more)))
+def _with_args(checker: CheckerT, extra_args: tuple[str, ...]) -> CheckerT:
+    step: Step = checker.execute
+    return replace(checker, execute=replace(step, args=(*step.args, *extra_args)))
 
 
-def passes_of(spec: Spec) -> int:
-    """Return how often the program runs at most for one case."""
+def max_passes(spec: Spec) -> int:
+    """Return the maximum number of runs of the program for one test case."""
     return max(getattr(spec.expected, "passes", 1), getattr(spec.interactor, "passes", 1))
 
 
 def number_of_cases(spec: Spec) -> int:
-    """Return how many cases a task has, wherever they lie; 0 where it is run once."""
+    """Return the number of test cases, inline or in a pack; 0 for a task without test cases."""
     return spec.tests.number if spec.tests else len(spec.cases)
 
 
-def limits_of(spec: Spec) -> tuple[Limits, ...]:
-    """The limits of each run of the execute step; of cases that lie apart, the most that they can be."""
+def limits_per_run(spec: Spec) -> tuple[Limits, ...]:
+    """Return the limits of each run of the execute step. For a pack, these are upper bounds."""
     if spec.tests:
-        usual, own = spec.execute.limits, spec.tests.limits
-        return (largest((usual, own)) if own else usual,) * spec.tests.number
+        default, case_limits = spec.execute.limits, spec.tests.limits
+        return (
+            fieldwise_max((default, case_limits)) if case_limits else default,
+        ) * spec.tests.number
     if not spec.cases:
         return (spec.execute.limits,)
     return tuple(case.limits or spec.execute.limits for case in spec.cases)
 
 
-def largest(limits: Sequence[Limits]) -> Limits:
-    """Return the largest of each limit."""
+def fieldwise_max(limits: Sequence[Limits]) -> Limits:
+    """Return the maximum of each limit."""
     fields = Limits.__struct_fields__
-    return Limits(**{name: max(getattr(one, name) for one in limits) for name in fields})
+    return Limits(**{name: max(getattr(item, name) for item in limits) for name in fields})
 
 
-def name_of(spec: Spec, index: int) -> str:
-    """Return the name of a case, by its place from 0."""
-    named = spec.cases[index].name if index < len(spec.cases) else ""
-    return named or str(index + 1)
+def case_name(spec: Spec, index: int) -> str:
+    """Return the name of the test case at a zero-based index. It defaults to the one-based number."""
+    name = spec.cases[index].name if index < len(spec.cases) else ""
+    return name or str(index + 1)
 
 
-def points_of(spec: Spec, result: Result) -> tuple[float, ...]:
-    """Return the points of each case that was run."""
-    pairs = zip(spec.cases, result.cases, strict=False)  # some were not run
-    return tuple(points_for(case, run) for case, run in pairs)
+def points_per_case(spec: Spec, result: Result) -> tuple[float, ...]:
+    """Return the points earned by each test case that ran."""
+    pairs = zip(spec.cases, result.cases, strict=False)  # not every test case may have run
+    return tuple(case_points(case, run) for case, run in pairs)
 
 
-def points_for(case: Case, run: CaseResult) -> float:
-    """Return the points of a case that was run."""
+def case_points(case: Case, run: CaseResult) -> float:
+    """Return the points earned by one test case."""
     return case.points * run.share * (run.verdict is Verdict.OK)
 
 
 def score_of(spec: Spec, result: Result | None) -> tuple[float, float] | None:
-    """The points that were made, and those that could be; None where there are no cases."""
+    """Return (points earned, maximum points), or None if the task has no test cases."""
     if spec.tests:
         return (result.points or 0.0) if result else 0.0, spec.tests.points
     if not spec.cases:
         return None
-    made = sum(points_of(spec, result)) if result else 0.0
-    return made, sum(case.points for case in spec.cases)
+    earned = sum(points_per_case(spec, result)) if result else 0.0
+    return earned, sum(case.points for case in spec.cases)
 
 
-def points_text(points: float) -> str:
-    """Points for people.
+def format_points(points: float) -> str:
+    """Format points for display.
 
-    >>> points_text(10.0), points_text(2.5), points_text(0.1 + 0.2)
+    >>> format_points(10.0), format_points(2.5), format_points(0.1 + 0.2)
     ('10', '2.5', '0.3')
     """
     return f"{points:.10g}"
 
 
-def decisive(cases: Sequence[CaseResult]) -> int:
-    """The place of the first that failed, else of the last."""
+def deciding_case_index(cases: Sequence[CaseResult]) -> int:
+    """Return the index of the first failed test case, or of the last one if all passed."""
     failed = (n for n, case in enumerate(cases) if case.verdict is not Verdict.OK)
     return next(failed, len(cases) - 1)
 
 
-def result_of_case(
+def make_case_result(
     result: Result, share: float, stdout: tuple[int, int], stderr: tuple[int, int]
 ) -> CaseResult:
-    """Return the result of a case that was run by itself. It gets that share of its points, and its outputs
-    lie there in those of all.
+    """Convert the result of a single run to a test case's result.
+
+    ``share`` is the fraction of its points. ``stdout`` and ``stderr`` are its offsets in the combined
+    output.
     """
     step = result.execute or StepResult()
     return CaseResult(
@@ -154,22 +158,23 @@ def result_of_case(
     )
 
 
-def result_of_cases(
+def combine_case_results(
     compiled: StepResult | None,
     cases: Sequence[CaseResult],
     steps: Sequence[StepResult],
     stdout: Content,
     stderr: Content,
 ) -> Result:
-    """The one result of all that were run, of which there is at least one. ``steps`` are their runs,
-    ``stdout`` and ``stderr`` what all of them printed.
+    """Combine the results of one or more test cases.
+
+    ``steps`` are their runs. ``stdout`` and ``stderr`` are their concatenated output.
     """
-    first = decisive(cases)
+    deciding = deciding_case_index(cases)
     execute = StepResult(
-        exit_code=steps[first].exit_code,
-        signal=steps[first].signal,
-        limit=steps[first].limit,
-        raised=steps[first].raised,
+        exit_code=steps[deciding].exit_code,
+        signal=steps[deciding].signal,
+        limit=steps[deciding].limit,
+        raised=steps[deciding].raised,
         wall_time=sum(step.wall_time for step in steps),
         cpu_time=sum(step.cpu_time for step in steps),
         peak_memory=max(step.peak_memory for step in steps),
@@ -181,62 +186,66 @@ def result_of_cases(
         stderr_truncated=any(step.stderr_truncated for step in steps),
     )
     return Result(
-        verdict=cases[first].verdict,
+        verdict=cases[deciding].verdict,
         compile=compiled,
         execute=execute,
-        finding=cases[first].finding,
-        cases=with_few_findings(cases),
+        finding=cases[deciding].finding,
+        cases=limit_total_feedback(cases),
     )
 
 
-def counted(result: Result) -> tuple[int, int]:
-    """Return how many cases were run, and how many of them were right."""
+def count_cases(result: Result) -> tuple[int, int]:
+    """Return (test cases run, test cases passed)."""
     if result.many:
         return result.many.ran, result.many.right
     return len(result.cases), sum(case.verdict is Verdict.OK for case in result.cases)
 
 
-def place_of(cases: Sequence[CaseResult], index: int) -> int:
-    """Return the place of a result's case among those of the task, from 0."""
-    place = cases[index].place
-    return index if place is None else place
+def spec_index_of(cases: Sequence[CaseResult], index: int) -> int:
+    """Return the zero-based index in the spec of the test case whose result is ``cases[index]``."""
+    spec_index = cases[index].place
+    return index if spec_index is None else spec_index
 
 
-def file_of_cases(cases: Sequence[CaseResult]) -> bytes:
-    """Return the file with the results of all cases."""
-    return encode(with_few_findings(cases, _FINDINGS_OF_MANY))
+def encode_case_results(cases: Sequence[CaseResult]) -> bytes:
+    """Encode all test case results for spilling to a blob."""
+    return encode(limit_total_feedback(cases, _MAX_SPILLED_FEEDBACK_CHARS))
 
 
-def without_most(result: Result, cases: Sequence[CaseResult], file: Content) -> Result:
-    """Return a result whose cases lie in that file. Only some of them remain in it, the failed ones first."""
-    placed = [replace(case, place=place) for place, case in enumerate(cases)]
-    shown = sorted(placed, key=lambda case: case.verdict is Verdict.OK)[:CASES_INLINE]
+def spill_case_results(result: Result, cases: Sequence[CaseResult], file: Content) -> Result:
+    """Return a result that refers to ``file`` for its test cases, and keeps only some inline, failures
+    first.
+    """
+    indexed = [replace(case, place=index) for index, case in enumerate(cases)]
+    inline = sorted(indexed, key=lambda case: case.verdict is Verdict.OK)[:MAX_INLINE_CASES]
     verdicts = hashlib.sha256(" ".join(case.verdict for case in cases).encode())
-    many = ManyCases(
+    spilled = SpilledCases(
         ran=len(cases),
         right=sum(case.verdict is Verdict.OK for case in cases),
         verdicts=Digest(verdicts.hexdigest()),
         file=file,
     )
-    return replace(result, cases=with_few_findings(shown), many=many)
+    return replace(result, cases=limit_total_feedback(inline), many=spilled)
 
 
-def with_few_findings(cases: Sequence[CaseResult], most: int = _FINDINGS) -> tuple[CaseResult, ...]:
-    """The cases with no more characters of findings than that; by default, than a document should hold."""
-    sizes = itertools.accumulate(_size(case.finding) for case in cases)
+def limit_total_feedback(
+    cases: Sequence[CaseResult], max_chars: int = _MAX_INLINE_FEEDBACK_CHARS
+) -> tuple[CaseResult, ...]:
+    """Drop the feedback of all test cases from the one at which the total exceeds ``max_chars``."""
+    sizes = itertools.accumulate(_feedback_chars(case.finding) for case in cases)
     return tuple(
-        case if size <= most else replace(case, finding=None)
+        case if size <= max_chars else replace(case, finding=None)
         for case, size in zip(cases, sizes, strict=True)
     )
 
 
-def short_finding(finding: Finding | None) -> Finding | None:
-    """A finding as an executor tells it, where it is not longer than any should be."""
-    return finding if _size(finding) <= _FINDINGS else None
+def drop_oversized_feedback(feedback: Feedback | None) -> Feedback | None:
+    """Return the feedback that an executor reported, or None if it is too long."""
+    return feedback if _feedback_chars(feedback) <= _MAX_INLINE_FEEDBACK_CHARS else None
 
 
-def _size(finding: Finding | None) -> int:
-    if finding is None:
+def _feedback_chars(feedback: Feedback | None) -> int:
+    if feedback is None:
         return 0
-    texts = (finding.message, finding.where, finding.expected, finding.found)
+    texts = (feedback.message, feedback.where, feedback.expected, feedback.found)
     return sum(len(text) for text in texts if text)

@@ -1,13 +1,14 @@
-"""The protocols by which a user's program judges: how it is called, and what its end means.
+"""Checker protocols: how a custom checker is invoked, and how its exit is interpreted.
 
-* ``accord``: the paths of input, output and answer follow its own arguments. It exits with 0 if the output is
-  right. With 1 the output is wrong, with 2 its form is, and either must be explained on standard output:
-  a judge that crashes exits with 1 as well in many languages, and says nothing there.
-* ``testlib``: called in the same way. It says its verdict on standard error, and the exit code has to fit.
-* ``kattis``: an output validator of a problem package. It gets the paths of input, answer and a folder for
-  feedback, then its own arguments, and the output on standard input. It exits with 42 or 43.
+* ``accord``: the paths of the input, output and expected output follow the checker's own arguments. It
+  exits with 0 (correct), 1 (wrong answer) or 2 (format error). With 1 or 2 it must print a reason on
+  standard output, because in many languages a crash also exits with 1 but prints nothing there.
+* ``testlib``: the same arguments. It prints its verdict on standard error, and the exit code must match.
+* ``kattis``: a problem package's output validator. It gets the paths of the input, the expected output
+  and a feedback directory, then its own arguments, and reads the output from standard input. It exits
+  with 42 (correct) or 43 (wrong).
 
-Whatever else a judge does is its own fault, never a wrong answer: Invalid.
+Any other behavior is the checker's fault and raises Invalid. It is never a wrong answer.
 """
 
 from __future__ import annotations
@@ -19,160 +20,178 @@ from collections.abc import Callable, Iterable, Mapping
 import msgspec
 
 from accord.core.grading.checks import (
-    RESULTS,
-    WHY,
-    Asked,
-    Ruling,
-    disk_for,
-    ending,
+    MAX_FEEDBACK_CHARS,
+    RESULTS_DIR,
+    Check,
+    CheckResult,
+    checker_disk_bytes,
+    describe_exit,
+    failure_verdict,
     first_line,
-    last_line,
-    output_of,
-    wrong,
+    output_path,
+    stderr_summary,
 )
 from accord.core.model.errors import Invalid
 from accord.core.model.limits import MIB
-from accord.core.model.result import Finding, StepResult, Verdict
-from accord.core.model.spec import Interactor, ProgramAnswer, ProgramForm, Requires, Source, Spec
+from accord.core.model.result import Feedback, StepResult, Verdict
+from accord.core.model.spec import (
+    CheckerProgram,
+    CustomChecker,
+    Interactor,
+    Requirements,
+    Source,
+    Spec,
+)
 
 replace = msgspec.structs.replace
 
-INPUT = f"{RESULTS}/stdin"
-ANSWER = f"{RESULTS}/answer"
-FEEDBACK = f"{RESULTS}/feedback/"
-"""The folder in which an output validator may leave files."""
-MESSAGE = f"{FEEDBACK}judgemessage.txt"
-NEXT = f"{FEEDBACK}nextpass.in"
-"""The input with which the program is to run once more."""
-_SCORE = f"{FEEDBACK}score.txt"
-_MULTIPLIER = f"{FEEDBACK}score_multiplier.txt"
-MOST_FEEDBACK = 16 * MIB
-"""Bytes of all files there."""
+INPUT_PATH = f"{RESULTS_DIR}/stdin"
+EXPECTED_OUTPUT_PATH = f"{RESULTS_DIR}/answer"
+FEEDBACK_DIR = f"{RESULTS_DIR}/feedback/"
+"""The directory in which a Kattis output validator may write files."""
+JUDGE_MESSAGE_PATH = f"{FEEDBACK_DIR}judgemessage.txt"
+NEXT_PASS_INPUT_PATH = f"{FEEDBACK_DIR}nextpass.in"
+"""If a validator writes this file, the program runs again with it as input."""
+_SCORE_PATH = f"{FEEDBACK_DIR}score.txt"
+_MULTIPLIER_PATH = f"{FEEDBACK_DIR}score_multiplier.txt"
+MAX_FEEDBACK_DIR_BYTES = 16 * MIB
 
-BROKE = "judge"
-"""The check of a finding that is for the teacher: the judge of a problem broke."""
+CHECKER_FAILED_CHECK = "judge"
+"""The ``check`` of feedback that reports a failure of the problem's checker. Only the teacher sees it."""
 
-_NOT_RUN = (126, 127)
-_EXPLAINED = {
+_CANNOT_EXECUTE_EXIT_CODES = (126, 127)
+_PROTOCOL_HINTS = {
     "accord": "It must exit with 0 if the output is right. If it is wrong, it must print the reason and "
     "exit with 1.",
     "testlib": "It must end by quitf or quitp of testlib, and not with _fail.",
     "kattis": "It must exit with 42 if the output is right, and with 43 if it is wrong.",
 }
-_REJECTED = {
+_TESTLIB_REJECTIONS = {
     1: "wrong answer",
     2: "wrong output format",
     4: "wrong output format",
     8: "unexpected eof",
 }
-"""By testlib's exit code, the words with which it begins."""
-_POINTS = 7
-_FLOOD = 32 << 10
-"""Bytes of half a pipe."""
-_PARTLY = re.compile(r"partially correct \((\d+)\)(.*)")
-_MADE = re.compile(r"points (\S+)(.*)")
-_RIGHT, _WRONG = 42, 43
+"""The prefix of testlib's message, by exit code."""
+_TESTLIB_POINTS_EXIT_CODE = 7
+_MAX_UNREAD_BYTES = 32 << 10
+"""Half of a pipe's buffer."""
+_TESTLIB_PARTIAL_PATTERN = re.compile(r"partially correct \((\d+)\)(.*)")
+_TESTLIB_POINTS_PATTERN = re.compile(r"points (\S+)(.*)")
+_KATTIS_ACCEPTED, _KATTIS_WRONG_ANSWER = 42, 43
 
 
-class JudgeAnswer(msgspec.Struct, frozen=True, kw_only=True):
-    """The end of a judge's run."""
+class CheckerOutput(msgspec.Struct, frozen=True, kw_only=True):
+    """The raw outcome of a checker's run."""
 
     verdict: Verdict
     step: StepResult | None
-    """The end of its run; None where it did not compile."""
-    said: bytes
+    """None if it did not compile."""
+    stdout: bytes
     """The beginning of its standard output."""
-    complained: bytes
+    stderr: bytes
     """The beginning of its standard error, or of its compiler's."""
-    left: Mapping[str, bytes] = {}
-    """The files that it left in the folder for feedback."""
+    feedback_files: Mapping[str, bytes] = {}
+    """The files that it wrote to the feedback directory."""
 
 
-def call_of(program: ProgramForm, size: int) -> Spec:
-    """Return the run of a user's judge on so many bytes."""
+def checker_spec(program: CheckerProgram, size: int) -> Spec:
+    """Return the spec that runs a custom checker on ``size`` bytes of files."""
     step = program.execute
-    args = (*step.args, INPUT, output_of(program), ANSWER)
+    args = (*step.args, INPUT_PATH, output_path(program), EXPECTED_OUTPUT_PATH)
     if program.protocol == "kattis":
-        args = (INPUT, ANSWER, FEEDBACK, *step.args)
-    limits = replace(step.limits, disk=max(step.limits.disk, disk_for(size)))
+        args = (INPUT_PATH, EXPECTED_OUTPUT_PATH, FEEDBACK_DIR, *step.args)
+    limits = replace(step.limits, disk=max(step.limits.disk, checker_disk_bytes(size)))
     return Spec(
         source=program.source or Source(),
         compile=program.compile,
         execute=replace(step, args=args, limits=limits),
         language=program.language,
-        requires=Requires(),
-        outputs=(f"{FEEDBACK}**",) if program.protocol == "kattis" else (),
+        requires=Requirements(),
+        outputs=(f"{FEEDBACK_DIR}**",) if program.protocol == "kattis" else (),
     )
 
 
-def call_of_interactor(checker: ProgramForm, size: int) -> Spec:
-    """Return the run of an interactor. One with testlib writes an output, which a checker may look at."""
-    call = call_of(checker, size)
-    return call if call.outputs else replace(call, outputs=(output_of(checker),))
+def interactor_spec(checker: CheckerProgram, size: int) -> Spec:
+    """Return the spec that runs an interactor. A testlib interactor writes an output for a checker to
+    read.
+    """
+    spec = checker_spec(checker, size)
+    return spec if spec.outputs else replace(spec, outputs=(output_path(checker),))
 
 
-def folder_of(program: ProgramForm) -> dict[str, Callable[[], Iterable[bytes]]]:
-    """Return the file by which the folder for feedback is there, where the program expects one."""
-    return {MESSAGE: tuple} if program.protocol == "kattis" else {}
+def feedback_dir_placeholder(program: CheckerProgram) -> dict[str, Callable[[], Iterable[bytes]]]:
+    """Return an empty file that makes the feedback directory exist, if the protocol needs it."""
+    return {JUDGE_MESSAGE_PATH: tuple} if program.protocol == "kattis" else {}
 
 
-def ruling_of(one: Asked, program: ProgramForm, end: JudgeAnswer) -> Ruling | None:
-    """Return what a user's judge has found; None where all is right. Raises Invalid where it broke."""
-    if end.step is None:
-        raise _not_compiled(one, end.complained)
-    if end.step.exit_code in _NOT_RUN:
+def parse_custom_checker_output(
+    check: Check, program: CheckerProgram, output: CheckerOutput
+) -> CheckResult | None:
+    """Return a custom checker's result, or None if the output is fully correct.
+
+    Raises Invalid if the checker did not compile, could not run or violated its protocol.
+    """
+    if output.step is None:
+        raise _compile_error(check, output.stderr)
+    if output.step.exit_code in _CANNOT_EXECUTE_EXIT_CODES:
         raise Invalid(
-            f"The program in {one.field} cannot be run{last_line(end.complained)}. Correct its command.",
-            field=f"{one.field}.execute",
+            f"The program in {check.field} cannot be run{stderr_summary(output.stderr)}. "
+            "Correct its command.",
+            field=f"{check.field}.execute",
         )
-    found: Ruling | bool = False
-    if end.step.limit is None or end.verdict is Verdict.OK:
-        found = _READ[program.protocol](one, end.step.exit_code, end)
-    if found is False:
+    result: CheckResult | bool = False
+    if output.step.limit is None or output.verdict is Verdict.OK:
+        result = _PARSERS[program.protocol](check, output.step.exit_code, output)
+    if result is False:
         raise Invalid(
-            f"The program in {one.field} failed: it {ending(end.step)}{last_line(end.complained)}. "
-            f"{_EXPLAINED[program.protocol]}",
-            field=one.field,
+            f"The program in {check.field} failed: it {describe_exit(output.step)}"
+            f"{stderr_summary(output.stderr)}. "
+            f"{_PROTOCOL_HINTS[program.protocol]}",
+            field=check.field,
         )
-    return found if isinstance(found, Ruling) else None
+    return result if isinstance(result, CheckResult) else None
 
 
-def is_at_fault(error: Invalid) -> bool:
-    """Return whether a judge that was once proved broke by itself, and not because it cannot be run here."""
+def is_checker_bug(error: Invalid) -> bool:
+    """Return whether a previously verified checker failed while running, rather than failing to start
+    here.
+    """
     return not str(error.fields.get("field")).endswith((".compile", ".execute"))
 
 
-def ruling_on_breaking(error: Invalid) -> Ruling:
-    """Return the ruling on an output on which a proved judge broke on two executors."""
-    why = f"The judge broke on this output, on two executors. Have a look at it. {error.message}"
-    return Ruling(Verdict.WRONG_ANSWER, Finding(check=BROKE, message=why))
+def checker_failure_result(error: Invalid) -> CheckResult:
+    """Return the result for an output on which a verified checker failed on two executors."""
+    message = (
+        f"The checker failed on this output, on two executors. Please review it. {error.message}"
+    )
+    return CheckResult(Verdict.WRONG_ANSWER, Feedback(check=CHECKER_FAILED_CHECK, message=message))
 
 
 # -- interactors -----------------------------------------------------------------------------
 
 
-class Talk(msgspec.Struct, frozen=True, kw_only=True):
-    """The end of a talk between a program and its interactor."""
+class InteractionResult(msgspec.Struct, frozen=True, kw_only=True):
+    """The outcome of a program's interaction with its interactor."""
 
     step: StepResult
-    """The end of the program."""
+    """The program's run."""
     verdict: Verdict
-    """The verdict by that end alone."""
-    first: bool
-    """True if the program ended first."""
-    unread: int
-    """Bytes that the program had written then, and the interactor had not read."""
-    answer: JudgeAnswer
-    """The end of the interactor."""
+    """The verdict from the program's run alone."""
+    program_exited_first: bool
+    unread_bytes: int
+    """How much of the program's output the interactor had not read when the program ended."""
+    interactor_output: CheckerOutput
 
 
-def checker_of(interactor: Interactor, wall: float) -> ProgramAnswer:
-    """Return an interactor as a checker, which is called and answers alike. While a program of so many
-    seconds of ``wall`` time may last, the interactor's own time does not pass.
+def interactor_as_checker(interactor: Interactor, program_wall_seconds: float) -> CustomChecker:
+    """Convert an interactor to a checker, whose protocols it shares.
+
+    Its wall limit is extended by the program's, so that time spent waiting for the program is not counted.
     """
     step = interactor.execute
-    limits = replace(step.limits, wall=step.limits.wall + wall)
-    return ProgramAnswer(
+    limits = replace(step.limits, wall=step.limits.wall + program_wall_seconds)
+    return CustomChecker(
         language=interactor.language,
         source=interactor.source,
         compile=interactor.compile,
@@ -182,117 +201,134 @@ def checker_of(interactor: Interactor, wall: float) -> ProgramAnswer:
     )
 
 
-def ruling_of_talk(one: Asked, program: ProgramForm, talk: Talk) -> Ruling:
-    """Return the verdict of a talk. Whoever ended first without being right is at fault. Raises Invalid where
-    that is the interactor.
+def grade_interaction(
+    check: Check, program: CheckerProgram, interaction: InteractionResult
+) -> CheckResult:
+    """Return the result of an interaction. The side that failed first is at fault.
+
+    Raises Invalid if that is the interactor.
     """
-    if talk.first and talk.verdict is not Verdict.OK:
-        return Ruling(talk.verdict, _waited(one, talk))
-    found = ruling_of(one, program, talk.answer) or Ruling(Verdict.OK)
-    if found.verdict is Verdict.OK and talk.verdict is not Verdict.OK:
-        return Ruling(talk.verdict)
-    return found
+    if interaction.program_exited_first and interaction.verdict is not Verdict.OK:
+        return CheckResult(interaction.verdict, _diagnose_deadlock(check, interaction))
+    result = parse_custom_checker_output(
+        check, program, interaction.interactor_output
+    ) or CheckResult(Verdict.OK)
+    if result.verdict is Verdict.OK and interaction.verdict is not Verdict.OK:
+        return CheckResult(interaction.verdict)
+    return result
 
 
-def _waited(one: Asked, talk: Talk) -> Finding | None:
-    """Return who has waited for whom, where a program has hit its time limit without working. Raises Invalid
-    where it had answered, and the interactor was to go on.
+def _diagnose_deadlock(check: Check, interaction: InteractionResult) -> Feedback | None:
+    """Explain who waited for whom if the program hit its wall limit while mostly idle.
+
+    Raises Invalid if it was the interactor's turn.
     """
-    step = talk.step
-    other = talk.answer.step or StepResult()
+    step = interaction.step
+    interactor_step = interaction.interactor_output.step or StepResult()
     if step.limit != "wall" or step.cpu_time > step.wall_time / 2:
         return None
-    if talk.unread > _FLOOD:
-        why = "The program prints more than the interactor reads."
-    elif talk.unread or other.cpu_time > step.wall_time / 2:
+    if interaction.unread_bytes > _MAX_UNREAD_BYTES:
+        message = "The program prints more than the interactor reads."
+    elif interaction.unread_bytes or interactor_step.cpu_time > step.wall_time / 2:
         raise Invalid(
             f"The interactor did not answer the program for {step.wall_time:.1f} s. Make it faster, or "
             "check whether it reads all that the program prints.",
-            field=one.field,
+            field=check.field,
         )
     else:
-        why = (
+        message = (
             "The program and the interactor waited for each other. The program must print what the "
             "interactor waits for, and flush its output after each line."
         )
-    return Finding(check=one.type, message=why)
+    return Feedback(check=check.type, message=message)
 
 
-# -- each protocol: the ruling, True where all is right, or False where the judge broke --------------------
+# -- one parser per protocol: returns a result, True if fully correct, or False if the checker failed --
 
 
-def _accord(one: Asked, code: int | None, end: JudgeAnswer) -> Ruling | bool:
-    why = first_line(end.said)
-    if code in (1, 2) and why:
-        verdict = Verdict.FORMAT_ERROR if code == 2 else wrong(one)
-        return Ruling(verdict, Finding(check=one.type, message=why))
-    return code == 0
+def _parse_accord(check: Check, exit_code: int | None, output: CheckerOutput) -> CheckResult | bool:
+    message = first_line(output.stdout)
+    if exit_code in (1, 2) and message:
+        verdict = Verdict.FORMAT_ERROR if exit_code == 2 else failure_verdict(check)
+        return CheckResult(verdict, Feedback(check=check.type, message=message))
+    return exit_code == 0
 
 
-def _testlib(one: Asked, code: int | None, end: JudgeAnswer) -> Ruling | bool:
-    said = end.complained.decode("utf-8", "replace")
-    if code is not None and (partly := _PARTLY.search(said)):
-        return _with_share(one, int(partly[1]) / 100, partly[2])
-    if code == _POINTS and (made := _MADE.search(said)):
-        return _with_share(one, _part(_number(made[1]), one.points), made[2])
-    word = _REJECTED.get(code or 0)
-    if word is None or word not in said:
-        return code == 0
-    why = said.partition(word)[2].partition("\n")[0].strip()[:WHY]
-    verdict = Verdict.FORMAT_ERROR if word != _REJECTED[1] else wrong(one)
-    return Ruling(verdict, Finding(check=one.type, message=why or f"The checker says: {word}."))
+def _parse_testlib(
+    check: Check, exit_code: int | None, output: CheckerOutput
+) -> CheckResult | bool:
+    stderr = output.stderr.decode("utf-8", "replace")
+    if exit_code is not None and (partial := _TESTLIB_PARTIAL_PATTERN.search(stderr)):
+        return _partial_result(check, int(partial[1]) / 100, partial[2])
+    if exit_code == _TESTLIB_POINTS_EXIT_CODE and (
+        points := _TESTLIB_POINTS_PATTERN.search(stderr)
+    ):
+        return _partial_result(check, _fraction(_float_or_nan(points[1]), check.points), points[2])
+    prefix = _TESTLIB_REJECTIONS.get(exit_code or 0)
+    if prefix is None or prefix not in stderr:
+        return exit_code == 0
+    message = stderr.partition(prefix)[2].partition("\n")[0].strip()[:MAX_FEEDBACK_CHARS]
+    verdict = Verdict.FORMAT_ERROR if prefix != _TESTLIB_REJECTIONS[1] else failure_verdict(check)
+    return CheckResult(
+        verdict, Feedback(check=check.type, message=message or f"The checker says: {prefix}.")
+    )
 
 
-def _kattis(one: Asked, code: int | None, end: JudgeAnswer) -> Ruling | bool:
-    why = first_line(end.left.get(MESSAGE, b"")) or first_line(end.complained)
-    if code == _WRONG:
-        why = why or "The output validator rejected the output."
-        return Ruling(wrong(one), Finding(check=one.type, message=why))
-    if code != _RIGHT:
+def _parse_kattis(check: Check, exit_code: int | None, output: CheckerOutput) -> CheckResult | bool:
+    message = first_line(output.feedback_files.get(JUDGE_MESSAGE_PATH, b"")) or first_line(
+        output.stderr
+    )
+    if exit_code == _KATTIS_WRONG_ANSWER:
+        message = message or "The output validator rejected the output."
+        return CheckResult(failure_verdict(check), Feedback(check=check.type, message=message))
+    if exit_code != _KATTIS_ACCEPTED:
         return False
-    read = {
-        path: _number(end.left[path].decode("ascii", "replace"))
-        for path in end.left
-        if path in _SCORES
+    scores = {
+        path: _float_or_nan(output.feedback_files[path].decode("ascii", "replace"))
+        for path in output.feedback_files
+        if path in _SCORE_PATHS
     }
-    if not read:
+    if not scores:
         return True
-    shares = (_part(read[path], 1.0 if path == _MULTIPLIER else one.points) for path in read)
-    return _with_share(one, min(shares), why)
+    shares = (
+        _fraction(scores[path], 1.0 if path == _MULTIPLIER_PATH else check.points)
+        for path in scores
+    )
+    return _partial_result(check, min(shares), message)
 
 
-_SCORES = (_SCORE, _MULTIPLIER)
-_READ = {"accord": _accord, "testlib": _testlib, "kattis": _kattis}
+_SCORE_PATHS = (_SCORE_PATH, _MULTIPLIER_PATH)
+_PARSERS = {"accord": _parse_accord, "testlib": _parse_testlib, "kattis": _parse_kattis}
 
 
-def _with_share(one: Asked, share: float, why: str) -> Ruling | bool:
-    """Return the ruling on an output that gets a part of the points: none is a wrong answer."""
+def _partial_result(check: Check, share: float, message: str) -> CheckResult | bool:
+    """Return the result for an output that earns ``share`` of the points. A share of 0 is a wrong answer."""
     if math.isnan(share):
         return False
     if share >= 1:
         return True
-    why = why.strip()[:WHY] or f"The output gets {share:.0%} of the points."
-    verdict = Verdict.OK if share > 0 else wrong(one)
-    return Ruling(verdict, Finding(check=one.type, message=why), max(share, 0.0))
+    message = message.strip()[:MAX_FEEDBACK_CHARS] or f"The output gets {share:.0%} of the points."
+    verdict = Verdict.OK if share > 0 else failure_verdict(check)
+    return CheckResult(verdict, Feedback(check=check.type, message=message), max(share, 0.0))
 
 
-def _part(points: float, most: float) -> float:
-    return points / most if most else 1.0
+def _fraction(points: float, max_points: float) -> float:
+    return points / max_points if max_points else 1.0
 
 
-def _number(text: str) -> float:
+def _float_or_nan(text: str) -> float:
     try:
         return float(text)
     except ValueError:
         return math.nan
 
 
-# -- its own fault ---------------------------------------------------------------------------
+# -- checker failures ------------------------------------------------------------------------
 
 
-def _not_compiled(one: Asked, complained: bytes) -> Invalid:
-    first = first_line(complained)
+def _compile_error(check: Check, stderr: bytes) -> Invalid:
+    reason = first_line(stderr)
     return Invalid(
-        f"The program in {one.field} does not compile{f': {first}' if first else ''}.",
-        field=f"{one.field}.compile",
+        f"The program in {check.field} does not compile{f': {reason}' if reason else ''}.",
+        field=f"{check.field}.compile",
     )

@@ -1,23 +1,19 @@
-"""Checks of a program's output, the cases of a task, and what an executor's result is worth.
+"""Output checks: which ones a run needs, and the interface to the built-in checker.
 
-An executor checks what a program that ended well has put out, right after the run: its form first
-(``Spec.check``), then the answer (``Spec.expected``). Small outputs it compares by itself; whatever
-interprets a user's pattern, schema or program runs in a box of its own, in which nothing of the
-program is left. There the outputs lie below ``results/``: ``stdin``, ``stdout``, ``answer`` and
-``outputs/PATH``.
+Right after a successful run, the executor checks the output's format (``Spec.check``), then compares it
+with the expected output (``Spec.expected``). It compares small outputs in its own process. Anything that
+interprets a user's pattern, schema or program runs in a separate sandbox with nothing left of the checked
+program. There, the files are under ``results/``: ``stdin``, ``stdout``, ``answer`` and ``outputs/PATH``.
 
-* The built-in judge is ``accord.checker``. It prints one JSON object.
-* A user's judge is called and answers by one of the ``checker_protocols``.
+* The built-in checker is ``accord.checker``. It prints one JSON object.
+* A custom checker follows one of the ``checker_protocols``.
 
-What else a judge does is a mistake of whoever wrote it, never a wrong answer: Invalid, by which the
-task fails as ``bad_input``. Only where the executor is to blame is it a SandboxError.
+A checker that misbehaves never causes a wrong answer. It raises Invalid, which fails the task as
+``bad_input``, or SandboxError if the executor is at fault.
 
-*Cases* are many runs of one program, compiled once. They make one result: its verdict is that of the
-first case that failed, and its execute step is all runs together. So whatever compares, certifies or
-shows results needs to know nothing of cases.
-
-A judicator bounds the times of a result by what can be true (``bounded_result``): credit, statistics and
-pages go by them, and they are the executor's own word.
+Test cases are several runs of a program that is compiled once. They combine into one result, with the
+verdict of the first failure and an execute step that sums all runs. Code that compares, attests or
+displays results therefore needs no special handling for them.
 """
 
 from __future__ import annotations
@@ -28,180 +24,211 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from accord.core.grading.diff import SHOWN
+from accord.core.grading.diff import MAX_EXCERPT_CHARS
 from accord.core.model.errors import Invalid, SandboxError
 from accord.core.model.limits import MIB, Limits
 from accord.core.model.result import (
     Content,
-    Finding,
+    Feedback,
     StepResult,
     Verdict,
 )
 from accord.core.model.spec import (
-    Answer,
-    Form,
+    CheckerProgram,
+    ExpectedOutput,
+    FormatCheck,
     Interactor,
-    ProgramForm,
     Spec,
     Step,
     checks_of,
-    type_of,
+    type_tag,
 )
 
 replace = msgspec.structs.replace
 
-RESULTS = "results"
-"""The folder of what is judged."""
-ASKED = f"{RESULTS}/checks.json"
-"""The file with the questions to the built-in judge."""
-SAID = 64 << 10
-"""Bytes that are read of what a judge says."""
-WHY = 400
-"""Characters of each part of a judge's word that are kept."""
-SECONDS = 5.0
-"""Of processor time for the built-in judge, and one more for each MiB that it reads."""
-_DISK = 256 * MIB
-_PASS = 60.0
-"""Seconds for a program that runs once more for the same case."""
+RESULTS_DIR = "results"
+"""Holds the files to check, in the checker's sandbox."""
+CHECKER_INPUT_PATH = f"{RESULTS_DIR}/checks.json"
+"""The list of checks for the built-in checker."""
+MAX_CHECKER_OUTPUT_BYTES = 64 << 10
+MAX_FEEDBACK_CHARS = 400
+"""Applies to each field of the feedback separately."""
+CHECKER_CPU_SECONDS = 5.0
+"""The built-in checker gets this, plus one second for each MiB that it reads."""
+_CHECKER_DISK_BYTES = 256 * MIB
+_EXTRA_PASS_SECONDS = 60.0
+"""The time allowed for each further run of the program on the same test case."""
 
 
-class Ruling(NamedTuple):
-    """The word of a check on an output that is wrong, or not all right."""
+class CheckResult(NamedTuple):
+    """A check's verdict on an output that is wrong or only partly correct."""
 
     verdict: Verdict
-    finding: Finding | None = None
+    feedback: Feedback | None = None
     share: float = 1.0
-    """The part of its points that a right output gets."""
+    """The fraction of the points that the output earns."""
 
 
-class Asked(msgspec.Struct, frozen=True, kw_only=True):
-    """One check of one run."""
+class Check(msgspec.Struct, frozen=True, kw_only=True):
+    """One check to apply to one run."""
 
-    check: Form | Answer
-    answers: bool = False
-    """True if it is of the answer, not of the form."""
-    answer: Content | None = None
+    config: FormatCheck | ExpectedOutput
+    checks_correctness: bool = False
+    """True if it checks the output's correctness, False if only its format."""
+    expected_output: Content | None = None
     points: float = 1.0
-    """The points of a right output."""
-    talks: bool = False
-    """True if it is an interactor, which has talked with the program."""
+    """The points for a correct output."""
+    is_interactor: bool = False
 
     @property
     def type(self) -> str:
-        """Its type, as documents have it."""
-        return "interactor" if self.talks else type_of(self.check)
+        """The check's type tag, or ``interactor``."""
+        return "interactor" if self.is_interactor else type_tag(self.config)
 
     @property
     def field(self) -> str:
-        """The field of the task that it is in."""
-        return "interactor" if self.talks else "expected" if self.answers else "check"
+        """The spec field that defines it."""
+        return (
+            "interactor"
+            if self.is_interactor
+            else "expected"
+            if self.checks_correctness
+            else "check"
+        )
 
     @property
     def options(self) -> Mapping[str, Any]:
-        """The options that its type takes."""
-        names = set(self.check.__struct_fields__) - {"file", "text"}
-        given = {name: getattr(self.check, name) for name in sorted(names)}
-        return {name: value for name, value in given.items() if value is not None}
+        """The options specific to its type, omitting those that are not set."""
+        names = set(self.config.__struct_fields__) - {"file", "text"}
+        values = {name: getattr(self.config, name) for name in sorted(names)}
+        return {name: value for name, value in values.items() if value is not None}
 
     @property
-    def program(self) -> ProgramForm | None:
-        """The user's program that decides, where one does."""
-        return self.check if isinstance(self.check, ProgramForm) else None
+    def program(self) -> CheckerProgram | None:
+        """The custom checker, if it has one."""
+        return self.config if isinstance(self.config, CheckerProgram) else None
 
 
-def asked_of(spec: Spec, points: float = 1.0) -> tuple[Asked, ...]:
-    """The checks of a run in their order. An answer is only asked for where there is one to hold it
-    against, or a program that knows.
-    """
-    found = [Asked(check=form) for form in spec.check]
+def plan_checks(spec: Spec, points: float = 1.0) -> tuple[Check, ...]:
+    """Return a run's checks in order. Correctness is checked only with an expected output or a checker."""
+    checks = [Check(config=format_check) for format_check in spec.check]
     expected = spec.expected
-    if spec.interactor is not None and not isinstance(expected, ProgramForm):
-        return ()  # it knows the answer, and has judged
-    if expected is not None and (expected.text is not None or isinstance(expected, ProgramForm)):
-        found.append(Asked(check=expected, answers=True, answer=expected.text, points=points))
-    return tuple(found)
+    if spec.interactor is not None and not isinstance(expected, CheckerProgram):
+        return ()  # the interactor had the expected output and has already decided
+    if expected is not None and (expected.text is not None or isinstance(expected, CheckerProgram)):
+        checks.append(
+            Check(
+                config=expected,
+                checks_correctness=True,
+                expected_output=expected.text,
+                points=points,
+            )
+        )
+    return tuple(checks)
 
 
-def together(asked: Iterable[Asked]) -> list[tuple[Asked, ...]]:
-    """Return the checks by judge: neighbours without a program go to the built-in one together."""
+def group_by_checker(checks: Iterable[Check]) -> list[tuple[Check, ...]]:
+    """Group consecutive built-in checks into one checker run. Each custom checker gets its own group."""
     numbers = itertools.count()
-    grouped = itertools.groupby(asked, lambda one: next(numbers) if one.program else -1)
+    grouped = itertools.groupby(checks, lambda check: next(numbers) if check.program else -1)
     return [tuple(group) for _, group in grouped]
 
 
-def output_of(check: Form | Answer) -> str:
-    """Return the path of the output that is checked, below the work directory of the judge."""
-    return f"{RESULTS}/outputs/{check.file}" if check.file else f"{RESULTS}/stdout"
+def output_path(check: FormatCheck | ExpectedOutput) -> str:
+    """Return the path of the checked output, relative to the checker's working directory."""
+    return f"{RESULTS_DIR}/outputs/{check.file}" if check.file else f"{RESULTS_DIR}/stdout"
 
 
-# -- what is run -------------------------------------------------------------------------
+# -- running the built-in checker --------------------------------------------------------
 
 
-def built_in(python: str, judge: str, size: int) -> Spec:
-    """The run of the built-in judge on so many bytes."""
+def builtin_checker_spec(python: str, checker_path: str, size: int) -> Spec:
+    """Return the spec that runs the built-in checker on ``size`` bytes of files."""
     limits = Limits(
         wall=60.0 + 4 * size / MIB,
-        cpu=SECONDS + size / MIB,
+        cpu=CHECKER_CPU_SECONDS + size / MIB,
         memory=1024 * MIB,
-        disk=disk_for(size),
+        disk=checker_disk_bytes(size),
     )
-    return Spec(execute=Step(command=(python, "-I", "-S", judge, ASKED), limits=limits))
+    return Spec(
+        execute=Step(command=(python, "-I", "-S", checker_path, CHECKER_INPUT_PATH), limits=limits)
+    )
 
 
-def asking(asked: Sequence[Asked]) -> bytes:
-    """Return the file that the built-in judge reads."""
+def encode_checker_input(checks: Sequence[Check]) -> bytes:
+    """Encode the list of checks for the built-in checker."""
     return msgspec.json.encode(
         [
             {
-                "type": one.type,
-                "options": one.options,
-                "output": output_of(one.check),
-                **({"answer": answer_at(number)} if one.answer is not None else {}),
+                "type": check.type,
+                "options": check.options,
+                "output": output_path(check.config),
+                **(
+                    {"answer": expected_output_path(index)}
+                    if check.expected_output is not None
+                    else {}
+                ),
             }
-            for number, one in enumerate(asked)
+            for index, check in enumerate(checks)
         ]
     )
 
 
-def answer_at(number: int) -> str:
-    """Return the path of a check's answer for the built-in judge."""
-    return f"{RESULTS}/answer-{number}"
+def expected_output_path(index: int) -> str:
+    """Return where the built-in checker finds the expected output of the check at ``index``."""
+    return f"{RESULTS_DIR}/answer-{index}"
 
 
-def disk_for(size: int) -> int:
-    """Return the bytes of disk for what is judged. Boxes of one size are kept for each other's sake."""
-    return _DISK if size < _DISK // 2 else 2 * size
+def checker_disk_bytes(size: int) -> int:
+    """Return the disk limit for checking ``size`` bytes. It is usually constant, so sandboxes can be
+    reused.
+    """
+    return _CHECKER_DISK_BYTES if size < _CHECKER_DISK_BYTES // 2 else 2 * size
 
 
-def time_for(spec: Spec) -> float:
-    """Seconds that checking one run may take, for the deadline of the whole."""
-    own = judging_time(checks_of(spec), spec.interactor)
-    return own + (spec.tests.judging if spec.tests else 0.0)
+def check_seconds_per_run(spec: Spec) -> float:
+    """Return the maximum time to check one run, including a pack's checks. Used for the replica's
+    deadline.
+    """
+    inline_seconds = max_check_seconds(checks_of(spec), spec.interactor)
+    return inline_seconds + (spec.tests.judging if spec.tests else 0.0)
 
 
-def judging_time(checks: Sequence[Form | Answer], interactor: Interactor | None = None) -> float:
-    """Return the seconds that these checks of one run may take, and an interactor after its program."""
+def max_check_seconds(
+    checks: Sequence[FormatCheck | ExpectedOutput], interactor: Interactor | None = None
+) -> float:
+    """Return the maximum time for these checks of one run, and for the interactor after the program ends."""
     if not checks and interactor is None:
         return 0.0
-    programs: list[ProgramForm | Interactor] = [c for c in checks if isinstance(c, ProgramForm)]
-    built_in_too = 60.0 if len(programs) < len(checks) else 0.0
+    programs: list[CheckerProgram | Interactor] = [
+        check for check in checks if isinstance(check, CheckerProgram)
+    ]
+    extra_seconds = 60.0 if len(programs) < len(checks) else 0.0
     programs += [interactor] if interactor else []
-    steps = [step for p in programs for step in (p.compile, *(p.execute,) * p.passes) if step]
-    built_in_too += sum(_PASS * (p.passes - 1) for p in programs)
-    return built_in_too + sum(step.limits.wall for step in steps)
+    steps = [
+        step
+        for program in programs
+        for step in (program.compile, *(program.execute,) * program.passes)
+        if step
+    ]
+    extra_seconds += sum(_EXTRA_PASS_SECONDS * (program.passes - 1) for program in programs)
+    return extra_seconds + sum(step.limits.wall for step in steps)
 
 
-# -- what is said ------------------------------------------------------------------------
+# -- parsing checker output---------------------------------------------------------------
 
 
-def heard(
-    asked: Sequence[Asked], step: StepResult, said: bytes, complained: bytes
-) -> Ruling | None:
-    """Return what the built-in judge has found; None where all is well. Raises Invalid, SandboxError."""
-    names = ", ".join(dict.fromkeys(one.type for one in asked))
+def parse_checker_output(
+    checks: Sequence[Check], step: StepResult, stdout: bytes, stderr: bytes
+) -> CheckResult | None:
+    """Return the built-in checker's result, or None if all checks passed.
+
+    Raises Invalid if a check is malformed or too expensive, or SandboxError if the checker itself failed.
+    """
+    names = ", ".join(dict.fromkeys(check.type for check in checks))
     if step.limit == "wall" or (step.limit is None and step.exit_code != 0):
-        last = last_line(complained)
-        raise SandboxError(f"The judge of the check {names} {ending(step)}{last}.")
+        detail = stderr_summary(stderr)
+        raise SandboxError(f"The built-in checker for {names} {describe_exit(step)}{detail}.")
     if step.limit is not None:
         raise Invalid(
             f"The check {names} was stopped at its limit {step.limit}. Use a simpler pattern or "
@@ -209,51 +236,55 @@ def heard(
             field="check",
         )
     try:
-        word: dict[str, Any] = msgspec.json.decode(said, type=dict[str, Any])
-        if not word:
+        report: dict[str, Any] = msgspec.json.decode(stdout, type=dict[str, Any])
+        if not report:
             return None
-        one = asked[word.pop("check")]
-        return _told(one, word)
+        check = checks[report.pop("check")]
+        return _parse_report(check, report)
     except (msgspec.MsgspecError, LookupError, TypeError) as error:
         raise SandboxError(
-            f"The judge of the check {names} gave no valid answer: {error}."
+            f"The built-in checker for {names} printed invalid output: {error}."
         ) from error
 
 
-def _told(one: Asked, word: Mapping[str, str]) -> Ruling:
-    if "invalid" in word:
-        raise Invalid(f"The check {one.type} does not work: {word['invalid']}", field=one.field)
-    if "unable" in word:
-        raise SandboxError(word["unable"])
-    finding = Finding(check=one.type, **{name: text[:WHY] for name, text in word.items()})
-    return Ruling(wrong(one), finding)
+def _parse_report(check: Check, report: Mapping[str, str]) -> CheckResult:
+    if "invalid" in report:
+        raise Invalid(
+            f"The check {check.type} does not work: {report['invalid']}", field=check.field
+        )
+    if "unable" in report:
+        raise SandboxError(report["unable"])
+    feedback = Feedback(
+        check=check.type, **{name: text[:MAX_FEEDBACK_CHARS] for name, text in report.items()}
+    )
+    return CheckResult(failure_verdict(check), feedback)
 
 
-def missing(one: Asked) -> Ruling:
-    """The file that is to be checked was not kept."""
-    message = f"The file {one.check.file} is missing. The program must write it, and outputs must name it."
-    return Ruling(wrong(one), Finding(check=one.type, message=message))
+def missing_file_result(check: Check) -> CheckResult:
+    """Return the result for a check whose output file was not collected."""
+    message = f"The file {check.config.file} is missing. The program must write it, and outputs must name it."
+    return CheckResult(failure_verdict(check), Feedback(check=check.type, message=message))
 
 
-def wrong(one: Asked) -> Verdict:
+def failure_verdict(check: Check) -> Verdict:
     """Return the verdict of an output that fails the check."""
-    return Verdict.WRONG_ANSWER if one.answers else Verdict.FORMAT_ERROR
+    return Verdict.WRONG_ANSWER if check.checks_correctness else Verdict.FORMAT_ERROR
 
 
-def last_line(complained: bytes) -> str:
-    """Return the last line of what a judge complained of, in brackets."""
-    last = first_line(complained[-SHOWN * 8 :].strip().rpartition(b"\n")[2])
+def stderr_summary(stderr: bytes) -> str:
+    """Return the last line of ``stderr`` as `` (line)``, or an empty string if there is none."""
+    last = first_line(stderr[-MAX_EXCERPT_CHARS * 8 :].strip().rpartition(b"\n")[2])
     return f" ({last})" if last else ""
 
 
-def first_line(said: bytes) -> str:
-    """Return the first line of what was said, cut short."""
-    lines = said[: 8 * WHY].decode("utf-8", "replace").strip().splitlines()
-    return lines[0][:WHY] if lines else ""
+def first_line(output: bytes) -> str:
+    """Return the first line of a checker's output, truncated."""
+    lines = output[: 8 * MAX_FEEDBACK_CHARS].decode("utf-8", "replace").strip().splitlines()
+    return lines[0][:MAX_FEEDBACK_CHARS] if lines else ""
 
 
-def ending(step: StepResult) -> str:
-    """Return how a run ended, as the end of a sentence that begins with it."""
+def describe_exit(step: StepResult) -> str:
+    """Describe how a run ended, as a phrase such as "ended with exit code 1"."""
     if step.limit is not None:
         return f"was stopped at its limit {step.limit}"
     if step.signal is not None:

@@ -1,8 +1,8 @@
-"""Compare two texts: by lines, words, numbers within a tolerance, or as JSON.
+"""Compare two outputs: by lines, by tokens, by numbers within a tolerance, or as JSON.
 
-``validator`` calls this on what a document holds. The file is also the built-in program of judging runs,
-so it needs nothing but Python 3.8. In the box: ``judge.py TYPE OPTIONS N...``, with ``results/N/stdout``
-for each N; it prints the Ns in groups of equal ones, and which it could not read.
+``validator`` calls this for inline outputs. The file is also the built-in program of comparison runs, so
+it must need only Python 3.8. In the sandbox it runs as ``judge.py TYPE OPTIONS N...``, reads
+``results/N/stdout`` for each N, and prints the groups of equal Ns and those it could not parse.
 """
 
 from __future__ import annotations
@@ -16,215 +16,219 @@ from decimal import Decimal
 from itertools import zip_longest
 
 NOT_JSON = object()
-"""Stands for the value of a text that is not one JSON value."""
+"""The sentinel for input that is not exactly one JSON value."""
 
 
-def same_lines(one: bytes, other: bytes) -> bool:
-    r"""Equal lines, but for blanks at their ends and empty lines at the end.
+def same_lines(left: bytes, right: bytes) -> bool:
+    r"""Compare lines, ignoring trailing whitespace and trailing empty lines.
 
     >>> same_lines(b"a b \r\n\nc\n\n", b"a b\n\nc"), same_lines(b"a", b"\na")
     (True, False)
     """
-    return _equal(lines_of(one), lines_of(other))
+    return _equal(iter_lines(left), iter_lines(right))
 
 
-def same_tokens(one: bytes, other: bytes) -> bool:
-    r"""Equal words, however they are spaced.
+def same_tokens(left: bytes, right: bytes) -> bool:
+    r"""Compare whitespace-separated tokens.
 
     >>> same_tokens(b"a  b\n", b"a\tb"), same_tokens(b"a", b"a b")
     (True, False)
     """
-    return _equal(each_word(one), each_word(other))
+    return _equal(iter_tokens(left), iter_tokens(right))
 
 
-def same_numbers(one: bytes, other: bytes, abs_: float, rel: float) -> bool:
-    """Equal words, of which numbers may differ by ``abs_``, or by ``rel`` times the larger.
+def same_numbers(left: bytes, right: bytes, abs_: float, rel: float) -> bool:
+    """Compare tokens, allowing numbers to differ by ``abs_``, or by ``rel`` times the larger one.
 
     >>> same_numbers(b"x 1.000", b"x  1.0001", 0.0, 1e-3), same_numbers(b"x", b"1", 0.0, 1.0)
     (True, False)
     """
-    pairs = zip_longest(each_word(one), each_word(other))
-    return all(a is not None and b is not None and near(a, b, abs_, rel) for a, b in pairs)
+    pairs = zip_longest(iter_tokens(left), iter_tokens(right))
+    return all(a is not None and b is not None and tokens_match(a, b, abs_, rel) for a, b in pairs)
 
 
-def words_of(text: bytes) -> tuple[tuple[bytes, float | None], ...]:
-    """Return its words, each with the number that it spells: for a small text that is compared often.
+def parse_tokens(text: bytes) -> tuple[tuple[bytes, float | None], ...]:
+    """Return each token with its numeric value, if any. For a small output that is compared repeatedly.
 
-    >>> words_of(b"x 1.50")
+    >>> parse_tokens(b"x 1.50")
     ((b'x', None), (b'1.50', 1.5))
     """
-    return tuple((word, _number(word)) for word in each_word(text))
+    return tuple((token, _parse_number(token)) for token in iter_tokens(text))
 
 
-def same_words(
-    one: Sequence[tuple[bytes, float | None]],
-    other: Sequence[tuple[bytes, float | None]],
+def same_parsed_tokens(
+    left: Sequence[tuple[bytes, float | None]],
+    right: Sequence[tuple[bytes, float | None]],
     abs_: float,
     rel: float,
 ) -> bool:
-    """As ``same_numbers``, of what ``words_of`` has read.
+    """Like ``same_numbers``, for the results of ``parse_tokens``.
 
-    >>> same_words(words_of(b"x 1.000"), words_of(b"x  1.0001"), 0.0, 1e-3)
+    >>> same_parsed_tokens(parse_tokens(b"x 1.000"), parse_tokens(b"x  1.0001"), 0.0, 1e-3)
     True
     """
-    return len(one) == len(other) and all(
-        a[0] == b[0] or _near_numbers(a[1], b[1], abs_, rel)
-        for a, b in zip(one, other)  # noqa: B905  # of 3.10
+    return len(left) == len(right) and all(
+        a[0] == b[0] or _numbers_match(a[1], b[1], abs_, rel)
+        for a, b in zip(left, right)  # noqa: B905  # strict= needs Python 3.10
     )
 
 
-def same_json(one: bytes, other: bytes) -> bool:
-    """Equal JSON values: 1 and 1.0 are one, true and 1 are not. False where one is not JSON.
+def same_json(left: bytes, right: bytes) -> bool:
+    """Compare JSON values: 1 equals 1.0, but true does not equal 1. False if either is not JSON.
 
     >>> same_json(b'{"a": [1, 2], "b": null}', b'{"b":null,"a":[1.0,2]}')
     True
     >>> same_json(b"[1]", b"[true]"), same_json(b"x", b"y")
     (False, False)
     """
-    first, second = parsed(one), parsed(other)
+    first, second = parse_json(left), parse_json(right)
     if first is NOT_JSON or second is NOT_JSON:
         return False
-    waiting: list[tuple[object, object]] = [(first, second)]
-    while waiting:  # not by recursion: the texts are strangers'
-        a, b = waiting.pop()
-        inner = inner_pairs(a, b)
-        if inner is None:
+    stack: list[tuple[object, object]] = [(first, second)]
+    while stack:  # iterative, because untrusted JSON may be nested deeply
+        a, b = stack.pop()
+        children = child_pairs(a, b)
+        if children is None:
             return False
-        waiting += inner
+        stack += children
     return True
 
 
-def parsed(text: bytes) -> object:
-    """Return the value of a JSON text in UTF-8, else ``NOT_JSON``; so also what is nested too deeply.
+def parse_json(text: bytes) -> object:
+    """Parse UTF-8 JSON. Return ``NOT_JSON`` if it is invalid or nested too deeply.
 
-    >>> parsed(b" [1, 2] "), parsed(b"[1] 2") is NOT_JSON, parsed(b"NaN") is NOT_JSON
+    >>> parse_json(b" [1, 2] "), parse_json(b"[1] 2") is NOT_JSON, parse_json(b"NaN") is NOT_JSON
     ([1, 2], True, True)
     """
     try:
         return json.loads(
-            text.decode("utf-8"), parse_int=_whole, parse_float=_real, parse_constant=_refuse
+            text.decode("utf-8"),
+            parse_int=_parse_int,
+            parse_float=_parse_float,
+            parse_constant=_reject_constant,
         )
     except (ValueError, RecursionError):
         return NOT_JSON
 
 
-def _equal(one: Iterator[bytes], other: Iterator[bytes]) -> bool:
-    return all(a == b for a, b in zip_longest(one, other))
+def _equal(left: Iterator[bytes], right: Iterator[bytes]) -> bool:
+    return all(a == b for a, b in zip_longest(left, right))
 
 
-def lines_of(text: bytes) -> Iterator[bytes]:
-    """Its lines without the blanks at their ends, but for empty ones at the end."""
+def iter_lines(text: bytes) -> Iterator[bytes]:
+    """Yield the lines without trailing whitespace, omitting trailing empty lines."""
     end = len(text.rstrip())
-    for found in re.finditer(rb"[^\n]*\n?", text[:end]):
-        if found.group():
-            yield found.group().rstrip()
+    for match in re.finditer(rb"[^\n]*\n?", text[:end]):
+        if match.group():
+            yield match.group().rstrip()
 
 
-def each_word(text: bytes) -> Iterator[bytes]:
-    """One after the other, so that a large text is not there a second time as objects."""
-    return (found.group() for found in re.finditer(rb"\S+", text))
+def iter_tokens(text: bytes) -> Iterator[bytes]:
+    """Yield tokens lazily, so that a large output is not duplicated in memory."""
+    return (match.group() for match in re.finditer(rb"\S+", text))
 
 
-def near(one: bytes, other: bytes, abs_: float, rel: float) -> bool:
-    """Return whether two words are the same, or numbers as near as that."""
-    return one == other or _near_numbers(_number(one), _number(other), abs_, rel)
+def tokens_match(left: bytes, right: bytes, abs_: float, rel: float) -> bool:
+    """Return whether two tokens are equal, or are numbers within the tolerance."""
+    return left == right or _numbers_match(_parse_number(left), _parse_number(right), abs_, rel)
 
 
-def _near_numbers(first: float | None, second: float | None, abs_: float, rel: float) -> bool:
+def _numbers_match(first: float | None, second: float | None, abs_: float, rel: float) -> bool:
     if first is None or second is None:
         return False
     if math.isnan(first) or math.isnan(second):
         return math.isnan(first) and math.isnan(second)
-    return first == second or _within(first, second, abs_, rel)
+    return first == second or _within_tolerance(first, second, abs_, rel)
 
 
-def _within(one: float, other: float, abs_: float, rel: float) -> bool:
-    """Infinity is near to nothing else."""
-    if math.isinf(one) or math.isinf(other):
+def _within_tolerance(left: float, right: float, abs_: float, rel: float) -> bool:
+    """Infinity is never within the tolerance of anything."""
+    if math.isinf(left) or math.isinf(right):
         return False
-    return abs(one - other) <= max(abs_, rel * max(abs(one), abs(other)))
+    return abs(left - right) <= max(abs_, rel * max(abs(left), abs(right)))
 
 
-def _number(word: bytes) -> float | None:
-    """Return the number that a word spells, as most languages print them; None where it is none, and where
-    it is beyond all doubles, which is not infinity.
+def _parse_number(token: bytes) -> float | None:
+    """Parse a number as most languages print it. Return None for other tokens, and on overflow.
 
-    >>> [_number(w) for w in (b"1e3", b"-.5", b"nan", b"-inf", b"1e400", b"1_000", b"0x10")]
+    >>> [_parse_number(w) for w in (b"1e3", b"-.5", b"nan", b"-inf", b"1e400", b"1_000", b"0x10")]
     [1000.0, -0.5, nan, -inf, None, None, None]
     """
-    if b"_" in word:  # Python's own way of writing numbers
+    if b"_" in token:  # float() accepts 1_000, which is specific to Python
         return None
     try:
-        number = float(word)
+        number = float(token)
     except ValueError:
         return None
-    return None if math.isinf(number) and not word.lstrip(b"+-").isalpha() else number
+    return None if math.isinf(number) and not token.lstrip(b"+-").isalpha() else number
 
 
-def _whole(digits: str) -> object:
-    """Return a whole number exactly: Python reads no int of more than 4300 digits."""
+def _parse_int(digits: str) -> object:
+    """Parse an integer exactly. Long ones become Decimal, because ``int`` rejects over 4300 digits."""
     return int(digits) if len(digits) <= 600 else Decimal(digits)
 
 
-def _real(text: str) -> object:
-    """Return a number beyond all doubles as it is written, not as infinity."""
+def _parse_float(text: str) -> object:
+    """Parse a float, keeping a value that overflows exact instead of turning it into infinity."""
     number = float(text)
     if not math.isinf(number):
         return number
     try:
         return Decimal(text)
-    except ArithmeticError:  # of an exponent with some twenty digits
+    except ArithmeticError:  # the exponent is too large even for Decimal
         return (text,)
 
 
-def _refuse(name: str) -> object:
-    raise ValueError(name)  # NaN and Infinity are Python's, not JSON's
+def _reject_constant(name: str) -> object:
+    raise ValueError(name)  # Python accepts NaN and Infinity, but JSON does not
 
 
-def inner_pairs(one: object, other: object) -> list[tuple[object, object]] | None:
-    """Return the pairs that must be the same for these two to be so; None where they cannot be."""
-    if isinstance(one, dict) and isinstance(other, dict):
-        return [(one[k], other[k]) for k in one] if one.keys() == other.keys() else None
-    if isinstance(one, list) and isinstance(other, list):
-        return list(zip(one, other)) if len(one) == len(other) else None  # noqa: B905  # of 3.10
-    if isinstance(one, bool) is not isinstance(other, bool):
+def child_pairs(left: object, right: object) -> list[tuple[object, object]] | None:
+    """Return the pairs of children that must be equal for two JSON values to be, or None if they differ."""
+    if isinstance(left, dict) and isinstance(right, dict):
+        return [(left[k], right[k]) for k in left] if left.keys() == right.keys() else None
+    if isinstance(left, list) and isinstance(right, list):
+        return list(zip(left, right)) if len(left) == len(right) else None  # noqa: B905  # strict= needs Python 3.10
+    if isinstance(left, bool) is not isinstance(right, bool):
         return None
-    return [] if one == other else None
+    return [] if left == right else None
 
 
-def same_by(type_: str, options: Mapping[str, float]) -> Callable[[bytes, bytes], bool]:
-    """Return the function that compares two texts by a comparator of that type and options."""
+def get_comparator(type_: str, options: Mapping[str, float]) -> Callable[[bytes, bytes], bool]:
+    """Return the equality function for a comparator type and its options."""
     if type_ == "numbers":
         abs_, rel = options.get("abs", 0.0), options.get("rel", 0.0)
-        return lambda one, other: same_numbers(one, other, abs_, rel)
+        return lambda left, right: same_numbers(left, right, abs_, rel)
     return {"lines": same_lines, "tokens": same_tokens, "json": same_json}[type_]
 
 
-def judged(
-    type_: str, options: Mapping[str, float], texts: Mapping[int, bytes]
+def group_equal_outputs(
+    type_: str, options: Mapping[str, float], outputs: Mapping[int, bytes]
 ) -> dict[str, list[object]]:
-    """Return the numbers of the texts in groups of equal ones, and those that cannot be read."""
-    same = same_by(type_, options)
-    bad = [n for n, text in texts.items() if type_ == "json" and parsed(text) is NOT_JSON]
+    """Return the replica numbers in groups of equal outputs, and those whose output cannot be parsed."""
+    same = get_comparator(type_, options)
+    unreadable = [
+        n for n, output in outputs.items() if type_ == "json" and parse_json(output) is NOT_JSON
+    ]
     groups: list[list[int]] = []
-    for number, text in texts.items():
-        if number in bad:
+    for number, output in outputs.items():
+        if number in unreadable:
             continue
-        home = next((g for g in groups if same(texts[g[0]], text)), None)
-        if home is None:
+        group = next((g for g in groups if same(outputs[g[0]], output)), None)
+        if group is None:
             groups.append([number])
         else:
-            home.append(number)
-    return {"groups": [*groups], "unreadable": [*bad]}
+            group.append(number)
+    return {"groups": [*groups], "unreadable": [*unreadable]}
 
 
 def main(argv: Sequence[str]) -> None:
-    """See the module's docstring. The one function here that is not pure; only boxes call it."""
-    texts = {}
-    for word in argv[3:]:
-        with open(f"results/{word}/stdout", "rb") as file:  # noqa: PTH123  # core knows no pathlib
-            texts[int(word)] = file.read()
-    sys.stdout.write(json.dumps(judged(argv[1], json.loads(argv[2]), texts)) + "\n")
+    """The entry point in the sandbox, and the only function here that does I/O."""
+    outputs = {}
+    for number in argv[3:]:
+        with open(f"results/{number}/stdout", "rb") as file:  # noqa: PTH123  # the core does not import pathlib
+            outputs[int(number)] = file.read()
+    sys.stdout.write(json.dumps(group_equal_outputs(argv[1], json.loads(argv[2]), outputs)) + "\n")
 
 
 if __name__ == "__main__":

@@ -1,7 +1,7 @@
 """Find where an output first differs from the expected one.
 
-An executor calls this on small outputs, the judge in a box (``accord.checker``) on large ones. So this file,
-like ``compare``, needs nothing but Python 3.8.
+The executor calls this for small outputs, and the built-in checker (``accord.checker``) in a sandbox for
+large ones. Like ``compare``, it must therefore need only Python 3.8.
 """
 
 from __future__ import annotations
@@ -13,33 +13,33 @@ from typing import TYPE_CHECKING, Any
 
 from accord.core.grading import compare
 
-SHOWN = 100
-"""Characters of an output that a difference shows."""
-_BLOCK = 1 << 16
-_NEED_QUOTES = frozenset(" ,:;.")
+MAX_EXCERPT_CHARS = 100
+_BLOCK_BYTES = 1 << 16
+_CHARS_NEEDING_QUOTES = frozenset(" ,:;.")
 
 if TYPE_CHECKING:  # Python 3.8 cannot evaluate these
     Difference = dict[str, str]
-    """The fields of a Finding but ``check``; ``where``, ``expected`` and ``found`` may be absent."""
-    Answer = Callable[[Mapping[str, Any], bytes, bytes], Difference | None]
+    """The fields of a Feedback except ``check``; ``where``, ``expected`` and ``found`` may be absent."""
+    DiffFunction = Callable[[Mapping[str, Any], bytes, bytes], Difference | None]
 
 
-def difference(
-    type_: str, options: Mapping[str, Any], expected: bytes, found: bytes
+def first_difference(
+    type_: str, options: Mapping[str, Any], expected: bytes, actual: bytes
 ) -> Difference | None:
-    r"""Return the first difference by a type of ``ANSWERS``; None where the output is right.
+    r"""Return the first difference under a comparison type of ``DIFF_FUNCTIONS``, or None if the output is
+    correct.
 
-    >>> difference("tokens", {}, b"1 2\n3\n", b"1 2 4")
+    >>> first_difference("tokens", {}, b"1 2\n3\n", b"1 2 4")
     {'message': 'Word 3 differs: expected 3, got 4.', 'where': 'word 3', 'expected': '3', 'found': '4'}
-    >>> difference("numbers", {"abs": 0.1}, b"1 2", b"1.05 2")
-    >>> difference("tokens", {"ignore_case": True}, b"YES", b"Yes")
+    >>> first_difference("numbers", {"abs": 0.1}, b"1 2", b"1.05 2")
+    >>> first_difference("tokens", {"ignore_case": True}, b"YES", b"Yes")
     """
     if options.get("ignore_case"):
-        expected, found = expected.lower(), found.lower()
-    return None if expected == found else ANSWERS[type_](options, expected, found)
+        expected, actual = expected.lower(), actual.lower()
+    return None if expected == actual else DIFF_FUNCTIONS[type_](options, expected, actual)
 
 
-def finding(
+def make_feedback(
     message: str,
     where: str = "",
     *,
@@ -47,152 +47,166 @@ def finding(
     found: str | None = None,
     quoted: bool = True,
 ) -> Difference:
-    """Return a finding whose message is a whole sentence.
+    """Build feedback whose message is a complete sentence.
 
-    >>> finding("Line 2 differs", "line 2", expected="a b", found="")["message"]
+    >>> make_feedback("Line 2 differs", "line 2", expected="a b", found="")["message"]
     'Line 2 differs: expected “a b”, got “”.'
     """
-    given = {"expected": expected, "found": found}
-    parts = {name: text for name, text in given.items() if text is not None}
-    bare = not quoted or all(text and not set(text) & _NEED_QUOTES for text in parts.values())
-    told = ", ".join(
-        f"{'got' if name == 'found' else name} {text if bare else f'“{text}”'}"
+    values = {"expected": expected, "found": found}
+    parts = {name: text for name, text in values.items() if text is not None}
+    omit_quotes = not quoted or all(
+        text and not set(text) & _CHARS_NEEDING_QUOTES for text in parts.values()
+    )
+    details = ", ".join(
+        f"{'got' if name == 'found' else name} {text if omit_quotes else f'“{text}”'}"
         for name, text in parts.items()
     )
-    return {"message": f"{message}{told and ': '}{told}.", "where": where, **parts}
+    return {"message": f"{message}{details and ': '}{details}.", "where": where, **parts}
 
 
-def shown(text: bytes | str) -> str:
-    r"""As much of a text as a difference shows, with what cannot be seen spelled out: it may be all
-    that differs, and half a character cannot be stored.
+def excerpt(text: bytes | str) -> str:
+    r"""Truncate text for feedback, and escape unprintable characters.
 
-    >>> shown(b"x" * 1000)[-3:], shown("café".encode()), shown(b"a\tb\xff"), shown("\ud800")
+    They may be the only difference, and a lone surrogate cannot be stored.
+
+    >>> excerpt(b"x" * 1000)[-3:], excerpt("café".encode()), excerpt(b"a\tb\xff"), excerpt("\ud800")
     ('xx…', 'café', 'a\\tb\\xff', '\\ud800')
     """
-    part = text[: 4 * SHOWN]
-    said = part if isinstance(part, str) else part.decode("utf-8", "backslashreplace")
-    said = _visible(said)
-    return said if len(said) <= SHOWN else said[: SHOWN - 1] + "…"
+    head = text[: 4 * MAX_EXCERPT_CHARS]
+    printable = head if isinstance(head, str) else head.decode("utf-8", "backslashreplace")
+    printable = _escape_unprintable(printable)
+    return (
+        printable
+        if len(printable) <= MAX_EXCERPT_CHARS
+        else printable[: MAX_EXCERPT_CHARS - 1] + "…"
+    )
 
 
-def place(path: str) -> str:
-    """Return the place in a JSON value; of a long path the end.
+def shorten_json_path(path: str) -> str:
+    """Escape a JSON path for feedback, keeping only the end of a long one.
 
-    >>> place("$.a[1]"), len(place("$" + ".a" * 1000))
+    >>> shorten_json_path("$.a[1]"), len(shorten_json_path("$" + ".a" * 1000))
     ('$.a[1]', 100)
     """
-    end = _visible(path[-4 * SHOWN :])
-    return end if len(end) <= SHOWN else "…" + end[1 - SHOWN :]
+    tail = _escape_unprintable(path[-4 * MAX_EXCERPT_CHARS :])
+    return tail if len(tail) <= MAX_EXCERPT_CHARS else "…" + tail[1 - MAX_EXCERPT_CHARS :]
 
 
-def _visible(text: str) -> str:
+def _escape_unprintable(text: str) -> str:
     if text.isprintable():
         return text
     return "".join(c if c.isprintable() else c.encode("unicode_escape").decode() for c in text)
 
 
-def _exact(_options: Mapping[str, Any], expected: bytes, found: bytes) -> Difference | None:
-    at = _first_byte(expected, found)
-    line = found.count(b"\n", 0, at) + 1
-    begin = found.rfind(b"\n", 0, at) + 1
-    lines = [_line_at(text, begin) for text in (expected, found)]
-    return finding(
-        f"Line {line} differs (byte {at + 1} of the output)",
+def _diff_exact(_options: Mapping[str, Any], expected: bytes, actual: bytes) -> Difference | None:
+    offset = _first_differing_byte(expected, actual)
+    line = actual.count(b"\n", 0, offset) + 1
+    line_start = actual.rfind(b"\n", 0, offset) + 1
+    lines = [_line_at(text, line_start) for text in (expected, actual)]
+    return make_feedback(
+        f"Line {line} differs (byte {offset + 1} of the output)",
         f"line {line}",
-        expected=shown(lines[0].replace(b"\\", rb"\\")),
-        found=shown(lines[1].replace(b"\\", rb"\\")),
+        expected=excerpt(lines[0].replace(b"\\", rb"\\")),
+        found=excerpt(lines[1].replace(b"\\", rb"\\")),
     )
 
 
-def _first_byte(one: bytes, other: bytes) -> int:
-    """Return the first place in which two texts differ, which they do."""
-    at = 0
-    while one[at : at + _BLOCK] == other[at : at + _BLOCK]:
-        at += _BLOCK
-    pairs = zip_longest(one[at : at + _BLOCK], other[at : at + _BLOCK])
-    return at + next(n for n, (a, b) in enumerate(pairs) if a != b)
+def _first_differing_byte(left: bytes, right: bytes) -> int:
+    """Return the offset of the first difference. The inputs must differ."""
+    offset = 0
+    while left[offset : offset + _BLOCK_BYTES] == right[offset : offset + _BLOCK_BYTES]:
+        offset += _BLOCK_BYTES
+    pairs = zip_longest(left[offset : offset + _BLOCK_BYTES], right[offset : offset + _BLOCK_BYTES])
+    return offset + next(n for n, (a, b) in enumerate(pairs) if a != b)
 
 
-def _line_at(text: bytes, begin: int) -> bytes:
-    """Return the line from there on, with its end."""
-    end = text.find(b"\n", begin)
-    return text[begin : end + 1 if end >= 0 else len(text)]
+def _line_at(text: bytes, start: int) -> bytes:
+    """Return the line that begins at ``start``, including its newline."""
+    end = text.find(b"\n", start)
+    return text[start : end + 1 if end >= 0 else len(text)]
 
 
-def _lines(_options: Mapping[str, Any], expected: bytes, found: bytes) -> Difference | None:
-    pairs = zip_longest(compare.lines_of(expected), compare.lines_of(found))
-    return _first(pairs, "line", lambda a, b: a == b)
+def _diff_lines(_options: Mapping[str, Any], expected: bytes, actual: bytes) -> Difference | None:
+    pairs = zip_longest(compare.iter_lines(expected), compare.iter_lines(actual))
+    return _first_mismatch(pairs, "line", lambda a, b: a == b)
 
 
-def _tokens(_options: Mapping[str, Any], expected: bytes, found: bytes) -> Difference | None:
-    pairs = zip_longest(compare.each_word(expected), compare.each_word(found))
-    return _first(pairs, "word", lambda a, b: a == b)
+def _diff_tokens(_options: Mapping[str, Any], expected: bytes, actual: bytes) -> Difference | None:
+    pairs = zip_longest(compare.iter_tokens(expected), compare.iter_tokens(actual))
+    return _first_mismatch(pairs, "word", lambda a, b: a == b)
 
 
-def _numbers(options: Mapping[str, Any], expected: bytes, found: bytes) -> Difference | None:
+def _diff_numbers(options: Mapping[str, Any], expected: bytes, actual: bytes) -> Difference | None:
     abs_, rel = options.get("abs", 0.0), options.get("rel", 0.0)
-    pairs = zip_longest(compare.each_word(expected), compare.each_word(found))
-    return _first(pairs, "word", lambda a, b: compare.near(a, b, abs_, rel))
+    pairs = zip_longest(compare.iter_tokens(expected), compare.iter_tokens(actual))
+    return _first_mismatch(pairs, "word", lambda a, b: compare.tokens_match(a, b, abs_, rel))
 
 
-def _first(
+def _first_mismatch(
     pairs: Iterator[tuple[bytes | None, bytes | None]],
     unit: str,
     same: Callable[[bytes, bytes], bool],
 ) -> Difference | None:
-    for number, (wanted, there) in enumerate(pairs, start=1):
+    for number, (expected, actual) in enumerate(pairs, start=1):
         name, where = f"{unit.capitalize()} {number}", f"{unit} {number}"
-        if there is None:
-            return finding(f"{name} is missing", where, expected=shown(wanted or b""))
-        if wanted is None:
+        if actual is None:
+            return make_feedback(f"{name} is missing", where, expected=excerpt(expected or b""))
+        if expected is None:
             message = f"The output is too long. {name} should not be there"
-            return finding(message, where, found=shown(there))
-        if not same(wanted, there):
-            return finding(f"{name} differs", where, expected=shown(wanted), found=shown(there))
+            return make_feedback(message, where, found=excerpt(actual))
+        if not same(expected, actual):
+            return make_feedback(
+                f"{name} differs", where, expected=excerpt(expected), found=excerpt(actual)
+            )
     return None
 
 
-def _json(_options: Mapping[str, Any], expected: bytes, found: bytes) -> Difference | None:
-    wanted, there = compare.parsed(expected), compare.parsed(found)
-    if wanted is compare.NOT_JSON:
+def _diff_json(_options: Mapping[str, Any], expected: bytes, actual: bytes) -> Difference | None:
+    expected_value, actual_value = compare.parse_json(expected), compare.parse_json(actual)
+    if expected_value is compare.NOT_JSON:
         raise ValueError("The expected output is not one JSON value.")
-    if there is compare.NOT_JSON:
-        return finding("The output is not one JSON value", found=shown(found))
-    waiting = [("$", wanted, there)]
-    while waiting:  # not by recursion: the texts are strangers'
-        path, one, other = waiting.pop()
-        inner = compare.inner_pairs(one, other)
-        if inner is None:
-            at, both = place(path), {"expected": _spelled(one), "found": _spelled(other)}
-            return finding(f"The value at {at} differs", at, quoted=False, **both)
-        waiting += [
-            (f"{path}{step}", *pair)
-            for step, pair in zip(_steps(one), inner)  # noqa: B905  # of 3.10
+    if actual_value is compare.NOT_JSON:
+        return make_feedback("The output is not one JSON value", found=excerpt(actual))
+    stack = [("$", expected_value, actual_value)]
+    while stack:  # iterative, because untrusted JSON may be nested deeply
+        path, left, right = stack.pop()
+        children = compare.child_pairs(left, right)
+        if children is None:
+            location, values = (
+                shorten_json_path(path),
+                {"expected": _describe_json(left), "found": _describe_json(right)},
+            )
+            return make_feedback(
+                f"The value at {location} differs", location, quoted=False, **values
+            )
+        stack += [
+            (f"{path}{segment}", *pair)
+            for segment, pair in zip(_path_segments(left), children)  # noqa: B905  # strict= needs Python 3.10
         ][::-1]
     return None
 
 
-def _steps(value: object) -> Iterator[str]:
+def _path_segments(value: object) -> Iterator[str]:
     if isinstance(value, dict):
-        return (f".{key[:SHOWN]}" for key in value)
-    return (f"[{number}]" for number in range(len(value) if isinstance(value, list) else 0))
+        return (f".{key[:MAX_EXCERPT_CHARS]}" for key in value)
+    return (f"[{index}]" for index in range(len(value) if isinstance(value, list) else 0))
 
 
-def _spelled(value: object) -> str:
+def _describe_json(value: object) -> str:
     if isinstance(value, dict):
-        keys = ", ".join(json.dumps(key[:SHOWN]) for key in list(value)[:10])
-        return shown(f"an object with the keys {keys}" if keys else "{}")
+        keys = ", ".join(json.dumps(key[:MAX_EXCERPT_CHARS]) for key in list(value)[:10])
+        return excerpt(f"an object with the keys {keys}" if keys else "{}")
     if isinstance(value, list):
         return f"a list of {len(value)}"
-    text = value[:SHOWN] if isinstance(value, str) else value
-    return shown(json.dumps(text, ensure_ascii=False, default=str))
+    text = value[:MAX_EXCERPT_CHARS] if isinstance(value, str) else value
+    return excerpt(json.dumps(text, ensure_ascii=False, default=str))
 
 
-ANSWERS: Mapping[str, Answer] = {
-    "exact": _exact,
-    "lines": _lines,
-    "tokens": _tokens,
-    "numbers": _numbers,
-    "json": _json,
+DIFF_FUNCTIONS: Mapping[str, DiffFunction] = {
+    "exact": _diff_exact,
+    "lines": _diff_lines,
+    "tokens": _diff_tokens,
+    "numbers": _diff_numbers,
+    "json": _diff_json,
 }
-"""The ways to compare an output with the expected one."""
+"""Keyed by the ``type`` of an expected output."""

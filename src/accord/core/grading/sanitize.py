@@ -1,4 +1,7 @@
-"""Bound and validate a result from an executor, which may be a volunteer's machine, before it is stored."""
+"""Validate and clamp a result before it is stored, since the executor may be a volunteer's machine.
+
+Credit, statistics and web pages all rely on the times that the executor reports.
+"""
 
 from __future__ import annotations
 
@@ -8,163 +11,192 @@ from typing import TypeVar
 
 import msgspec
 
-from accord.core.grading.cases import limits_of, number_of_cases, short_finding, with_few_findings
-from accord.core.model.failures import bounded_record
-from accord.core.model.globs import matcher
+from accord.core.grading.cases import (
+    drop_oversized_feedback,
+    limit_total_feedback,
+    limits_per_run,
+    number_of_cases,
+)
+from accord.core.model.failures import truncate_exception_info
+from accord.core.model.globs import compile_globs
 from accord.core.model.limits import Limits
 from accord.core.model.result import (
     CaseResult,
     Content,
-    Finding,
-    ManyCases,
+    Feedback,
     Result,
+    SpilledCases,
     StepResult,
     Verdict,
 )
 from accord.core.model.spec import (
-    CASES_INLINE,
+    MAX_INLINE_CASES,
     Spec,
 )
 
 replace = msgspec.structs.replace
 
 
-# -- what is believed of a result --------------------------------------------------------
+# -- plausibility limits -------- --------------------------------------------------------
 
 
-Found = TypeVar("Found", StepResult, CaseResult, StepResult | None)
+TimedT = TypeVar("TimedT", StepResult, CaseResult, StepResult | None)
 
-_OF_CHECKS = (Verdict.WRONG_ANSWER, Verdict.FORMAT_ERROR)
+_CHECK_VERDICTS = (Verdict.WRONG_ANSWER, Verdict.FORMAT_ERROR)
 
-LATE = 10.0
-"""Seconds for which a run may last beyond its wall limit: until a loaded machine has ended it."""
-OVERRUN = 1.0
-"""Seconds for which each core may have run before a limit was noticed or a clock began."""
+WALL_SLACK_SECONDS = 10.0
+"""A loaded machine may take this long to stop a run at its wall limit."""
+CPU_SLACK_SECONDS = 1.0
+"""Each core may run this long before a limit is noticed or the clock is started."""
 
 
-def bounded_result(result: Result, spec: Spec, cores: int, passed: float) -> Result:
-    """Return the result with times that a machine of so many cores can have taken for these steps: wall time
-    by the wall limit and by the seconds that have ``passed`` since it was sent, processor time by the wall
-    time on all cores and by its own limit.
+def sanitize_result(result: Result, spec: Spec, cores: int, elapsed: float) -> Result:
+    """Clamp a result to what a machine with ``cores`` cores can have produced in ``elapsed`` seconds.
 
-    What is negative or no number is 0; so it is for each case, of which there are no more than were
-    asked for, and none where the program was not run. A compile step and files that were not asked for
-    are left out. What was found amiss is bounded too, and so is where the output of each case lies.
+    Wall time is limited by the wall limit and by ``elapsed``, the time since the replica was sent. CPU
+    time is limited by the CPU limit and by the wall time on all cores. Negative and NaN values become 0.
+    The same applies to each test case.
+
+    Test cases, a compile step and files that the spec did not ask for are dropped, as are all test cases
+    if the program did not run. Feedback and the test cases' output offsets are limited too.
     """
-    runs = limits_of(spec)
+    runs = limits_per_run(spec)
     compiled = None
     if spec.compile and result.compile:
-        since = math.inf if result.compile.cached else passed  # its times are of an earlier run
+        compile_elapsed = (
+            math.inf if result.compile.cached else elapsed
+        )  # cached times are from an earlier run
         limits = (spec.compile.limits,)
-        compiled = _with_short_record(_bounded(result.compile, limits, cores, since))
-    at_once = min(len(runs), max(1, cores))  # cases run beside each other, and their times add up
-    each = -(-cores // at_once)  # cores for one of them
-    executed = _with_short_record(_bounded(result.execute, runs, each, passed * at_once))
-    told = _amiss(result)
-    kept = _asked_for(result.kept, spec)
-    points = _within(result.points or 0.0, spec.tests.points) if spec.tests else None
-    many = _many(result.many, len(runs))
-    same = (
+        compiled = _truncate_exception(_clamp_times(result.compile, limits, cores, compile_elapsed))
+    concurrency = min(
+        len(runs), max(1, cores)
+    )  # test cases run in parallel, but their times add up
+    cores_per_run = -(-cores // concurrency)  # rounded up
+    executed = _truncate_exception(
+        _clamp_times(result.execute, runs, cores_per_run, elapsed * concurrency)
+    )
+    feedback = _sanitize_feedback(result)
+    output_files = _requested_files(result.kept, spec)
+    points = _clamp(result.points or 0.0, spec.tests.points) if spec.tests else None
+    spilled = _sanitize_spilled_cases(result.many, len(runs))
+    unchanged = (
         points == result.points
-        and many is result.many
+        and spilled is result.many
         and compiled is result.compile
         and executed is result.execute
-        and told is result.finding
-        and kept is result.kept
+        and feedback is result.finding
+        and output_files is result.kept
     )
-    if same and not result.cases:
+    if unchanged and not result.cases:
         return result
-    ran = result.cases[:CASES_INLINE] if number_of_cases(spec) and executed else ()
-    found = zip(ran, runs, strict=False)
-    cases = with_few_findings(
-        [_placed(_bounded(case, (limits,), cores, passed), executed) for case, limits in found]
+    reported_cases = result.cases[:MAX_INLINE_CASES] if number_of_cases(spec) and executed else ()
+    cases_with_limits = zip(reported_cases, runs, strict=False)
+    cases = limit_total_feedback(
+        [
+            _sanitize_case(_clamp_times(case, (limits,), cores, elapsed), executed)
+            for case, limits in cases_with_limits
+        ]
     )
     return replace(
         result,
         compile=compiled,
         execute=executed,
-        finding=told,
+        finding=feedback,
         cases=cases,
-        kept=kept,
+        kept=output_files,
         points=points,
-        many=many,
+        many=spilled,
     )
 
 
-def _many(told: ManyCases | None, cases: int) -> ManyCases | None:
-    """Return the numbers of cases as far as they can be true."""
-    if told is None or cases <= CASES_INLINE:
+def _sanitize_spilled_cases(spilled: SpilledCases | None, case_count: int) -> SpilledCases | None:
+    """Drop an unexpected summary, and count no test case as passed if its numbers are impossible."""
+    if spilled is None or case_count <= MAX_INLINE_CASES:
         return None
-    sound = 0 <= told.right <= told.ran <= cases
-    return told if sound else replace(told, ran=cases, right=0)
+    is_consistent = 0 <= spilled.right <= spilled.ran <= case_count
+    return spilled if is_consistent else replace(spilled, ran=case_count, right=0)
 
 
-def _asked_for(kept: Mapping[str, Content], spec: Spec) -> Mapping[str, Content]:
-    """Return the files that match ``outputs``; those of a case lie in a folder of its own."""
-    if not kept:
-        return kept
-    asked = matcher(spec.outputs)
-    apart = number_of_cases(spec) > 0
-    found = {p: c for p, c in kept.items() if asked(p.partition("/")[2] if apart else p)}
-    return kept if len(found) == len(kept) else found
+def _requested_files(files: Mapping[str, Content], spec: Spec) -> Mapping[str, Content]:
+    """Return the files that match ``outputs``. Each test case's files are in their own directory."""
+    if not files:
+        return files
+    matches = compile_globs(spec.outputs)
+    has_cases = number_of_cases(spec) > 0
+    requested = {
+        path: file
+        for path, file in files.items()
+        if matches(path.partition("/")[2] if has_cases else path)
+    }
+    return files if len(requested) == len(files) else requested
 
 
-def _amiss(ended: Result | CaseResult) -> Finding | None:
-    """Return what a check found, if the verdict is that of a check, or only a part is right. An interactor
-    also says why a program has hit its time limit.
+def _sanitize_feedback(result: Result | CaseResult) -> Feedback | None:
+    """Keep feedback only for a failed check, a partial score, or a time limit, which an interactor
+    explains.
     """
-    partly = isinstance(ended, CaseResult) and ended.share < 1
-    waited = ended.verdict is Verdict.TIME_LIMIT
-    return short_finding(ended.finding) if partly or waited or ended.verdict in _OF_CHECKS else None
+    is_partial = isinstance(result, CaseResult) and result.share < 1
+    timed_out = result.verdict is Verdict.TIME_LIMIT
+    return (
+        drop_oversized_feedback(result.finding)
+        if is_partial or timed_out or result.verdict in _CHECK_VERDICTS
+        else None
+    )
 
 
-def _placed(case: CaseResult, step: StepResult | None) -> CaseResult:
-    """Return the case with its output within that of all of them, and only such a finding."""
+def _sanitize_case(case: CaseResult, step: StepResult | None) -> CaseResult:
+    """Clamp a test case's output offsets, share and index, and sanitize its feedback."""
     if step is None:
         return case
     stdout, stderr = (
-        _within_stream(case.stdout, step.stdout),
-        _within_stream(case.stderr, step.stderr),
+        _clamp_offsets(case.stdout, step.stdout),
+        _clamp_offsets(case.stderr, step.stderr),
     )
-    share = case.share if 0 <= case.share <= 1 else 0.0  # it may be no number
-    place = None if case.place is None else max(0, case.place)
+    share = case.share if 0 <= case.share <= 1 else 0.0  # also catches NaN
+    index = None if case.place is None else max(0, case.place)
     return replace(
-        case, stdout=stdout, stderr=stderr, finding=_amiss(case), share=share, place=place
+        case,
+        stdout=stdout,
+        stderr=stderr,
+        finding=_sanitize_feedback(case),
+        share=share,
+        place=index,
     )
 
 
-def _within_stream(part: tuple[int, int], whole: Content) -> tuple[int, int]:
-    begin = min(max(part[0], 0), whole.size)
-    return begin, min(max(part[1], begin), whole.size)
+def _clamp_offsets(offsets: tuple[int, int], stream: Content) -> tuple[int, int]:
+    start = min(max(offsets[0], 0), stream.size)
+    return start, min(max(offsets[1], start), stream.size)
 
 
-def _with_short_record(step: StepResult | None) -> StepResult | None:
-    """Return the step with a record of its exception that is no larger than any should be."""
+def _truncate_exception(step: StepResult | None) -> StepResult | None:
     if step is None or step.raised is None:
         return step
-    return replace(step, raised=bounded_record(step.raised))
+    return replace(step, raised=truncate_exception_info(step.raised))
 
 
-def _bounded(found: Found, runs: Sequence[Limits], cores: int, passed: float) -> Found:
-    """Return the times of one or several runs of a step, each with its limits."""
-    if found is None:
-        return found
-    wall = _within(found.wall_time, min(passed, sum(limits.wall + LATE for limits in runs)))
-    busy = min(passed, wall + OVERRUN * len(runs))
-    cpu = _within(found.cpu_time, _most_cpu(busy, runs, cores))
-    if wall == found.wall_time and cpu == found.cpu_time:
-        return found
-    return replace(found, wall_time=wall, cpu_time=cpu)
+def _clamp_times(result: TimedT, runs: Sequence[Limits], cores: int, elapsed: float) -> TimedT:
+    """Clamp the wall and CPU time of a result that covers ``runs``, given as the limits of each."""
+    if result is None:
+        return result
+    wall = _clamp(
+        result.wall_time, min(elapsed, sum(limits.wall + WALL_SLACK_SECONDS for limits in runs))
+    )
+    busy = min(elapsed, wall + CPU_SLACK_SECONDS * len(runs))
+    cpu = _clamp(result.cpu_time, _max_cpu_seconds(busy, runs, cores))
+    if wall == result.wall_time and cpu == result.cpu_time:
+        return result
+    return replace(result, wall_time=wall, cpu_time=cpu)
 
 
-def _most_cpu(busy: float, runs: Sequence[Limits], cores: int) -> float:
-    """Return the most processor time that can be true. The number of cores is the executor's word too; of
-    its processes we know.
-    """
-    at_once = [max(1, min(cores, limits.processes)) for limits in runs]
-    allowed = sum(limits.cpu + OVERRUN * n for limits, n in zip(runs, at_once, strict=True))
-    return min(busy * max(at_once), allowed)
+def _max_cpu_seconds(busy: float, runs: Sequence[Limits], cores: int) -> float:
+    """Return the highest plausible CPU time. ``cores`` is self-reported, so the process limit caps it."""
+    parallelism = [max(1, min(cores, limits.processes)) for limits in runs]
+    allowed = sum(
+        limits.cpu + CPU_SLACK_SECONDS * n for limits, n in zip(runs, parallelism, strict=True)
+    )
+    return min(busy * max(parallelism), allowed)
 
 
-def _within(seconds: float, most: float) -> float:
-    return min(seconds, most) if seconds > 0 else 0.0
+def _clamp(value: float, maximum: float) -> float:
+    return min(value, maximum) if value > 0 else 0.0

@@ -1,7 +1,8 @@
-"""The one rule book: the rules that a task and a batch must keep.
+"""Admission control: validation of submitted tasks and batches.
 
-The gateway applies it before it sends the first byte on, and a judicator applies it again. Bounds of single
-fields stand at the fields (``serialization``).
+The gateway validates a submission before forwarding any of it, and the judicator validates it again.
+Constraints on a single field are declared on that field (see ``serialization``). Every check raises
+Invalid, naming the field.
 """
 
 from __future__ import annotations
@@ -10,204 +11,228 @@ import functools
 import re
 from collections.abc import Iterable, Mapping, Sequence
 
-from accord.core.grading.cases import limits_of, passes_of
+from accord.core.grading.cases import limits_per_run, max_passes
 from accord.core.lifecycle.batch import NewBatch
 from accord.core.model import ids
-from accord.core.model.comparison import RESULTS
+from accord.core.model.comparison import RESULTS_DIR
 from accord.core.model.errors import Invalid
-from accord.core.model.failures import CLASSES, CODES
-from accord.core.model.globs import matcher
-from accord.core.model.languages import PRESETS, Preset, preset
-from accord.core.model.limits import FLOORS, Limits
-from accord.core.model.parameters import Values, spelled
-from accord.core.model.result import Content, content
-from accord.core.model.serialization import check_bounds, encode
+from accord.core.model.failures import FAILURE_CLASSES, FAILURE_CODES
+from accord.core.model.globs import compile_globs
+from accord.core.model.languages import PRESETS, Preset, get_preset
+from accord.core.model.limits import MIN_LIMITS, Limits
+from accord.core.model.parameters import ListAxis, format_value
+from accord.core.model.result import Content, inline_content
+from accord.core.model.serialization import check_constraints, encode
 from accord.core.model.spec import (
-    CASES_INLINE,
+    MAX_INLINE_CASES,
     Case,
+    CustomChecker,
     FilesComparator,
-    ProgramAnswer,
     Redundancy,
     RetryRule,
     Runnable,
     Spec,
     Step,
+    auxiliary_programs,
     checks_of,
     contents_in,
     env_of,
-    programs_of,
     secrets_of,
 )
-from accord.core.model.task import INLINE_DOCUMENT, NewTask
-from accord.core.scheduling.executor import WISH
+from accord.core.model.task import MAX_INLINE_TOTAL_BYTES, NewTask
+from accord.core.scheduling.executor import VERSION_CONSTRAINT_PATTERN
 
-MOST_CUSHION = 100_000
-_LARGEST_SPEC = INLINE_DOCUMENT + (32 << 10)
-"""Bytes of a whole spec, inline contents included."""
-_LONGEST_STEP = 32 * 1024
-"""Bytes of a command with its arguments and environment: they lie in the document."""
-_LABELS_BYTES = 4096
-"""All labels of a task together, so that a page of a list stays within a frame of the wire."""
-_LABEL = 128
-_OPTION = 256
-_KEY = 256
-_MOST_SECRETS = 100
-_LONGEST_OUTPUTS = 8192
-"""Characters of all patterns together: each is made into an expression, in 20 µs a character."""
-_MATCHED = 1 << 18
-"""Characters of globs times those of paths up to which they are matched: it bounds the steps."""
-_DEEPEST_SCHEMA = 100
-"""Objects and arrays in each other: at some depth the task could not be shown any more."""
-_LONGEST_PATH = 1024
-_LONGEST_NAME = 255
+MAX_CUSHION = 100_000
+_MAX_SPEC_BYTES = MAX_INLINE_TOTAL_BYTES + (32 << 10)
+"""Applies to the encoded spec, including inline contents."""
+_MAX_COMMAND_BYTES = 32 * 1024
+"""Command, arguments and environment combined. They are stored inline in the task document."""
+_MAX_TOTAL_LABEL_BYTES = 4096
+"""Keeps a page of task summaries within one RPC frame."""
+_MAX_LABEL_CHARS = 128
+_MAX_OPTION_CHARS = 256
+_MAX_IDEMPOTENCY_KEY_CHARS = 256
+_MAX_SECRETS_PER_STEP = 100
+_MAX_OUTPUT_GLOB_CHARS = 8192
+"""Total over all globs. Compiling them to regular expressions costs 20 µs per character."""
+_MAX_GLOB_MATCH_COST = 1 << 18
+"""Glob characters times path characters. Above this, matching is skipped to limit CPU time."""
+_MAX_SCHEMA_DEPTH = 100
+"""A task with an arbitrarily deep JSON schema could not be displayed."""
+_MAX_PATH_BYTES = 1024
+_MAX_FILENAME_BYTES = 255
 
-_CONTROL = re.compile(r"[\x00-\x1f\x7f-\x9f\u2028\u2029]")
-_ENV = re.compile(r"[A-Za-z_][A-Za-z0-9_]{0,127}")
-_LABEL_KEY = re.compile(r"[A-Za-z0-9][A-Za-z0-9._/-]{0,63}")
-_FAILURES = (CLASSES | CODES) - {"bad_input", "network_off"}
-_EXIT = re.compile(r"exit:([1-9]\d?|1\d\d|2[0-4]\d|25[0-5])")
-_USUAL = Redundancy()
-_ORDERED = (
+_CONTROL_CHAR_PATTERN = re.compile(r"[\x00-\x1f\x7f-\x9f\u2028\u2029]")
+_ENV_NAME_PATTERN = re.compile(r"[A-Za-z_][A-Za-z0-9_]{0,127}")
+_LABEL_KEY_PATTERN = re.compile(r"[A-Za-z0-9][A-Za-z0-9._/-]{0,63}")
+_RETRYABLE_FAILURES = (FAILURE_CLASSES | FAILURE_CODES) - {"bad_input", "network_off"}
+_EXIT_CODE_RULE_PATTERN = re.compile(r"exit:([1-9]\d?|1\d\d|2[0-4]\d|25[0-5])")
+_DEFAULT_REDUNDANCY = Redundancy()
+_ORDERED_REDUNDANCY_FIELDS = (
     ("min_quorum", "target_replicas"),
     ("target_replicas", "max_success_replicas"),
     ("max_success_replicas", "max_total_replicas"),
     ("max_error_replicas", "max_total_replicas"),
 )
+"""In each pair, the first field must not exceed the second."""
 
 
-def check_task(new: NewTask, caps: Limits, *, network: bool = False) -> None:
-    """Check all that can be seen from the task alone. Raises Invalid, naming the field."""
-    if new.spec.network and not network:
+def check_task(new_task: NewTask, caps: Limits, *, network: bool = False) -> None:
+    """Validate everything that does not depend on stored state. Raises Invalid, naming the field.
+
+    ``caps`` are the highest limits allowed, and ``network`` is whether tasks may use the network.
+    """
+    if new_task.spec.network and not network:
         raise Invalid(
             "Tasks may not use the network here. Leave network out, or ask the administrator for "
             "policy.network_allowed.",
             field="network",
         )
-    _check_head(new)
-    _check_spec(new.spec, caps)
+    _check_metadata(new_task)
+    _check_spec(new_task.spec, caps)
 
 
-def check_batch(new: NewBatch) -> None:
-    """Check what a batch says of itself. Raises Invalid, naming the field."""
-    _check_head(new)
-    _require(1 <= new.cushion <= MOST_CUSHION, "cushion", f"must lie between 1 and {MOST_CUSHION}")
-    inline = sum(len(spelled(v)) for a in new.axes if isinstance(a, Values) for v in a.values)
+def check_batch(new_batch: NewBatch) -> None:
+    """Validate a batch's own fields, but not its tasks. Raises Invalid, naming the field."""
+    _check_metadata(new_batch)
     _require(
-        inline <= INLINE_DOCUMENT,
+        1 <= new_batch.cushion <= MAX_CUSHION, "cushion", f"must be between 1 and {MAX_CUSHION}"
+    )
+    inline_size = sum(
+        len(format_value(value))
+        for axis in new_batch.axes
+        if isinstance(axis, ListAxis)
+        for value in axis.values
+    )
+    _require(
+        inline_size <= MAX_INLINE_TOTAL_BYTES,
         "parameters",
-        f"hold more than {INLINE_DOCUMENT // 1024} KiB of values; send them as csv",
+        f"hold more than {MAX_INLINE_TOTAL_BYTES // 1024} KiB of values; send them as csv",
     )
 
 
-def _check_head(new: NewTask | NewBatch) -> None:
-    """Check what tasks and batches have in common."""
-    ids.name(new.user, "user")
-    check_bounds(new, deep=False)
-    _check_line("name", new.name)
-    for key, value in new.labels.items():
+def _check_metadata(submission: NewTask | NewBatch) -> None:
+    """Validate the fields that tasks and batches share: user, name, labels and idempotency key."""
+    ids.validate_name(submission.user, "user")
+    check_constraints(submission, deep=False)
+    _check_single_line("name", submission.name)
+    for key, value in submission.labels.items():
         _require(
-            _LABEL_KEY.fullmatch(key) is not None,
+            _LABEL_KEY_PATTERN.fullmatch(key) is not None,
             "labels",
-            f"has the key {key[:80]!r}. Take 1 to 64 letters, digits or . _ / - and begin with a letter "
-            "or digit",
+            f"has the invalid key {key[:80]!r}. Use 1 to 64 letters, digits or . _ / - and begin with "
+            "a letter or digit",
         )
-        _check_line(f"labels.{key}", value, _LABEL)
-    total = sum(len(k.encode()) + len(v.encode()) for k, v in new.labels.items())
-    _require(total <= _LABELS_BYTES, "labels", f"takes at most {_LABELS_BYTES} bytes in all")
-    if new.key is not None:
-        _check_line("key", new.key, _KEY)
-        _require(bool(new.key), "key", "must not be empty. Leave it out instead")
+        _check_single_line(f"labels.{key}", value, _MAX_LABEL_CHARS)
+    label_bytes = sum(len(k.encode()) + len(v.encode()) for k, v in submission.labels.items())
+    _require(
+        label_bytes <= _MAX_TOTAL_LABEL_BYTES,
+        "labels",
+        f"takes at most {_MAX_TOTAL_LABEL_BYTES} bytes in all",
+    )
+    if submission.key is not None:
+        _check_single_line("key", submission.key, _MAX_IDEMPOTENCY_KEY_CHARS)
+        _require(bool(submission.key), "key", "must not be empty. Leave it out instead")
 
 
 # -- the spec --------------------------------------------------------------------------------
 
 
 def _check_spec(spec: Spec, caps: Limits) -> None:
-    check_bounds(spec)
+    check_constraints(spec)
     check_runnable(spec, caps)
     for path in spec.outputs:
         check_path(path, "outputs")
-    short = sum(map(len, spec.outputs)) <= _LONGEST_OUTPUTS
-    _require(short, "outputs", f"takes at most {_LONGEST_OUTPUTS} characters together")
+    globs_fit = sum(map(len, spec.outputs)) <= _MAX_OUTPUT_GLOB_CHARS
+    _require(globs_fit, "outputs", f"takes at most {_MAX_OUTPUT_GLOB_CHARS} characters in total")
     for name, value in spec.assimilate.options.items():
-        _check_line("assimilate.options", name, _LABEL)
-        _check_line("assimilate.options", value, _OPTION)
+        _check_single_line("assimilate.options", name, _MAX_LABEL_CHARS)
+        _check_single_line("assimilate.options", value, _MAX_OPTION_CHARS)
     for dependency in spec.after:
         if dependency.folder:
             check_path(dependency.folder, "after.folder")
     for tag in spec.requires.tags:
-        ids.name(tag, "requires.tags")
-    _check_version(spec)
+        ids.validate_name(tag, "requires.tags")
+    _check_language_version(spec)
     _check_public(spec)
     _check_live_input(spec)
-    _check_order(spec.redundancy)
+    _check_replica_counts(spec.redundancy)
     _check_delay_bound(spec)
-    _check_checks(spec)
+    _check_output_checks(spec)
     _check_expected(spec)
-    for place, program in programs_of(spec).items():
-        _check_judge(program, caps, f"{place}.")
-    few = len(spec.cases) <= CASES_INLINE
-    _require(few, "cases", f"takes at most {CASES_INLINE} here. Put more into a blob")
+    for field_name, program in auxiliary_programs(spec).items():
+        _check_checker(program, caps, f"{field_name}.")
+    cases_fit = len(spec.cases) <= MAX_INLINE_CASES
+    _require(cases_fit, "cases", f"takes at most {MAX_INLINE_CASES} here. Put more into a blob")
     check_cases(spec.cases, caps)
     check_retry(spec.retry, caps)
-    for field, found in contents_in(spec):
-        _check_content(field, found)
+    for field, item in contents_in(spec):
+        _check_content(field, item)
     _require(
-        _size(spec) <= _LARGEST_SPEC,
+        _encoded_size(spec) <= _MAX_SPEC_BYTES,
         "spec",
-        f"holds more than {_LARGEST_SPEC // 1024} KiB. Upload its large parts as blobs",
+        f"holds more than {_MAX_SPEC_BYTES // 1024} KiB. Upload its large parts as blobs",
     )
 
 
-def _size(spec: Spec) -> int:
+def _encoded_size(spec: Spec) -> int:
     try:
         return len(encode(spec))
     except UnicodeEncodeError as error:  # a lone surrogate can be neither stored nor sent
-        raise Invalid("The task has a text that is not valid Unicode. Correct it.") from error
+        raise Invalid(
+            "The task contains a string that is not valid Unicode. Correct it."
+        ) from error
     except OverflowError as error:
         raise Invalid("The task has a number with more than 64 bits. Make it smaller.") from error
 
 
-def check_runnable(what: Runnable, caps: Limits, place: str = "") -> None:
-    """Check a program: a task's own, or one that judges, at ``place``. Raises Invalid, naming the field."""
-    if what.language is not None and what.language not in PRESETS:
+def check_runnable(runnable: Runnable, caps: Limits, field_prefix: str = "") -> None:
+    """Validate a task's program or one of its checkers. Raises Invalid, with ``field_prefix`` before the
+    field name.
+    """
+    if runnable.language is not None and runnable.language not in PRESETS:
         try:
-            known = preset(what.language)
+            aliased_preset = get_preset(runnable.language)
         except Invalid as error:
-            raise Invalid(error.message, field=f"{place}language") from error
-        raise Invalid(f"Use the name {known.name}.", field=f"{place}language")
-    if what.source is not None:
-        check_paths(what.source.files, f"{place}source.files")
-    if what.compile is not None:
-        _check_step(what.compile, caps, f"{place}compile")
-    _check_step(what.execute, caps, f"{place}execute")
-    _check_preset_file(what, place)
+            raise Invalid(error.message, field=f"{field_prefix}language") from error
+        raise Invalid(f"Use the name {aliased_preset.name}.", field=f"{field_prefix}language")
+    if runnable.source is not None:
+        check_paths(runnable.source.files, f"{field_prefix}source.files")
+    if runnable.compile is not None:
+        _check_step(runnable.compile, caps, f"{field_prefix}compile")
+    _check_step(runnable.execute, caps, f"{field_prefix}execute")
+    _check_preset_file(runnable, field_prefix)
 
 
-def _check_preset_file(what: Runnable, place: str) -> None:
-    """Check that the file is there which the command of a language reads."""
-    chosen = preset_used(what)
-    if chosen is None or (what.source is not None and what.source.zip is not None):
+def _check_preset_file(runnable: Runnable, field_prefix: str) -> None:
+    """Check that the source contains the file that the language's default command reads."""
+    language_preset = active_preset(runnable)
+    if language_preset is None or (runnable.source is not None and runnable.source.zip is not None):
         return
-    if what.source is None:
-        raise Invalid("There is nothing to run. Add the source.", field=f"{place}source")
-    if lacking := chosen.lacks(what.source.files):
+    if runnable.source is None:
+        raise Invalid("There is nothing to run. Add the source.", field=f"{field_prefix}source")
+    if missing_file := language_preset.missing_file(runnable.source.files):
         raise Invalid(
-            f"The language {what.language} needs the file {lacking}. Rename your file, or use "
+            f"The language {runnable.language} needs the file {missing_file}. Rename your file, or use "
             "your own commands.",
-            field=f"{place}source.files",
+            field=f"{field_prefix}source.files",
         )
 
 
-def preset_used(what: Runnable) -> Preset | None:
-    """Return the preset whose command is the first that a program runs; None for one with its own."""
-    if what.language is None:
+def active_preset(runnable: Runnable) -> Preset | None:
+    """Return the language preset that supplies the program's first command, or None if that command is
+    custom.
+    """
+    if runnable.language is None:
         return None
-    chosen = preset(what.language)
-    if not chosen.compile:
-        return chosen if what.execute.command == chosen.run else None
-    own = what.compile is None or what.compile.command not in (chosen.compile, chosen.compile_all)
-    return None if own else chosen
+    language_preset = get_preset(runnable.language)
+    if not language_preset.compile:
+        return language_preset if runnable.execute.command == language_preset.run else None
+    has_custom_command = runnable.compile is None or runnable.compile.command not in (
+        language_preset.compile,
+        language_preset.compile_all,
+    )
+    return None if has_custom_command else language_preset
 
 
 def _check_step(step: Step, caps: Limits, field: str) -> None:
@@ -218,55 +243,60 @@ def _check_step(step: Step, caps: Limits, field: str) -> None:
         )
     variables = env_of(step)
     words = (*command, *step.args, *variables, *variables.values())
-    _check_size(sum(map(len, words)) + len(words), field)  # before each of them is looked at
+    _check_command_size(
+        sum(map(len, words)) + len(words), field
+    )  # cheap check before the per-word ones
     for name in variables:
         _require(
-            _ENV.fullmatch(name) is not None,
+            _ENV_NAME_PATTERN.fullmatch(name) is not None,
             f"{field}.env",
             f"has the name {name[:40]!r}. Names are letters, digits and _",
         )
-    if not (text := "".join(words)).isascii() or "\0" in text:
+    # The size above counted characters, which equals bytes only for ASCII.
+    if not (joined := "".join(words)).isascii() or "\0" in joined:
         size = sum(len(name) + 1 for name in variables)
-        for part, some in {"command": command, "args": step.args}.items():
-            size += sum(_word_size(f"{field}.{part}.{n}", word) + 1 for n, word in enumerate(some))
-        size += sum(_word_size(f"{field}.env.{n}", word) + 1 for n, word in variables.items())
-        _check_size(size, field)
-    if len(variables) > _MOST_SECRETS:
-        few = len(secrets_of(step)) <= _MOST_SECRETS
-        _require(few, f"{field}.env", f"takes at most {_MOST_SECRETS} secrets")
+        for part, part_words in {"command": command, "args": step.args}.items():
+            size += sum(
+                _argument_size(f"{field}.{part}.{n}", word) + 1 for n, word in enumerate(part_words)
+            )
+        size += sum(_argument_size(f"{field}.env.{n}", word) + 1 for n, word in variables.items())
+        _check_command_size(size, field)
+    if len(variables) > _MAX_SECRETS_PER_STEP:
+        secrets_fit = len(secrets_of(step)) <= _MAX_SECRETS_PER_STEP
+        _require(secrets_fit, f"{field}.env", f"takes at most {_MAX_SECRETS_PER_STEP} secrets")
     check_caps(step.limits, caps, f"{field}.")
 
 
-def _check_size(size: int, field: str) -> None:
-    if size > _LONGEST_STEP:
+def _check_command_size(size: int, field: str) -> None:
+    if size > _MAX_COMMAND_BYTES:
         raise Invalid(
-            f"Command, arguments and environment are longer than {_LONGEST_STEP} bytes together. "
+            f"Command, arguments and environment are longer than {_MAX_COMMAND_BYTES} bytes together. "
             "Send the rest as stdin or as files.",
             field=field,
         )
 
 
-def check_caps(limits: Limits, caps: Limits, place: str = "") -> None:
+def check_caps(limits: Limits, caps: Limits, field_prefix: str = "") -> None:
     """Check limits against the administrator's caps. Raises Invalid, naming the field."""
-    name = _over(limits, caps)
+    name = _first_exceeded_cap(limits, caps)
     if name is not None:
-        low, high = getattr(FLOORS, name), getattr(caps, name)
-        field = f"{place}limits.{name}"
+        low, high = getattr(MIN_LIMITS, name), getattr(caps, name)
+        field = f"{field_prefix}limits.{name}"
         raise Invalid(f"{field} must lie between {low} and {high}.", field=field)
 
 
 @functools.lru_cache(maxsize=1024)
-def _over(limits: Limits, caps: Limits) -> str | None:
-    """The first limit that is over its cap. Few distinct limits are ever asked for."""
+def _first_exceeded_cap(limits: Limits, caps: Limits) -> str | None:
+    """Return the name of the first limit above its cap, or None. Cached because few distinct limits occur."""
     fields = Limits.__struct_fields__
     return next((n for n in fields if not getattr(limits, n) <= getattr(caps, n)), None)
 
 
-def _check_version(spec: Spec) -> None:
-    wish, field = spec.requires.language_version, "requires.language_version"
-    if wish:
+def _check_language_version(spec: Spec) -> None:
+    constraint, field = spec.requires.language_version, "requires.language_version"
+    if constraint:
         _require(
-            WISH.fullmatch(wish) is not None,
+            VERSION_CONSTRAINT_PATTERN.fullmatch(constraint) is not None,
             field,
             "must be a version such as 3.11, or the name of a toolchain",
         )
@@ -274,43 +304,46 @@ def _check_version(spec: Spec) -> None:
 
 
 def _check_public(spec: Spec) -> None:
-    """Check that strangers may see all of a public task, and that none of them decides alone."""
+    """Check that a public task exposes nothing private to volunteers, and that no single owner decides its
+    result.
+    """
     if not spec.public:
         return
-    programs = (spec, *programs_of(spec).values())
-    if any(secrets_of(one.compile, one.execute) for one in programs):
+    programs = (spec, *auxiliary_programs(spec).values())
+    if any(secrets_of(program.compile, program.execute) for program in programs):
         raise Invalid(
-            "A public task cannot have secrets, because strangers run it. Leave out the secrets, or public.",
+            "A public task cannot have secrets, because volunteers run it. Remove the secrets, "
+            "or do not make it public.",
             field="public",
         )
     if spec.tests and spec.tests.problem:
         raise Invalid(
-            "A submission to a problem cannot be public, because strangers would see the tests. Leave out "
-            "public.",
+            "A submission to a problem cannot be public, because volunteers would see the test "
+            "cases. Do not make it public.",
             field="public",
         )
-    policy = spec.redundancy
-    if policy.min_quorum < 2 or policy.distinct != "owner":  # one and another
+    redundancy = spec.redundancy
+    if redundancy.min_quorum < 2 or redundancy.distinct != "owner":
         raise Invalid(
-            "A public task needs results of two owners, because one stranger may lie. Leave out "
+            "A public task needs results of two owners, because a single volunteer could cheat. Omit "
             "redundancy, or use a min_quorum of 2 or more and distinct owner.",
             field="redundancy",
         )
 
 
 def _check_live_input(spec: Spec) -> None:
-    """Check that a program with live input runs alone, and that nobody else needs the input."""
+    """Check that a task with live input has a single replica and no other source or consumer of input."""
     if not spec.live_input:
         return
-    policy = spec.redundancy
-    others = {
+    redundancy = spec.redundancy
+    conflicting_fields = {
         "execute.stdin": spec.execute.stdin,
         "cases": spec.cases or spec.tests,
-        "redundancy": max(policy.min_quorum, policy.target_replicas) > 1,
-        **programs_of(spec),
+        "redundancy": max(redundancy.min_quorum, redundancy.target_replicas) > 1,
+        **auxiliary_programs(spec),
     }
-    for field, found in others.items():
-        if found:
+    for field, value in conflicting_fields.items():
+        if value:
             raise Invalid(
                 f"A task with live_input cannot have {field}. Leave out one of them.", field=field
             )
@@ -319,63 +352,71 @@ def _check_live_input(spec: Spec) -> None:
 # -- redundancy ------------------------------------------------------------------------------
 
 
-def check_policy(policy: Redundancy) -> None:
-    """Refuse a policy that contradicts itself (C1), or checks nothing. Raises Invalid, naming the field."""
-    check_bounds(policy, "redundancy.")
-    _check_order(policy)
+def check_redundancy(redundancy: Redundancy) -> None:
+    """Reject redundancy settings that are inconsistent (C1) or verify nothing. Raises Invalid, naming the
+    field.
+    """
+    check_constraints(redundancy, "redundancy.")
+    _check_replica_counts(redundancy)
 
 
-def _check_order(policy: Redundancy) -> None:
-    if policy == _USUAL:
+def _check_replica_counts(redundancy: Redundancy) -> None:
+    if redundancy == _DEFAULT_REDUNDANCY:
         return
-    for low, high in _ORDERED:
-        if getattr(policy, low) > getattr(policy, high):
+    for low, high in _ORDERED_REDUNDANCY_FIELDS:
+        if getattr(redundancy, low) > getattr(redundancy, high):
             raise Invalid(
-                f"redundancy.{low} ({getattr(policy, low)}) must not be more than "
-                f"{high} ({getattr(policy, high)}).",
+                f"redundancy.{low} ({getattr(redundancy, low)}) must not be more than "
+                f"{high} ({getattr(redundancy, high)}).",
                 field=f"redundancy.{low}",
             )
-    if policy.adaptive and policy.min_quorum < 2:
+    if redundancy.adaptive and redundancy.min_quorum < 2:
         raise Invalid(
-            "redundancy.adaptive needs a min_quorum of 2 or more. It holds for executors that are "
-            "not trusted.",
+            "redundancy.adaptive needs a min_quorum of 2 or more, which applies to executors that "
+            "are not trusted.",
             field="redundancy.adaptive",
         )
 
 
 def _check_delay_bound(spec: Spec) -> None:
-    """A run that keeps its limits must have the time to: its lateness counts against executors."""
-    bound, field = spec.redundancy.delay_bound, "redundancy.delay_bound"
-    if bound is None:
+    """Check that a run within its limits can report in time, since a late report counts against the
+    executor.
+    """
+    delay_bound, field = spec.redundancy.delay_bound, "redundancy.delay_bound"
+    if delay_bound is None:
         return
-    runs = (*limits_of(spec), *([spec.compile.limits] if spec.compile else []))
-    least = sum(limits.wall for limits in runs)
-    _require(bound >= least, field, f"must be at least the limits of its steps, {least:g} s")
+    run_limits = (*limits_per_run(spec), *([spec.compile.limits] if spec.compile else []))
+    min_seconds = sum(limits.wall for limits in run_limits)
+    _require(
+        delay_bound >= min_seconds,
+        field,
+        f"must be at least the limits of its steps, {min_seconds:g} s",
+    )
 
 
-def _check_compared(paths: Sequence[str], outputs: Sequence[str]) -> None:
-    """Files that are compared must be kept."""
+def _check_compared_files(paths: Sequence[str], outputs: Sequence[str]) -> None:
+    """Check that the files to compare are output files."""
     field = "redundancy.comparator.paths"
     for path in paths:
         check_path(path, field)
     _require(
         bool(outputs),
         field,
-        "are paths of kept files, but outputs is empty. Name the files there",
+        "must be output files, but outputs is empty. List the files there",
     )
-    _check_kept(paths, outputs, field)
+    _check_in_outputs(paths, outputs, field)
 
 
-def _check_kept(paths: Sequence[str], outputs: Sequence[str], field: str) -> None:
-    """Check that these files can be kept at all, where that is found out soon."""
-    if sum(map(len, outputs)) * sum(map(len, paths)) > _MATCHED:
+def _check_in_outputs(paths: Sequence[str], outputs: Sequence[str], field: str) -> None:
+    """Check that every path matches an output glob. Skipped if matching would be too expensive."""
+    if sum(map(len, outputs)) * sum(map(len, paths)) > _MAX_GLOB_MATCH_COST:
         return
-    matches = matcher(outputs)
+    matches = compile_globs(outputs)
     for path in paths:
         _require(
             matches(path),
             field,
-            f"has {path[:80]!r}, but outputs does not keep this file. Add it to outputs",
+            f"has {path[:80]!r}, which is not an output file. Add it to outputs",
         )
 
 
@@ -383,12 +424,15 @@ def _check_kept(paths: Sequence[str], outputs: Sequence[str], field: str) -> Non
 
 
 def check_retry(rules: Mapping[str, RetryRule], caps: Limits) -> None:
+    """Validate retry rules, keyed by failure class, failure code or ``exit:N``. Raises Invalid, naming the
+    field.
+    """
     for name, rule in rules.items():
         field = f"retry.{name[:80]}"
-        if name not in _FAILURES and not _EXIT.fullmatch(name):
-            known = ", ".join(sorted(CLASSES & _FAILURES))
+        if name not in _RETRYABLE_FAILURES and not _EXIT_CODE_RULE_PATTERN.fullmatch(name):
+            class_names = ", ".join(sorted(FAILURE_CLASSES & _RETRYABLE_FAILURES))
             raise Invalid(
-                f"There is no failure {name[:80]!r}. Use a class ({known}), one of its codes, or "
+                f"There is no failure {name[:80]!r}. Use a class ({class_names}), one of its codes, or "
                 "exit:N for an exit code.",
                 field=field,
             )
@@ -397,19 +441,22 @@ def check_retry(rules: Mapping[str, RetryRule], caps: Limits) -> None:
         _require(rule.most_memory <= caps.memory, field, f"takes at most {caps.memory} bytes")
 
 
-# -- what an output must be ------------------------------------------------------------------
+# -- output checks ---------------------------------------------------------------------------
 
 
-def _check_checks(spec: Spec) -> None:
-    """Check that the checks can be made. What a pattern says only the judge in its box finds out."""
+def _check_output_checks(spec: Spec) -> None:
+    """Validate the output checks. Regular expressions are only compiled later, by the checker in its
+    sandbox.
+    """
     if spec.interactor is not None and spec.check:
         raise Invalid(
-            "Only the interactor reads the output, so nothing else can check its form. Leave out check.",
+            "Only the interactor reads the output, so nothing else can check its format. Leave "
+            "out check.",
             field="check",
         )
     if isinstance(spec.redundancy.comparator, FilesComparator):
-        _check_compared(spec.redundancy.comparator.paths, spec.outputs)
-    if passes_of(spec) > 1 and not (spec.cases or spec.tests):
+        _check_compared_files(spec.redundancy.comparator.paths, spec.outputs)
+    if max_passes(spec) > 1 and not (spec.cases or spec.tests):
         raise Invalid(
             "Only cases can have several passes. Put the input into cases.", field="cases"
         )
@@ -417,20 +464,25 @@ def _check_checks(spec: Spec) -> None:
         field = "expected" if check is spec.expected else f"check.{number}"
         if check.file:
             check_path(check.file, f"{field}.file")
-            _check_kept((check.file,), spec.outputs, f"{field}.file")
+            _check_in_outputs((check.file,), spec.outputs, f"{field}.file")
         for low, high in (("min", "max"), ("start", "end")):
-            most = getattr(check, high, None)
-            if most is not None and most < getattr(check, low):
+            upper_value = getattr(check, high, None)
+            if upper_value is not None and upper_value < getattr(check, low):
                 raise Invalid(f"{high} must not be less than {low}.", field=f"{field}.{high}")
-        _check_schema(getattr(check, "schema", None), f"{field}.schema")
+        _check_schema_depth(getattr(check, "schema", None), f"{field}.schema")
         pattern = getattr(check, "pattern", None) or ""
-        _word_size(f"{field}.pattern", pattern)
+        _argument_size(f"{field}.pattern", pattern)
 
 
 def _check_expected(spec: Spec) -> None:
-    """An answer without a text to hold the output against says nothing."""
-    wish = spec.expected
-    if wish is None or wish.text is not None or isinstance(wish, ProgramAnswer) or spec.tests:
+    """Check that there is an expected output to compare with."""
+    expected = spec.expected
+    if (
+        expected is None
+        or expected.text is not None
+        or isinstance(expected, CustomChecker)
+        or spec.tests
+    ):
         return
     if not any(case.expected is not None for case in spec.cases):
         raise Invalid(
@@ -439,49 +491,51 @@ def _check_expected(spec: Spec) -> None:
         )
 
 
-def _check_schema(schema: object, field: str) -> None:
+def _check_schema_depth(schema: object, field: str) -> None:
     level = [schema]
-    for _ in range(_DEEPEST_SCHEMA):
-        level = [inner for outer in level for inner in _nested(outer)]
+    for _ in range(_MAX_SCHEMA_DEPTH):
+        level = [inner for outer in level for inner in _child_containers(outer)]
     if level:
         raise Invalid(
-            f"A schema has at most {_DEEPEST_SCHEMA} levels. Use $ref and $defs.", field=field
+            f"A schema has at most {_MAX_SCHEMA_DEPTH} levels. Use $ref and $defs.", field=field
         )
 
 
-def _nested(value: object) -> list[object]:
-    inner = value.values() if isinstance(value, dict) else value if isinstance(value, list) else ()
-    return [one for one in inner if isinstance(one, dict | list)]
+def _child_containers(value: object) -> list[object]:
+    children = (
+        value.values() if isinstance(value, dict) else value if isinstance(value, list) else ()
+    )
+    return [child for child in children if isinstance(child, dict | list)]
 
 
-def _check_judge(program: Runnable, caps: Limits, place: str) -> None:
-    """A program that compares or checks must leave room for what it is to judge."""
-    check_runnable(program, caps, place)
+def _check_checker(program: Runnable, caps: Limits, field_prefix: str) -> None:
+    """Validate a checker or comparator program. It must leave the directory for the results free."""
+    check_runnable(program, caps, field_prefix)
     for path in program.source.files if program.source else ():
-        if path.split("/", 1)[0] == RESULTS:
+        if path.split("/", 1)[0] == RESULTS_DIR:
             raise Invalid(
-                f"No file may be in {RESULTS}/, because Accord puts the results there. Rename it.",
-                field=f"{place}source.files",
+                f"No file may be in {RESULTS_DIR}/, because Accord puts the results there. Rename it.",
+                field=f"{field_prefix}source.files",
             )
 
 
 def check_cases(cases: Sequence[Case], caps: Limits) -> None:
-    """Check the cases of a task. Raises Invalid, naming the field."""
+    """Validate a task's test cases. Raises Invalid, naming the field."""
     for number, case in enumerate(cases):
         field = f"cases.{number}"
-        check_bounds(case, f"{field}.")
-        _check_line(f"{field}.name", case.name, _LABEL)
+        check_constraints(case, f"{field}.")
+        _check_single_line(f"{field}.name", case.name, _MAX_LABEL_CHARS)
         if case.limits is not None:
             check_caps(case.limits, caps, f"{field}.")
 
 
-# -- pieces ----------------------------------------------------------------------------------
+# -- paths and strings -----------------------------------------------------------------------
 
 
-def tidy_path(path: str) -> str:
-    r"""Return a path as it is written here. Windows and some programs that pack archives write it otherwise.
+def normalize_path(path: str) -> str:
+    r"""Convert backslashes to slashes and strip a leading ``./``, as written by Windows and some archivers.
 
-    >>> tidy_path("./lib/a.c"), tidy_path("lib\\a.c"), tidy_path("./")
+    >>> normalize_path("./lib/a.c"), normalize_path("lib\\a.c"), normalize_path("./")
     ('lib/a.c', 'lib/a.c', '')
     """
     path = path.replace("\\", "/")
@@ -491,7 +545,8 @@ def tidy_path(path: str) -> str:
 
 
 def check_path(path: str, field: str) -> str:
-    """Check a relative path that stays below where it begins. Raises Invalid.
+    """Return ``path`` if it is a valid relative path that cannot escape its directory. Raises Invalid
+    otherwise.
 
     >>> check_path("lib/util.c", "source")
     'lib/util.c'
@@ -500,56 +555,62 @@ def check_path(path: str, field: str) -> str:
     ...
     accord.core.model.errors.Invalid: The path '../etc/passwd' leaves its directory. ...
     """
-    if _CONTROL.search(path):
+    if _CONTROL_CHAR_PATTERN.search(path):
         raise Invalid("A path has a control character. Rename the file.", field=field)
-    shown = path[:100]
+    excerpt = path[:100]
     parts = path.split("/")
     if path.startswith("/") or ".." in parts or "\\" in path:
         raise Invalid(
-            f"The path {shown!r} leaves its directory. Use a relative one with / and without ..",
+            f"The path {excerpt!r} leaves its directory. Use a relative one with / and without ..",
             field=field,
         )
     if not all(parts) or "." in parts:
-        raise Invalid(f"The path {shown!r} has an empty part. Remove the extra /.", field=field)
-    sizes = [_word_size(field, part) for part in parts]
-    if max(sizes) > _LONGEST_NAME or sum(sizes) + len(sizes) > _LONGEST_PATH:
-        raise Invalid(f"The path {shown!r} is too long. Shorten it.", field=field)
+        raise Invalid(f"The path {excerpt!r} has an empty part. Remove the extra /.", field=field)
+    sizes = [_argument_size(field, part) for part in parts]
+    if max(sizes) > _MAX_FILENAME_BYTES or sum(sizes) + len(sizes) > _MAX_PATH_BYTES:
+        raise Invalid(f"The path {excerpt!r} is too long. Shorten it.", field=field)
     return path
 
 
 def check_paths(paths: Iterable[str], field: str) -> None:
-    """Check paths that are to lie beside each other. Raises Invalid."""
+    """Validate the paths of a file tree. Raises Invalid if one is invalid, or is both a file and a
+    directory.
+    """
     files = {check_path(path, field) for path in paths}
     for path in files:
         parents = path.split("/")[:-1]
         for depth in range(1, len(parents) + 1):
             if "/".join(parents[:depth]) in files:
                 raise Invalid(
-                    f"{'/'.join(parents[:depth])!r} is both a file and a folder. Rename one.",
+                    f"{'/'.join(parents[:depth])!r} is both a file and a directory. Rename one.",
                     field=field,
                 )
 
 
-def _check_content(field: str, found: Content) -> None:
-    """Check that size and digest are those of its bytes."""
-    if found.inline is None:
-        ids.digest(found.digest)
-        _require(found.size >= 0, field, "has a negative size")
+def _check_content(field: str, item: Content) -> None:
+    """Check that the size and digest are well formed and, for inline content, match the bytes."""
+    if item.inline is None:
+        ids.parse_digest(item.digest)
+        _require(item.size >= 0, field, "has a negative size")
     else:
-        sound = content(found.inline) == found
-        _require(sound, field, "does not match its digest and size")
+        is_consistent = inline_content(item.inline) == item
+        _require(is_consistent, field, "does not match its digest and size")
 
 
-def _check_line(field: str, text: str, longest: int | None = None) -> None:
-    """A text that people read, on one line."""
-    if longest is not None:
-        _require(len(text) <= longest, field, f"takes at most {longest} characters")
-    _require(not _CONTROL.search(text), field, "must not hold control characters or line breaks")
-    _word_size(field, text)
+def _check_single_line(field: str, text: str, max_chars: int | None = None) -> None:
+    """Check that a string is valid Unicode without control characters or line breaks."""
+    if max_chars is not None:
+        _require(len(text) <= max_chars, field, f"takes at most {max_chars} characters")
+    _require(
+        not _CONTROL_CHAR_PATTERN.search(text),
+        field,
+        "must not hold control characters or line breaks",
+    )
+    _argument_size(field, text)
 
 
-def _word_size(field: str, text: str) -> int:
-    """Return the number of its bytes. Raises Invalid if it cannot stand in an argv."""
+def _argument_size(field: str, text: str) -> int:
+    """Return the UTF-8 size in bytes. Raises Invalid if the string cannot be passed as a process argument."""
     _require("\0" not in text, field, "must not hold a NUL character")
     try:
         return len(text.encode())
@@ -557,6 +618,6 @@ def _word_size(field: str, text: str) -> int:
         raise Invalid(f"{field} must be valid Unicode.", field=field) from error
 
 
-def _require(holds: bool, field: str, what: str) -> None:  # noqa: FBT001  # reads as a sentence
-    if not holds:
-        raise Invalid(f"{field} {what}.", field=field)
+def _require(condition: bool, field: str, message: str) -> None:  # noqa: FBT001  # reads as a sentence
+    if not condition:
+        raise Invalid(f"{field} {message}.", field=field)

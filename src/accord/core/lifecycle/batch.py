@@ -1,9 +1,8 @@
-"""A batch: tasks that were submitted together, and what is to be done about them as a whole.
+"""The state machine of a batch: a group of tasks that were submitted together.
 
-The document says what was asked for and how far it has come. How many of its tasks are in which
-status is kept beside it (``Counters``), by whoever stores tasks, in the very commits that change
-them. ``next_step`` looks at both and says what is due; like every loop it looks at what is, so
-whoever finds a batch half-way after a crash brings it to the same end.
+The batch document holds the request and its progress. The store keeps the task counts by status next to it
+(``BatchCounters``) and updates them in the same commits as the tasks. ``next_step`` derives the next action
+from this state alone, so a batch interrupted by a crash resumes and reaches the same end.
 """
 
 from __future__ import annotations
@@ -13,25 +12,24 @@ from collections.abc import Mapping
 
 import msgspec
 
-from accord.core.lifecycle.status import OPEN, Status, end_of
+from accord.core.lifecycle.status import OPEN_STATUSES, Status, completion_of
 from accord.core.model.ids import BatchId, Digest, TaskId, UserName
-from accord.core.model.parameters import Axis, Rows
+from accord.core.model.parameters import Axis, TableAxis
 from accord.core.model.spec import Assimilation, Labels, Name, Spec
-from accord.core.model.task import End, NewTask, Task
+from accord.core.model.task import DependencyOutcome, NewTask, Task
 
-CUSHION = 1000
-"""Unsent tasks of a template that are kept in the store by default."""
-BUCKET = 10.0
-"""Seconds over which ends are counted together for the throughput."""
-BUCKETS = 61
-"""Buckets that are kept: ten minutes."""
-SILENCE = 3600.0
-"""Seconds after which a submission that broke off half-way is closed with what it brought."""
-ALWAYS = 1 << 62
-"""A mark that is always reached."""
+DEFAULT_CUSHION = 1000
+"""How many unsent tasks the work generator keeps in the store for a template batch."""
+THROUGHPUT_BUCKET_SECONDS = 10.0
+MAX_THROUGHPUT_BUCKETS = 61
+"""Ten minutes of history."""
+SUBMISSION_IDLE_TIMEOUT_SECONDS = 3600.0
+"""After this long, an interrupted submission is closed with the tasks received so far."""
+ALWAYS_DUE = 1 << 62
+"""A threshold that every task count is below."""
 
-RETRIED = frozenset(s for s in Status if s.done and s is not Status.SUCCESS)
-"""The statuses whose tasks "retry failed" makes anew: all ends but success."""
+RETRYABLE_STATUSES = frozenset(s for s in Status if s.done and s is not Status.SUCCESS)
+"""The statuses of the tasks that a batch retry resubmits: every final status except success."""
 
 
 class BatchSource(enum.StrEnum):
@@ -43,13 +41,13 @@ class BatchSource(enum.StrEnum):
 
 
 class BatchStatus(enum.StrEnum):
-    """The status that a user sees. The last two are final, until a retry."""
+    """The user-visible status. ``done`` and ``cancelled`` are final unless the batch is retried."""
 
     RECEIVING = "receiving"
     """Tasks may still be added."""
     RUNNING = "running"
     FINISHING = "finishing"
-    """All of its tasks are done; the finishing task is not."""
+    """All tasks are done, but the reduce task is not."""
     CANCELLING = "cancelling"
     DONE = "done"
     CANCELLED = "cancelled"
@@ -60,7 +58,7 @@ class BatchStatus(enum.StrEnum):
 
 
 class NewBatch(msgspec.Struct, frozen=True, kw_only=True):
-    """A batch as a judicator is asked to create it: all that the submitter decides."""
+    """A request to create a batch."""
 
     user: UserName
     source: BatchSource
@@ -69,20 +67,20 @@ class NewBatch(msgspec.Struct, frozen=True, kw_only=True):
     key: str | None = None
     """Idempotency key, unique per user among batches."""
     fingerprint: str = ""
-    """Of the content, where it is known whole; a repeat of the key must have the same."""
+    """A hash of the content, if all of it is known. A request that repeats the key must have the same one."""
     template: NewTask | None = None
     axes: tuple[Axis, ...] = ()
-    cushion: int = CUSHION
+    cushion: int = DEFAULT_CUSHION
     finish: NewTask | None = None
-    """The finishing task; its data are the batch's results."""
+    """The reduce task, which receives the batch's results as its data."""
     stays_open: bool = False
-    """True if tasks may be added until somebody closes it."""
+    """True if tasks may be added until the batch is explicitly closed."""
     on_finish: Assimilation | None = None
-    """The handler that is told of the end of the batch."""
+    """The assimilator to notify when the batch ends."""
 
 
 class Batch(msgspec.Struct, frozen=True, kw_only=True):
-    """One document. Every change is a compare-and-set on ``version``; times are store time."""
+    """The stored batch document. Every update is a compare-and-swap on ``version``. Times are store time."""
 
     id: BatchId
     user: UserName
@@ -94,206 +92,211 @@ class Batch(msgspec.Struct, frozen=True, kw_only=True):
     fingerprint: str = ""
     template: NewTask | None = None
     axes: tuple[Axis, ...] = ()
-    cushion: int = CUSHION
+    cushion: int = DEFAULT_CUSHION
     finish: NewTask | None = None
     stays_open: bool = False
     on_finish: Assimilation | None = None
     told: bool = False
-    """True if ``on_finish`` was told of its end."""
+    """True once ``on_finish`` has been notified."""
     version: int = 1
     total: int = 0
-    """Tasks in all: of a template, or as many as were added so far."""
+    """The number of tasks that the template expands to, or that have been added so far."""
     taken: int = 0
-    """Places whose tasks were put into the store; those before ``total`` are still to be generated."""
+    """The number of tasks stored so far. The rest, up to ``total``, have yet to be generated."""
     row_offset: int = 0
-    """The byte in the blob of a table at which the row of place ``taken`` begins."""
+    """The byte offset of the next task's row in the parameter table's blob."""
     changed: float = 0.0
-    """The time at which tasks were added last."""
+    """When tasks were last added."""
     closed: float | None = None
-    """Since when no tasks can be added."""
+    """When the batch stopped accepting tasks."""
     broken_off: bool = False
-    """Closed because its submission broke off half-way."""
+    """True if the batch was closed because its submission was interrupted."""
     cancel_requested_at: float | None = None
     retry_before: float | None = None
-    """The time up to which bad ends are being retried; None: nothing is."""
+    """Tasks that failed up to this time are being retried. None if no retry is in progress."""
     finish_task: TaskId | None = None
     finish_round: int = 0
-    """The number of finishing tasks so far; after a retry there is another."""
+    """The number of reduce tasks submitted so far. Each retry adds one."""
     omitted: int = 0
-    """Files and lines of results that the finishing task's data had no room for."""
+    """The number of result files and lines that did not fit into the reduce task's data."""
     done: float | None = None
     awaited: bool = False
-    """True if tasks wait for its end and were not told of it yet."""
+    """True if dependent tasks have yet to be notified of the batch's end."""
     purging: bool = False
-    """It is being removed with its tasks, and nobody sees it any more."""
+    """True while the batch and its tasks are being deleted. It is hidden from then on."""
 
 
-class Counters(msgspec.Struct, frozen=True, kw_only=True):
-    """The numbers of a batch's tasks by status, and by the time of their end."""
+class BatchCounters(msgspec.Struct, frozen=True, kw_only=True):
+    """A batch's task counts, by status and by completion time."""
 
     counts: Mapping[Status, int] = {}
-    """Compiling counts as running. Without statuses that no task has."""
+    """Compiling tasks count as running. Statuses with a count of zero are omitted."""
     ended: Mapping[int, int] = {}
-    """Tasks that ended in each bucket of BUCKET seconds, by its number; the latest BUCKETS."""
+    """Completed tasks by time bucket (time // THROUGHPUT_BUCKET_SECONDS). Only recent buckets are kept."""
 
     @property
     def open(self) -> int:
-        """Tasks that are not done."""
-        return sum(n for status, n in self.counts.items() if status in OPEN)
+        """The number of tasks that are not done."""
+        return sum(n for status, n in self.counts.items() if status in OPEN_STATUSES)
 
     @property
-    def waiting(self) -> int:
-        """Tasks that wait to be sent."""
+    def pending(self) -> int:
+        """The number of tasks that have yet to be sent, including those to be retried."""
         return self.counts.get(Status.PENDING, 0) + self.counts.get(Status.RETRYING, 0)
 
     @property
     def done(self) -> int:
         return sum(self.counts.values()) - self.open
 
-    def changed(self, deltas: Mapping[Status, int], ended: int, now: float) -> Counters:
-        """With these added; ``ended`` tasks of them ended now."""
+    def with_deltas(self, deltas: Mapping[Status, int], ended: int, now: float) -> BatchCounters:
+        """Return a copy with ``deltas`` added and ``ended`` tasks recorded as completed at ``now``."""
         counts = dict(self.counts)
-        for status, number in deltas.items():
-            counts[status] = counts.get(status, 0) + number
+        for status, delta in deltas.items():
+            counts[status] = counts.get(status, 0) + delta
         buckets = dict(self.ended)
         if ended:
-            bucket = int(now // BUCKET)
+            bucket = int(now // THROUGHPUT_BUCKET_SECONDS)
             buckets[bucket] = buckets.get(bucket, 0) + ended
-            buckets = {b: n for b, n in buckets.items() if b > bucket - BUCKETS}
-        return Counters(counts={s: n for s, n in counts.items() if n}, ended=buckets)
+            buckets = {b: n for b, n in buckets.items() if b > bucket - MAX_THROUGHPUT_BUCKETS}
+        return BatchCounters(counts={s: n for s, n in counts.items() if n}, ended=buckets)
 
-    def rate(self, now: float) -> float:
-        """Tasks that ended a second, over the last whole minute or what there is of it.
+    def throughput(self, now: float) -> float:
+        """Return the tasks completed per second, over about the last minute.
 
-        >>> Counters(ended={10: 50, 11: 70}).rate(125.0)
+        >>> BatchCounters(ended={10: 50, 11: 70}).throughput(125.0)
         4.8
         """
-        bucket = int(now // BUCKET)
+        bucket = int(now // THROUGHPUT_BUCKET_SECONDS)
         recent = {b: n for b, n in self.ended.items() if bucket - 6 <= b <= bucket}
         if not recent:
             return 0.0
-        began = min(recent) * BUCKET
-        return sum(recent.values()) / max(now - began, BUCKET)
+        window_start = min(recent) * THROUGHPUT_BUCKET_SECONDS
+        return sum(recent.values()) / max(now - window_start, THROUGHPUT_BUCKET_SECONDS)
 
 
 def batch_blobs(batch: Batch) -> frozenset[Digest]:
-    """The digests of the blobs that must not be swept while this batch stands."""
-    specs: list[Spec] = [new.spec for new in (batch.template, batch.finish) if new]
-    found = [content for spec in specs for content in spec.contents]
-    found += [axis.rows for axis in batch.axes if isinstance(axis, Rows)]
-    return frozenset(content.digest for content in found if content.inline is None)
+    """Return the digests of the blobs that must not be swept while the batch exists."""
+    specs: list[Spec] = [new_task.spec for new_task in (batch.template, batch.finish) if new_task]
+    contents = [content for spec in specs for content in spec.contents]
+    contents += [axis.rows for axis in batch.axes if isinstance(axis, TableAxis)]
+    return frozenset(content.digest for content in contents if content.inline is None)
 
 
 class BatchQuery(msgspec.Struct, frozen=True, kw_only=True):
-    """Which batches to list. All conditions hold together; None means any."""
+    """Filters for listing batches. All must match; None matches anything."""
 
     user: UserName | None = None
     labels: Mapping[str, str] = {}
     live: bool | None = None
-    """Only those that are done, or only those that are not."""
+    """True selects unfinished batches, False finished ones."""
     since: float | None = None
     """Created at or after, seconds since the epoch."""
     until: float | None = None
     """Created before."""
     text: str = ""
-    """A part of the name, or the beginning of the id, in any case."""
+    """A substring of the name or a prefix of the ID, case-insensitive."""
     limit: int = 50
     cursor: str | None = None
 
 
 class BatchView(msgspec.Struct, frozen=True, kw_only=True):
-    """A batch as it is read."""
+    """A batch with its counters and derived status."""
 
     batch: Batch
-    counters: Counters
+    counters: BatchCounters
     status: BatchStatus
     now: float
-    """Store time, for what is said about rates and times."""
+    """Store time, for computing rates and durations."""
     finish_status: Status | None = None
-    """Of the finishing task, where there is one and one batch was asked for."""
+    """The status of the reduce task, if any. Not set in lists."""
     followers: tuple[TaskId, ...] = ()
-    """Some of the tasks that wait for its end, where one batch was asked for."""
+    """Some of the tasks that depend on the batch. Not set in lists."""
     why: str = ""
-    """In a sentence or two: why it is in its state, and what happens next."""
+    """A short explanation of the status and of what happens next."""
 
 
 class BatchPage(msgspec.Struct, frozen=True, kw_only=True):
-    """One page of a list, newest first."""
+    """One page of batches, newest first."""
 
     items: tuple[BatchView, ...]
     next: str | None = None
     """The cursor of the next page, None on the last."""
 
 
-class Marks(msgspec.Struct, frozen=True, kw_only=True):
-    """The numbers at which a batch is due: as soon as its open tasks, or those that wait, are this few."""
+class DueThresholds(msgspec.Struct, frozen=True, kw_only=True):
+    """A batch needs attention once its count of open or of pending tasks falls to the threshold. -1 means
+    never.
+    """
 
     open: int = -1
-    waiting: int = -1
+    pending: int = -1
 
 
-def marks_of(batch: Batch) -> Marks:
-    """Return the numbers at which somebody must look at a batch (see ``next_step``), done or not."""
+def due_thresholds(batch: Batch) -> DueThresholds:
+    """Return the task counts at which ``next_step`` must be evaluated for the batch."""
     if batch.purging:
-        return Marks(open=ALWAYS)
+        return DueThresholds(open=ALWAYS_DUE)
     if batch.done is not None:
-        calls = batch.on_finish is not None and not batch.told
-        return Marks(open=ALWAYS) if batch.awaited or calls else Marks()
+        needs_assimilator_call = batch.on_finish is not None and not batch.told
+        return (
+            DueThresholds(open=ALWAYS_DUE)
+            if batch.awaited or needs_assimilator_call
+            else DueThresholds()
+        )
     if batch.cancel_requested_at or batch.retry_before is not None or batch.finish_task:
-        return Marks(open=ALWAYS)
+        return DueThresholds(open=ALWAYS_DUE)
     if batch.taken < batch.total:
-        return Marks(waiting=batch.cushion // 2)
-    return Marks(open=0) if batch.closed is not None else Marks()
+        return DueThresholds(pending=batch.cushion // 2)
+    return DueThresholds(open=0) if batch.closed is not None else DueThresholds()
 
 
 class BatchStep(enum.StrEnum):
-    """The next thing to do about a batch."""
+    """The next action to take on a batch."""
 
     NOTHING = "nothing"
     GENERATE = "generate"
-    """Put more tasks of the template into the store."""
+    """Create more tasks from the template."""
     CANCEL = "cancel"
     """Cancel tasks that are not done."""
     RETRY = "retry"
-    """Make anew what ended badly, then clear ``retry_before``."""
-    FINISH = "finish"
-    """Gather the results and submit the finishing task."""
-    CONCLUDE = "conclude"
-    TELL = "tell"
-    """Tell the tasks that wait for it that it is done."""
-    CALL = "call"
-    """Tell the handler of its end."""
+    """Resubmit the unsuccessful tasks, then clear ``retry_before``."""
+    REDUCE = "finish"
+    """Collect the results and submit the reduce task."""
+    MARK_DONE = "conclude"
+    NOTIFY_DEPENDENTS = "tell"
+    CALL_ASSIMILATOR = "call"
+    """Notify ``on_finish`` that the batch has ended."""
     PURGE = "purge"
-    """Remove its tasks, then itself."""
+    """Delete the tasks, then the batch."""
 
 
-def next_step(batch: Batch, counters: Counters, *, finished: bool) -> BatchStep:
-    """Return the next thing to do. ``finished``: its finishing task, if there is one, is done or gone."""
+def next_step(batch: Batch, counters: BatchCounters, *, reduce_done: bool) -> BatchStep:
+    """Return the next action. ``reduce_done`` is true if the reduce task, if any, is done or deleted."""
     if batch.done is not None and batch.awaited:
-        return BatchStep.TELL
+        return BatchStep.NOTIFY_DEPENDENTS
     if batch.purging:
         return BatchStep.PURGE
     if batch.done is not None:
-        calls = batch.on_finish is not None and not batch.told
-        return BatchStep.CALL if calls else BatchStep.NOTHING
+        needs_assimilator_call = batch.on_finish is not None and not batch.told
+        return BatchStep.CALL_ASSIMILATOR if needs_assimilator_call else BatchStep.NOTHING
     if batch.cancel_requested_at is not None:
-        running = counters.open > 0 or (batch.finish_task is not None and not finished)
-        return BatchStep.CANCEL if running else BatchStep.CONCLUDE
+        running = counters.open > 0 or (batch.finish_task is not None and not reduce_done)
+        return BatchStep.CANCEL if running else BatchStep.MARK_DONE
     if batch.retry_before is not None:
         return BatchStep.RETRY
     if batch.taken < batch.total:
-        low = counters.waiting <= batch.cushion // 2
-        return BatchStep.GENERATE if low else BatchStep.NOTHING
+        needs_more_tasks = counters.pending <= batch.cushion // 2
+        return BatchStep.GENERATE if needs_more_tasks else BatchStep.NOTHING
     if batch.closed is None or counters.open:
         return BatchStep.NOTHING
     if batch.finish is None:
-        return BatchStep.CONCLUDE
+        return BatchStep.MARK_DONE
     if batch.finish_task is None:
-        return BatchStep.FINISH
-    return BatchStep.CONCLUDE if finished else BatchStep.NOTHING
+        return BatchStep.REDUCE
+    return BatchStep.MARK_DONE if reduce_done else BatchStep.NOTHING
 
 
-def status_of_batch(batch: Batch, counters: Counters) -> BatchStatus:
+def status_of_batch(batch: Batch, counters: BatchCounters) -> BatchStatus:
     if batch.cancel_requested_at is not None:
         return BatchStatus.CANCELLED if batch.done is not None else BatchStatus.CANCELLING
     if batch.done is not None:
@@ -305,99 +308,116 @@ def status_of_batch(batch: Batch, counters: Counters) -> BatchStatus:
     return BatchStatus.FINISHING if batch.finish else BatchStatus.RUNNING
 
 
-def end_of_batch(batch: Batch, counters: Counters, finish: Task | None) -> End:
-    """Return the end of a batch that is done, for tasks that wait for it. Its files are those that its
-    finishing task kept.
+def completion_of_batch(
+    batch: Batch, counters: BatchCounters, reduce_task: Task | None
+) -> DependencyOutcome:
+    """Return what dependent tasks are told about a finished batch. Its files are the reduce task's output
+    files.
     """
-    last = end_of(finish) if finish else End(id=batch.id)
-    failed = "cancelled" if batch.cancel_requested_at is not None else _ends(counters)
-    return msgspec.structs.replace(last, id=batch.id, failed=failed or last.failed)
+    reduce_completion = (
+        completion_of(reduce_task) if reduce_task else DependencyOutcome(id=batch.id)
+    )
+    failed = "cancelled" if batch.cancel_requested_at is not None else _describe_failures(counters)
+    return msgspec.structs.replace(
+        reduce_completion, id=batch.id, failed=failed or reduce_completion.failed
+    )
 
 
 def explain_batch(view: BatchView) -> str:
-    """Why a batch is in its state and what happens next; plain text, for a person."""
-    return _TEXTS[view.status](view)
+    """Explain in plain text why a batch has its status and what happens next."""
+    return _EXPLAINERS[view.status](view)
 
 
-def _receiving(view: BatchView) -> str:
+def _explain_receiving(view: BatchView) -> str:
     if view.batch.stays_open:
-        return f"{_progress(view)} The batch is open, so more tasks can be added. Close it to finish it."
+        return (
+            f"{_describe_progress(view)} The batch is open, so more tasks can be added. "
+            "Close it to finish it."
+        )
     return (
-        f"{_progress(view)} More tasks are still arriving. If the submission is interrupted, send it "
+        f"{_describe_progress(view)} More tasks are still arriving. If the submission "
+        "is interrupted, send it "
         "again with the same key. No task runs twice."
     )
 
 
-def _running(view: BatchView) -> str:
-    batch, left = view.batch, view.batch.total - view.batch.taken
-    said = _progress(view)
+def _explain_running(view: BatchView) -> str:
+    batch, ungenerated = view.batch, view.batch.total - view.batch.taken
+    text = _describe_progress(view)
     if batch.retry_before is not None:
-        return f"{said} The failed tasks are being submitted again."
-    if left:
-        said += (
-            f" {left:,} more tasks will be created later, so that at most {batch.cushion:,} wait at the "
+        return f"{text} The failed tasks are being submitted again."
+    if ungenerated:
+        text += (
+            f" {ungenerated:,} more tasks will be created later, so that at most "
+            f"{batch.cushion:,} wait at the "
             "same time."
         )
     if batch.finish is not None:
-        said += " When all are done, the finishing task gets their results."
-    return said
+        text += " When all are done, the reduce task receives their results."
+    return text
 
 
-def _finishing(view: BatchView) -> str:
+def _explain_finishing(view: BatchView) -> str:
     if view.batch.finish_task is None:
-        return (
-            "All of its tasks are done. Their results are being collected for the finishing task."
-        )
+        return "All of its tasks are done. Their results are being collected for the reduce task."
     return (
-        f"All of its tasks are done; the finishing task {view.batch.finish_task} is "
-        f"{view.finish_status or 'on its way'}."
+        f"All of its tasks are done; the reduce task {view.batch.finish_task} is "
+        f"{view.finish_status or 'being submitted'}."
     )
 
 
-def _cancelling(view: BatchView) -> str:
+def _explain_cancelling(view: BatchView) -> str:
     return f"{view.counters.open:,} tasks are being cancelled. The batch is cancelled when all of them are."
 
 
-def _done(view: BatchView) -> str:
-    good = view.counters.counts.get(Status.SUCCESS, 0)
-    bad = view.counters.done - good
-    said = f"All of its {view.counters.done:,} tasks are done: {good:,} succeeded"
-    said += f", {bad:,} failed ({_ends(view.counters)}). Retry runs these again." if bad else "."
+def _explain_done(view: BatchView) -> str:
+    succeeded = view.counters.counts.get(Status.SUCCESS, 0)
+    failed = view.counters.done - succeeded
+    text = f"All of its {view.counters.done:,} tasks are done: {succeeded:,} succeeded"
+    text += (
+        f", {failed:,} failed ({_describe_failures(view.counters)}). Retry runs these again."
+        if failed
+        else "."
+    )
     if view.batch.broken_off:
-        said += " The submission was interrupted, so the tasks after these never arrived."
+        text += " The submission was interrupted, so the tasks after these never arrived."
     if view.finish_status is not None and view.finish_status is not Status.SUCCESS:
-        said += f" The finishing task ended as {view.finish_status}."
+        text += f" The reduce task ended as {view.finish_status}."
     if view.batch.omitted:
-        said += f" {view.batch.omitted:,} results or files were too large for the data of the finishing task."
-    return said
+        text += f" {view.batch.omitted:,} results or files were too large for the data of the reduce task."
+    return text
 
 
-def _cancelled(view: BatchView) -> str:
-    left = view.batch.total - view.batch.taken
-    said = f"It was cancelled after {view.counters.done:,} tasks."
-    return f"{said} {left:,} more tasks were never created." if left else said
+def _explain_cancelled(view: BatchView) -> str:
+    ungenerated = view.batch.total - view.batch.taken
+    text = f"It was cancelled after {view.counters.done:,} tasks."
+    return f"{text} {ungenerated:,} more tasks were never created." if ungenerated else text
 
 
-def _progress(view: BatchView) -> str:
+def _describe_progress(view: BatchView) -> str:
     counts = view.counters
-    return f"{counts.done:,} of {view.batch.total:,} tasks are done, {_running_now(counts):,} are running."
+    return f"{counts.done:,} of {view.batch.total:,} tasks are done, {_running_count(counts):,} are running."
 
 
-def _ends(counters: Counters) -> str:
-    """Return how tasks ended without success, most frequent first."""
-    ended = [(n, s) for s, n in counters.counts.items() if n and s.done and s is not Status.SUCCESS]
-    return ", ".join(f"{n:,} {s.replace('_', ' ')}" for n, s in sorted(ended, reverse=True))
+def _describe_failures(counters: BatchCounters) -> str:
+    """List the counts of unsuccessful tasks by status, most frequent first."""
+    failure_counts = [
+        (n, s) for s, n in counters.counts.items() if n and s.done and s is not Status.SUCCESS
+    ]
+    return ", ".join(
+        f"{n:,} {s.replace('_', ' ')}" for n, s in sorted(failure_counts, reverse=True)
+    )
 
 
-def _running_now(counters: Counters) -> int:
-    return counters.open - counters.waiting
+def _running_count(counters: BatchCounters) -> int:
+    return counters.open - counters.pending
 
 
-_TEXTS = {
-    BatchStatus.RECEIVING: _receiving,
-    BatchStatus.RUNNING: _running,
-    BatchStatus.FINISHING: _finishing,
-    BatchStatus.CANCELLING: _cancelling,
-    BatchStatus.DONE: _done,
-    BatchStatus.CANCELLED: _cancelled,
+_EXPLAINERS = {
+    BatchStatus.RECEIVING: _explain_receiving,
+    BatchStatus.RUNNING: _explain_running,
+    BatchStatus.FINISHING: _explain_finishing,
+    BatchStatus.CANCELLING: _explain_cancelling,
+    BatchStatus.DONE: _explain_done,
+    BatchStatus.CANCELLED: _explain_cancelled,
 }

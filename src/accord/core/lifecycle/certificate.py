@@ -19,15 +19,15 @@ from typing import Any
 
 import msgspec
 
-from accord.core.grading.redaction import disclosed
+from accord.core.grading.redaction import redact_hidden_cases
 from accord.core.lifecycle.status import status_of
-from accord.core.model.dependencies import whole_spec
+from accord.core.model.dependencies import spec_with_dependency_files
 from accord.core.model.errors import Corrupt, Invalid, NoResult, NotDone
 from accord.core.model.ids import Digest, ExecutorName, TaskId, UserName
 from accord.core.model.replica import Outcome, Replica, Validity
 from accord.core.model.result import Content, Result, Verdict
-from accord.core.model.serialization import plain
-from accord.core.model.spec import MASK, Comparator, ProgramComparator, Secret, Spec
+from accord.core.model.serialization import to_builtins
+from accord.core.model.spec import SECRET_MASK, Comparator, ProgramComparator, Secret, Spec
 from accord.core.model.task import Task, quorum_of
 
 SIZE = 32
@@ -163,7 +163,7 @@ class Certificate(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
 
 def statement_of(task: Task, key: bytes, issued: float) -> Statement:
     """Return what a cluster of that public key can certify of a task. Raises NotDone, NoResult."""
-    task = disclosed(task)
+    task = redact_hidden_cases(task)
     result = _agreed_on(task)
     step = result.execute
     return Statement(
@@ -172,7 +172,7 @@ def statement_of(task: Task, key: bytes, issued: float) -> Statement:
         task=task.id,
         user=task.user,
         name=task.name,
-        spec=spec_digest(whole_spec(task)),
+        spec=spec_digest(spec_with_dependency_files(task)),
         result=result_digest(result),
         verdict=result.verdict,
         stdout=_piece(step.stdout) if step else None,
@@ -334,7 +334,7 @@ def _digest(value: object) -> Digest:
 
 def _plain(value: msgspec.Struct) -> object:
     """Return what was asked, without fields that have their defaults: so new fields change no digest."""
-    return plain(value, _by_digest, brief=True)
+    return to_builtins(value, _by_digest, omit_defaults=True)
 
 
 def _by_digest(value: object) -> object:
@@ -343,7 +343,7 @@ def _by_digest(value: object) -> object:
     if isinstance(
         value, Secret
     ):  # of any digest of its value, who holds the certificate could guess it
-        return {"secret": MASK}
+        return {"secret": SECRET_MASK}
     return None
 
 

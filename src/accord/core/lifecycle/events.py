@@ -6,14 +6,14 @@ import msgspec
 
 from accord.core.model.ids import ExecutorName, RegistrationId, TaskId
 from accord.core.model.replica import (
-    Judgement,
+    ComparisonResult,
 )
 from accord.core.model.result import Failure, Result
-from accord.core.model.task import End
+from accord.core.model.task import DependencyOutcome
 
 
 class Claimed(msgspec.Struct, frozen=True, kw_only=True, tag=True):
-    """An executor is to be given the ready replica of that number (rules S1-S3)."""
+    """An executor claims a ready replica (rules S1-S3)."""
 
     number: int
     executor: ExecutorName
@@ -21,24 +21,24 @@ class Claimed(msgspec.Struct, frozen=True, kw_only=True, tag=True):
     owner: str = ""
     os: str = ""
     cpu: str = ""
-    """The platform as the executor states it, for tasks that must run on one kind of platform."""
+    """With ``os``, the platform that the executor reports. Used for homogeneous redundancy."""
     trusted: bool = False
-    """True if a result of its own may stand alone, where the task's redundancy is adaptive."""
+    """True if the executor's result may be accepted without replication, under adaptive redundancy."""
 
 
 class Reported(msgspec.Struct, frozen=True, kw_only=True, tag=True):
-    """An executor delivers the end of a replica (rules R1-R3). A repeat changes nothing."""
+    """An executor reports a replica's result or failure (rules R1-R3). Idempotent."""
 
     number: int
     executor: ExecutorName
     registration: RegistrationId
     end: Result | Failure
     cores: int = 1
-    """The number of the executor's cores. It bounds the times that are believed (``sanitize``)."""
+    """The executor's core count, which limits the CPU times that are plausible (see ``sanitize``)."""
 
 
 class Killed(msgspec.Struct, frozen=True, kw_only=True, tag=True):
-    """An executor says that the replica's box was killed, on request or at its own stop, and is empty."""
+    """An executor confirms that a replica's sandbox was killed, on request or at shutdown, and is empty."""
 
     number: int
     executor: ExecutorName
@@ -47,7 +47,7 @@ class Killed(msgspec.Struct, frozen=True, kw_only=True, tag=True):
 
 
 class HandedBack(msgspec.Struct, frozen=True, kw_only=True, tag=True):
-    """An executor returns a replica of which no program has begun (drain, refused slot)."""
+    """An executor returns a replica that it has not started, because it is draining or refused the slot."""
 
     number: int
     executor: ExecutorName
@@ -55,12 +55,12 @@ class HandedBack(msgspec.Struct, frozen=True, kw_only=True, tag=True):
 
 
 class Lost(msgspec.Struct, frozen=True, kw_only=True, tag=True):
-    """A registration of an executor is gone (lease over, or a new registration knows nothing of it).
+    """An executor's registration is gone: its lease expired, or it registered again without its replicas.
 
-    Applies to every replica in progress of that registration; ``registration`` None means any registration.
-    ``numbers`` limits it to these replicas; None means all, and the judging run that it has.
-    ``judging`` says that this run is lost too where there are numbers. ``not_started`` tells, where
-    known, which had not begun to run; a replica whose start is unknown counts as started.
+    Applies to that registration's replicas in progress; ``registration`` None matches any registration.
+    ``numbers`` restricts it to those replicas; None means all of them and the comparison run. With
+    ``numbers``, set ``comparison`` if the comparison run is lost too. ``not_started`` lists the replicas
+    known not to have started; all others count as started.
     """
 
     executor: ExecutorName
@@ -68,41 +68,41 @@ class Lost(msgspec.Struct, frozen=True, kw_only=True, tag=True):
     numbers: tuple[int, ...] | None = None
     detached: bool = False
     not_started: tuple[int, ...] = ()
-    judging: bool = False
+    comparison: bool = False
 
 
 class CancelRequested(msgspec.Struct, frozen=True, kw_only=True, tag=True):
-    """A user wants the task to end (rule F2). ``alive`` are the executors' live registrations."""
+    """A user cancels the task (rule F2). ``alive`` holds the executors' live registrations."""
 
     alive: frozenset[tuple[ExecutorName, RegistrationId]] = frozenset()
 
 
 class Unsendable(msgspec.Struct, frozen=True, kw_only=True, tag=True):
-    """No known executor has been able to take it for Policy.unsendable_after (rule T6)."""
+    """No known executor has been able to run the task for Policy.unsendable_after seconds (rule T6)."""
 
-    judging: bool = False
-    """True if that is said of its judging run, not of its replicas."""
+    comparison: bool = False
+    """True if this applies to the comparison run instead of the replicas."""
 
 
-class JudgingClaimed(msgspec.Struct, frozen=True, kw_only=True, tag=True):
-    """An executor is to be given the task's judging run."""
+class ComparisonClaimed(msgspec.Struct, frozen=True, kw_only=True, tag=True):
+    """An executor claims the task's comparison run."""
 
     executor: ExecutorName
     registration: RegistrationId
     owner: str = ""
 
 
-class Judged(msgspec.Struct, frozen=True, kw_only=True, tag=True):
-    """An executor delivers the end of a judging run: its answer, or why there is none."""
+class ComparisonReported(msgspec.Struct, frozen=True, kw_only=True, tag=True):
+    """An executor reports a comparison run's result or failure."""
 
     number: int
     executor: ExecutorName
     registration: RegistrationId
-    end: Judgement | Failure
+    end: ComparisonResult | Failure
 
 
-class JudgingReturned(msgspec.Struct, frozen=True, kw_only=True, tag=True):
-    """A judging run was killed on request, or handed back before it began: its box is empty."""
+class ComparisonReturned(msgspec.Struct, frozen=True, kw_only=True, tag=True):
+    """A comparison run was killed on request or handed back unstarted. Its sandbox is empty."""
 
     number: int
     executor: ExecutorName
@@ -110,35 +110,35 @@ class JudgingReturned(msgspec.Struct, frozen=True, kw_only=True, tag=True):
 
 
 class Replaced(msgspec.Struct, frozen=True, kw_only=True, tag=True):
-    """Another task takes its place in its batch."""
+    """A retry replaces the task in its batch."""
 
     by: TaskId
 
 
 class Replayed(msgspec.Struct, frozen=True, kw_only=True, tag=True):
-    """Another task tries what it did not come to; it is a dead letter no more."""
+    """The task was resubmitted as another task and is no longer a dead letter."""
 
     by: TaskId
 
 
 class Disputed(msgspec.Struct, frozen=True, kw_only=True, tag=True):
-    """An audit found that others give another result than the one that was agreed on."""
+    """An audit found that other executors get a result that differs from the canonical one."""
 
     by: TaskId
 
 
-class Awaited(msgspec.Struct, frozen=True, kw_only=True, tag=True):
-    """Another task waits for its end."""
+class DependentAdded(msgspec.Struct, frozen=True, kw_only=True, tag=True):
+    """Another task now depends on this one."""
 
 
 class DependencyEnded(msgspec.Struct, frozen=True, kw_only=True, tag=True):
-    """A task or batch for which it waits has ended."""
+    """A task or batch that this task depends on has ended."""
 
-    end: End
+    end: DependencyOutcome
 
 
-class EndTold(msgspec.Struct, frozen=True, kw_only=True, tag=True):
-    """All that waited for its end were told of it."""
+class DependentsNotified(msgspec.Struct, frozen=True, kw_only=True, tag=True):
+    """All dependent tasks have been notified of this task's end."""
 
 
 class Assimilated(msgspec.Struct, frozen=True, kw_only=True, tag=True):
@@ -146,7 +146,7 @@ class Assimilated(msgspec.Struct, frozen=True, kw_only=True, tag=True):
 
 
 class Tick(msgspec.Struct, frozen=True, kw_only=True, tag=True):
-    """Nothing happened but time (rules T1-T17)."""
+    """Time has passed: apply the rules that are now due (T1-T17)."""
 
 
 Event = (
@@ -157,15 +157,15 @@ Event = (
     | Lost
     | CancelRequested
     | Unsendable
-    | JudgingClaimed
-    | Judged
-    | JudgingReturned
+    | ComparisonClaimed
+    | ComparisonReported
+    | ComparisonReturned
     | Replaced
     | Replayed
     | Disputed
-    | Awaited
+    | DependentAdded
     | DependencyEnded
-    | EndTold
+    | DependentsNotified
     | Assimilated
     | Tick
 )

@@ -1,4 +1,4 @@
-"""Why a task is in its state and what happens next, for API, command line and website."""
+"""Human-readable explanations of a task's status, for the API, the CLI and the website."""
 
 from __future__ import annotations
 
@@ -8,24 +8,29 @@ from collections.abc import Callable, Mapping, Sequence
 import msgspec
 
 from accord.core.grading.cases import (
-    counted,
-    decisive,
-    name_of,
+    case_name,
+    count_cases,
+    deciding_case_index,
+    format_points,
     number_of_cases,
-    place_of,
-    points_text,
     score_of,
+    spec_index_of,
 )
-from accord.core.grading.diff import shown
-from accord.core.grading.redaction import disclosed, is_secret
-from accord.core.lifecycle.status import Reason, Status, reason_of, shown_replica, status_of
+from accord.core.grading.diff import excerpt
+from accord.core.grading.redaction import has_hidden_cases, redact_hidden_cases
+from accord.core.lifecycle.status import Reason, Status, displayed_replica, reason_of, status_of
 from accord.core.model import failures
-from accord.core.model.dependencies import broken, missing, waits
-from accord.core.model.failures import FAULTS, NETWORK_OFF, cause_of, faults
+from accord.core.model.dependencies import failed_dependency, is_blocked, unfinished_dependencies
+from accord.core.model.failures import (
+    FAILED_OUTCOMES,
+    NETWORK_OFF,
+    classify_result,
+    count_failed_attempts,
+)
 from accord.core.model.ids import ExecutorName
 from accord.core.model.policy import Policy
 from accord.core.model.replica import (
-    JudgingState,
+    ComparisonState,
     Outcome,
     Phase,
     Replica,
@@ -36,90 +41,99 @@ from accord.core.model.replica import (
 from accord.core.model.result import Result, StepResult, Verdict
 from accord.core.model.task import Task, quorum_of
 from accord.core.model.units import format_rough_duration, format_short
-from accord.core.scheduling.executor import Executor, base_of, versions_of
+from accord.core.scheduling.executor import Executor, toolchain_language, versions_of
 from accord.core.scheduling.matching import (
     RequirementClass,
-    avoids,
-    judging_class,
-    kept_apart,
-    lacks,
+    accepts_work,
+    comparison_class,
+    pending_since,
     requirement_class,
     satisfies,
-    takes_work,
-    waits_since,
+    should_avoid,
+    unmet_requirement,
+    violates_anti_affinity,
 )
 from accord.core.scheduling.reputation import task_class
 
-NAMED = 3
-"""Executors that are named at most, where there may be many."""
+MAX_LISTED_NAMES = 3
+"""Longer lists of executors or dependencies end in "and N more"."""
 
 
-class Surroundings(msgspec.Struct, frozen=True, kw_only=True):
-    """All that is known beyond the task itself, at this moment."""
+class ClusterSnapshot(msgspec.Struct, frozen=True, kw_only=True):
+    """The state of the cluster that is needed to explain a task."""
 
     now: float
     executors: tuple[Executor, ...] = ()
-    """All that are known, in whatever state."""
-    weakest: str
-    """The lowest isolation level for tasks that name none."""
-    position: int = 0
-    """About how many tasks are sent before it."""
+    """All known executors, in any state."""
+    min_isolation: str
+    """The weakest isolation level allowed for tasks that specify none."""
+    queue_position: int = 0
+    """The approximate number of tasks ahead of this one."""
     share: float = 1.0
-    """The part of the executors that its user gets while others wait too."""
-    rivals: int = 0
-    """Other users whose tasks wait for the same executors, at the same priority."""
+    """The fraction of the executors that the task's user gets under contention."""
+    competing_users: int = 0
+    """The number of other users with pending tasks for the same executors, at the same priority."""
     forecasts: Mapping[RequirementClass, str] = {}
-    """See ``Forecast``."""
+    """An explanation for each requirement class for which an executor will be started."""
     phases: Mapping[int, Phase] = {}
-    held: str = ""
-    """The reason why no tasks of its user are sent, in a sentence; empty where they are."""
+    hold_reason: str = ""
+    """A sentence explaining why the user's tasks are on hold, or empty if they are not."""
     policy: Policy = Policy()
     dependencies: Mapping[str, str] = {}
-    """The tasks and batches for which it waits, by id: what each is, and how far."""
+    """A description of each pending dependency and its progress, by ID."""
 
 
-def explain(task: Task, around: Surroundings) -> str:
-    """The explanation; plain text, for a person."""
-    task = disclosed(task)
-    status = status_of(task, around.phases)
-    text = _TEXTS[status](task, around)
-    return text + _dispute(task) + _assimilating(task) + _membership(task)
+def explain(task: Task, cluster: ClusterSnapshot) -> str:
+    """Explain in plain text why a task has its status and what happens next."""
+    task = redact_hidden_cases(task)
+    status = status_of(task, cluster.phases)
+    text = _EXPLAINERS[status](task, cluster)
+    return text + _dispute_note(task) + _assimilation_note(task) + _batch_note(task)
 
 
-def is_stuck(needs: RequirementClass, around: Surroundings) -> bool:
-    """Return whether no executor would take tasks with these needs, even with free slots."""
-    return not any(takes_work(e) and satisfies(e, needs, around.weakest) for e in around.executors)
+def is_stuck(needs: RequirementClass, cluster: ClusterSnapshot) -> bool:
+    """Return whether no online executor satisfies these requirements, regardless of free slots."""
+    return not any(
+        accepts_work(executor) and satisfies(executor, needs, cluster.min_isolation)
+        for executor in cluster.executors
+    )
 
 
-def why_stuck(task: Task, needs: RequirementClass, around: Surroundings) -> str:
-    """Return why no executor takes the queue in which this task is the first."""
-    return _sending(task, needs, around)
+def explain_stuck_queue(task: Task, needs: RequirementClass, cluster: ClusterSnapshot) -> str:
+    """Explain why no executor serves the queue headed by this task."""
+    return _explain_scheduling(task, needs, cluster)
 
 
-def plainly(task: Task, status: Status) -> str:
-    """Return the explanation for people who see nothing of the machines."""
-    if status in _PLAIN:
-        bad = reason_of(task) is Reason.BAD_INPUT
-        return _REASONS[Reason.BAD_INPUT][0] if bad else _PLAIN[status]
-    return _ended(unplaced(disclosed(task)), Surroundings(now=0.0, weakest=""))
+def explain_for_student(task: Task, status: Status) -> str:
+    """Explain a task's status without revealing anything about the executors."""
+    if status in _STUDENT_EXPLANATIONS:
+        is_bad_input = reason_of(task) is Reason.BAD_INPUT
+        return (
+            _FAILURE_EXPLANATIONS[Reason.BAD_INPUT][0]
+            if is_bad_input
+            else _STUDENT_EXPLANATIONS[status]
+        )
+    return _explain_completed(
+        redact_executors(redact_hidden_cases(task)), ClusterSnapshot(now=0.0, min_isolation="")
+    )
 
 
-def unplaced(task: Task) -> Task:
-    """Return the task without a word of the machines on which it ran."""
+def redact_executors(task: Task) -> Task:
+    """Return the task with all information about executors removed."""
     replace = msgspec.structs.replace
-    gone = {"executor": None, "owner": "", "returned_by": None, "message": ""}
-    judging = task.judging and replace(task.judging, executor=None, failed_on=(), message="")
+    blank_fields = {"executor": None, "owner": "", "returned_by": None, "message": ""}
+    comparison_run = task.judging and replace(task.judging, executor=None, failed_on=(), message="")
     return replace(
         task,
-        replicas=tuple(replace(replica, **gone) for replica in task.replicas),
-        judging=judging,
+        replicas=tuple(replace(replica, **blank_fields) for replica in task.replicas),
+        judging=comparison_run,
         judged_by=None,
         disputed_by=None,
         hr_class="",
     )
 
 
-_PLAIN: Mapping[Status, str] = {
+_STUDENT_EXPLANATIONS: Mapping[Status, str] = {
     Status.PENDING: "It waits for its turn.",
     Status.COMPILING: "It is being compiled.",
     Status.RUNNING: "It is running.",
@@ -131,107 +145,136 @@ _PLAIN: Mapping[Status, str] = {
 }
 
 
-def _assimilating(task: Task) -> str:
+def _assimilation_note(task: Task) -> str:
     if task.assimilate_state is not Stage.READY:
         return ""
     handler = task.spec.assimilate.handler
     return f" The assimilator {handler} has not accepted the result yet. It is called again until it does."
 
 
-def _membership(task: Task) -> str:
-    """Return what its batch has to do with it."""
+def _batch_note(task: Task) -> str:
+    """Say whether the task was replaced in its batch, or is the batch's reduce task."""
     if task.retried_by is not None:
         return f" Task {task.retried_by} replaces it in batch {task.batch}."
     if task.finishes is not None:
-        return f" It is the finishing task of batch {task.finishes}."
+        return f" It is the reduce task of batch {task.finishes}."
     return ""
 
 
-# -- before the end ----------------------------------------------------------------------
+# -- open tasks --------------------------------------------------------------------------
 
 
-def _pending(task: Task, around: Surroundings) -> str:
-    if waits(task):
-        return _waiting(task, around)
-    sending = around.held or _sending(task, requirement_class(task), around)
-    return f"{_so_far(task)}Waiting for an executor. {sending}"
+def _explain_pending(task: Task, cluster: ClusterSnapshot) -> str:
+    if is_blocked(task):
+        return _explain_dependencies(task, cluster)
+    outlook = cluster.hold_reason or _explain_scheduling(task, requirement_class(task), cluster)
+    return f"{_results_note(task)}Waiting for an executor. {outlook}"
 
 
-def _waiting(task: Task, around: Surroundings) -> str:
-    """Return the tasks and batches for which it waits, and what of them it needs."""
-    left = missing(task)
-    named = [around.dependencies.get(one.id, one.id) for one in left[:NAMED]]
-    more = f" and {len(left) - NAMED} more" if len(left) > NAMED else ""
-    succeed = any(one.on == "success" for one in left)
-    then = "all of them have succeeded" if len(left) > 1 else "it has succeeded"
-    ended = "all of them have ended" if len(left) > 1 else "it has ended"
-    fails = " If not, this task fails." if succeed else ""
+def _explain_dependencies(task: Task, cluster: ClusterSnapshot) -> str:
+    """List the unfinished dependencies, and say whether they must succeed."""
+    unfinished = unfinished_dependencies(task)
+    descriptions = [
+        cluster.dependencies.get(dependency.id, dependency.id)
+        for dependency in unfinished[:MAX_LISTED_NAMES]
+    ]
+    more = (
+        f" and {len(unfinished) - MAX_LISTED_NAMES} more"
+        if len(unfinished) > MAX_LISTED_NAMES
+        else ""
+    )
+    needs_success = any(dependency.on == "success" for dependency in unfinished)
+    on_success = "all of them have succeeded" if len(unfinished) > 1 else "it has succeeded"
+    on_end = "all of them have ended" if len(unfinished) > 1 else "it has ended"
+    failure_note = " If not, this task fails." if needs_success else ""
     return (
-        f"Waiting for {', '.join(named)}{more}. It starts when {then if succeed else ended}.{fails}"
+        f"Waiting for {', '.join(descriptions)}{more}. It starts when "
+        f"{on_success if needs_success else on_end}.{failure_note}"
     )
 
 
-def _so_far(task: Task) -> str:
-    """Return how many results are there of those that are to agree, and whether they do."""
-    there = sum(r.outcome is Outcome.SUCCESS for r in task.replicas)
-    if not there:
+def _results_note(task: Task) -> str:
+    """Say how many of the required results have arrived, and whether they disagree."""
+    result_count = sum(r.outcome is Outcome.SUCCESS for r in task.replicas)
+    if not result_count:
         return ""
-    differ = any(r.validity is Validity.INCONCLUSIVE for r in task.replicas)
-    agree = ", but too few agree" if differ else ""
-    have = "has" if there == 1 else "have"
-    return f"{there} of {_count(task.target_replicas, 'result')} {have} arrived{agree}. "
+    inconclusive = any(r.validity is Validity.INCONCLUSIVE for r in task.replicas)
+    disagreement = ", but too few agree" if inconclusive else ""
+    have = "has" if result_count == 1 else "have"
+    return f"{result_count} of {_pluralize(task.target_replicas, 'result')} {have} arrived{disagreement}. "
 
 
-def _retrying(task: Task, around: Surroundings) -> str:
-    waiting = next((r for r in task.replicas if r.state is ReplicaState.UNSENT), None)
-    so_far = f"{_so_far(task)}{_last_fault(task)} {_allowance(task)}"
-    if waiting is not None and waiting.not_before > around.now:
-        delay = format_rough_duration(waiting.not_before - around.now)
-        return f"{so_far} The next attempt starts in {delay}."
-    sending = around.held or _sending(task, requirement_class(task), around)
-    return f"{so_far} The next attempt waits for an executor. {sending}{_kept_from(task, around)}"
-
-
-def _kept_from(task: Task, around: Surroundings) -> str:
-    """Which executors are passed over for now, since it failed there."""
-    needs = requirement_class(task)
-    able = [e for e in around.executors if takes_work(e) and satisfies(e, needs, around.weakest)]
-    names = [e.name for e in able]
-    kept = [name for name in names if avoids(task, name, names, around.now)]
+def _explain_retrying(task: Task, cluster: ClusterSnapshot) -> str:
+    unsent = next((r for r in task.replicas if r.state is ReplicaState.UNSENT), None)
+    history = f"{_results_note(task)}{_last_fault_note(task)} {_attempts_left_note(task)}"
+    if unsent is not None and unsent.not_before > cluster.now:
+        delay = format_rough_duration(unsent.not_before - cluster.now)
+        return f"{history} The next attempt starts in {delay}."
+    outlook = cluster.hold_reason or _explain_scheduling(task, requirement_class(task), cluster)
     return (
-        f" Other executors come first, because it failed on {' and '.join(kept)}." if kept else ""
+        f"{history} The next attempt waits for an executor. {outlook}"
+        f"{_avoided_executors_note(task, cluster)}"
     )
 
 
-def _sending(task: Task, needs: RequirementClass, around: Surroundings) -> str:
-    """Return who could take it and when its turn comes, or that an executor is started for it."""
-    if needs in around.forecasts and is_stuck(needs, around):
-        return around.forecasts[needs]
-    return _taking(task, needs, around)
+def _avoided_executors_note(task: Task, cluster: ClusterSnapshot) -> str:
+    """Name the executors that are avoided for now because the task failed on them."""
+    needs = requirement_class(task)
+    capable = [
+        executor
+        for executor in cluster.executors
+        if accepts_work(executor) and satisfies(executor, needs, cluster.min_isolation)
+    ]
+    names = [executor.name for executor in capable]
+    avoided = [name for name in names if should_avoid(task, name, names, cluster.now)]
+    return (
+        f" Other executors come first, because it failed on {' and '.join(avoided)}."
+        if avoided
+        else ""
+    )
 
 
-def _taking(task: Task, needs: RequirementClass, around: Surroundings) -> str:
-    """Return which of the known executors could take it."""
-    if not around.executors:
-        return f"There is no executor. Start one.{_unsendable_in(task, around)}"
-    missing = {e.name: lacks(e, needs, around.weakest) for e in around.executors}
-    able = [e for e in around.executors if not missing[e.name]]
-    if not able:
-        why = _why_none(around.executors, missing)
-        return f"{why}{_unsendable_in(task, around)}"
-    matching = [e for e in able if not kept_apart(e, needs)]
+def _explain_scheduling(task: Task, needs: RequirementClass, cluster: ClusterSnapshot) -> str:
+    """Say which executors can run the task and when, or that one will be started for it."""
+    if needs in cluster.forecasts and is_stuck(needs, cluster):
+        return cluster.forecasts[needs]
+    return _explain_matching(task, needs, cluster)
+
+
+def _explain_matching(task: Task, needs: RequirementClass, cluster: ClusterSnapshot) -> str:
+    """Say which of the known executors can run the task, or why none can."""
+    if not cluster.executors:
+        return f"There is no executor. Start one.{_unsendable_warning(task, cluster)}"
+    unmet = {
+        executor.name: unmet_requirement(executor, needs, cluster.min_isolation)
+        for executor in cluster.executors
+    }
+    capable = [executor for executor in cluster.executors if not unmet[executor.name]]
+    if not capable:
+        reason = _explain_unmet_requirements(cluster.executors, unmet)
+        return f"{reason}{_unsendable_warning(task, cluster)}"
+    matching = [executor for executor in capable if not violates_anti_affinity(executor, needs)]
     if not matching:
-        return f"{_why_apart(task, able)}{_unsendable_in(task, around)}"
-    online = [e for e in matching if takes_work(e)]
+        return f"{_explain_anti_affinity(task, capable)}{_unsendable_warning(task, cluster)}"
+    online = [executor for executor in matching if accepts_work(executor)]
     if not online:
-        states = ", ".join(f"{e.name} is {e.state}" for e in matching[:NAMED])
-        more = f", and {len(matching) - NAMED} more" if len(matching) > NAMED else ""
+        states = ", ".join(
+            f"{executor.name} is {executor.state}" for executor in matching[:MAX_LISTED_NAMES]
+        )
+        more = (
+            f", and {len(matching) - MAX_LISTED_NAMES} more"
+            if len(matching) > MAX_LISTED_NAMES
+            else ""
+        )
         return f"The executors that can run it take no tasks now: {states}{more}."
-    return f"{_of(len(online), around)} {_queue(around)}{_kept(task, online)}"
+    return (
+        f"{_matching_count_note(len(online), cluster)} {_queue_position_note(cluster)}"
+        f"{_restricted_executors_note(task, online)}"
+    )
 
 
-def _kept(task: Task, online: Sequence[Executor]) -> str:
-    """Which of those that could run it do not get it for now, for what became of others there."""
+def _restricted_executors_note(task: Task, online: Sequence[Executor]) -> str:
+    """Name the matching executors whose reputation currently restricts them for this task class."""
     class_ = task_class(task)
     notes = [
         f"{executor.name} ({standing.note})"
@@ -241,91 +284,110 @@ def _kept(task: Task, online: Sequence[Executor]) -> str:
     ]
     if not notes:
         return ""
-    more = f", and {len(notes) - NAMED} more" if len(notes) > NAMED else ""
-    return f" These executors do not get it now: {', '.join(notes[:NAMED])}{more}."
+    more = f", and {len(notes) - MAX_LISTED_NAMES} more" if len(notes) > MAX_LISTED_NAMES else ""
+    return f" These executors do not get it now: {', '.join(notes[:MAX_LISTED_NAMES])}{more}."
 
 
-def _why_apart(task: Task, able: Sequence[Executor]) -> str:
-    """Of all who could run it, each has, and its runs are to confirm each other."""
-    other = "another owner" if task.spec.redundancy.distinct == "owner" else "another executor"
-    names = ", ".join(e.name for e in able)
+def _explain_anti_affinity(task: Task, capable: Sequence[Executor]) -> str:
+    """Explain that every capable executor has already run a replica, and replicas must be independent."""
+    required_source = (
+        "another owner" if task.spec.redundancy.distinct == "owner" else "another executor"
+    )
+    names = ", ".join(executor.name for executor in capable)
     return (
         f"All executors that can run it have run it already ({names}). The next result must come"
-        f" from {other}. Start another executor, or submit it with redundancy.distinct none."
+        f" from {required_source}. Start another executor, or submit it with redundancy.distinct none."
     )
 
 
-def _of(matching: int, around: Surroundings) -> str:
-    online = sum(takes_work(e) for e in around.executors)
-    return f"{matching} of {_count(online, 'online executor')} can run it."
+def _matching_count_note(matching_count: int, cluster: ClusterSnapshot) -> str:
+    online_count = sum(accepts_work(executor) for executor in cluster.executors)
+    return f"{matching_count} of {_pluralize(online_count, 'online executor')} can run it."
 
 
-def _queue(around: Surroundings) -> str:
-    if not around.rivals:
-        shares = ""
+def _queue_position_note(cluster: ClusterSnapshot) -> str:
+    if not cluster.competing_users:
+        share_note = ""
     else:
-        others = _count(around.rivals, "other user")
-        verb = "waits" if around.rivals == 1 else "wait"
-        shares = f" {others} {verb} too. Its user gets {around.share:.0%} of the executors."
-    if around.position == 0:
-        return f"It is the next in the queue.{shares}"
-    about = "About " if around.rivals else ""
-    are = "is" if around.position == 1 else "are"
-    return f"{about}{_count(around.position, 'task')} {are} before it in the queue.{shares}"
+        others = _pluralize(cluster.competing_users, "other user")
+        verb = "waits" if cluster.competing_users == 1 else "wait"
+        share_note = f" {others} {verb} too. Its user gets {cluster.share:.0%} of the executors."
+    if cluster.queue_position == 0:
+        return f"It is the next in the queue.{share_note}"
+    about = "About " if cluster.competing_users else ""
+    are = "is" if cluster.queue_position == 1 else "are"
+    return f"{about}{_pluralize(cluster.queue_position, 'task')} {are} before it in the queue.{share_note}"
 
 
-def _why_none(executors: Sequence[Executor], missing: Mapping[ExecutorName, Sequence[str]]) -> str:
-    """Why no executor matches: what all of them lack, else what each of them does."""
+def _explain_unmet_requirements(
+    executors: Sequence[Executor], unmet: Mapping[ExecutorName, Sequence[str]]
+) -> str:
+    """Name the requirements that no executor meets or, if there are none, what each executor lacks."""
     common = [
-        what for what in missing[executors[0].name] if all(what in m for m in missing.values())
+        requirement
+        for requirement in unmet[executors[0].name]
+        if all(requirement in requirements for requirements in unmet.values())
     ]
     if not common:
-        each = "; ".join(f"{name} lacks {', '.join(what)}" for name, what in missing.items())
-        return f"No executor has everything that it requires: {each}."
-    return f"No executor has {', '.join(common)}.{_there_are(common[0], executors)}"
+        per_executor = "; ".join(
+            f"{name} lacks {', '.join(requirement)}" for name, requirement in unmet.items()
+        )
+        return f"No executor has everything that it requires: {per_executor}."
+    return f"No executor has {', '.join(common)}.{_alternatives_note(common[0], executors)}"
 
 
-def _there_are(what: str, executors: Sequence[Executor]) -> str:
-    """Return what there is instead, where a list helps to choose."""
-    kind, *rest = what.split(" ")
+def _alternatives_note(requirement: str, executors: Sequence[Executor]) -> str:
+    """List the available alternatives to an unmet language, tag or isolation requirement."""
+    kind, *rest = requirement.split(" ")
     if kind == "language" and len(rest) > 1:
-        found = sorted({v for e in executors for v in versions_of(e.info.languages, rest[0])})
+        available = sorted(
+            {v for executor in executors for v in versions_of(executor.info.languages, rest[0])}
+        )
     elif kind == "language":
-        found = sorted({base_of(name) for e in executors for name in e.info.languages})
+        available = sorted(
+            {toolchain_language(name) for executor in executors for name in executor.info.languages}
+        )
     elif kind == "tag":
-        found = sorted({tag for e in executors for tag in e.info.tags})
+        available = sorted({tag for executor in executors for tag in executor.info.tags})
     elif kind == "isolation":
-        found = sorted({e.info.isolation.level for e in executors})
+        available = sorted({executor.info.isolation.level for executor in executors})
     else:
         return ""
-    return f" Available: {', '.join(found) or 'none'}."
+    return f" Available: {', '.join(available) or 'none'}."
 
 
-def _unsendable_in(task: Task, around: Surroundings) -> str:
-    left = waits_since(task) + around.policy.unsendable_after - around.now
-    if left <= 0:
+def _unsendable_warning(task: Task, cluster: ClusterSnapshot) -> str:
+    seconds_left = pending_since(task) + cluster.policy.unsendable_after - cluster.now
+    if seconds_left <= 0:
         return " The task is about to fail as unsendable: no executor can run it."
-    return f" If no such executor comes, the task fails as unsendable in {format_rough_duration(left)}."
+    return (
+        " If no such executor comes, the task fails as unsendable in "
+        f"{format_rough_duration(seconds_left)}."
+    )
 
 
-def _running(task: Task, around: Surroundings) -> str:
-    parts = [_one_run(r, around) for r in task.replicas if r.state is ReplicaState.IN_PROGRESS]
-    before = faults(task.replicas)
-    after = f" {_last_fault(task)}" if before else ""
-    return f"{' '.join(parts)}{_others(task, around)}{after}"
+def _explain_running(task: Task, cluster: ClusterSnapshot) -> str:
+    parts = [
+        _describe_running_replica(r, cluster)
+        for r in task.replicas
+        if r.state is ReplicaState.IN_PROGRESS
+    ]
+    earlier_faults = count_failed_attempts(task.replicas)
+    fault_note = f" {_last_fault_note(task)}" if earlier_faults else ""
+    return f"{' '.join(parts)}{_unsent_replicas_note(task, cluster)}{fault_note}"
 
 
-def _others(task: Task, around: Surroundings) -> str:
-    """The replicas that are still to be sent while others run."""
-    waiting = [r for r in task.replicas if r.sendable]
-    if not waiting:
+def _unsent_replicas_note(task: Task, cluster: ClusterSnapshot) -> str:
+    """Describe the replicas that have yet to be sent while others run."""
+    unsent = [r for r in task.replicas if r.sendable]
+    if not unsent:
         return ""
-    verb = "waits" if len(waiting) == 1 else "wait"
-    sending = _sending(task, requirement_class(task), around)
-    return f" {_count(len(waiting), 'more replica')} {verb} for an executor. {sending}"
+    verb = "waits" if len(unsent) == 1 else "wait"
+    outlook = _explain_scheduling(task, requirement_class(task), cluster)
+    return f" {_pluralize(len(unsent), 'more replica')} {verb} for an executor. {outlook}"
 
 
-_DOING = {
+_PHASE_LABELS = {
     Phase.FETCHING: "Fetching its files",
     Phase.COMPILING: "Compiling",
     Phase.RUNNING: "Running",
@@ -334,73 +396,79 @@ _DOING = {
 }
 
 
-def _one_run(replica: Replica, around: Surroundings) -> str:
-    doing = _DOING[around.phases.get(replica.number)]
-    since = around.now - (replica.sent_time or around.now)
-    left = (replica.report_deadline or around.now) - around.now
+def _describe_running_replica(replica: Replica, cluster: ClusterSnapshot) -> str:
+    phase_label = _PHASE_LABELS[cluster.phases.get(replica.number)]
+    elapsed = cluster.now - (replica.sent_time or cluster.now)
+    seconds_left = (replica.report_deadline or cluster.now) - cluster.now
     return (
-        f"{doing} on {replica.executor}, sent {format_rough_duration(since)} ago."
-        f" If it does not end within {format_rough_duration(left)}, it is tried again."
+        f"{phase_label} on {replica.executor}, sent {format_rough_duration(elapsed)} ago."
+        f" If it does not end within {format_rough_duration(seconds_left)}, it is tried again."
     )
 
 
-def _validating(task: Task, around: Surroundings) -> str:
+def _explain_validating(task: Task, cluster: ClusterSnapshot) -> str:
     if any(r.state is ReplicaState.IN_PROGRESS for r in task.replicas):
-        return _running(task, around)
-    there = sum(r.outcome is Outcome.SUCCESS for r in task.replicas)
-    compared = f"{there} of {_count(quorum_of(task), 'result')} are being compared."
-    return f"{compared}{_judging(task, around)}" if task.judging else compared
+        return _explain_running(task, cluster)
+    result_count = sum(r.outcome is Outcome.SUCCESS for r in task.replicas)
+    text = f"{result_count} of {_pluralize(quorum_of(task), 'result')} are being compared."
+    return f"{text}{_comparison_note(task, cluster)}" if task.judging else text
 
 
-def _judging(task: Task, around: Surroundings) -> str:
-    """Return where the judging run is that is to say whether results agree."""
+def _comparison_note(task: Task, cluster: ClusterSnapshot) -> str:
+    """Describe the progress of the comparison run, if one is pending."""
     run = task.judging
     if run is None or not run.pending:
         return ""
-    before = f" The last comparison failed: {run.message.rstrip('.')}." if run.message else ""
-    if run.state is JudgingState.IN_PROGRESS:
-        return f" The comparison runs on {run.executor}.{before}"
-    if run.not_before > around.now:
-        return f"{before} The next comparison starts in {format_rough_duration(run.not_before - around.now)}."
-    apart = "" if task.spec.redundancy.distinct == "none" else " that made none of the results"
-    sending = _sending(task, judging_class(task), around)
-    return f"{before} The comparison waits for an executor{apart}. {sending}"
+    failure_note = f" The last comparison failed: {run.message.rstrip('.')}." if run.message else ""
+    if run.state is ComparisonState.IN_PROGRESS:
+        return f" The comparison runs on {run.executor}.{failure_note}"
+    if run.not_before > cluster.now:
+        return (
+            f"{failure_note} The next comparison starts in "
+            f"{format_rough_duration(run.not_before - cluster.now)}."
+        )
+    restriction = (
+        "" if task.spec.redundancy.distinct == "none" else " that made none of the results"
+    )
+    outlook = _explain_scheduling(task, comparison_class(task), cluster)
+    return f"{failure_note} The comparison waits for an executor{restriction}. {outlook}"
 
 
-def _cancelling(task: Task, _around: Surroundings) -> str:
-    where = [str(r.executor) for r in task.replicas if r.state is ReplicaState.IN_PROGRESS]
+def _explain_cancelling(task: Task, _cluster: ClusterSnapshot) -> str:
+    executor_names = [str(r.executor) for r in task.replicas if r.state is ReplicaState.IN_PROGRESS]
     return (
-        f"Cancelling: {' and '.join(where)} {'is' if len(where) == 1 else 'are'} stopping the"
+        f"Cancelling: {' and '.join(executor_names)} "
+        f"{'is' if len(executor_names) == 1 else 'are'} stopping the"
         " program. The task is cancelled when nothing of it runs any more."
     )
 
 
-# -- the end -----------------------------------------------------------------------------
+# -- finished tasks ----------------------------------------------------------------------
 
 
-def _ended(task: Task, _around: Surroundings) -> str:
-    """A program that was run: what it did, whichever the verdict."""
-    replica = shown_replica(task)
+def _explain_completed(task: Task, _cluster: ClusterSnapshot) -> str:
+    """Describe what the program did, whatever the verdict."""
+    replica = displayed_replica(task)
     if replica is None or replica.result is None:
         return "The task has ended."
-    where = f" on {replica.executor}" if replica.executor else ""
-    ran = _ran(task, replica.result, where)
+    location = f" on {replica.executor}" if replica.executor else ""
+    description = _describe_result(task, replica.result, location)
     retried = sum(r.outcome is Outcome.RETRIED for r in task.replicas)
-    tried = f" It took {retried + 1} attempts." if retried else ""
-    return f"{ran}{tried}{_agreement(task)}"
+    attempts_note = f" It took {retried + 1} attempts." if retried else ""
+    return f"{description}{attempts_note}{_agreement_note(task)}"
 
 
-def _agreement(task: Task) -> str:
-    """Return how many results there are of the task, and how many of them agree with the one shown."""
+def _agreement_note(task: Task) -> str:
+    """Say how many results there are, and how many agree with the canonical one."""
     results = [r for r in task.replicas if r.result and r.outcome is not Outcome.RETRIED]
-    if len(results) < 2 and quorum_of(task) < 2:  # one result agrees with nobody
+    if len(results) < 2 and quorum_of(task) < 2:  # nothing to compare
         return ""
     valid = sum(r.validity is Validity.VALID for r in results)
     verb = "agrees" if valid == 1 else "agree"
-    return f" {valid} of {_count(len(results), 'result')} {verb}."
+    return f" {valid} of {_pluralize(len(results), 'result')} {verb}."
 
 
-def _dispute(task: Task) -> str:
+def _dispute_note(task: Task) -> str:
     if task.disputed_by is None:
         return ""
     return (
@@ -409,83 +477,90 @@ def _dispute(task: Task) -> str:
     )
 
 
-def _ran(task: Task, result: Result, where: str) -> str:
-    compiling = result.execute is None
-    step = result.compile if compiling else result.execute
-    name = "compile step" if compiling else "program"
+def _describe_result(task: Task, result: Result, location: str) -> str:
+    compile_only = result.execute is None
+    step = result.compile if compile_only else result.execute
+    step_name = "compile step" if compile_only else "program"
     if step is None:
-        return f"It ran{where}: {_word(result.verdict)}."
-    how = _how(step, name, task)
-    after = f"{where} after {format_rough_duration(step.wall_time)}"
-    verdict = "" if result.verdict is Verdict.OK else f" ({_word(result.verdict)})"
-    if is_secret(task) and not compiling:
-        return _ran_tests(task, result)
+        return f"It ran{location}: {_humanize(result.verdict)}."
+    termination = _describe_termination(step, step_name, task)
+    timing = f"{location} after {format_rough_duration(step.wall_time)}"
+    verdict = "" if result.verdict is Verdict.OK else f" ({_humanize(result.verdict)})"
+    if has_hidden_cases(task) and not compile_only:
+        return _describe_problem_result(task, result)
     if result.cases:
-        return _ran_cases(task, result, where)
-    before = (
+        return _describe_case_results(task, result, location)
+    cache_note = (
         " The compiled program came from the cache."
         if result.compile and result.compile.cached
         else ""
     )
-    return f"The {name} {how}{after}{verdict}.{before}{_advice(task, result, step, name)}"
+    return (
+        f"The {step_name} {termination}{timing}{verdict}.{cache_note}"
+        f"{_failure_advice(task, result, step, step_name)}"
+    )
 
 
-def _ran_tests(task: Task, result: Result) -> str:
-    """Of a submission to a problem: its points, and the first test that went wrong where that may be seen."""
-    made, most = score_of(task.spec, result) or (0.0, 0.0)
-    told = f"It got {points_text(made)} of {points_text(most)} points."
-    wrong = [n for n, case in enumerate(result.cases) if case.verdict is not Verdict.OK]
-    if not wrong:
-        return told
-    why = f" {result.finding.message.rstrip('.')}." if result.finding else ""
-    first = place_of(result.cases, wrong[0]) + 1
-    return f"{told} The first test that went wrong is {first} ({_word(result.verdict)}).{why}"
+def _describe_problem_result(task: Task, result: Result) -> str:
+    """Describe a submission to a problem: its score, and the first failed test case if that may be shown."""
+    score, max_score = score_of(task.spec, result) or (0.0, 0.0)
+    text = f"It got {format_points(score)} of {format_points(max_score)} points."
+    failed_indexes = [n for n, case in enumerate(result.cases) if case.verdict is not Verdict.OK]
+    if not failed_indexes:
+        return text
+    feedback = f" {result.finding.message.rstrip('.')}." if result.finding else ""
+    first_failed = spec_index_of(result.cases, failed_indexes[0]) + 1
+    return f"{text} The first failed test case is {first_failed} ({_humanize(result.verdict)}).{feedback}"
 
 
-def _ran_cases(task: Task, result: Result, where: str) -> str:
-    """Of several runs: how many were right, the points, and the first that was not."""
-    ran, good = counted(result)
-    of = number_of_cases(task.spec) or ran
-    made, most = score_of(task.spec, result) or (0.0, 0.0)
-    points = f"{points_text(made)} of {points_text(most)} points"
-    told = f"The program was right in {good} of {_count(of, 'case')}{where}: {points}."
+def _describe_case_results(task: Task, result: Result, location: str) -> str:
+    """Describe a run with test cases: how many passed, the score, and the first failure."""
+    run_count, passed = count_cases(result)
+    total = number_of_cases(task.spec) or run_count
+    score, max_score = score_of(task.spec, result) or (0.0, 0.0)
+    points = f"{format_points(score)} of {format_points(max_score)} points"
+    text = f"The program was right in {passed} of {_pluralize(total, 'case')}{location}: {points}."
     if result.verdict is Verdict.OK:
-        return told
-    first = decisive(result.cases)
-    why = f" {result.finding.message.rstrip('.')}." if result.finding else ""
-    left = " The cases after it were not run." if ran < of else ""
-    name = name_of(task.spec, place_of(result.cases, first))
-    return f"{told} The first wrong case is {name} ({_word(result.verdict)}).{why}{left}"
+        return text
+    first_failed = deciding_case_index(result.cases)
+    feedback = f" {result.finding.message.rstrip('.')}." if result.finding else ""
+    skipped_note = " The cases after it were not run." if run_count < total else ""
+    name = case_name(task.spec, spec_index_of(result.cases, first_failed))
+    return f"{text} The first wrong case is {name} ({_humanize(result.verdict)}).{feedback}{skipped_note}"
 
 
-def _how(step: StepResult, name: str, task: Task) -> str:
+def _describe_termination(step: StepResult, step_name: str, task: Task) -> str:
     if step.limit is not None:
-        spec = task.spec.compile if name == "compile step" else task.spec.execute
-        bound = f" ({_bound(step.limit, getattr(spec.limits, step.limit))})" if spec else ""
-        return f"was stopped at its {step.limit} limit{bound}"
+        step_spec = task.spec.compile if step_name == "compile step" else task.spec.execute
+        limit_text = (
+            f" ({_format_limit(step.limit, getattr(step_spec.limits, step.limit))})"
+            if step_spec
+            else ""
+        )
+        return f"was stopped at its {step.limit} limit{limit_text}"
     if step.signal is not None:
-        return f"was killed by signal {_signal(step.signal)}"
+        return f"was killed by signal {_format_signal(step.signal)}"
     return f"ended with exit code {step.exit_code}"
 
 
-def _advice(task: Task, result: Result, step: StepResult, name: str) -> str:
+def _failure_advice(task: Task, result: Result, step: StepResult, step_name: str) -> str:
     if result.verdict is Verdict.OK:
         return ""
     if result.finding is not None:
         return f" {result.finding.message.rstrip('.')}."
     if step.limit is not None:
         return f" Make it use less, or submit it again with a larger limits.{step.limit}."
-    off = cause_of(result, network=task.spec.network) is NETWORK_OFF
-    if off or (not task.spec.network and _missed_the_network(step)):
+    network_off = classify_result(result, network=task.spec.network) is NETWORK_OFF
+    if network_off or (not task.spec.network and _has_network_error(step)):
         return " It tried to use the network, but the network is off for this task."
     if step.raised is not None:
-        raised = shown(f"{step.raised.type}: {step.raised.message}".rstrip(": "))
-        return f" It raised {raised.rstrip('.')}. See stderr for the place."
-    stream = "compile_stderr" if name == "compile step" else "stderr"
+        exception_text = excerpt(f"{step.raised.type}: {step.raised.message}".rstrip(": "))
+        return f" It raised {exception_text.rstrip('.')}. See stderr for the traceback."
+    stream = "compile_stderr" if step_name == "compile step" else "stderr"
     return f" See {stream} for details."
 
 
-_NETWORK_WORDS = (
+_NETWORK_ERROR_MARKERS = (
     b"network is unreachable",
     b"temporary failure in name resolution",
     b"could not resolve host",
@@ -494,44 +569,50 @@ _NETWORK_WORDS = (
 )
 
 
-def _missed_the_network(step: StepResult) -> bool:
-    said = (step.stderr.inline or b"").lower()
-    return any(words in said for words in _NETWORK_WORDS)
+def _has_network_error(step: StepResult) -> bool:
+    stderr = (step.stderr.inline or b"").lower()
+    return any(marker in stderr for marker in _NETWORK_ERROR_MARKERS)
 
 
-def _cancelled(task: Task, _around: Surroundings) -> str:
-    asked, done = task.cancel_requested_at, task.done_time
-    took = f" after {format_rough_duration(done - asked)}" if asked and done else ""
-    return f"Cancelled{took}. Nothing of it runs any more. Retry starts it again as a new task."
+def _explain_cancelled(task: Task, _cluster: ClusterSnapshot) -> str:
+    requested_at, done_at = task.cancel_requested_at, task.done_time
+    duration = (
+        f" after {format_rough_duration(done_at - requested_at)}"
+        if requested_at and done_at
+        else ""
+    )
+    return f"Cancelled{duration}. Nothing of it runs any more. Retry starts it again as a new task."
 
 
-def _failed(task: Task, around: Surroundings) -> str:
-    if is_secret(task) and reason_of(task) is Reason.BAD_INPUT:
+def _explain_failed(task: Task, cluster: ClusterSnapshot) -> str:
+    if has_hidden_cases(task) and reason_of(task) is Reason.BAD_INPUT:
         return (
-            "It has no score, because the tests of the problem have an error, or the program that checks "
-            "outputs. Tell your teacher. This was no attempt."
+            "It has no score, because the problem's test cases or checker have an error. Tell your "
+            "teacher. This does not count as an attempt."
         )
     reason = reason_of(task)
-    why, what_to_do = _REASONS[reason] if reason else ("", "")
+    template, advice = _FAILURE_EXPLANATIONS[reason] if reason else ("", "")
     replicas = task.replicas
-    before = broken(task)
-    facts = {
-        "dependency": f"{before.id} ended as {before.failed}" if before else "",
-        "errors": _count(sum(r.outcome is Outcome.CLIENT_ERROR for r in replicas), "attempt"),
-        "lost": _count(len({r.executor for r in replicas if r.outcome in _LOST}), "executor"),
-        "attempts": _count(sum(r.sent_time is not None for r in replicas), "attempt"),
-        "results": _count(sum(r.outcome is Outcome.SUCCESS for r in replicas), "result"),
+    dependency = failed_dependency(task)
+    fields = {
+        "dependency": f"{dependency.id} ended as {dependency.failed}" if dependency else "",
+        "errors": _pluralize(sum(r.outcome is Outcome.CLIENT_ERROR for r in replicas), "attempt"),
+        "lost": _pluralize(
+            len({r.executor for r in replicas if r.outcome in _LOST_OUTCOMES}), "executor"
+        ),
+        "attempts": _pluralize(sum(r.sent_time is not None for r in replicas), "attempt"),
+        "results": _pluralize(sum(r.outcome is Outcome.SUCCESS for r in replicas), "result"),
         "majority": quorum_of(task) // 2 + 1,
         "deadline": format_rough_duration(task.spec.deadline or 0.0),
-        "unsendable": format_rough_duration(around.policy.unsendable_after),
+        "unsendable": format_rough_duration(cluster.policy.unsendable_after),
     }
-    last = f" {_last_fault(task)}" if faults(task.replicas) else ""
-    return f"{why.format(**facts)}{last} {what_to_do}"
+    fault_note = f" {_last_fault_note(task)}" if count_failed_attempts(task.replicas) else ""
+    return f"{template.format(**fields)}{fault_note} {advice}"
 
 
-_LOST = (Outcome.NO_REPLY, Outcome.DETACHED)
+_LOST_OUTCOMES = (Outcome.NO_REPLY, Outcome.DETACHED)
 
-_REASONS: Mapping[Reason, tuple[str, str]] = {
+_FAILURE_EXPLANATIONS: Mapping[Reason, tuple[str, str]] = {
     Reason.TOO_MANY_ERRORS: (
         "Failed: {errors} failed because of errors on the executors, not in the program.",
         "Run `accord doctor` on these executors, then retry the task.",
@@ -566,54 +647,56 @@ _REASONS: Mapping[Reason, tuple[str, str]] = {
         "Correct the task and submit it again. A retry would fail in the same way.",
     ),
 }
+"""For each reason, a message template and advice."""
 
 
-def _last_fault(task: Task) -> str:
-    """Return the fault of the latest attempt that came to nothing."""
-    faulty = [r for r in task.replicas if r.outcome in FAULTS]
+def _last_fault_note(task: Task) -> str:
+    """Describe the latest failed attempt, if any."""
+    faulty = [r for r in task.replicas if r.outcome in FAILED_OUTCOMES]
     if not faulty:
         return ""
     latest = faulty[-1]
-    what = latest.message or _word(latest.outcome or Outcome.CLIENT_ERROR)
-    return f"Attempt {len(faulty)} failed on {latest.executor}: {what.rstrip('.')}."
+    message = latest.message or _humanize(latest.outcome or Outcome.CLIENT_ERROR)
+    return f"Attempt {len(faulty)} failed on {latest.executor}: {message.rstrip('.')}."
 
 
-def _allowance(task: Task) -> str:
+def _attempts_left_note(task: Task) -> str:
     sent = sum(r.sent_time is not None for r in task.replicas)
-    left = max(0, task.spec.redundancy.max_total_replicas - sent)
-    asked = failures.attempts_left(task)
-    if asked is None:
-        return f"At most {_count(left, 'more attempt')} will follow."
-    name, attempts = asked
+    replicas_left = max(0, task.spec.redundancy.max_total_replicas - sent)
+    rule_allowance = failures.attempts_left(task)
+    if rule_allowance is None:
+        return f"At most {_pluralize(replicas_left, 'more attempt')} will follow."
+    failure_name, attempts = rule_allowance
     return (
-        f"{_count(min(attempts, left), 'more attempt')} will follow after {name.replace('_', ' ')}."
+        f"{_pluralize(min(attempts, replicas_left), 'more attempt')} will follow after "
+        f"{failure_name.replace('_', ' ')}."
     )
 
 
-_TEXTS: Mapping[Status, Callable[[Task, Surroundings], str]] = {
-    Status.PENDING: _pending,
-    Status.RETRYING: _retrying,
-    Status.COMPILING: _running,
-    Status.RUNNING: _running,
-    Status.VALIDATING: _validating,
-    Status.CANCELLING: _cancelling,
-    Status.SUCCESS: _ended,
-    Status.COMPILE_FAILED: _ended,
-    Status.RUN_FAILED: _ended,
-    Status.WRONG_ANSWER: _ended,
-    Status.FORMAT_ERROR: _ended,
-    Status.FAILED: _failed,
-    Status.CANCELLED: _cancelled,
+_EXPLAINERS: Mapping[Status, Callable[[Task, ClusterSnapshot], str]] = {
+    Status.PENDING: _explain_pending,
+    Status.RETRYING: _explain_retrying,
+    Status.COMPILING: _explain_running,
+    Status.RUNNING: _explain_running,
+    Status.VALIDATING: _explain_validating,
+    Status.CANCELLING: _explain_cancelling,
+    Status.SUCCESS: _explain_completed,
+    Status.COMPILE_FAILED: _explain_completed,
+    Status.RUN_FAILED: _explain_completed,
+    Status.WRONG_ANSWER: _explain_completed,
+    Status.FORMAT_ERROR: _explain_completed,
+    Status.FAILED: _explain_failed,
+    Status.CANCELLED: _explain_cancelled,
 }
 
 
-# -- words -------------------------------------------------------------------------------
+# -- formatting --------------------------------------------------------------------------
 
 
-def _bound(limit: str, value: float) -> str:
-    """A limit with its unit.
+def _format_limit(limit: str, value: float) -> str:
+    """Format a limit with its unit.
 
-    >>> _bound("memory", 512 << 20), _bound("wall", 10.0), _bound("processes", 64)
+    >>> _format_limit("memory", 512 << 20), _format_limit("wall", 10.0), _format_limit("processes", 64)
     ('512 MiB', '10 s', '64')
     """
     if limit in ("wall", "cpu"):
@@ -623,10 +706,10 @@ def _bound(limit: str, value: float) -> str:
     return f"{value:.0f}"
 
 
-def _signal(number: int) -> str:
-    """A signal by number and name.
+def _format_signal(number: int) -> str:
+    """Format a signal's number and name.
 
-    >>> _signal(11), _signal(200)
+    >>> _format_signal(11), _format_signal(200)
     ('11 (SIGSEGV)', '200')
     """
     try:
@@ -635,9 +718,9 @@ def _signal(number: int) -> str:
         return str(number)
 
 
-def _word(value: Outcome | Verdict) -> str:
+def _humanize(value: Outcome | Verdict) -> str:
     return value.replace("_", " ")
 
 
-def _count(count: int, noun: str) -> str:
+def _pluralize(count: int, noun: str) -> str:
     return f"{count} {noun}" if count == 1 else f"{count} {noun}s"

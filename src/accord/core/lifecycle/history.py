@@ -1,4 +1,4 @@
-"""Tell a task's history: what became of each of its runs and why, and where its time went."""
+"""A task's history: the timeline of its replicas, and where its time went."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import msgspec
 
-from accord.core.lifecycle.status import result_of, shown_replica, shown_step
+from accord.core.lifecycle.status import displayed_replica, displayed_step, result_of
 from accord.core.model.ids import ExecutorName
 from accord.core.model.replica import Outcome, Replica, ReplicaState, Validity
 from accord.core.model.result import Result
@@ -14,87 +14,94 @@ from accord.core.model.task import Task
 from accord.core.model.units import format_rough_duration
 
 
-class Event(msgspec.Struct, frozen=True, kw_only=True):
+class HistoryEvent(msgspec.Struct, frozen=True, kw_only=True):
     """Something that happened to a replica."""
 
     time: float
-    """By the store's clock; of what is still to come, when."""
+    """Store time. It is in the future for a ``held`` replica."""
     replica: int
     executor: ExecutorName | None
     event: str
-    """``ready``, ``held``, ``sent``, ``killed``, ``late``, or the outcome with which it was over."""
+    """``ready``, ``held``, ``sent``, ``killed``, ``late``, or the replica's outcome."""
     why: str
 
 
-class Spent(msgspec.Struct, frozen=True, kw_only=True):
-    """Seconds of a task's life, which add up to ``total``; None is what is not known."""
+class TimeBreakdown(msgspec.Struct, frozen=True, kw_only=True):
+    """The seconds that a task spent in each phase. They add up to ``total``. None means unknown."""
 
     waiting: float | None = None
-    """Until a run of it was first sent to an executor."""
+    """Until the first replica was sent to an executor."""
     earlier: float | None = None
-    """From then until that run was sent which is shown: others had failed, or were sent before it."""
+    """From then until the displayed replica was sent, if others failed or were sent before it."""
     fetching: float | None = None
-    """For its files and its box."""
+    """Fetching files and preparing the sandbox."""
     compiling: float | None = None
     running: float | None = None
     validating: float | None = None
-    """Until it was done: its output was checked, the result reported and compared."""
+    """The remainder: checking the output, reporting the result and comparing replicas."""
     total: float | None = None
 
 
-def story(task: Task) -> tuple[Event, ...]:
-    found = [event for replica in task.replicas for event in _events(task, replica)]
-    return tuple(sorted(found, key=lambda event: event.time))
+def timeline(task: Task) -> tuple[HistoryEvent, ...]:
+    """Return the events of all replicas in chronological order."""
+    events = [event for replica in task.replicas for event in _replica_events(task, replica)]
+    return tuple(sorted(events, key=lambda event: event.time))
 
 
-def spent(task: Task) -> Spent:
-    sent = [r.sent_time for r in task.replicas if r.sent_time is not None]
-    shown, result = shown_replica(task), result_of(task)
+def time_breakdown(task: Task) -> TimeBreakdown:
+    sent_times = [r.sent_time for r in task.replicas if r.sent_time is not None]
+    replica, result = displayed_replica(task), result_of(task)
     total = task.done_time - task.add_time if task.done_time is not None else None
-    if not sent or shown is None or shown.sent_time is None:
-        return Spent(total=total)
-    waiting, earlier = min(sent) - task.add_time, shown.sent_time - min(sent)
+    if not sent_times or replica is None or replica.sent_time is None:
+        return TimeBreakdown(total=total)
+    waiting, earlier = min(sent_times) - task.add_time, replica.sent_time - min(sent_times)
     if result is None:
-        return Spent(waiting=waiting, earlier=earlier, total=total)
-    compiled, executed = result.compile, result.execute
-    compiling = compiled.wall_time if compiled and not compiled.cached else 0.0
-    running = executed.wall_time if executed else 0.0
-    known = waiting + earlier + result.fetch_time + compiling + running
-    return Spent(
+        return TimeBreakdown(waiting=waiting, earlier=earlier, total=total)
+    compile_step, execute_step = result.compile, result.execute
+    compiling = compile_step.wall_time if compile_step and not compile_step.cached else 0.0
+    running = execute_step.wall_time if execute_step else 0.0
+    accounted = waiting + earlier + result.fetch_time + compiling + running
+    return TimeBreakdown(
         waiting=waiting,
         earlier=earlier,
         fetching=result.fetch_time,
         compiling=compiling,
         running=running,
-        validating=max(0.0, total - known) if total is not None else None,
+        validating=max(0.0, total - accounted) if total is not None else None,
         total=total,
     )
 
 
-def _events(task: Task, replica: Replica) -> Iterator[Event]:
-    def event(time: float, what: str, why: str) -> Event:
-        whose = replica.executor
-        return Event(time=time, replica=replica.number, executor=whose, event=what, why=why)
+def _replica_events(task: Task, replica: Replica) -> Iterator[HistoryEvent]:
+    def event(time: float, kind: str, why: str) -> HistoryEvent:
+        executor = replica.executor
+        return HistoryEvent(
+            time=time, replica=replica.number, executor=executor, event=kind, why=why
+        )
 
     if replica.not_before and replica.state is ReplicaState.UNSENT:
         yield event(replica.not_before, "held", "It is sent at this time at the earliest.")
     else:
         yield event(replica.since or task.add_time, "ready", "It was ready to be sent.")
     if replica.sent_time is not None:
-        due = format_rough_duration(
+        time_allowed = format_rough_duration(
             (replica.report_deadline or replica.sent_time) - replica.sent_time
         )
-        yield event(replica.sent_time, "sent", f"The executor had {due} to report the result.")
+        yield event(
+            replica.sent_time, "sent", f"The executor had {time_allowed} to report the result."
+        )
     if replica.killed_at is not None:
-        yield event(replica.killed_at, "killed", "It was killed. Its box was empty.")
+        yield event(replica.killed_at, "killed", "It was killed. Its sandbox was empty.")
     if replica.outcome is None or replica.over_time is None:
         return
-    yield event(replica.over_time, replica.outcome, _why(task, replica, replica.outcome))
+    yield event(
+        replica.over_time, replica.outcome, _describe_outcome(task, replica, replica.outcome)
+    )
     if replica.received_time is not None and replica.received_time > replica.over_time:
         yield event(replica.received_time, "late", "Its result came too late.")
 
 
-_MEANING = {
+_OUTCOME_DESCRIPTIONS = {
     Outcome.CLIENT_ERROR: "The executor could not run it.",
     Outcome.NO_REPLY: "The executor did not report in time.",
     Outcome.COULDNT_SEND: "No executor could run it.",
@@ -105,7 +112,7 @@ _MEANING = {
     Outcome.RETRIED: "The task asks for another attempt after this failure.",
 }
 
-_VALIDITY = {
+_VALIDITY_DESCRIPTIONS = {
     Validity.INIT: "Its result will be compared.",
     Validity.VALID: "Its result agrees with the result of the task.",
     Validity.INVALID: "Its result differs from the result of the task.",
@@ -115,21 +122,25 @@ _VALIDITY = {
 }
 
 
-def _why(task: Task, replica: Replica, outcome: Outcome) -> str:
+def _describe_outcome(task: Task, replica: Replica, outcome: Outcome) -> str:
     if outcome is Outcome.SUCCESS and replica.result is not None:
-        is_result = task.canonical == replica.number
-        then = "It is the result of the task." if is_result else _VALIDITY[replica.validity]
-        return f"{_ended(replica.result)} {then}"
-    said = replica.message or _MEANING.get(outcome, "")
-    return f"{replica.error_class}: {said}" if replica.error_class else said
+        is_canonical = task.canonical == replica.number
+        validity_note = (
+            "It is the result of the task."
+            if is_canonical
+            else _VALIDITY_DESCRIPTIONS[replica.validity]
+        )
+        return f"{_describe_result(replica.result)} {validity_note}"
+    message = replica.message or _OUTCOME_DESCRIPTIONS.get(outcome, "")
+    return f"{replica.error_class}: {message}" if replica.error_class else message
 
 
-def _ended(result: Result) -> str:
-    step = shown_step(result)
-    facts = [f"verdict {result.verdict}"]
+def _describe_result(result: Result) -> str:
+    step = displayed_step(result)
+    details = [f"verdict {result.verdict}"]
     if step is not None:
-        named = {"exit code": step.exit_code, "signal": step.signal, "limit": step.limit}
-        facts += [f"{name} {value}" for name, value in named.items() if value is not None]
-        facts.append(f"after {format_rough_duration(step.wall_time)}")
-    which = "compile step" if result.execute is None else "program"
-    return f"The {which} ended: {', '.join(facts)}."
+        step_fields = {"exit code": step.exit_code, "signal": step.signal, "limit": step.limit}
+        details += [f"{name} {value}" for name, value in step_fields.items() if value is not None]
+        details.append(f"after {format_rough_duration(step.wall_time)}")
+    step_name = "compile step" if result.execute is None else "program"
+    return f"The {step_name} ended: {', '.join(details)}."

@@ -1,8 +1,8 @@
-"""Events in, changes out: the whole life of a task.
+"""The task state machine: a pure function from a task and an event to the next task.
 
-``decide(task, event, now, policy)`` is the only way by which a task changes. The services write its outcome
-by compare-and-set; a lost race decides again. After a crash the event Tick finds the rest to do: every
-stage looks at what is, not at what happened.
+``decide(task, event, now, policy)`` is the only way to change a task. Services store its outcome with a
+compare-and-swap and decide again on conflict. Every stage depends only on the task's current state, so
+after a crash a Tick completes whatever was left undone.
 """
 
 from __future__ import annotations
@@ -12,22 +12,22 @@ from typing import Any
 
 import msgspec
 
-from accord.core.grading.sanitize import bounded_result
+from accord.core.grading.sanitize import sanitize_result
 from accord.core.lifecycle import transitioner, validator
-from accord.core.lifecycle.admission import check_policy
+from accord.core.lifecycle.admission import check_redundancy
 from accord.core.lifecycle.events import (
     Assimilated,
-    Awaited,
     CancelRequested,
     Claimed,
+    ComparisonClaimed,
+    ComparisonReported,
+    ComparisonReturned,
     DependencyEnded,
+    DependentAdded,
+    DependentsNotified,
     Disputed,
-    EndTold,
     Event,
     HandedBack,
-    Judged,
-    JudgingClaimed,
-    JudgingReturned,
     Killed,
     Lost,
     Replaced,
@@ -36,17 +36,21 @@ from accord.core.lifecycle.events import (
     Tick,
     Unsendable,
 )
-from accord.core.lifecycle.status import done
-from accord.core.lifecycle.transitioner import check_invariants, check_step, given_up
+from accord.core.lifecycle.status import is_done
+from accord.core.lifecycle.transitioner import (
+    check_invariants,
+    check_transition,
+    timed_out_silently,
+)
 from accord.core.model import comparison, failures
-from accord.core.model.dependencies import fitting, missing
+from accord.core.model.dependencies import fit_outcomes, unfinished_dependencies
 from accord.core.model.errors import InvalidTransition
 from accord.core.model.ids import BatchId, TaskId
 from accord.core.model.policy import Policy
 from accord.core.model.replica import (
-    Judgement,
-    Judging,
-    JudgingState,
+    ComparisonResult,
+    ComparisonRun,
+    ComparisonState,
     Outcome,
     Replica,
     ReplicaState,
@@ -55,124 +59,138 @@ from accord.core.model.replica import (
 )
 from accord.core.model.result import ErrorClass, Failure, Result
 from accord.core.model.spec import Redundancy
-from accord.core.model.task import End, ErrorMask, NewTask, Scalar, Task, quorum_of
+from accord.core.model.task import DependencyOutcome, ErrorMask, NewTask, Scalar, Task, quorum_of
 from accord.core.scheduling.matching import (
-    may_judge,
-    misfit,
-    occupied,
+    duplicates_source,
+    is_excluded,
+    may_run_comparison,
+    pending_since,
+    platform_mismatch,
     platform_of,
-    repeats,
-    waits_since,
 )
 
 
 class Decision(msgspec.Struct, frozen=True, kw_only=True):
-    """The outcome of an event. ``task`` is the same object where nothing changes."""
+    """The outcome of an event. ``task`` is the same object if nothing changed."""
 
     task: Task
     refused: str = ""
-    """Why the event was not taken (an old registration, a repeat); empty where it was."""
+    """Why the event was refused, such as a stale registration or a duplicate. Empty if it was accepted."""
 
 
-class Origin(msgspec.Struct, frozen=True, kw_only=True):
-    """The facts that a new task has of others: of the batch that made it, and of its dependencies."""
+class TaskOrigin(msgspec.Struct, frozen=True, kw_only=True):
+    """What a new task inherits from its batch and its dependencies."""
 
     batch: BatchId | None = None
     parameters: Mapping[str, Scalar] = {}
     finishes: BatchId | None = None
-    ended: tuple[End, ...] = ()
-    """The ends of dependencies that have ended already."""
+    ended: tuple[DependencyOutcome, ...] = ()
+    """The dependencies that have already ended."""
 
 
-def submitted(
-    new: NewTask, id_: TaskId, now: float, policy: Policy, origin: Origin = Origin()
+def create_task(
+    new_task: NewTask,
+    task_id: TaskId,
+    now: float,
+    policy: Policy,
+    origin: TaskOrigin = TaskOrigin(),
 ) -> Task:
-    """Return the task as it is stored first, with its replicas (C1, C2, T11). Raises Invalid."""
-    check_policy(new.spec.redundancy)
-    return _begun(_new(new, id_, now, origin), now, policy)
+    """Return the initial document of a task, with its replicas (C1, C2, T11).
+
+    Raises Invalid if its redundancy settings are inconsistent.
+    """
+    check_redundancy(new_task.spec.redundancy)
+    return _run_first_pass(_build_task(new_task, task_id, now, origin), now, policy)
 
 
-def unfit(new: NewTask, id_: TaskId, now: float, policy: Policy, origin: Origin, why: str) -> Task:
-    """Return a task of a batch that cannot be run: it ends at once as failed, bad_input, and says why."""
+def create_rejected_task(
+    new_task: NewTask, task_id: TaskId, now: float, policy: Policy, origin: TaskOrigin, message: str
+) -> Task:
+    """Return a batch member that cannot be run. It fails immediately as bad_input, with ``message``."""
     failed = Replica(
         number=0,
         state=ReplicaState.OVER,
         outcome=Outcome.CLIENT_ERROR,
         validity=Validity.INVALID,
         error_class=ErrorClass.BAD_INPUT,
-        message=why,
+        message=message,
         received_time=now,
         over_time=now,
     )
-    return _begun(replace(_new(new, id_, now, origin), replicas=(failed,)), now, policy)
+    return _run_first_pass(
+        replace(_build_task(new_task, task_id, now, origin), replicas=(failed,)), now, policy
+    )
 
 
-def _begun(task: Task, now: float, policy: Policy) -> Task:
-    task = _settle(task, now, policy)
+def _run_first_pass(task: Task, now: float, policy: Policy) -> Task:
+    task = _apply_rules(task, now, policy)
     check_invariants(task)
     return task
 
 
-def _new(new: NewTask, id_: TaskId, now: float, origin: Origin) -> Task:
+def _build_task(new_task: NewTask, task_id: TaskId, now: float, origin: TaskOrigin) -> Task:
     return Task(
-        id=id_,
-        user=new.user,
-        spec=new.spec,
+        id=task_id,
+        user=new_task.user,
+        spec=new_task.spec,
         add_time=now,
-        name=new.name,
-        labels=new.labels,
-        priority=new.priority,
-        key=new.key,
-        retry_of=new.retry_of,
-        quorum=1 if _begins_alone(new.spec.redundancy) else None,
-        target_replicas=_first_target(new.spec.redundancy),
+        name=new_task.name,
+        labels=new_task.labels,
+        priority=new_task.priority,
+        key=new_task.key,
+        retry_of=new_task.retry_of,
+        quorum=1 if _starts_unreplicated(new_task.spec.redundancy) else None,
+        target_replicas=_initial_target_replicas(new_task.spec.redundancy),
         batch=origin.batch,
         parameters=origin.parameters,
         finishes=origin.finishes,
-        ended=fitting(origin.ended),
+        ended=fit_outcomes(origin.ended),
     )
 
 
-def _begins_alone(policy: Redundancy) -> bool:
-    """Return whether the quorum depends on who gets the first replica (S3)."""
-    return policy.adaptive and policy.min_quorum > 1
+def _starts_unreplicated(redundancy: Redundancy) -> bool:
+    """Return whether the quorum depends on which executor gets the first replica (S3)."""
+    return redundancy.adaptive and redundancy.min_quorum > 1
 
 
-def _first_target(policy: Redundancy) -> int:
-    return 1 if _begins_alone(policy) else policy.target_replicas
+def _initial_target_replicas(redundancy: Redundancy) -> int:
+    return 1 if _starts_unreplicated(redundancy) else redundancy.target_replicas
 
 
 def decide(task: Task, event: Event, now: float, policy: Policy) -> Decision:
-    """Return what becomes of the task by that event. Raises InvalidTransition for a fault of Accord."""
+    """Apply an event, then every rule that is due.
+
+    Raises InvalidTransition if an invariant is violated, which indicates a bug in Accord.
+    """
     handler = _HANDLERS.get(type(event))
     if handler is None:
         raise InvalidTransition(f"There is no event {type(event).__name__}.", task=task.id)
-    taken = handler(task, event, now, policy)
-    if isinstance(taken, str):
-        return Decision(task=task, refused=taken)
-    if isinstance(event, Claimed) and taken.quorum == task.quorum:
-        # a claim says nothing of what else the task needs (S1), unless it raised the quorum (S3)
-        after = transitioner.schedule(taken, now, policy)
+    handled = handler(task, event, now, policy)
+    if isinstance(handled, str):
+        return Decision(task=task, refused=handled)
+    if isinstance(event, Claimed) and handled.quorum == task.quorum:
+        # A claim cannot make other rules due (S1), unless it raised the quorum (S3).
+        after = transitioner.schedule_next_pass(handled, now, policy)
     else:
-        after = _settle(taken, now, policy)
+        after = _apply_rules(handled, now, policy)
     if after is task:
         return Decision(task=task)
     check_invariants(after)
-    check_step(task, after)
+    check_transition(task, after)
     return Decision(task=after)
 
 
-# -- the events: each is taken (a task) or refused (a reason) ----------------------------
+# -- event handlers: each returns the new task, or the reason for refusing the event -----
 
 
-def _claimed(task: Task, event: Claimed, now: float, policy: Policy) -> Task | str:
-    """S1-S3, and never two replicas of a task on one executor at once where distinct."""
+def _on_claimed(task: Task, event: Claimed, now: float, policy: Policy) -> Task | str:
+    """S1-S3: assign a replica. If replicas must be distinct, an executor never runs two of a task at once."""
     replica = task.replica(event.number)
     if replica is None or replica.state is not ReplicaState.UNSENT or replica.not_before > now:
         return "not ready to be sent"
-    why = _may_not_run(task, event, now)
-    if why:
-        return why
+    refusal = _claim_refusal(task, event, now)
+    if refusal:
+        return refusal
     sent = replace(
         replica,
         state=ReplicaState.IN_PROGRESS,
@@ -183,67 +201,73 @@ def _claimed(task: Task, event: Claimed, now: float, policy: Policy) -> Task | s
         sent_time=now,
         report_deadline=now + transitioner.delay_bound(task, policy),
     )
-    return transitioner.replace_replicas(_committed(task, event, now), [sent])
+    return transitioner.replace_replicas(_record_first_claim(task, event, now), [sent])
 
 
-def _may_not_run(task: Task, event: Claimed, now: float) -> str:
-    if now >= transitioner.own_deadline(task):
+def _claim_refusal(task: Task, event: Claimed, now: float) -> str:
+    if now >= transitioner.task_deadline(task):
         return "past the task's deadline"
-    if occupied(task, event.executor, event.owner):
+    if is_excluded(task, event.executor, event.owner):
         return "another replica of the task is on this executor"
-    return misfit(task, event.os, event.cpu)
+    return platform_mismatch(task, event.os, event.cpu)
 
 
-def _committed(task: Task, event: Claimed, now: float) -> Task:
-    """S1: the first replica sent decides the platform. S3: a new executor calls for the whole quorum."""
+def _record_first_claim(task: Task, event: Claimed, now: float) -> Task:
+    """S1: the first replica sent fixes the platform. S3: an untrusted executor requires the full quorum."""
     if task.start_time is None:
         task = replace(task, start_time=now)
     homogeneous = task.spec.redundancy.homogeneous
     if homogeneous != "none" and not task.hr_class:
         task = replace(task, hr_class=platform_of(event.os, event.cpu, homogeneous))
-    return task if event.trusted else _raised(task)
+    return task if event.trusted else _require_full_quorum(task)
 
 
-def _raised(task: Task) -> Task:
-    """S3: a task that was to be run once is one of its policy's whole quorum."""
-    policy = task.spec.redundancy
-    stands_alone = policy.adaptive and quorum_of(task) < policy.min_quorum
-    if not stands_alone or task.canonical is not None:
+def _require_full_quorum(task: Task) -> Task:
+    """S3: raise an adaptive task from a single replica to its configured quorum."""
+    redundancy = task.spec.redundancy
+    is_unreplicated = redundancy.adaptive and quorum_of(task) < redundancy.min_quorum
+    if not is_unreplicated or task.canonical is not None:
         return task
-    target = max(task.target_replicas, policy.target_replicas)
+    target = max(task.target_replicas, redundancy.target_replicas)
     return replace(task, quorum=None, target_replicas=target)
 
 
-_TOO_OLD = Failure(
+_EXECUTOR_TOO_OLD = Failure(
     error_class=ErrorClass.INTERNAL_FAIL,
-    message="The executor is too old for tests that lie apart, so it ran none. Update it.",
+    message="The executor is too old for test cases that are stored separately, so it ran none. Update "
+    "it.",
     started=True,
 )
 
 
-def _reported(task: Task, event: Reported, now: float, policy: Policy) -> Task | str:
-    """R1-R3. A verdict is a success, whichever, but for one that is to be tried again; a failure of
-    the infrastructure is an error.
+def _on_reported(task: Task, event: Reported, now: float, policy: Policy) -> Task | str:
+    """R1-R3: record a replica's result or failure.
 
-    A second result from where results must not come twice is not needed.
+    Any verdict counts as a success unless a retry rule matches it. An infrastructure failure is an error.
+    If replicas must be distinct, a second result from the same executor or owner is discarded.
     """
-    replica = _assigned(task, event)
+    replica = _assigned_replica(task, event)
     if isinstance(replica, str):
         return replica
     if replica.state is ReplicaState.OVER and (task.error_mask or task.canonical is not None):
         return "too late: the task no longer wants a result"
-    over = _over(replica, now, received_time=now)
+    over = _end_replica(replica, now, received_time=now)
     if isinstance(event.end, Result) and task.spec.tests and event.end.points is None:
-        event = replace(event, end=_TOO_OLD)
+        event = replace(event, end=_EXECUTOR_TOO_OLD)
     if isinstance(event.end, Result):
-        passed = now - (replica.sent_time or now)
-        result = bounded_result(event.end, task.spec, event.cores, passed)
-        told = failures.retry_cause(task, result, now, policy)
-        if told is not None:
-            facts = {"result": result, "started": True, "validity": Validity.NO_CHECK, **told}
-            over = replace(over, outcome=Outcome.RETRIED, **facts)
+        elapsed = now - (replica.sent_time or now)
+        result = sanitize_result(event.end, task.spec, event.cores, elapsed)
+        retry_fields = failures.retry_fields(task, result, now, policy)
+        if retry_fields is not None:
+            fields = {
+                "result": result,
+                "started": True,
+                "validity": Validity.NO_CHECK,
+                **retry_fields,
+            }
+            over = replace(over, outcome=Outcome.RETRIED, **fields)
             return transitioner.replace_replicas(task, [over])
-    if isinstance(event.end, Result) and repeats(task, replica):
+    if isinstance(event.end, Result) and duplicates_source(task, replica):
         message = f"{event.executor} has given a result of this task already."
         over = replace(over, outcome=Outcome.DIDNT_NEED, error_class=None, message=message)
     elif isinstance(event.end, Result):
@@ -260,42 +284,41 @@ def _reported(task: Task, event: Reported, now: float, policy: Policy) -> Task |
     return transitioner.replace_replicas(task, [over])
 
 
-def _killed(task: Task, event: Killed, now: float, _policy: Policy) -> Task | str:
-    """F2: the proof that a box is empty. If nobody asked for it, the executor was stopped."""
-    replica = _assigned(task, event)
+def _on_killed(task: Task, event: Killed, now: float, _policy: Policy) -> Task | str:
+    """F2: record that a sandbox is empty. If no kill was requested, the executor was shut down."""
+    replica = _assigned_replica(task, event)
     if isinstance(replica, str):
         return replica
-    facts = {"received_time": now, "killed_at": now, "started": event.started}
+    fields = {"received_time": now, "killed_at": now, "started": event.started}
     if replica.state is ReplicaState.OVER:
-        return transitioner.replace_replicas(task, [replace(replica, **facts)])
-    wanted = not task.error_mask and task.canonical is None
-    message = "The executor was stopped while the task ran." if wanted else ""
-    over = _over(replica, now, outcome=Outcome.ABORTED, message=message, **facts)
+        return transitioner.replace_replicas(task, [replace(replica, **fields)])
+    still_needed = not task.error_mask and task.canonical is None
+    message = "The executor was stopped while the task ran." if still_needed else ""
+    over = _end_replica(replica, now, outcome=Outcome.ABORTED, message=message, **fields)
     return transitioner.replace_replicas(task, [over])
 
 
-def _handed_back(task: Task, event: HandedBack, now: float, _policy: Policy) -> Task | str:
-    """A replica that never began was not needed there: another number takes its place, at once unless
-    it is handed back time and again.
+def _on_handed_back(task: Task, event: HandedBack, now: float, _policy: Policy) -> Task | str:
+    """End a replica that never started. A new one replaces it, with a backoff if this keeps happening.
 
-    Its own number is not sent again, since a message about it may still be on its way. It counts
-    neither as an error nor towards the total (see ``transitioner.tally``), as nothing was tried.
+    Its number is not reused, because a message about it may still be in flight. Nothing was attempted, so
+    it counts neither as an error nor toward the total (see ``transitioner.tally``).
     """
-    replica = _assigned(task, event)
+    replica = _assigned_replica(task, event)
     if isinstance(replica, str):
         return replica
-    facts = {"received_time": now, "started": False}
+    fields = {"received_time": now, "started": False}
     if replica.state is ReplicaState.OVER:
-        return transitioner.replace_replicas(task, [replace(replica, **facts)])
-    over = _over(replica, now, outcome=Outcome.DIDNT_NEED, message="handed back", **facts)
+        return transitioner.replace_replicas(task, [replace(replica, **fields)])
+    over = _end_replica(replica, now, outcome=Outcome.DIDNT_NEED, message="handed back", **fields)
     return transitioner.replace_replicas(task, [over])
 
 
-def _lost(task: Task, event: Lost, now: float, policy: Policy) -> Task | str:
-    """F4, detach: replicas whose executor is gone are no_reply, or detached where it came back."""
-    gone = [r for r in task.replicas if _concerns(event, r)]
-    run = task.judging if _concerns_judging(event, task.judging) else None
-    if not gone and run is None:
+def _on_lost(task: Task, event: Lost, now: float, policy: Policy) -> Task | str:
+    """F4: end a lost executor's replicas as no_reply, or as detached if it has restarted."""
+    lost_replicas = [r for r in task.replicas if _affects_replica(event, r)]
+    run = task.judging if _affects_comparison(event, task.judging) else None
+    if not lost_replicas and run is None:
         return "nothing of that registration is in progress"
     outcome = Outcome.DETACHED if event.detached else Outcome.NO_REPLY
     message = (
@@ -304,11 +327,11 @@ def _lost(task: Task, event: Lost, now: float, policy: Policy) -> Task | str:
         else f"Executor {event.executor} was lost."
     )
     if run is not None:
-        task = replace(task, judging=comparison.failed(run, message, now, policy))
+        task = replace(task, judging=comparison.record_failure(run, message, now, policy))
     return transitioner.replace_replicas(
         task,
         [
-            _over(
+            _end_replica(
                 r,
                 now,
                 outcome=outcome,
@@ -317,33 +340,34 @@ def _lost(task: Task, event: Lost, now: float, policy: Policy) -> Task | str:
                 started=r.number not in event.not_started,
                 report_deadline=min(now, r.report_deadline or now),
             )
-            for r in gone
+            for r in lost_replicas
         ],
     )
 
 
-def _cancel_requested(
+def _on_cancel_requested(
     task: Task, event: CancelRequested, now: float, _policy: Policy
 ) -> Task | str:
-    """F2. A repeat changes nothing; a task that ended otherwise is refused.
+    """F2: cancel the task. Idempotent; refused if the task ended in another way.
 
-    What was given up on an executor that is alive is in progress again, until it is heard of.
+    A replica that timed out on a live executor may still be running, so it is in progress again until the
+    executor reports on it.
     """
     if task.error_mask & ErrorMask.CANCELLED:
         return task
-    if done(task):
+    if is_done(task):
         return "already done"
     mask = int(task.error_mask | ErrorMask.CANCELLED)
-    doubted = [
-        replace(r, **_IN_DOUBT)
+    reopened = [
+        replace(r, **_REOPENED_REPLICA_FIELDS)
         for r in task.replicas
-        if given_up(r) and (r.executor, r.registration) in event.alive
+        if timed_out_silently(r) and (r.executor, r.registration) in event.alive
     ]
     task = replace(task, error_mask=mask, cancel_requested_at=now)
-    return transitioner.replace_replicas(task, doubted)
+    return transitioner.replace_replicas(task, reopened)
 
 
-_IN_DOUBT = {
+_REOPENED_REPLICA_FIELDS = {
     "state": ReplicaState.IN_PROGRESS,
     "outcome": None,
     "error_class": None,
@@ -353,106 +377,123 @@ _IN_DOUBT = {
 }
 
 
-def _unsendable(task: Task, event: Unsendable, now: float, policy: Policy) -> Task | str:
-    """T6: what could not be sent for so long is over, couldnt_send."""
-    if event.judging:
-        return _unjudgeable(task, now, policy)
-    if now < waits_since(task) + policy.unsendable_after:
+def _on_unsendable(task: Task, event: Unsendable, now: float, policy: Policy) -> Task | str:
+    """T6: end the replicas that have been unsent for too long as couldnt_send."""
+    if event.comparison:
+        return _abandon_comparison(task, now, policy)
+    if now < pending_since(task) + policy.unsendable_after:
         return "not waiting for long enough"
     unsent = [r for r in task.replicas if r.state is ReplicaState.UNSENT]
     if not unsent:
         return "nothing of it waits to be sent"
-    over = [_over(r, now, outcome=Outcome.COULDNT_SEND) for r in unsent]
+    over = [_end_replica(r, now, outcome=Outcome.COULDNT_SEND) for r in unsent]
     return transitioner.replace_replicas(task, over)
 
 
-def _unjudgeable(task: Task, now: float, policy: Policy) -> Task | str:
+def _abandon_comparison(task: Task, now: float, policy: Policy) -> Task | str:
     run = task.judging
-    if run is None or run.state is not JudgingState.UNSENT:
-        return "no judging run of it waits to be sent"
+    if run is None or run.state is not ComparisonState.UNSENT:
+        return "no comparison run is waiting to be sent"
     if now < run.since + policy.unsendable_after:
         return "not waiting for long enough"
-    return replace(task, judging=comparison.abandoned(run, "No executor could judge.", policy))
-
-
-def _judging_claimed(task: Task, event: JudgingClaimed, now: float, policy: Policy) -> Task | str:
-    """A judging run goes to who made none of the results."""
-    run = task.judging
-    if run is None or not comparison.ready(run, now):
-        return "no judging run is ready to be sent"
-    if not may_judge(task, event.executor, event.owner):
-        return "it made one of the results"
     return replace(
-        task, judging=comparison.sent(run, event.executor, event.registration, now, policy)
+        task, judging=comparison.abandon(run, "No executor could compare the results.", policy)
     )
 
 
-def _judged(task: Task, event: Judged, now: float, policy: Policy) -> Task | str:
-    """V3: what a judging run found out, or that it found nothing out."""
-    run = _judging_of(task, event)
-    if isinstance(run, str):
-        return run
-    if isinstance(event.end, Judgement):
-        return replace(task, judging=comparison.answered(run, event.end))
-    return replace(task, judging=comparison.failed(run, event.end.message, now, policy))
-
-
-def _judging_returned(task: Task, event: JudgingReturned, now: float, policy: Policy) -> Task | str:
-    run = _judging_of(task, event)
-    if isinstance(run, str):
-        return run
-    return replace(task, judging=comparison.handed_back(run, now, policy))
-
-
-def _judging_of(task: Task, event: Judged | JudgingReturned) -> Judging | str:
+def _on_comparison_claimed(
+    task: Task, event: ComparisonClaimed, now: float, policy: Policy
+) -> Task | str:
+    """Assign the comparison run to an executor that produced none of the results."""
     run = task.judging
-    if run is None or run.state is not JudgingState.IN_PROGRESS:
-        return "no judging run of it is in progress"
+    if run is None or not comparison.is_ready(run, now):
+        return "no comparison run is ready to be sent"
+    if not may_run_comparison(task, event.executor, event.owner):
+        return "it made one of the results"
+    return replace(
+        task, judging=comparison.mark_sent(run, event.executor, event.registration, now, policy)
+    )
+
+
+def _on_comparison_reported(
+    task: Task, event: ComparisonReported, now: float, policy: Policy
+) -> Task | str:
+    """V3: record the comparison run's result or failure."""
+    run = _assigned_comparison(task, event)
+    if isinstance(run, str):
+        return run
+    if isinstance(event.end, ComparisonResult):
+        return replace(task, judging=comparison.record_result(run, event.end))
+    return replace(task, judging=comparison.record_failure(run, event.end.message, now, policy))
+
+
+def _on_comparison_returned(
+    task: Task, event: ComparisonReturned, now: float, policy: Policy
+) -> Task | str:
+    run = _assigned_comparison(task, event)
+    if isinstance(run, str):
+        return run
+    return replace(task, judging=comparison.record_handback(run, now, policy))
+
+
+def _assigned_comparison(
+    task: Task, event: ComparisonReported | ComparisonReturned
+) -> ComparisonRun | str:
+    """Return the comparison run that the event refers to, or the reason for refusing the event."""
+    run = task.judging
+    if run is None or run.state is not ComparisonState.IN_PROGRESS:
+        return "no comparison run is in progress"
     if (run.number, run.executor, run.registration) != (
         event.number,
         event.executor,
         event.registration,
     ):
-        return "that judging run was assigned to another, or is another one"
+        return "that comparison run is outdated or was assigned to another executor"
     return run
 
 
-def _replaced(task: Task, event: Replaced, _now: float, _policy: Policy) -> Task | str:
-    if not done(task):
+def _on_replaced(task: Task, event: Replaced, _now: float, _policy: Policy) -> Task | str:
+    if not is_done(task):
         return "not done"
     return replace(task, retried_by=event.by) if task.retried_by is None else task
 
 
-def _replayed(task: Task, event: Replayed, _now: float, _policy: Policy) -> Task | str:
-    return replace(task, replayed_by=event.by) if done(task) else "not done"
+def _on_replayed(task: Task, event: Replayed, _now: float, _policy: Policy) -> Task | str:
+    return replace(task, replayed_by=event.by) if is_done(task) else "not done"
 
 
-def _disputed(task: Task, event: Disputed, _now: float, _policy: Policy) -> Task | str:
+def _on_disputed(task: Task, event: Disputed, _now: float, _policy: Policy) -> Task | str:
     if task.canonical is None:
         return "it has no result"
     return replace(task, disputed_by=event.by) if task.disputed_by is None else task
 
 
-def _awaited(task: Task, _event: Awaited, _now: float, _policy: Policy) -> Task | str:
-    if done(task):
+def _on_dependent_added(
+    task: Task, _event: DependentAdded, _now: float, _policy: Policy
+) -> Task | str:
+    if is_done(task):
         return "already done"
     return task if task.awaited else replace(task, awaited=True)
 
 
-def _dependency_ended(
+def _on_dependency_ended(
     task: Task, event: DependencyEnded, _now: float, _policy: Policy
 ) -> Task | str:
-    if event.end.id not in {one.id for one in missing(task)}:
+    if event.end.id not in {dependency.id for dependency in unfinished_dependencies(task)}:
         return "it does not wait for that"
-    return replace(task, ended=fitting((*task.ended, event.end)))
+    return replace(task, ended=fit_outcomes((*task.ended, event.end)))
 
 
-def _end_told(task: Task, _event: EndTold, _now: float, _policy: Policy) -> Task | str:
+def _on_dependents_notified(
+    task: Task, _event: DependentsNotified, _now: float, _policy: Policy
+) -> Task | str:
     return replace(task, awaited=False) if task.awaited else task
 
 
-def _assimilated(task: Task, _event: Assimilated, now: float, _policy: Policy) -> Task | str:
-    """A1, A2. Without a result or a reason the document is damaged: the task failed, no_canonical."""
+def _on_assimilated(task: Task, _event: Assimilated, now: float, _policy: Policy) -> Task | str:
+    """A1, A2: finish assimilation. A task with neither a result nor an error is corrupt and fails as
+    no_canonical.
+    """
     if task.assimilate_state is not Stage.READY:
         return "nothing is due to be assimilated"
     damaged = task.canonical is None and not task.error_mask
@@ -460,39 +501,39 @@ def _assimilated(task: Task, _event: Assimilated, now: float, _policy: Policy) -
     return replace(task, error_mask=mask, assimilate_state=Stage.DONE, transition_time=now)
 
 
-def _ticked(task: Task, _event: Tick, _now: float, _policy: Policy) -> Task | str:
+def _on_tick(task: Task, _event: Tick, _now: float, _policy: Policy) -> Task | str:
     return task
 
 
 _HANDLERS: dict[type, Callable[[Task, Any, float, Policy], Task | str]] = {
-    Claimed: _claimed,
-    Reported: _reported,
-    Killed: _killed,
-    HandedBack: _handed_back,
-    Lost: _lost,
-    CancelRequested: _cancel_requested,
-    Unsendable: _unsendable,
-    JudgingClaimed: _judging_claimed,
-    Judged: _judged,
-    JudgingReturned: _judging_returned,
-    Replaced: _replaced,
-    Replayed: _replayed,
-    Disputed: _disputed,
-    Awaited: _awaited,
-    DependencyEnded: _dependency_ended,
-    EndTold: _end_told,
-    Assimilated: _assimilated,
-    Tick: _ticked,
+    Claimed: _on_claimed,
+    Reported: _on_reported,
+    Killed: _on_killed,
+    HandedBack: _on_handed_back,
+    Lost: _on_lost,
+    CancelRequested: _on_cancel_requested,
+    Unsendable: _on_unsendable,
+    ComparisonClaimed: _on_comparison_claimed,
+    ComparisonReported: _on_comparison_reported,
+    ComparisonReturned: _on_comparison_returned,
+    Replaced: _on_replaced,
+    Replayed: _on_replayed,
+    Disputed: _on_disputed,
+    DependentAdded: _on_dependent_added,
+    DependencyEnded: _on_dependency_ended,
+    DependentsNotified: _on_dependents_notified,
+    Assimilated: _on_assimilated,
+    Tick: _on_tick,
 }
 
 replace = msgspec.structs.replace
 
 
-def _assigned(task: Task, event: Reported | Killed | HandedBack) -> Replica | str:
-    """The replica that the event speaks of, if its end may still be delivered, else why not (R1).
+def _assigned_replica(task: Task, event: Reported | Killed | HandedBack) -> Replica | str:
+    """R1: return the replica that the event refers to, or the reason for refusing the event.
 
-    It is in progress, or was given up as lost without any word of it. Executor and registration must
-    be those of its assignment.
+    The replica must be in progress, or lost with no report received. The executor and registration must
+    match its assignment.
     """
     replica = task.replica(event.number)
     if replica is None:
@@ -507,11 +548,11 @@ def _assigned(task: Task, event: Reported | Killed | HandedBack) -> Replica | st
     return replica
 
 
-def _over(replica: Replica, now: float, **facts: Any) -> Replica:
-    return replace(replica, state=ReplicaState.OVER, over_time=now, **facts)
+def _end_replica(replica: Replica, now: float, **fields: Any) -> Replica:
+    return replace(replica, state=ReplicaState.OVER, over_time=now, **fields)
 
 
-def _concerns(event: Lost, replica: Replica) -> bool:
+def _affects_replica(event: Lost, replica: Replica) -> bool:
     return (
         replica.state is ReplicaState.IN_PROGRESS
         and replica.executor == event.executor
@@ -520,79 +561,85 @@ def _concerns(event: Lost, replica: Replica) -> bool:
     )
 
 
-def _concerns_judging(event: Lost, run: Judging | None) -> bool:
+def _affects_comparison(event: Lost, run: ComparisonRun | None) -> bool:
     return (
         run is not None
-        and run.state is JudgingState.IN_PROGRESS
+        and run.state is ComparisonState.IN_PROGRESS
         and run.executor == event.executor
         and event.registration in (None, run.registration)
-        and (event.numbers is None or event.judging)
+        and (event.numbers is None or event.comparison)
     )
 
 
 # -- after the event ---------------------------------------------------------------------
 
 
-def _lose_judging(task: Task, now: float, policy: Policy) -> Task:
-    """T2 for judging runs: silence past the deadline. While cancelling it proves nothing."""
+def _expire_comparison(task: Task, now: float, policy: Policy) -> Task:
+    """T2 for comparison runs: fail one that missed its deadline. Not while cancelling, which needs
+    confirmation.
+    """
     run = task.judging
-    if run is None or not comparison.expired(run, now) or transitioner.cancelling(task):
+    if run is None or not comparison.is_expired(run, now) or transitioner.is_cancelling(task):
         return task
     message = f"Executor {run.executor} did not report the comparison in time."
-    return replace(task, judging=comparison.failed(run, message, now, policy))
+    return replace(task, judging=comparison.record_failure(run, message, now, policy))
 
 
-def _wake_judging(task: Task, now: float, _policy: Policy) -> Task:
+def _end_comparison_backoff(task: Task, now: float, _policy: Policy) -> Task:
     run = task.judging
-    if run is None or not run.not_before or not comparison.ready(run, now):
+    if run is None or not run.not_before or not comparison.is_ready(run, now):
         return task
     return replace(task, judging=replace(run, not_before=0.0))
 
 
-def _want_late_validation(task: Task, _now: float, _policy: Policy) -> Task:
-    """V1: whatever comes late is judged, else its files would never go (T12)."""
+def _request_late_validation(task: Task, _now: float, _policy: Policy) -> Task:
+    """V1: validate results that arrive after the canonical one, or their files would never be deleted
+    (T12).
+    """
     if task.canonical is None or task.need_validate:
         return task
-    fresh = any(map(transitioner.is_fresh, task.replicas))
-    return replace(task, need_validate=True) if fresh else task
+    has_unchecked_result = any(map(transitioner.is_unchecked_success, task.replicas))
+    return replace(task, need_validate=True) if has_unchecked_result else task
 
 
-def _leave_failed(task: Task, _now: float, _policy: Policy) -> Task:
-    """T10: of a task that has failed nothing is validated, since its end is told."""
+def _skip_validation_if_failed(task: Task, _now: float, _policy: Policy) -> Task:
+    """T10: a failed task is not validated, because its outcome is final."""
     return replace(task, need_validate=False) if task.error_mask and task.need_validate else task
 
 
-def _drop_judging(task: Task, _now: float, _policy: Policy) -> Task:
-    """End a judging run that nothing waits for; while cancelling, it is to be seen out of its box (F2)."""
+def _drop_unneeded_comparison(task: Task, _now: float, _policy: Policy) -> Task:
+    """End a comparison run that is no longer needed. While cancelling, wait until its sandbox is empty
+    (F2).
+    """
     run = task.judging
     if run is None or not run.pending or task.need_validate:
         return task
-    if run.state is JudgingState.IN_PROGRESS and transitioner.cancelling(task):
+    if run.state is ComparisonState.IN_PROGRESS and transitioner.is_cancelling(task):
         return task
-    return replace(task, judging=comparison.dropped(run))
+    return replace(task, judging=comparison.cancel(run))
 
 
 _STAGES: transitioner.Stages = (
-    *transitioner.ARRIVALS,
-    _lose_judging,
-    _want_late_validation,
-    _leave_failed,
+    *transitioner.PRE_VALIDATION_STAGES,
+    _expire_comparison,
+    _request_late_validation,
+    _skip_validation_if_failed,
     validator.validate,
-    *transitioner.CONSEQUENCES,
-    _leave_failed,
-    _drop_judging,
-    _wake_judging,
-    transitioner.tidy,
-    transitioner.deleted,
+    *transitioner.POST_VALIDATION_STAGES,
+    _skip_validation_if_failed,
+    _drop_unneeded_comparison,
+    _end_comparison_backoff,
+    transitioner.discard_redundant_outputs,
+    transitioner.complete_file_deletion,
 )
-"""The transitioner's rules, with validation before anything is given up. One pass suffices."""
+"""The transitioner's rules, with validation before any rule that can fail the task. One pass suffices."""
 
 
-def _settle(task: Task, now: float, policy: Policy) -> Task:
+def _apply_rules(task: Task, now: float, policy: Policy) -> Task:
     before = task
     for stage in _STAGES:
         task = stage(task, now, policy)
-    after = transitioner.schedule(task, now, policy)
+    after = transitioner.schedule_next_pass(task, now, policy)
     if task is before and now < task.transition_time <= after.transition_time:
-        after = task  # looking alone does not push the safety net on
-    return transitioner.conclude(after, now, policy)
+        after = task  # a pass that changes nothing must not postpone the safety net
+    return transitioner.mark_done(after, now, policy)

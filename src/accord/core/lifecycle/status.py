@@ -1,8 +1,8 @@
-"""All that is derived from a task's document: status, reason of a failure, summary, index.
+"""Everything that is derived from a task document: status, failure reason, summary and index entry.
 
-A store keeps ``index_of`` beside the document, and nothing has a status of its own. *Dead letters* are
-tasks that failed, or whose program used up its attempts. They are grouped by what they failed by, so that a
-thousand tasks that met with one fault are one line.
+The status is never stored on its own; the store keeps ``index_of`` next to the document. *Dead letters*
+are tasks that failed, or whose program used up its attempts. They are grouped by cause, so a thousand
+tasks with the same fault are listed as one line.
 """
 
 from __future__ import annotations
@@ -14,21 +14,26 @@ from collections.abc import Mapping
 
 import msgspec
 
-from accord.core.grading.cases import points_of
-from accord.core.grading.redaction import disclosed
-from accord.core.model.dependencies import holders
+from accord.core.grading.cases import points_per_case
+from accord.core.grading.redaction import redact_hidden_cases
+from accord.core.model.dependencies import dependency_holders
 from accord.core.model.errors import InvalidTransition
-from accord.core.model.failures import FAULTS, FailureKind, cause_text, failure_of
+from accord.core.model.failures import (
+    FAILED_OUTCOMES,
+    FailureKind,
+    classify_replica,
+    describe_failure,
+)
 from accord.core.model.ids import BatchId, ExecutorName, ProblemName, TaskId, UserName
-from accord.core.model.replica import JudgingState, Outcome, Phase, Replica, ReplicaState, Stage
+from accord.core.model.replica import ComparisonState, Outcome, Phase, Replica, ReplicaState, Stage
 from accord.core.model.result import Result, StepResult, Verdict
-from accord.core.model.task import End, ErrorMask, Scalar, Task
-from accord.core.model.user import AUDITOR
-from accord.core.scheduling.matching import next_class, queue_key
+from accord.core.model.task import DependencyOutcome, ErrorMask, Scalar, Task
+from accord.core.model.user import AUDIT_USER
+from accord.core.scheduling.matching import next_sendable_class, queue_key
 
 
 class Status(enum.StrEnum):
-    """The status that a user sees. The last seven are final."""
+    """The user-visible status. The last seven are final."""
 
     PENDING = "pending"
     COMPILING = "compiling"
@@ -46,10 +51,10 @@ class Status(enum.StrEnum):
 
     @property
     def done(self) -> bool:
-        return self not in OPEN
+        return self not in OPEN_STATUSES
 
 
-OPEN = frozenset(
+OPEN_STATUSES = frozenset(
     {
         Status.PENDING,
         Status.COMPILING,
@@ -62,7 +67,7 @@ OPEN = frozenset(
 
 
 class Reason(enum.StrEnum):
-    """The reason why a task with the status failed has no result."""
+    """Why a task with the status ``failed`` has no result."""
 
     TOO_MANY_ERRORS = "too_many_errors"
     TOO_MANY_LOST = "too_many_lost"
@@ -77,16 +82,16 @@ class Reason(enum.StrEnum):
 # -- lists -------------------------------------------------------------------------------
 
 
-TOTAL_CEILING = 10_000
-"""Totals are exact up to here; beyond it a list says "more"."""
+MAX_EXACT_TOTAL = 10_000
+"""Lists stop counting here, and report that there are more."""
 
 
-class Query(msgspec.Struct, frozen=True, kw_only=True):
-    """The conditions of a list of tasks. All hold together; None means any."""
+class TaskQuery(msgspec.Struct, frozen=True, kw_only=True):
+    """Filters for listing tasks. All must match; None matches anything."""
 
     user: UserName | None = None
     batch: BatchId | None = None
-    """The batch in which they count."""
+    """The batch that they belong to. Tasks replaced by a retry are excluded."""
     problem: ProblemName | None = None
     """The problem to which they were submitted."""
     status: tuple[Status, ...] = ()
@@ -96,19 +101,19 @@ class Query(msgspec.Struct, frozen=True, kw_only=True):
     until: float | None = None
     """add_time before."""
     dead: str | None = None
-    """The group of dead letters in which they are."""
+    """The name of a dead letter group."""
     text: str = ""
-    """A part of the name, or the beginning of the id, in any case."""
+    """A substring of the name or a prefix of the ID, case-insensitive."""
     limit: int = 50
     cursor: str | None = None
-    """The id after which the page begins, as the page before it gave."""
+    """The ID after which the page begins, as returned with the previous page."""
     oldest_first: bool = False
     slowest_first: bool = False
-    """By wall time, longest first. For one batch, and for one page without a cursor."""
+    """Sort by wall time, descending. Only for a single batch, and a single page without a cursor."""
 
 
-class Summary(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """A task as a list shows it: small, whatever the task holds."""
+class TaskSummary(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """A task as shown in lists. It stays small however large the task is."""
 
     id: TaskId
     user: UserName
@@ -129,35 +134,35 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     executor: ExecutorName | None = None
     batch: BatchId | None = None
     parameters: Mapping[str, Scalar] = {}
-    """Long texts are cut short; the task has them whole."""
+    """Long strings are truncated. The task itself has the full values."""
     dead: str | None = None
-    """Of a dead letter: its group."""
+    """For a dead letter, the name of its group."""
     why: str = ""
-    """Of a dead letter: what it failed by."""
+    """For a dead letter, the cause of the failure."""
     problem: ProblemName | None = None
     problem_version: int | None = None
     score: float | None = None
-    """The points that its tests or cases made. None until there is a verdict."""
+    """The points earned on the test cases. None until there is a verdict."""
 
 
-class Page(msgspec.Struct, frozen=True, kw_only=True):
-    """One page of a list."""
+class TaskPage(msgspec.Struct, frozen=True, kw_only=True):
+    """One page of task summaries."""
 
-    items: tuple[Summary, ...]
+    items: tuple[TaskSummary, ...]
     total: int
-    """The number of all that match, counted no further than TOTAL_CEILING."""
+    """The number of matching tasks, counted up to 10,000."""
     more_than_total: bool = False
-    """True if counting stopped at the ceiling."""
+    """True if counting stopped at that limit."""
     next: str | None = None
     """The cursor of the next page, None on the last."""
 
 
-# -- what a task looks like --------------------------------------------------------------
+# -- status and summary ------------------------------------------------------------------
 
 
-PARAMETERS = 1024
-"""Characters of the texts among a task's parameters that a summary shows together."""
-_FAILED: tuple[tuple[int, Reason], ...] = (
+MAX_SUMMARY_PARAMETER_CHARS = 1024
+"""Total over all string parameters of a task."""
+_REASONS_BY_PRECEDENCE: tuple[tuple[int, Reason], ...] = (
     (ErrorMask.BAD_INPUT, Reason.BAD_INPUT),
     (ErrorMask.COULDNT_SEND, Reason.UNSENDABLE),
     (ErrorMask.TOO_MANY_LOST, Reason.TOO_MANY_LOST),
@@ -168,16 +173,16 @@ _FAILED: tuple[tuple[int, Reason], ...] = (
     (ErrorMask.DEADLINE, Reason.DEADLINE),
     (ErrorMask.DEPENDENCY, Reason.DEPENDENCY_FAILED),
 )
-"""If several hold at once, the first is told: what can be repaired before what merely ran out."""
+"""If several apply, the first is reported. Fixable causes come before exhausted limits."""
 
-_VERDICTS = {
+_STATUS_BY_VERDICT = {
     Verdict.OK: Status.SUCCESS,
     Verdict.COMPILE_ERROR: Status.COMPILE_FAILED,
     Verdict.WRONG_ANSWER: Status.WRONG_ANSWER,
     Verdict.FORMAT_ERROR: Status.FORMAT_ERROR,
 }
 
-_PHASES = {
+_STATUS_BY_PHASE = {
     Phase.FETCHING: Status.RUNNING,
     Phase.COMPILING: Status.COMPILING,
     Phase.RUNNING: Status.RUNNING,
@@ -189,70 +194,75 @@ _IN_PROGRESS = ReplicaState.IN_PROGRESS
 
 
 def status_of(task: Task, phases: Mapping[int, Phase] | None = None) -> Status:
-    """Return the status; ``phases`` are what the replicas in progress are at, where that is known."""
+    """Return the task's status. ``phases`` maps replica numbers to their current phase, if known."""
     if task.canonical is not None:
-        return _status_of_result(_canonical(task))
+        return _status_of_result(_canonical_replica(task))
     if task.error_mask & _CANCELLED:
-        return Status.CANCELLING if _boxed(task) else Status.CANCELLED
+        return Status.CANCELLING if _may_be_running(task) else Status.CANCELLED
     if task.error_mask:
         return Status.FAILED
     return _open_status(task, phases or {})
 
 
-def done(task: Task) -> bool:
+def is_done(task: Task) -> bool:
+    """Return whether the status is final. A cancelled task is done once its sandboxes are empty."""
     if task.canonical is not None:
         return True
     if task.error_mask & _CANCELLED:
-        return not _boxed(task)
+        return not _may_be_running(task)
     return task.error_mask != 0
 
 
 def reason_of(task: Task) -> Reason | None:
-    """Return the reason why the task failed, if its status is failed."""
+    """Return why the task failed, or None if its status is not ``failed``."""
     mask = task.error_mask
     if not mask or mask & _CANCELLED or task.canonical is not None:
         return None
-    return next((reason for bit, reason in _FAILED if mask & bit), None)
+    return next((reason for bit, reason in _REASONS_BY_PRECEDENCE if mask & bit), None)
 
 
 def result_of(task: Task) -> Result | None:
-    """Return the task's result: the canonical one. What other replicas brought is theirs alone."""
-    return _canonical(task).result if task.canonical is not None else None
+    """Return the canonical replica's result, or None if there is none yet."""
+    return _canonical_replica(task).result if task.canonical is not None else None
 
 
-def end_of(task: Task) -> End:
-    """Return the end of a task that is done, for those that wait for it."""
-    task = disclosed(task)
+def completion_of(task: Task) -> DependencyOutcome:
+    """Return what dependent tasks are told about a finished task."""
+    task = redact_hidden_cases(task)
     status, result = status_of(task), result_of(task)
     failed = "" if status is Status.SUCCESS else status.replace("_", " ")
-    return End(id=task.id, failed=failed, files=result.kept if result else {})
+    return DependencyOutcome(id=task.id, failed=failed, files=result.kept if result else {})
 
 
-def shown_replica(task: Task) -> Replica | None:
-    """Return the replica that a reader is told of: the canonical one, else the latest with news, or None."""
+def displayed_replica(task: Task) -> Replica | None:
+    """Return the replica to show to users, or None.
+
+    This is the canonical one, or else the latest that is in progress, has a result or failed, in that
+    order.
+    """
     if task.canonical is not None:
-        return _canonical(task)
+        return _canonical_replica(task)
     with_result = faulty = None
     for replica in reversed(task.replicas):
         if replica.state is _IN_PROGRESS:
             return replica
         with_result = with_result or (replica if replica.result else None)
-        faulty = faulty or (replica if replica.outcome in FAULTS else None)
+        faulty = faulty or (replica if replica.outcome in FAILED_OUTCOMES else None)
     return with_result or faulty
 
 
-def shown_step(result: Result) -> StepResult | None:
-    """Return the step that a summary measures: the execute step, or the compile step that ended it."""
+def displayed_step(result: Result) -> StepResult | None:
+    """Return the step whose measurements are shown: the execute step, or the compile step if nothing ran."""
     return result.execute or result.compile
 
 
-def summary_of(task: Task, phases: Mapping[int, Phase] | None = None) -> Summary:
-    task = disclosed(task)
-    shown = shown_replica(task)
-    result = shown.result if shown and task.canonical is not None else None
-    step = shown_step(result) if result else None
+def summary_of(task: Task, phases: Mapping[int, Phase] | None = None) -> TaskSummary:
+    task = redact_hidden_cases(task)
+    replica = displayed_replica(task)
+    result = replica.result if replica and task.canonical is not None else None
+    step = displayed_step(result) if result else None
     tests = task.spec.tests if task.spec.tests and task.spec.tests.problem else None
-    return Summary(
+    return TaskSummary(
         id=task.id,
         user=task.user,
         name=task.name,
@@ -269,9 +279,9 @@ def summary_of(task: Task, phases: Mapping[int, Phase] | None = None) -> Summary
         cpu_time=step.cpu_time if step else None,
         peak_memory=step.peak_memory if step else None,
         attempts=len([r for r in task.replicas if r.sent_time is not None]),
-        executor=shown.executor if shown else None,
+        executor=replica.executor if replica else None,
         batch=task.batch,
-        parameters=task.parameters and _brief(task.parameters),
+        parameters=task.parameters and _truncate_parameters(task.parameters),
         problem=ProblemName(tests.problem) if tests else None,
         problem_version=tests.version if tests else None,
         score=_score(task, result) if result else None,
@@ -281,28 +291,30 @@ def summary_of(task: Task, phases: Mapping[int, Phase] | None = None) -> Summary
 def _score(task: Task, result: Result) -> float | None:
     if task.spec.tests:
         return result.points
-    return sum(points_of(task.spec, result)) if task.spec.cases else None
+    return sum(points_per_case(task.spec, result)) if task.spec.cases else None
 
 
-def _brief(parameters: Mapping[str, Scalar]) -> Mapping[str, Scalar]:
-    """Return the parameters, long texts cut short, so that a page of a list stays within a frame."""
-    texts = [value for value in parameters.values() if isinstance(value, str)]
-    if sum(map(len, texts)) <= PARAMETERS:
+def _truncate_parameters(parameters: Mapping[str, Scalar]) -> Mapping[str, Scalar]:
+    """Truncate long strings, so that a page of summaries fits into one RPC frame."""
+    strings = [value for value in parameters.values() if isinstance(value, str)]
+    if sum(map(len, strings)) <= MAX_SUMMARY_PARAMETER_CHARS:
         return parameters
-    most = PARAMETERS // len(texts)
+    max_chars = MAX_SUMMARY_PARAMETER_CHARS // len(strings)
     return {
-        name: f"{value[: most - 1]}…" if isinstance(value, str) and len(value) > most else value
+        name: f"{value[: max_chars - 1]}…"
+        if isinstance(value, str) and len(value) > max_chars
+        else value
         for name, value in parameters.items()
     }
 
 
-def _boxed(task: Task) -> bool:
-    """Return whether something of it may be in a box: a replica, or a judging run."""
-    judged = task.judging is not None and task.judging.state is JudgingState.IN_PROGRESS
-    return judged or any(r.state is ReplicaState.IN_PROGRESS for r in task.replicas)
+def _may_be_running(task: Task) -> bool:
+    """Return whether a replica or the comparison run may still be in a sandbox."""
+    comparing = task.judging is not None and task.judging.state is ComparisonState.IN_PROGRESS
+    return comparing or any(r.state is ReplicaState.IN_PROGRESS for r in task.replicas)
 
 
-def _canonical(task: Task) -> Replica:
+def _canonical_replica(task: Task) -> Replica:
     for replica in task.replicas:
         if replica.number == task.canonical:
             return replica
@@ -313,7 +325,7 @@ def _status_of_result(canonical: Replica) -> Status:
     result = canonical.result
     if result is None:
         raise InvalidTransition("The canonical replica has no result.", number=canonical.number)
-    status = _VERDICTS.get(result.verdict)
+    status = _STATUS_BY_VERDICT.get(result.verdict)
     if status is not None:
         return status
     in_compile_step = result.compile is not None and result.execute is None
@@ -325,125 +337,142 @@ def _open_status(task: Task, phases: Mapping[int, Phase]) -> Status:
     if running and not phases:
         return Status.RUNNING
     if running:
-        return _PHASES[max((phases.get(r.number, Phase.FETCHING) for r in running), key=_ORDER)]
+        return _STATUS_BY_PHASE[
+            max((phases.get(r.number, Phase.FETCHING) for r in running), key=_PHASE_RANK)
+        ]
     if task.need_validate:
         return Status.VALIDATING
-    faulty = any(r.outcome in FAULTS for r in task.replicas)
+    faulty = any(r.outcome in FAILED_OUTCOMES for r in task.replicas)
     return Status.RETRYING if faulty else Status.PENDING
 
 
-_ORDER = list(Phase).index
+_PHASE_RANK = list(Phase).index
 
 
 # -- dead letters ------------------------------------------------------------------------
 
 
-LONGEST = 300
-"""Characters of why that a list shows."""
-_VARIES = re.compile(r"0x[0-9a-f]+|\d+|'[^']*'|\"[^\"]*\"")
-"""The parts that differ between messages of one fault: numbers, addresses, quoted words."""
+MAX_CAUSE_CHARS = 300
+_VARIABLE_PARTS_PATTERN = re.compile(r"0x[0-9a-f]+|\d+|'[^']*'|\"[^\"]*\"")
+"""What differs between messages for the same fault: numbers, addresses and quoted strings."""
 
 
-class Group(msgspec.Struct, frozen=True, kw_only=True):
-    """Dead letters that failed alike."""
+class DeadLetterGroup(msgspec.Struct, frozen=True, kw_only=True):
+    """Dead letters with the same cause."""
 
     name: str
     """``class:code:fingerprint``; stable."""
     number: int
-    latest: Summary
+    latest: TaskSummary
 
 
-class Groups(msgspec.Struct, frozen=True, kw_only=True):
-    """The largest first."""
+class DeadLetterGroups(msgspec.Struct, frozen=True, kw_only=True):
+    """All dead letter groups, largest first."""
 
-    all: tuple[Group, ...] = ()
+    all: tuple[DeadLetterGroup, ...] = ()
 
 
-def letter_of(task: Task) -> tuple[str, str] | None:
-    """Return the group of a dead letter, and why it is one; None for any other task."""
-    task = disclosed(task)
-    if not done(task) or task.replayed_by or task.retried_by or task.user == AUDITOR:
+def dead_letter_key(task: Task) -> tuple[str, str] | None:
+    """Return a dead letter's group name and cause, or None if the task is not a dead letter."""
+    task = redact_hidden_cases(task)
+    if not is_done(task) or task.replayed_by or task.retried_by or task.user == AUDIT_USER:
         return None
-    reason, replica = reason_of(task), shown_replica(task)
-    known = failure_of(task.spec, replica) if replica else None
-    if reason is None and (known is None or not _was_retried(task)):
+    reason, replica = reason_of(task), displayed_replica(task)
+    failure = classify_replica(task.spec, replica) if replica else None
+    if reason is None and (failure is None or not _was_retried(task)):
         return None
-    if known is None or replica is None:
-        return f"failed:{reason}:{_hashed(str(reason))}", str(reason).replace("_", " ")
-    why = error_of(known, replica)
-    name = f"{known.fails_as}:{known.code}:{_hashed(_place(known, replica, why))}"
-    return name, why[:LONGEST]
+    if failure is None or replica is None:
+        return f"failed:{reason}:{_short_hash(str(reason))}", str(reason).replace("_", " ")
+    cause = failure_message(failure, replica)
+    group_name = (
+        f"{failure.failure_class}:{failure.code}:"
+        f"{_short_hash(_failure_signature(failure, replica, cause))}"
+    )
+    return group_name, cause[:MAX_CAUSE_CHARS]
 
 
 def _was_retried(task: Task) -> bool:
     return task.canonical is not None and any(r.outcome is Outcome.RETRIED for r in task.replicas)
 
 
-def error_of(known: FailureKind, replica: Replica) -> str:
-    """Return what a replica failed by, such as the message of an exception."""
+def failure_message(failure: FailureKind, replica: Replica) -> str:
+    """Return why a replica failed, such as the message of an exception."""
     if replica.result:
-        return cause_text(known, replica.result)
-    return replica.message or known.meaning
+        return describe_failure(failure, replica.result)
+    return replica.message or failure.description
 
 
-def _place(known: FailureKind, replica: Replica, why: str) -> str:
-    """Return the place of a failure: the type and innermost call, else the message's fixed part."""
+def _failure_signature(failure: FailureKind, replica: Replica, cause: str) -> str:
+    """Return what identifies a fault: the exception type and innermost user frame, or the message's
+    constant part.
+    """
     step = replica.result.execute if replica.result else None
     if step is not None and step.raised is not None:
         frames = step.raised.frames
-        own = next((f for f in reversed(frames) if "/lib/python" not in f.file), None)
-        at = f"{own.file.rpartition('/')[2]}:{own.function}:{own.line}" if own else ""
-        return f"{step.raised.type} {at}"
-    return f"{known.code} {_VARIES.sub('#', why)}"
+        user_frame = next((f for f in reversed(frames) if "/lib/python" not in f.file), None)
+        location = (
+            f"{user_frame.file.rpartition('/')[2]}:{user_frame.function}:{user_frame.line}"
+            if user_frame
+            else ""
+        )
+        return f"{step.raised.type} {location}"
+    return f"{failure.code} {_VARIABLE_PARTS_PATTERN.sub('#', cause)}"
 
 
-def _hashed(text: str) -> str:
+def _short_hash(text: str) -> str:
     return hashlib.sha256(text.encode("utf-8", "replace")).hexdigest()[:8]
 
 
-def summary_with_letter(task: Task) -> Summary:
+def summary_with_dead_letter(task: Task) -> TaskSummary:
+    """Return the task's summary, including its dead letter group and cause if it has them."""
     summary = summary_of(task)
     first_try = task.canonical is not None and len(task.replicas) == 1
-    letter = None if first_try or summary.status in OPEN else letter_of(task)
-    return msgspec.structs.replace(summary, dead=letter[0], why=letter[1]) if letter else summary
+    dead_letter = None if first_try or summary.status in OPEN_STATUSES else dead_letter_key(task)
+    return (
+        msgspec.structs.replace(summary, dead=dead_letter[0], why=dead_letter[1])
+        if dead_letter
+        else summary
+    )
 
 
-# -- what a store finds a task by --------------------------------------------------------
+# -- the store's index -------------------------------------------------------------------
 
 
-BOUND = 1000
+MAX_ABS_PRIORITY = 1000
 
 
-class Index(msgspec.Struct, frozen=True, kw_only=True):
-    """Derived from the document at every write."""
+class TaskIndex(msgspec.Struct, frozen=True, kw_only=True):
+    """The fields by which the store looks up a task. Derived from the document on every write."""
 
     ready: str | None
-    """The queue of what can be sent at once, a judging run or a replica; else None."""
+    """The queue key of the comparison run or replica that can be sent now, or None."""
     priority: int
-    """The task's, and what the replica that can be sent adds to it (T11); within ``BOUND``."""
+    """The task's priority plus the sendable replica's boost (T11), clamped to ``MAX_ABS_PRIORITY``."""
     held_by: tuple[ExecutorName, ...]
-    """Executors with a replica or a judging run in progress, and what ``dependencies.holders`` names."""
+    """The executors with a replica or comparison run in progress, plus the markers from
+    ``dependency_holders``.
+    """
     transition_time: float
     assimilate: bool
     status: Status
     batch: BatchId | None
-    """The batch in which it counts: none once another task has taken its place there."""
-    summary: Summary
+    """The batch that the task counts toward. None once a retry has replaced it."""
+    summary: TaskSummary
 
 
-def index_of(task: Task) -> Index:
-    needs = next_class(task)
-    bump = max([r.priority for r in task.replicas if r.sendable], default=0) if needs else 0
-    priority = max(-BOUND, min(BOUND, task.priority + bump))
-    held = {r.executor for r in task.replicas if r.state is _IN_PROGRESS and r.executor}
-    if task.judging and task.judging.state is JudgingState.IN_PROGRESS and task.judging.executor:
-        held.add(task.judging.executor)
-    summary = summary_with_letter(task)
-    held |= holders(task, done=summary.status.done)
-    return Index(
+def index_of(task: Task) -> TaskIndex:
+    needs = next_sendable_class(task)
+    boost = max([r.priority for r in task.replicas if r.sendable], default=0) if needs else 0
+    priority = max(-MAX_ABS_PRIORITY, min(MAX_ABS_PRIORITY, task.priority + boost))
+    held_by = {r.executor for r in task.replicas if r.state is _IN_PROGRESS and r.executor}
+    if task.judging and task.judging.state is ComparisonState.IN_PROGRESS and task.judging.executor:
+        held_by.add(task.judging.executor)
+    summary = summary_with_dead_letter(task)
+    held_by |= dependency_holders(task, done=summary.status.done)
+    return TaskIndex(
         ready=queue_key(needs, task.user, priority) if needs else None,
         priority=priority,
-        held_by=tuple(sorted(held)),
+        held_by=tuple(sorted(held_by)),
         transition_time=task.transition_time,
         assimilate=task.assimilate_state is Stage.READY,
         status=summary.status,

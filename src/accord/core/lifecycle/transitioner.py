@@ -1,9 +1,11 @@
-"""The transitioner: rules T1-T17 as small stages, each a function of the task as it is.
+"""The transitioner: rules T1-T17 as small stages, each a pure function of the task's current state.
 
-Whoever finds a task half-way brings it to the same end. A stage that has nothing to do returns the same
-object. ``state_machine.decide`` runs them in the order of ``ARRIVALS`` and ``CONSEQUENCES``, with validation
-between the two. The last ones decide how long files are kept: to delete a file is to say so in the
-document, and the blob goes when no document calls for it. Digests stay.
+A task interrupted between stages therefore always reaches the same end. A stage with nothing to do returns
+the same object. ``state_machine.decide`` runs ``PRE_VALIDATION_STAGES``, then validation, then
+``POST_VALIDATION_STAGES``.
+
+The last stages decide how long files are retained. Deleting a file only marks it in the document; its blob
+is swept once no document references it. Digests are kept.
 """
 
 from __future__ import annotations
@@ -12,66 +14,78 @@ from collections.abc import Callable, Iterable, Sequence
 
 import msgspec
 
-from accord.core.grading.cases import limits_of
-from accord.core.grading.checks import time_for
-from accord.core.lifecycle.status import done
+from accord.core.grading.cases import limits_per_run
+from accord.core.grading.checks import check_seconds_per_run
+from accord.core.lifecycle.status import is_done
 from accord.core.model import failures
-from accord.core.model.dependencies import FIRST_LOOK, NEXT_LOOK, broken, waits
+from accord.core.model.dependencies import (
+    FIRST_RECHECK_SECONDS,
+    RECHECK_INTERVAL_SECONDS,
+    failed_dependency,
+    is_blocked,
+)
 from accord.core.model.errors import InvalidTransition
 from accord.core.model.policy import Policy
-from accord.core.model.replica import JudgingState, Outcome, Replica, ReplicaState, Stage, Validity
+from accord.core.model.replica import (
+    ComparisonState,
+    Outcome,
+    Replica,
+    ReplicaState,
+    Stage,
+    Validity,
+)
 from accord.core.model.result import ErrorClass
 from accord.core.model.task import NEVER, ErrorMask, Task, quorum_of
-from accord.core.scheduling.matching import repeats
+from accord.core.scheduling.matching import duplicates_source
 
-SAFETY_NET = 10 * 86400.0
-"""Seconds after which an open task is looked at though nothing called for it (T15)."""
+SAFETY_NET_SECONDS = 10 * 86400.0
+"""An open task is checked after this long even if nothing is due (T15)."""
 
 _CANCELLED = int(ErrorMask.CANCELLED)
-_UNCHECKED = (Validity.INIT, Validity.INCONCLUSIVE)
-_LOST = (Outcome.NO_REPLY, Outcome.DETACHED)
-_ERRORS = (Outcome.CLIENT_ERROR, Outcome.VALIDATE_ERROR)
+_UNDECIDED_VALIDITIES = (Validity.INIT, Validity.INCONCLUSIVE)
+_LOST_OUTCOMES = (Outcome.NO_REPLY, Outcome.DETACHED)
+_ERROR_OUTCOMES = (Outcome.CLIENT_ERROR, Outcome.VALIDATE_ERROR)
 
 replace = msgspec.structs.replace
 
 
 def transition(task: Task, now: float, policy: Policy) -> Task:
-    """Return the task after one pass of T1-T15, whatever state it is in. Raises nothing."""
-    for stage in (*ARRIVALS, *CONSEQUENCES, schedule, conclude):
+    """Return the task after one pass of T1-T15. Accepts any state and never raises."""
+    for stage in (*PRE_VALIDATION_STAGES, *POST_VALIDATION_STAGES, schedule_next_pass, mark_done):
         task = stage(task, now, policy)
     return task
 
 
-# -- what the rules count ----------------------------------------------------------------
+# -- replica counts ----------------------------------------------------------------------
 
 
-class Tally(msgspec.Struct):
-    """The counts that the rules speak of (T3, T4)."""
+class ReplicaCounts(msgspec.Struct):
+    """The replica counts that the rules refer to (T3, T4)."""
 
     unsent: int = 0
     in_progress: int = 0
     successes: int = 0
-    """Not invalid ones, whether or not anything has looked at them."""
-    fresh: int = 0
-    """Successes that nothing has looked at (T3)."""
+    """Successes that are not known to be invalid, whether validated or not."""
+    unchecked: int = 0
+    """Successes that the validator has not seen yet (T3)."""
     errors: int = 0
-    silent: int = 0
-    """Lost or killed: neither a success nor an error."""
+    lost_or_killed: int = 0
+    """These count neither as successes nor as errors."""
     over: int = 0
     total: int = 0
-    """All but those that were handed back: these were never tried."""
+    """Excludes replicas that were handed back, since they were never attempted."""
     couldnt_send: int = 0
     bad_input: set[str | None] = msgspec.field(default_factory=set)
-    """Executors that say so; None for a replica that was never sent."""
+    """The executors that reported bad input. None stands for a replica that was never sent."""
     lost_on: set[str | None] = msgspec.field(default_factory=set)
-    """Executors on which a box had begun and that were never heard of again."""
+    """The executors that were lost after starting a replica."""
 
 
-def tally(replicas: Iterable[Replica]) -> Tally:
-    """Count (T3, T4). A lost replica is no error: it counts by its executor."""
-    counts = Tally()
+def tally(replicas: Iterable[Replica]) -> ReplicaCounts:
+    """Count replicas by state and outcome (T3, T4). Lost replicas are counted per executor, not as errors."""
+    counts = ReplicaCounts()
     for replica in replicas:
-        if handed_back(replica):
+        if was_handed_back(replica):
             continue
         counts.total += 1
         if replica.state is ReplicaState.UNSENT:
@@ -79,72 +93,76 @@ def tally(replicas: Iterable[Replica]) -> Tally:
         elif replica.state is ReplicaState.IN_PROGRESS:
             counts.in_progress += 1
         else:
-            _tally_over(counts, replica)
+            _tally_finished(counts, replica)
     return counts
 
 
-def _tally_over(counts: Tally, replica: Replica) -> None:
+def _tally_finished(counts: ReplicaCounts, replica: Replica) -> None:
     outcome = replica.outcome
     counts.over += 1
     if outcome is Outcome.SUCCESS:
         counts.successes += replica.validity is not Validity.INVALID
-        counts.fresh += is_fresh(replica)
-    elif outcome in _ERRORS:
+        counts.unchecked += is_unchecked_success(replica)
+    elif outcome in _ERROR_OUTCOMES:
         counts.errors += 1
         if replica.error_class is ErrorClass.BAD_INPUT:
             counts.bad_input.add(replica.executor)
-    elif outcome in _LOST:
-        counts.silent += 1
+    elif outcome in _LOST_OUTCOMES:
+        counts.lost_or_killed += 1
         if replica.started:
             counts.lost_on.add(replica.executor)
     elif outcome is Outcome.ABORTED:
-        counts.silent += 1
+        counts.lost_or_killed += 1
     elif outcome is Outcome.COULDNT_SEND:
         counts.couldnt_send += 1
 
 
-def is_fresh(replica: Replica) -> bool:
-    """T3: a success that nothing has looked at."""
+def is_unchecked_success(replica: Replica) -> bool:
+    """T3: return whether the replica succeeded and the validator has not seen it yet."""
     return replica.outcome is Outcome.SUCCESS and replica.validity is Validity.INIT
 
 
-def handed_back(replica: Replica) -> bool:
-    """Return whether it was sent and came back unstarted, or was not needed there after all."""
+def was_handed_back(replica: Replica) -> bool:
+    """Return whether the replica was sent, but came back unstarted or turned out not to be needed."""
     return replica.outcome is Outcome.DIDNT_NEED and replica.sent_time is not None
 
 
-def cancelling(task: Task) -> bool:
-    """Return whether a user's cancellation is to be proved yet: every box must be seen empty (F2)."""
-    asked = task.cancel_requested_at is not None and bool(task.error_mask & _CANCELLED)
-    return asked and not done(task)
+def is_cancelling(task: Task) -> bool:
+    """Return whether the task was cancelled, but not every sandbox is confirmed empty yet (F2)."""
+    requested = task.cancel_requested_at is not None and bool(task.error_mask & _CANCELLED)
+    return requested and not is_done(task)
 
 
-# -- what may be asked for ---------------------------------------------------------------
+# -- report deadline ---------------------------------------------------------------------
 
 
 def delay_bound(task: Task, policy: Policy) -> float:
-    """Seconds from sending a replica to its report deadline (S1)."""
-    wished = task.spec.redundancy.delay_bound
-    if wished is not None:
-        return wished
+    """Return the seconds from sending a replica to its report deadline (S1)."""
+    configured = task.spec.redundancy.delay_bound
+    if configured is not None:
+        return configured
     compile_time = task.spec.compile.limits.wall if task.spec.compile else 0.0
-    runs = limits_of(task.spec)
-    run_time = sum(limits.wall for limits in runs) + len(runs) * time_for(task.spec)
+    run_limits = limits_per_run(task.spec)
+    run_time = sum(limits.wall for limits in run_limits) + len(run_limits) * check_seconds_per_run(
+        task.spec
+    )
     return compile_time + run_time + policy.grace
 
 
 # -- the stages, in their order ----------------------------------------------------------
 
 
-def expire(task: Task, now: float, _policy: Policy) -> Task:
-    """T2: a replica is over, no_reply, after its report deadline. Not while cancelling, which needs proof."""
-    late = [r for r in task.replicas if _overdue(r, now)]
-    if not late or cancelling(task):
+def expire_overdue_replicas(task: Task, now: float, _policy: Policy) -> Task:
+    """T2: end replicas past their report deadline as no_reply. Not while cancelling, which needs
+    confirmation.
+    """
+    overdue = [r for r in task.replicas if _is_overdue(r, now)]
+    if not overdue or is_cancelling(task):
         return task
-    return replace_replicas(task, [replace(r, **_NO_REPLY, over_time=now) for r in late])
+    return replace_replicas(task, [replace(r, **_NO_REPLY_FIELDS, over_time=now) for r in overdue])
 
 
-def _overdue(replica: Replica, now: float) -> bool:
+def _is_overdue(replica: Replica, now: float) -> bool:
     return (
         replica.state is ReplicaState.IN_PROGRESS
         and replica.report_deadline is not None
@@ -152,7 +170,7 @@ def _overdue(replica: Replica, now: float) -> bool:
     )
 
 
-_NO_REPLY = {
+_NO_REPLY_FIELDS = {
     "state": ReplicaState.OVER,
     "outcome": Outcome.NO_REPLY,
     "error_class": ErrorClass.LOST,
@@ -161,99 +179,107 @@ _NO_REPLY = {
 }
 
 
-def refuse_late(task: Task, _now: float, _policy: Policy) -> Task:
-    """T3: a success is too late when the canonical result's files are gone. Its executor is not to blame."""
-    if not canonical_gone(task):
+def reject_late_results(task: Task, _now: float, _policy: Policy) -> Task:
+    """T3: a success is too_late once the canonical files are deleted. Its executor is not penalized."""
+    if not canonical_files_deleted(task):
         return task
-    late = [r for r in task.replicas if is_fresh(r)]
+    late = [r for r in task.replicas if is_unchecked_success(r)]
     return _with_validity(task, late, Validity.TOO_LATE)
 
 
-def want_validation(task: Task, _now: float, _policy: Policy) -> Task:
-    """T5: something fresh and enough successes: the task wants validation."""
-    if task.need_validate or not any(map(is_fresh, task.replicas)):
+def request_validation(task: Task, _now: float, _policy: Policy) -> Task:
+    """T5: request validation if there is a new success and the successes reach the quorum."""
+    if task.need_validate or not any(map(is_unchecked_success, task.replicas)):
         return task
     if tally(task.replicas).successes < quorum_of(task):
         return task
     return replace(task, need_validate=True)
 
 
-def give_up(task: Task, now: float, _policy: Policy) -> Task:
-    """T6, T7, T9 and the task's own deadline: end what can no longer come to a result.
+def fail_if_hopeless(task: Task, now: float, _policy: Policy) -> Task:
+    """T6, T7, T9 and the task's deadline: fail a task that can no longer produce a result.
 
-    Passed over once there is a canonical result: a finished task cannot fail afterwards (Q1); and
-    once its end is told, so that the reason stays what it was.
+    Skipped if there is a canonical result, because a finished task cannot fail afterward (Q1). Also
+    skipped once the task is done, so that its failure reason never changes.
     """
-    if task.canonical is not None or task.done_time is not None or cancelling(task):
+    if task.canonical is not None or task.done_time is not None or is_cancelling(task):
         return task
-    mask = failings(task, tally(task.replicas))
-    mask |= failures.exhausted(task)
-    if now >= own_deadline(task):
+    mask = error_mask_for(task, tally(task.replicas))
+    mask |= failures.exhausted_retries_mask(task)
+    if now >= task_deadline(task):
         mask |= ErrorMask.DEADLINE
-    if broken(task):
+    if failed_dependency(task):
         mask |= ErrorMask.DEPENDENCY
     return replace(task, error_mask=int(task.error_mask | mask)) if mask else task
 
 
-def failings(task: Task, counts: Tally) -> int:
-    """Which bits of ErrorMask the counts call for (T6, T7, T9)."""
-    policy = task.spec.redundancy
+def error_mask_for(task: Task, counts: ReplicaCounts) -> int:
+    """Return the ErrorMask bits that the counts imply (T6, T7, T9)."""
+    redundancy = task.spec.redundancy
     mask = 0
     if counts.couldnt_send:
         mask |= ErrorMask.COULDNT_SEND
     if None in counts.bad_input or len(counts.bad_input) > quorum_of(task) // 2:
         mask |= ErrorMask.BAD_INPUT
-    if counts.errors > policy.max_error_replicas:
+    if counts.errors > redundancy.max_error_replicas:
         mask |= ErrorMask.TOO_MANY_ERRORS
-    if len(counts.lost_on) > policy.max_lost_replicas:
+    if len(counts.lost_on) > redundancy.max_lost_replicas:
         mask |= ErrorMask.TOO_MANY_LOST
-    room = policy.max_total_replicas - counts.total
-    short = missing(counts, task.target_replicas) and not _may_agree(counts, quorum_of(task))
-    if room < 0 or (room == 0 and short):
+    replicas_left = redundancy.max_total_replicas - counts.total
+    needs_more = replica_shortfall(counts, task.target_replicas) and not _can_reach_quorum(
+        counts, quorum_of(task)
+    )
+    if replicas_left < 0 or (replicas_left == 0 and needs_more):
         mask |= ErrorMask.TOO_MANY_REPLICAS
     return mask
 
 
-def _may_agree(counts: Tally, quorum: int) -> bool:
-    """Return whether the replicas that are there can still give a result without another one (Q10)."""
+def _can_reach_quorum(counts: ReplicaCounts, quorum: int) -> bool:
+    """Return whether the existing replicas can still produce a result without another one (Q10)."""
     pending = counts.unsent + counts.in_progress
-    return bool(pending or counts.fresh) and pending + counts.successes >= quorum
+    return bool(pending or counts.unchecked) and pending + counts.successes >= quorum
 
 
-def missing(counts: Tally, target: int) -> int:
+def replica_shortfall(counts: ReplicaCounts, target: int) -> int:
     return max(0, target - counts.unsent - counts.in_progress - counts.successes)
 
 
-def own_deadline(task: Task) -> float:
-    """Return the time by which the task itself is to be done; NEVER if there is none."""
-    wished = task.spec.deadline
-    return NEVER if wished is None else task.add_time + wished
+def task_deadline(task: Task) -> float:
+    """Return the time by which the task must be done, or NEVER."""
+    seconds = task.spec.deadline
+    return NEVER if seconds is None else task.add_time + seconds
 
 
-def uncommit(task: Task, _now: float, _policy: Policy) -> Task:
-    """T8: where a platform brought nothing but errors, another may try. Not with a canonical result (Q1)."""
+def release_platform(task: Task, _now: float, _policy: Policy) -> Task:
+    """T8: if a platform has produced only errors, allow another one. Skipped if there is a canonical
+    result (Q1).
+    """
     if not task.hr_class or task.canonical is not None:
         return task
     counts = tally(task.replicas)
-    hopeful = counts.successes or counts.in_progress or counts.silent
-    return task if hopeful or not counts.errors else replace(task, hr_class="")
+    may_succeed = counts.successes or counts.in_progress or counts.lost_or_killed
+    return task if may_succeed or not counts.errors else replace(task, hr_class="")
 
 
-def wind_up(task: Task, now: float, _policy: Policy) -> Task:
-    """T10, V5, Q6: with a result or without hope of one, nothing more is sent or checked."""
+def stop_outstanding_work(task: Task, now: float, _policy: Policy) -> Task:
+    """T10, V5, Q6: once the task has a result or has failed, send nothing more. A failed task validates
+    nothing more.
+    """
     if not task.error_mask and task.canonical is None:
         return task
     task = drop_unsent(task, now)
     if not task.error_mask:
         return task
     unchecked = [
-        r for r in task.replicas if r.outcome is Outcome.SUCCESS and r.validity in _UNCHECKED
+        r
+        for r in task.replicas
+        if r.outcome is Outcome.SUCCESS and r.validity in _UNDECIDED_VALIDITIES
     ]
     return _with_validity(task, unchecked, Validity.NO_CHECK)
 
 
 def drop_unsent(task: Task, now: float) -> Task:
-    """End all replicas that were not sent: they are not needed any more."""
+    """End all unsent replicas as didnt_need."""
     over = [
         replace(r, state=ReplicaState.OVER, outcome=Outcome.DIDNT_NEED, over_time=now)
         for r in task.replicas
@@ -262,60 +288,62 @@ def drop_unsent(task: Task, now: float) -> Task:
     return replace_replicas(task, over)
 
 
-def conclude(task: Task, now: float, _policy: Policy) -> Task:
-    """T10, V5: end the task, a cancelled one once its boxes are empty. A failed one is assimilated."""
-    if task.error_mask and not cancelling(task) and task.assimilate_state is Stage.INIT:
+def mark_done(task: Task, now: float, _policy: Policy) -> Task:
+    """T10, V5: set the completion time, for a cancelled task once its sandboxes are empty.
+
+    A failed task also becomes ready for assimilation.
+    """
+    if task.error_mask and not is_cancelling(task) and task.assimilate_state is Stage.INIT:
         task = replace(task, assimilate_state=Stage.READY)
-    if task.done_time is not None or not done(task):
+    if task.done_time is not None or not is_done(task):
         return task
     return replace(task, done_time=now)
 
 
-def resume(task: Task, _now: float, _policy: Policy) -> Task:
-    """T13: an assimilation that its handler put off is due again once all replicas are in."""
-    put_off = task.canonical is not None and task.assimilate_state is Stage.INIT
-    if not put_off or not judged(task):
+def resume_assimilation(task: Task, _now: float, _policy: Policy) -> Task:
+    """T13: an assimilation that its handler deferred is due again once all replicas are finished."""
+    deferred = task.canonical is not None and task.assimilate_state is Stage.INIT
+    if not deferred or not all_replicas_checked(task):
         return task
     return replace(task, assimilate_state=Stage.READY)
 
 
-def create(task: Task, now: float, policy: Policy) -> Task:
-    """T9, T11: make the replicas that are missing; after a fault they wait for their back-off, and so
-    they do where the task is handed back time and again.
+def create_replicas(task: Task, now: float, policy: Policy) -> Task:
+    """T9, T11: create the missing replicas, with a backoff after a fault or after repeated hand-backs.
 
-    The ones that were handed back give way to those made in their place, so that the document of
-    a task that many a draining executor returned stays small. Numbers go on from the highest.
+    New replicas replace those that were handed back, so the document stays small even if many draining
+    executors return the task. Numbering continues from the highest number.
     """
-    if task.error_mask or task.canonical is not None or waits(task):
+    if task.error_mask or task.canonical is not None or is_blocked(task):
         return task
     counts = tally(task.replicas)
-    room = task.spec.redundancy.max_total_replicas - counts.total
-    need = min(missing(counts, task.target_replicas), room)
-    if need <= 0:
+    replicas_left = task.spec.redundancy.max_total_replicas - counts.total
+    needed = min(replica_shortfall(counts, task.target_replicas), replicas_left)
+    if needed <= 0:
         return task
-    after = failures.next_attempt(task, policy)
-    returned = [r for r in task.replicas if handed_back(r)]
+    attempt = failures.next_attempt(task, policy)
+    returned = [r for r in task.replicas if was_handed_back(r)]
     returns = 1 + returned[-1].returns if returned else 0
-    delay = max(after.delay, failures.after_returns(returns, policy))
-    first = 1 + max((r.number for r in task.replicas), default=-1)
-    made = [
+    delay = max(attempt.delay, failures.delay_after_handbacks(returns, policy))
+    first_number = 1 + max((r.number for r in task.replicas), default=-1)
+    created = [
         Replica(
-            number=first + i,
+            number=first_number + i,
             not_before=now + delay if delay else 0.0,
             since=now,
-            priority=bump(counts, policy),
-            memory=after.memory,
+            priority=priority_boost(counts, policy),
+            memory=attempt.memory,
             returns=returns,
             returned_by=returned[-1].executor if returned else None,
         )
-        for i in range(need)
+        for i in range(needed)
     ]
-    kept = [r for r in task.replicas if not handed_back(r)]
-    return replace(task, replicas=(*kept, *made))
+    kept = [r for r in task.replicas if not was_handed_back(r)]
+    return replace(task, replicas=(*kept, *created))
 
 
-def bump(counts: Tally, policy: Policy) -> int:
-    """T11: what is added to the priority of a replica that follows others."""
+def priority_boost(counts: ReplicaCounts, policy: Policy) -> int:
+    """T11: return the priority boost for a replica that follows finished ones."""
     if counts.over and policy.priority_on_over:
         return policy.priority_on_over
     if counts.over and not counts.errors:
@@ -323,50 +351,56 @@ def bump(counts: Tally, policy: Policy) -> int:
     return 0
 
 
-def wake(task: Task, now: float, _policy: Policy) -> Task:
-    """T11: a replica whose back-off is over may be sent at once."""
-    awake = [
+def end_backoffs(task: Task, now: float, _policy: Policy) -> Task:
+    """T11: make replicas whose backoff has elapsed sendable."""
+    ready = [
         replace(r, not_before=0.0, since=now)
         for r in task.replicas
         if r.state is ReplicaState.UNSENT and 0 < r.not_before <= now
     ]
-    return replace_replicas(task, awake)
+    return replace_replicas(task, ready)
 
 
-def schedule(task: Task, now: float, policy: Policy) -> Task:
-    """T15: return when to look at the task next. An open task has the safety net besides."""
-    least = min(waits_until(task, now, policy), *waits_for(task))
-    if cancelling(task) or not (task.error_mask or task.canonical is not None):
-        least = min(least, now + max(SAFETY_NET, 1.5 * delay_bound(task, policy)))
-    if waits(task):
-        first = task.add_time + FIRST_LOOK
-        least = min(least, first if now < first else now + NEXT_LOOK)
-    return task if task.transition_time == least else replace(task, transition_time=least)
+def schedule_next_pass(task: Task, now: float, policy: Policy) -> Task:
+    """T15: set the task's next transition time. For an open task, the safety net is the upper limit."""
+    next_time = min(next_file_deletion_time(task, now, policy), *due_times(task))
+    if is_cancelling(task) or not (task.error_mask or task.canonical is not None):
+        next_time = min(next_time, now + max(SAFETY_NET_SECONDS, 1.5 * delay_bound(task, policy)))
+    if is_blocked(task):
+        first_check = task.add_time + FIRST_RECHECK_SECONDS
+        next_time = min(
+            next_time, first_check if now < first_check else now + RECHECK_INTERVAL_SECONDS
+        )
+    return task if task.transition_time == next_time else replace(task, transition_time=next_time)
 
 
-def waits_for(task: Task) -> list[float]:
-    """Every time at which something of a task is to be looked at; NEVER where there is none."""
-    times = [leaves_at(task)]
-    proving = cancelling(task)
+def due_times(task: Task) -> list[float]:
+    """Return every time at which something is due for the task. Entries may be NEVER."""
+    times = [task_expires_at(task)]
+    awaits_kill_confirmation = is_cancelling(task)
     for replica in task.replicas:
         if replica.state is ReplicaState.UNSENT and replica.not_before:
             times.append(replica.not_before)
-        elif replica.state is ReplicaState.IN_PROGRESS and not proving:
+        elif replica.state is ReplicaState.IN_PROGRESS and not awaits_kill_confirmation:
             times.append(replica.report_deadline or 0.0)
-    if not done(task) and not proving:
-        times.append(own_deadline(task))
+    if not is_done(task) and not awaits_kill_confirmation:
+        times.append(task_deadline(task))
     run = task.judging
-    if run is not None and run.state is JudgingState.IN_PROGRESS and not proving:
+    if (
+        run is not None
+        and run.state is ComparisonState.IN_PROGRESS
+        and not awaits_kill_confirmation
+    ):
         times.append(run.deadline or 0.0)
-    elif run is not None and run.state is JudgingState.UNSENT and run.not_before:
+    elif run is not None and run.state is ComparisonState.UNSENT and run.not_before:
         times.append(run.not_before)
     return times
 
 
-# -- how long files are kept -------------------------------------------------------------
+# -- file retention ----------------------------------------------------------------------
 
 
-_NOT_TAKEN = (
+_DISCARDED_OUTCOMES = (
     Outcome.CLIENT_ERROR,
     Outcome.VALIDATE_ERROR,
     Outcome.NO_REPLY,
@@ -374,21 +408,21 @@ _NOT_TAKEN = (
 )
 
 
-def canonical_gone(task: Task) -> bool:
-    """T1, Q7: whether the canonical result's files are deleted or about to be."""
+def canonical_files_deleted(task: Task) -> bool:
+    """T1, Q7: return whether the canonical result's files are deleted or about to be."""
     canonical = None if task.canonical is None else task.replica(task.canonical)
     return canonical is not None and canonical.file_delete_state is not Stage.INIT
 
 
-def settled(task: Task, now: float) -> bool:
-    """T12: nothing more can come: all is over, judged, and no lost one has time left."""
-    return judged(task) and not any(
+def is_settled(task: Task, now: float) -> bool:
+    """T12: return whether no more results can arrive: all are checked, and no lost replica has time left."""
+    return all_replicas_checked(task) and not any(
         r.outcome is Outcome.NO_REPLY and (r.report_deadline or 0.0) > now for r in task.replicas
     )
 
 
-def judged(task: Task) -> bool:
-    """T12 without its last clause: every replica is over, and no success unlooked at."""
+def all_replicas_checked(task: Task) -> bool:
+    """T12 without its last clause: every replica is over, and the validator has seen every success."""
     return all(
         r.state is ReplicaState.OVER
         and not (r.outcome is Outcome.SUCCESS and r.validity is Validity.INIT)
@@ -396,91 +430,96 @@ def judged(task: Task) -> bool:
     )
 
 
-def keep_until(task: Task, policy: Policy) -> float:
-    """T14: return until when files stay: ``delete_delay`` after the last result or the end."""
-    over = (r.received_time or 0.0 for r in task.replicas if r.state is ReplicaState.OVER)
-    last = max(over, default=0.0)
-    return max(last, task.done_time or 0.0) + policy.delete_delay
+def files_expire_at(task: Task, policy: Policy) -> float:
+    """T14: return when files expire: ``delete_delay`` after the last result or the task's end."""
+    received_times = (r.received_time or 0.0 for r in task.replicas if r.state is ReplicaState.OVER)
+    last_received = max(received_times, default=0.0)
+    return max(last_received, task.done_time or 0.0) + policy.delete_delay
 
 
-def delete(task: Task, now: float, policy: Policy) -> Task:
-    """T14, Q5: which files of an assimilated task are to be deleted.
+def mark_files_for_deletion(task: Task, now: float, policy: Policy) -> Task:
+    """T14, Q5: mark the expired files of an assimilated task for deletion.
 
-    The inputs once it is settled; the outputs of a replica once it is known what it is worth, but
-    those of the canonical one not before the task is settled.
+    The inputs and the canonical outputs are marked once the task is settled. The outputs of another
+    replica are marked as soon as its validity is known.
     """
-    if task.assimilate_state is not Stage.DONE or task.awaited or now < keep_until(task, policy):
+    if (
+        task.assimilate_state is not Stage.DONE
+        or task.awaited
+        or now < files_expire_at(task, policy)
+    ):
         return task
-    if not settled(task, now):
-        return _outputs(task, keep=task.canonical)
+    if not is_settled(task, now):
+        return _mark_outputs(task, except_number=task.canonical)
     if task.file_delete_state is Stage.INIT:
         task = replace(task, file_delete_state=Stage.READY)
-    return _outputs(task, keep=None)
+    return _mark_outputs(task, except_number=None)
 
 
-def waits_until(task: Task, now: float, policy: Policy) -> float:
-    """T14: when ``delete`` is to look again; NEVER where time alone changes nothing."""
+def next_file_deletion_time(task: Task, now: float, policy: Policy) -> float:
+    """T14: return when files next become due for deletion, or NEVER if time alone changes nothing."""
     if task.assimilate_state is not Stage.DONE:
         return NEVER
-    until = keep_until(task, policy)
-    return until if now < until else NEVER
+    expires_at = files_expire_at(task, policy)
+    return expires_at if now < expires_at else NEVER
 
 
-def leaves_at(task: Task) -> float:
-    """Return when the whole task is to be deleted, as its submitter wants it; NEVER where time alone decides
-    nothing.
-    """
-    keep = task.spec.keep
-    if keep is None or task.batch is not None or task.assimilate_state is not Stage.DONE:
+def task_expires_at(task: Task) -> float:
+    """Return when the task's TTL expires and the whole task is to be deleted, or NEVER."""
+    ttl = task.spec.keep
+    if ttl is None or task.batch is not None or task.assimilate_state is not Stage.DONE:
         return NEVER
-    if task.awaited:  # those that wait for it are told first
+    if task.awaited:  # notify dependent tasks first
         return NEVER
-    return NEVER if task.done_time is None else task.done_time + keep
+    return NEVER if task.done_time is None else task.done_time + ttl
 
 
-def tidy(task: Task, now: float, _policy: Policy) -> Task:
-    """Delete the outputs of a settled task sooner, but for those of the canonical replica."""
+def discard_redundant_outputs(task: Task, now: float, _policy: Policy) -> Task:
+    """Mark the non-canonical outputs of a settled task for deletion without waiting for ``delete_delay``."""
     if task.canonical is None or task.assimilate_state is not Stage.DONE:
         return task
-    return _outputs(task, keep=task.canonical) if settled(task, now) else task
+    return _mark_outputs(task, except_number=task.canonical) if is_settled(task, now) else task
 
 
-def deleted(task: Task, _now: float, _policy: Policy) -> Task:
-    """D1: what was to be deleted is."""
+def complete_file_deletion(task: Task, _now: float, _policy: Policy) -> Task:
+    """D1: record the files that are marked for deletion as deleted."""
     if task.assimilate_state is not Stage.DONE:
         return task
     if task.file_delete_state is Stage.READY:
         task = replace(task, file_delete_state=Stage.DONE)
     if not any(r.file_delete_state is Stage.READY for r in task.replicas):
         return task
-    return replace(task, replicas=tuple(_done(r) for r in task.replicas))
+    return replace(task, replicas=tuple(_complete_output_deletion(r) for r in task.replicas))
 
 
-def purgeable(task: Task, now: float, after: float) -> bool:
-    """D2: return whether the document may go: its inputs are deleted, and it ended ``after`` seconds ago."""
+def is_purgeable(task: Task, now: float, after: float) -> bool:
+    """D2: return whether the task may be purged: its inputs are deleted and it ended ``after`` seconds
+    ago.
+    """
     ended = task.file_delete_state is Stage.DONE and task.done_time is not None
     return ended and now >= (task.done_time or 0.0) + after
 
 
-def _outputs(task: Task, keep: int | None) -> Task:
-    """Mark the outputs of all replicas that have come to something, but for one."""
-    if not any(_goes(r, keep) for r in task.replicas):
+def _mark_outputs(task: Task, except_number: int | None) -> Task:
+    """Mark the deletable outputs of every replica except ``except_number``."""
+    if not any(_has_deletable_outputs(r, except_number) for r in task.replicas):
         return task
-    ready = tuple(
-        replace(r, file_delete_state=Stage.READY) if _goes(r, keep) else r for r in task.replicas
+    marked = tuple(
+        replace(r, file_delete_state=Stage.READY) if _has_deletable_outputs(r, except_number) else r
+        for r in task.replicas
     )
-    return replace(task, replicas=ready)
+    return replace(task, replicas=marked)
 
 
-def _goes(replica: Replica, keep: int | None) -> bool:
-    if replica.file_delete_state is not Stage.INIT or replica.number == keep:
+def _has_deletable_outputs(replica: Replica, except_number: int | None) -> bool:
+    if replica.file_delete_state is not Stage.INIT or replica.number == except_number:
         return False
     if replica.outcome is Outcome.SUCCESS:
         return replica.validity is not Validity.INIT
-    return replica.outcome in _NOT_TAKEN
+    return replica.outcome in _DISCARDED_OUTCOMES
 
 
-def _done(replica: Replica) -> Replica:
+def _complete_output_deletion(replica: Replica) -> Replica:
     ready = replica.file_delete_state is Stage.READY
     return replace(replica, file_delete_state=Stage.DONE) if ready else replica
 
@@ -489,14 +528,22 @@ def _done(replica: Replica) -> Replica:
 
 Stages = tuple[Callable[[Task, float, Policy], Task], ...]
 
-ARRIVALS: Stages = (expire, refuse_late, want_validation)
-"""T2-T5: what has come in, or will not come."""
+PRE_VALIDATION_STAGES: Stages = (expire_overdue_replicas, reject_late_results, request_validation)
+"""T2-T5: account for results that have arrived or timed out."""
 
-CONSEQUENCES: Stages = (give_up, uncommit, wind_up, resume, delete, create, wake)
-"""T6-T14: what follows from it. Then ``schedule`` and ``conclude`` end the pass."""
+POST_VALIDATION_STAGES: Stages = (
+    fail_if_hopeless,
+    release_platform,
+    stop_outstanding_work,
+    resume_assimilation,
+    mark_files_for_deletion,
+    create_replicas,
+    end_backoffs,
+)
+"""T6-T14: act on them. ``schedule_next_pass`` and ``mark_done`` then end the pass."""
 
 
-# -- pieces ------------------------------------------------------------------------------
+# -- helpers and invariants --------------------------------------------------------------
 
 
 def _with_validity(task: Task, replicas: Sequence[Replica], validity: Validity) -> Task:
@@ -504,65 +551,72 @@ def _with_validity(task: Task, replicas: Sequence[Replica], validity: Validity) 
 
 
 def replace_replicas(task: Task, changed: Sequence[Replica]) -> Task:
+    """Return the task with ``changed`` substituted for the replicas that have the same numbers."""
     if not changed:
         return task
     by_number = {r.number: r for r in changed}
     return replace(task, replicas=tuple(by_number.get(r.number, r) for r in task.replicas))
 
 
-_RESULTS = (Outcome.SUCCESS, Outcome.VALIDATE_ERROR)
-_LATE = (Outcome.NO_REPLY, Outcome.DETACHED)
+_OUTCOMES_WITH_RESULT = (Outcome.SUCCESS, Outcome.VALIDATE_ERROR)
+_LATE_REPORT_OUTCOMES = (Outcome.NO_REPLY, Outcome.DETACHED)
 
 
 def check_invariants(task: Task) -> None:
-    """Raises InvalidTransition, with the task's story, where one is broken."""
-    broken = _broken(task)
-    if broken:
-        raise InvalidTransition(f"Task {task.id}: {broken}.", task=task.id, story=story(task))
+    """Raise InvalidTransition, with a dump of the task's state, if an invariant is violated."""
+    violation = _find_violation(task)
+    if violation:
+        raise InvalidTransition(
+            f"Task {task.id}: {violation}.", task=task.id, story=format_state(task)
+        )
 
 
-def check_step(before: Task, after: Task) -> None:
-    """Check what a change must keep. Raises InvalidTransition where it does not."""
-    broken = _broken_step(before, after)
-    if broken:
-        told = f"{story(before)} | {story(after)}"
-        raise InvalidTransition(f"Task {after.id}: {broken}.", task=after.id, story=told)
+def check_transition(before: Task, after: Task) -> None:
+    """Raise InvalidTransition if the change from ``before`` to ``after`` is not allowed."""
+    violation = _transition_violation(before, after)
+    if violation:
+        states = f"{format_state(before)} | {format_state(after)}"
+        raise InvalidTransition(f"Task {after.id}: {violation}.", task=after.id, story=states)
 
 
-def story(task: Task) -> str:
-    replicas = ", ".join(_told(r) for r in task.replicas)
+def format_state(task: Task) -> str:
+    """Return a one-line dump of the task's state, for diagnostics."""
+    replicas = ", ".join(_format_replica(r) for r in task.replicas)
     return (
         f"mask {task.error_mask}, canonical {task.canonical}, done {task.done_time}, "
-        f"assimilation {task.assimilate_state}, next look {task.transition_time}; [{replicas}]"
+        f"assimilation {task.assimilate_state}, next pass {task.transition_time}; [{replicas}]"
     )
 
 
-def _told(replica: Replica) -> str:
-    where = f" on {replica.executor}/{replica.registration}" if replica.executor else ""
-    what = f" {replica.outcome}/{replica.validity}" if replica.outcome else ""
-    return f"{replica.number} {replica.state}{what}{where}"
+def _format_replica(replica: Replica) -> str:
+    location = f" on {replica.executor}/{replica.registration}" if replica.executor else ""
+    outcome = f" {replica.outcome}/{replica.validity}" if replica.outcome else ""
+    return f"{replica.number} {replica.state}{outcome}{location}"
 
 
-def _broken(task: Task) -> str:
-    """The first invariant that does not hold, in words, else an empty string."""
-    last = -1
+def _find_violation(task: Task) -> str:
+    """Describe the first violated invariant, or return an empty string."""
+    previous_number = -1
     for replica in task.replicas:
-        if replica.number <= last:
+        if replica.number <= previous_number:
             return "replica numbers must rise"
-        last = replica.number
-        broken = _broken_replica(replica)
-        if broken:
-            return f"replica {replica.number}: {broken}"
-    return _broken_ends(task) or _broken_judging(task) or _broken_waiting(task)
+        previous_number = replica.number
+        violation = _replica_violation(replica)
+        if violation:
+            return f"replica {replica.number}: {violation}"
+    return _completion_violation(task) or _comparison_violation(task) or _liveness_violation(task)
 
 
-def _broken_replica(replica: Replica) -> str:
+def _replica_violation(replica: Replica) -> str:
     state = replica.state
     if (state is ReplicaState.OVER) != (replica.outcome is not None):
         return "it has an outcome exactly when it is over"
     if replica.outcome is Outcome.SUCCESS and replica.result is None:
         return "it succeeded, yet has no result"
-    if replica.result is not None and replica.outcome not in (*_RESULTS, Outcome.RETRIED):
+    if replica.result is not None and replica.outcome not in (
+        *_OUTCOMES_WITH_RESULT,
+        Outcome.RETRIED,
+    ):
         return "it has a result, yet did not succeed"
     if state is ReplicaState.UNSENT and replica.executor is not None:
         return "it is unsent, yet on an executor"
@@ -582,123 +636,135 @@ def _is_assigned(replica: Replica) -> bool:
     )
 
 
-def _broken_ends(task: Task) -> str:
+def _completion_violation(task: Task) -> str:
     if task.canonical is not None:
         if task.error_mask:
             return "a task with a result cannot have failed (Q1)"
         canonical = task.replica(task.canonical)
         if canonical is None or canonical.validity is not Validity.VALID:
             return "the canonical replica must be a valid one of the task"
-    if (task.done_time is not None) != done(task):
+    if (task.done_time is not None) != is_done(task):
         return "done_time is set exactly when the status is final"
-    if task.assimilate_state is not Stage.INIT and not done(task):
+    if task.assimilate_state is not Stage.INIT and not is_done(task):
         return "assimilation is only due when the status is final"
-    if task.assimilate_state is Stage.INIT and done(task) and (task.error_mask or judged(task)):
+    if (
+        task.assimilate_state is Stage.INIT
+        and is_done(task)
+        and (task.error_mask or all_replicas_checked(task))
+    ):
         return "assimilation is due when the status is final, unless put off until all is in"
-    return _broken_deletion(task)
+    return _deletion_violation(task)
 
 
-def _broken_deletion(task: Task) -> str:
+def _deletion_violation(task: Task) -> str:
     states = [task.file_delete_state, *(r.file_delete_state for r in task.replicas)]
     if Stage.READY in states:
         return "what is to be deleted is deleted in the same write (D1)"
     if Stage.DONE in states and task.assimilate_state is not Stage.DONE:
         return "no file goes before the task is assimilated (T14)"
     has_result = task.canonical is not None
-    if task.file_delete_state is Stage.DONE and has_result and not canonical_gone(task):
+    if task.file_delete_state is Stage.DONE and has_result and not canonical_files_deleted(task):
         return "the canonical files go with the inputs (T14)"
     return ""
 
 
-def _broken_judging(task: Task) -> str:
+def _comparison_violation(task: Task) -> str:
     run = task.judging
     pending = run is not None and run.pending
     if task.need_validate and not pending:
         return "it wants validation, which nothing will do"
-    if pending and not task.need_validate and not cancelling(task):
-        return "a judging run is pending that nothing waits for"
+    if pending and not task.need_validate and not is_cancelling(task):
+        return "a comparison run is pending that nothing waits for"
     if run is None:
         return ""
-    if (run.state is JudgingState.IN_PROGRESS) != (run.executor is not None and run.answer is None):
-        return "a judging run is on an executor exactly while in progress or answered"
-    if run.answer is not None and run.state is not JudgingState.OVER:
-        return "a judging run is answered, yet not over"
+    if (run.state is ComparisonState.IN_PROGRESS) != (
+        run.executor is not None and run.answer is None
+    ):
+        return "a comparison run is on an executor exactly while in progress or answered"
+    if run.answer is not None and run.state is not ComparisonState.OVER:
+        return "a comparison run is answered, yet not over"
     return ""
 
 
-def _broken_waiting(task: Task) -> str:
-    """Invariants of what a task waits for: it is never forgotten."""
+def _liveness_violation(task: Task) -> str:
+    """Check the invariants which guarantee that an open task makes progress."""
     unsent = any(r.state is ReplicaState.UNSENT for r in task.replicas)
     running = [r for r in task.replicas if r.state is ReplicaState.IN_PROGRESS]
     if task.error_mask or task.canonical is not None:
         if unsent:
             return "nothing more may be sent of a task that has its end"
-    elif waits(task):
+    elif is_blocked(task):
         if task.replicas:
             return "it has a replica, yet waits for its dependencies"
     elif not unsent and not running and not (task.judging and task.judging.pending):
         return "an open task must have a replica that can still end it"
-    if len(task.replicas) > 1 and _is_distinct(task):
+    if len(task.replicas) > 1 and _requires_distinct_executors(task):
         if len({r.executor for r in running}) < len(running):
             return "two replicas run on one executor"
-        if any(repeats(task, r) for r in task.replicas if r.outcome is Outcome.SUCCESS):
+        if any(duplicates_source(task, r) for r in task.replicas if r.outcome is Outcome.SUCCESS):
             return "two results are of one executor or owner"
-    if task.transition_time > min(waits_for(task)):
+    if task.transition_time > min(due_times(task)):
         return "it would be looked at too late"
     if task.done_time is None and task.transition_time >= NEVER:
         return "it would never be looked at again"
     return ""
 
 
-def _is_distinct(task: Task) -> bool:
-    """Return whether its replicas must run apart. A cancelled task may wait for two on one executor."""
+def _requires_distinct_executors(task: Task) -> bool:
+    """Return whether replicas must run on different executors. A cancelled task may wait for two on the
+    same one.
+    """
     return task.spec.redundancy.distinct != "none" and not task.error_mask & _CANCELLED
 
 
-def _broken_step(before: Task, after: Task) -> str:
+def _transition_violation(before: Task, after: Task) -> str:
     if (before.id, before.version, before.add_time) != (after.id, after.version, after.add_time):
         return "id, version and add_time are not for events to change"
-    if before.done_time is not None and _end(before) != _end(after):
+    if before.done_time is not None and _final_fields(before) != _final_fields(after):
         return "a final status must not change"
     if before.canonical is not None and before.canonical != after.canonical:
         return "the canonical replica must not change"
-    now = {r.number: r for r in after.replicas}
-    cancels = bool(after.error_mask & ~before.error_mask & _CANCELLED)
+    after_by_number = {r.number: r for r in after.replicas}
+    newly_cancelled = bool(after.error_mask & ~before.error_mask & _CANCELLED)
     for replica in before.replicas:
-        later = now.get(replica.number)
-        if later is None:
-            if not _may_go(replica):
+        updated = after_by_number.get(replica.number)
+        if updated is None:
+            if not _may_be_dropped(replica):
                 return f"replica {replica.number} was dropped"
-        elif cancels and given_up(replica) and later.state is ReplicaState.IN_PROGRESS:
-            continue  # its box is to be seen empty (F2)
-        elif replica.state is ReplicaState.OVER and not _may_follow(replica, later):
+        elif (
+            newly_cancelled
+            and timed_out_silently(replica)
+            and updated.state is ReplicaState.IN_PROGRESS
+        ):
+            continue  # reopened until its sandbox is confirmed empty (F2)
+        elif replica.state is ReplicaState.OVER and not _is_allowed_after_over(replica, updated):
             return f"replica {replica.number} was over and changed"
     return ""
 
 
-def given_up(replica: Replica) -> bool:
-    """Return whether it is over for its silence alone, and nothing was heard of it since."""
+def timed_out_silently(replica: Replica) -> bool:
+    """Return whether the replica ended as no_reply and no report has arrived since."""
     return replica.outcome is Outcome.NO_REPLY and replica.received_time is None
 
 
-def _end(task: Task) -> tuple[object, ...]:
+def _final_fields(task: Task) -> tuple[object, ...]:
     return task.done_time, task.canonical, task.error_mask
 
 
-def _may_go(replica: Replica) -> bool:
-    """Only one that was handed back gives way to another, or one that was lost and comes late."""
-    late = replica.outcome in _LATE and replica.received_time is None
-    return late or (
+def _may_be_dropped(replica: Replica) -> bool:
+    """Only a replica that is handed back, possibly by a late report after it was lost, may be removed."""
+    may_report_late = replica.outcome in _LATE_REPORT_OUTCOMES and replica.received_time is None
+    return may_report_late or (
         replica.state is ReplicaState.IN_PROGRESS or replica.outcome is Outcome.DIDNT_NEED
     )
 
 
-def _may_follow(replica: Replica, later: Replica) -> bool:
-    """Nothing leaves over but a late message of a lost replica, once."""
-    if later.state is not ReplicaState.OVER:
+def _is_allowed_after_over(replica: Replica, updated: Replica) -> bool:
+    """Return whether a finished replica may change in this way. A lost one accepts a single late report."""
+    if updated.state is not ReplicaState.OVER:
         return False
-    if replica.outcome is later.outcome:
-        return replica.result is later.result
-    if (replica.outcome, later.outcome) == _RESULTS:
-        return replica.result is later.result  # it could not be read (V3)
-    return replica.outcome in _LATE and replica.received_time is None
+    if replica.outcome is updated.outcome:
+        return replica.result is updated.result
+    if (replica.outcome, updated.outcome) == _OUTCOMES_WITH_RESULT:
+        return replica.result is updated.result  # it could not be read (V3)
+    return replica.outcome in _LATE_REPORT_OUTCOMES and replica.received_time is None

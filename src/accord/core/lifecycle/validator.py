@@ -1,8 +1,8 @@
-"""The validator: rules V1-V7. Which result is the task's, and what the others are worth.
+"""The validator (rules V1-V7): chooses the canonical result and marks the others valid or invalid.
 
-``validate`` asks a ``Comparison`` how two results compare. If only a judging run can tell, nothing is
-decided before it has ended. ``agree`` compares how the programs ended, then what they left, by digest where
-that suffices.
+``validate`` compares results through a ``Comparison``. If only a comparison run can tell whether they
+agree, nothing is decided until that run ends. ``results_agree`` compares how the programs terminated, then
+their outputs, by digest if that suffices.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ import msgspec
 from accord.core.grading import compare
 from accord.core.lifecycle import transitioner
 from accord.core.lifecycle.transitioner import drop_unsent, replace_replicas
-from accord.core.model.comparison import asked, given_up, same
+from accord.core.model.comparison import is_abandoned, request_run, results_agree
 from accord.core.model.policy import Policy
 from accord.core.model.replica import Outcome, Replica, ReplicaState, Stage, Validity
 from accord.core.model.result import Result, Verdict
@@ -32,99 +32,106 @@ from accord.core.model.spec import (
     ProgramComparator,
     TokensComparator,
 )
-from accord.core.model.task import INLINE_STREAM, NEVER, ErrorMask, Task, quorum_of
+from accord.core.model.task import MAX_INLINE_STREAM_BYTES, NEVER, ErrorMask, Task, quorum_of
 
-_UNCHECKED = (Validity.INIT, Validity.INCONCLUSIVE)
+_UNDECIDED_VALIDITIES = (Validity.INIT, Validity.INCONCLUSIVE)
 
 replace = msgspec.structs.replace
 
 
-REVALIDATE_AFTER = 6 * 3600.0
-"""Seconds after which results that could not be read for the moment are tried again (V1, V6)."""
+REVALIDATE_DELAY_SECONDS = 6 * 3600.0
+"""The retry delay for results that are temporarily unreadable (V1, V6)."""
 
 
 class Readability(enum.StrEnum):
-    """The answer to whether a result can be compared (V3)."""
+    """Whether a result can be compared (V3)."""
 
-    GOOD = "good"
+    READABLE = "good"
     UNREADABLE = "unreadable"
-    """And never will be: a validate error."""
-    LATER = "later"
-    """Not now; it is tried again after ``REVALIDATE_AFTER``."""
+    """Permanently unreadable: a validate error."""
+    RETRY_LATER = "later"
+    """Temporarily unreadable. Retried after ``REVALIDATE_DELAY_SECONDS``."""
 
 
 class Comparison(Protocol):
-    """A way to compare results. Both questions are of replicas that succeeded."""
+    """A way to compare the results of successful replicas."""
 
-    def read(self, replica: Replica) -> Readability:
-        """Return whether its result can be compared."""
+    def readability(self, replica: Replica) -> Readability:
+        """Return whether the replica's result can be compared."""
 
-    def agree(self, one: Replica, other: Replica) -> bool | None:
-        """Return whether two results agree; None where a judging run must tell."""
-
-
-class Undecided(Exception):
-    """Two results cannot be compared without a judging run."""
+    def agree(self, first: Replica, second: Replica) -> bool | None:
+        """Return whether two results agree, or None if a comparison run must decide."""
 
 
-_FEW = 8
-"""Results so few are never too many to be compared each with each."""
-_NOTHING = -1
+class ComparisonRunNeeded(Exception):
+    """Two results cannot be compared without a comparison run."""
 
 
-class ByPolicy:
-    """The comparison that a task's policy asks for. A result is unreadable only where it must be read."""
+_ALWAYS_COMPARABLE_COUNT = 8
+"""Up to this many results are always cheap enough to compare pairwise."""
+_PARSE_NOTHING = -1
+"""A size limit that even an empty output exceeds."""
+
+
+class TaskComparison:
+    """Compares results with the task's comparator. A result is only unreadable if it has to be parsed."""
 
     def __init__(self, task: Task) -> None:
         self._comparator = task.spec.redundancy.comparator
         self._canonical = task.canonical
-        self._run = task.judging
-        self._peers = [r for r in viable(task) if task.canonical in (None, r.number)]
-        self._most = PARSE_MOST
-        """Bytes that are interpreted here."""
-        if len(self._peers) > _FEW and task.canonical is None:
+        self._comparison_run = task.judging
+        self._peers = [r for r in viable_replicas(task) if task.canonical in (None, r.number)]
+        self._max_parse_bytes = MAX_PARSE_BYTES
+        """Larger outputs are left to a comparison run."""
+        if len(self._peers) > _ALWAYS_COMPARABLE_COUNT and task.canonical is None:
             results = [r.result for r in self._peers if r.result]
-            self._most = _NOTHING if too_many(results) else self._most
+            self._max_parse_bytes = (
+                _PARSE_NOTHING if too_costly_to_compare(results) else self._max_parse_bytes
+            )
 
-    def read(self, replica: Replica) -> Readability:
-        if replica.result is None or self._found_unreadable(replica.number):
+    def readability(self, replica: Replica) -> Readability:
+        if replica.result is None or self._reported_unreadable(replica.number):
             return Readability.UNREADABLE
-        if not unreadable(self._comparator, replica.result):
-            return Readability.GOOD
+        if not unreadable_reason(self._comparator, replica.result):
+            return Readability.READABLE
         others = [r for r in self._peers if r.number != replica.number]
-        alike = all(self._by_core(replica, other) for other in others)
+        matches_all = all(self._compare_inline(replica, peer) for peer in others)
         is_canonical = replica.number == self._canonical
-        return Readability.GOOD if alike and not is_canonical else Readability.UNREADABLE
+        return Readability.READABLE if matches_all and not is_canonical else Readability.UNREADABLE
 
-    def agree(self, one: Replica, other: Replica) -> bool | None:
-        found = self._by_core(one, other)
-        return same(self._run, one.number, other.number) if found is None else found
+    def agree(self, first: Replica, second: Replica) -> bool | None:
+        agrees = self._compare_inline(first, second)
+        return (
+            results_agree(self._comparison_run, first.number, second.number)
+            if agrees is None
+            else agrees
+        )
 
-    def _by_core(self, one: Replica, other: Replica) -> bool | None:
-        if one.result is None or other.result is None:
+    def _compare_inline(self, first: Replica, second: Replica) -> bool | None:
+        if first.result is None or second.result is None:
             return False
-        return agree(self._comparator, one.result, other.result, self._most)
+        return replicas_agree(self._comparator, first.result, second.result, self._max_parse_bytes)
 
-    def _found_unreadable(self, number: int) -> bool:
-        answer = self._run.answer if self._run else None
-        return answer is not None and number in answer.unreadable
+    def _reported_unreadable(self, number: int) -> bool:
+        comparison_result = self._comparison_run.answer if self._comparison_run else None
+        return comparison_result is not None and number in comparison_result.unreadable
 
 
 def validate(task: Task, now: float, policy: Policy, comparison: Comparison | None = None) -> Task:
-    """V1-V7 for a task that wants validation. Afterwards it wants none (V7), unless a judging run is due."""
+    """Apply V1-V7 if validation is requested. Clears the request (V7), unless a comparison run is needed."""
     if not task.need_validate:
         return task
-    comparison = comparison or ByPolicy(task)
+    comparison = comparison or TaskComparison(task)
     if task.canonical is not None:
-        return _judge_late(task, comparison, now, policy)
-    found = viable(task)
-    if len(found) < quorum_of(task):
+        return _validate_late_results(task, comparison, now, policy)
+    candidates = viable_replicas(task)
+    if len(candidates) < quorum_of(task):
         return replace(task, need_validate=False)  # V2
-    return _choose(task, found, comparison, now, policy)
+    return _choose_canonical(task, candidates, comparison, now, policy)
 
 
-def viable(task: Task) -> list[Replica]:
-    """V2: the successes that are not invalid."""
+def viable_replicas(task: Task) -> list[Replica]:
+    """V2: return the successful replicas that are not invalid."""
     return [
         r
         for r in task.replicas
@@ -135,100 +142,106 @@ def viable(task: Task) -> list[Replica]:
 
 
 def find_canonical(
-    good: Sequence[Replica], quorum: int, comparison: Comparison, *, final: bool = False
+    readable: Sequence[Replica], quorum: int, comparison: Comparison, *, final: bool = False
 ) -> Replica | None:
-    """V4: the first result with which more than half of ``quorum`` agree, itself included.
+    """V4: return the first replica that more than half of ``quorum`` agree with, itself included, or None.
 
-    The majority is of the quorum, not of what has arrived. Raises Undecided where it depends on
-    what a judging run must tell; where it is ``final`` that none will, what is not known to agree
-    does not.
+    The majority is of the quorum, not of the results received. Raises ComparisonRunNeeded if the outcome
+    depends on a comparison run. With ``final``, there will be no such run, and undecided pairs count as
+    different.
     """
     needed = quorum // 2 + 1
-    for candidate in good:
-        answers = _answers(candidate, good, comparison, len(good) - needed, final=final)
-        if None in answers:
-            raise Undecided
-        if answers:
+    for candidate in readable:
+        agreements = _compare_with_all(
+            candidate, readable, comparison, len(readable) - needed, final=final
+        )
+        if None in agreements:
+            raise ComparisonRunNeeded
+        if agreements:
             return candidate
     return None
 
 
-def _answers(
+def _compare_with_all(
     candidate: Replica,
-    good: Sequence[Replica],
+    readable: Sequence[Replica],
     comparison: Comparison,
-    spare: int,
+    max_mismatches: int,
     *,
     final: bool,
 ) -> set[bool | None]:
-    """Return what is said of the candidate and each other one; nothing if more than ``spare`` differ."""
-    answers: set[bool | None] = set()
-    differ = 0
-    for other in good:
-        answer = _agrees(candidate, other, comparison)
-        answer = False if final and answer is None else answer
-        differ += answer is False
-        if differ > spare:
+    """Return the outcomes of comparing the candidate with each replica, or an empty set if too many
+    differ.
+    """
+    agreements: set[bool | None] = set()
+    mismatches = 0
+    for peer in readable:
+        agrees = _replicas_agree(candidate, peer, comparison)
+        agrees = False if final and agrees is None else agrees
+        mismatches += agrees is False
+        if mismatches > max_mismatches:
             return set()
-        answers.add(answer)
-    return answers
+        agreements.add(agrees)
+    return agreements
 
 
-def _agrees(one: Replica, other: Replica, comparison: Comparison) -> bool | None:
-    return True if one.number == other.number else comparison.agree(one, other)
+def _replicas_agree(first: Replica, second: Replica, comparison: Comparison) -> bool | None:
+    return True if first.number == second.number else comparison.agree(first, second)
 
 
 # -- no canonical result yet -------------------------------------------------------------
 
 
-def _choose(
-    task: Task, found: Sequence[Replica], comparison: Comparison, now: float, policy: Policy
+def _choose_canonical(
+    task: Task, candidates: Sequence[Replica], comparison: Comparison, now: float, policy: Policy
 ) -> Task:
-    """V3-V6."""
-    readings = {r.number: comparison.read(r) for r in found}
-    good = [r for r in found if readings[r.number] is Readability.GOOD]
-    bad = [r for r in found if readings[r.number] is Readability.UNREADABLE]
-    later = [r for r in found if readings[r.number] is Readability.LATER]
-    final = task.judging is not None and given_up(task.judging, policy)
+    """V3-V6: look for a consensus among the candidates."""
+    readability = {r.number: comparison.readability(r) for r in candidates}
+    readable = [r for r in candidates if readability[r.number] is Readability.READABLE]
+    unreadable_replicas = [r for r in candidates if readability[r.number] is Readability.UNREADABLE]
+    deferred = [r for r in candidates if readability[r.number] is Readability.RETRY_LATER]
+    final = task.judging is not None and is_abandoned(task.judging, policy)
     try:
-        enough = len(good) >= quorum_of(task)
+        has_quorum = len(readable) >= quorum_of(task)
         canonical = (
-            find_canonical(good, quorum_of(task), comparison, final=final) if enough else None
+            find_canonical(readable, quorum_of(task), comparison, final=final)
+            if has_quorum
+            else None
         )
-    except Undecided:
-        return _ask(_discard(task, bad), good, now)
-    task = _discard(task, bad)
+    except ComparisonRunNeeded:
+        return _request_comparison_run(_mark_unreadable(task, unreadable_replicas), readable, now)
+    task = _mark_unreadable(task, unreadable_replicas)
     if canonical is not None:
-        return _agreed(task, good, canonical, comparison, now)
-    return _disagreed(task, good, bad, later, now)
+        return _on_consensus(task, readable, canonical, comparison, now)
+    return _on_no_consensus(task, readable, unreadable_replicas, deferred, now)
 
 
-def _discard(task: Task, bad: Iterable[Replica]) -> Task:
-    """V3: what cannot be read is a validate error. Its result stays for whoever asks why."""
-    return replace_replicas(task, [replace(r, **_UNREADABLE) for r in bad])
+def _mark_unreadable(task: Task, replicas: Iterable[Replica]) -> Task:
+    """V3: an unreadable result is a validate error. The result is kept for diagnosis."""
+    return replace_replicas(task, [replace(r, **_UNREADABLE_FIELDS) for r in replicas])
 
 
-_UNREADABLE = {
+_UNREADABLE_FIELDS = {
     "outcome": Outcome.VALIDATE_ERROR,
     "validity": Validity.INVALID,
     "message": "Its result could not be read, so it could not be compared.",
 }
 
 
-def _ask(task: Task, candidates: Sequence[Replica], now: float) -> Task:
-    """A judging run is to tell; until then nothing changes (V3, Q3)."""
+def _request_comparison_run(task: Task, candidates: Sequence[Replica], now: float) -> Task:
+    """Request a comparison run. Nothing is decided until it ends (V3, Q3)."""
     numbers = tuple(dict.fromkeys(r.number for r in candidates))
-    run = asked(task.judging, numbers, now)
+    run = request_run(task.judging, numbers, now)
     return task if run is task.judging else replace(task, judging=run, transition_time=now)
 
 
-def _agreed(
-    task: Task, good: Sequence[Replica], canonical: Replica, comparison: Comparison, now: float
+def _on_consensus(
+    task: Task, readable: Sequence[Replica], canonical: Replica, comparison: Comparison, now: float
 ) -> Task:
-    """V4, V5: the canonical result is known, and each is valid that agrees with it."""
-    judged = [_judged(r, _agrees(canonical, r, comparison)) for r in good]
+    """V4, V5: record the canonical result, and mark the results that agree with it as valid."""
+    validated = [_with_validity(r, _replicas_agree(canonical, r, comparison)) for r in readable]
     task = replace(
-        replace_replicas(task, judged),
+        replace_replicas(task, validated),
         canonical=canonical.number,
         judged_by=task.judging.executor if task.judging and task.judging.answer else None,
         need_validate=False,
@@ -238,113 +251,117 @@ def _agreed(
     return drop_unsent(task, now)
 
 
-def _disagreed(
+def _on_no_consensus(
     task: Task,
-    good: Sequence[Replica],
-    bad: Sequence[Replica],
-    later: Sequence[Replica],
+    readable: Sequence[Replica],
+    unreadable_replicas: Sequence[Replica],
+    deferred: Sequence[Replica],
     now: float,
 ) -> Task:
-    """V6: more results are wanted, until there were too many."""
-    there = len(good) + len(later)
-    mask, target, when = task.error_mask, task.target_replicas, task.transition_time
-    if later:
-        when = min(when, now + REVALIDATE_AFTER)
-    if there > task.spec.redundancy.max_success_replicas:
-        mask, when = int(mask | ErrorMask.TOO_MANY_SUCCESSES), now
-    if there >= target:
-        target, when = there + 1, now
+    """V6: request another result, or fail the task if there are too many already."""
+    result_count = len(readable) + len(deferred)
+    mask, target, next_time = task.error_mask, task.target_replicas, task.transition_time
+    if deferred:
+        next_time = min(next_time, now + REVALIDATE_DELAY_SECONDS)
+    if result_count > task.spec.redundancy.max_success_replicas:
+        mask, next_time = int(mask | ErrorMask.TOO_MANY_SUCCESSES), now
+    if result_count >= target:
+        target, next_time = result_count + 1, now
     undecided = [
-        replace(r, validity=Validity.INCONCLUSIVE) for r in good if r.validity is Validity.INIT
+        replace(r, validity=Validity.INCONCLUSIVE) for r in readable if r.validity is Validity.INIT
     ]
     return replace(
         replace_replicas(task, undecided),
         error_mask=mask,
         target_replicas=target,
         need_validate=False,
-        transition_time=now if bad else when,
+        transition_time=now if unreadable_replicas else next_time,
     )
 
 
 # -- a canonical result is known ---------------------------------------------------------
 
 
-def _judge_late(task: Task, comparison: Comparison, now: float, policy: Policy) -> Task:
-    """V1: what arrives after the canonical result is held against it. Where that one cannot be read, who
-    differs from it is not to blame (Q9).
+def _validate_late_results(task: Task, comparison: Comparison, now: float, policy: Policy) -> Task:
+    """V1: compare late results with the canonical one. If that is unreadable, a mismatch is not penalized
+    (Q9).
 
-    Where the canonical replica is not in the document nothing can be judged: the wish stays, for
-    a person to see.
+    If the canonical replica is missing from the document, the validation request stays set for an operator
+    to notice.
     """
     canonical = task.replica(task.canonical if task.canonical is not None else -1)
     if canonical is None:
         return task
-    late = [r for r in viable(task) if r.validity in _UNCHECKED]
-    if transitioner.canonical_gone(task):  # Q7
-        return _late_done(task, [replace(r, validity=Validity.TOO_LATE) for r in late], now)
-    reference = comparison.read(canonical)
-    final = task.judging is not None and given_up(task.judging, policy)
-    final = final or reference is Readability.UNREADABLE
-    judged: list[Replica] = []
+    late = [r for r in viable_replicas(task) if r.validity in _UNDECIDED_VALIDITIES]
+    if transitioner.canonical_files_deleted(task):  # Q7
+        return _finish_late_validation(
+            task, [replace(r, validity=Validity.TOO_LATE) for r in late], now
+        )
+    canonical_readability = comparison.readability(canonical)
+    final = task.judging is not None and is_abandoned(task.judging, policy)
+    final = final or canonical_readability is Readability.UNREADABLE
+    validated: list[Replica] = []
     for replica in late:
-        reading = comparison.read(replica)
-        good = reading is Readability.GOOD
-        if (reference if good else reading) is Readability.LATER:
-            return _later(replace_replicas(task, judged), now)
-        agrees = good and _agrees(canonical, replica, comparison)
-        if reference is Readability.UNREADABLE:
+        readability = comparison.readability(replica)
+        is_readable = readability is Readability.READABLE
+        if (canonical_readability if is_readable else readability) is Readability.RETRY_LATER:
+            return _defer_validation(replace_replicas(task, validated), now)
+        agrees = is_readable and _replicas_agree(canonical, replica, comparison)
+        if canonical_readability is Readability.UNREADABLE:
             agrees = agrees or None
         if agrees is None and not final:
-            waiting = [canonical, *late[len(judged) :]]
-            return _ask(replace_replicas(task, judged), waiting, now)
-        judged.append(_held_against(replica, canonical, reading, agrees))
-    return _late_done(task, judged, now)
+            undecided = [canonical, *late[len(validated) :]]
+            return _request_comparison_run(replace_replicas(task, validated), undecided, now)
+        validated.append(_validate_late_replica(replica, canonical, readability, agrees))
+    return _finish_late_validation(task, validated, now)
 
 
-def _held_against(
+def _validate_late_replica(
     replica: Replica,
     canonical: Replica,
-    reading: Readability,
-    agrees: bool | None,  # noqa: FBT001  # what a Comparison answered
+    readability: Readability,
+    agrees: bool | None,  # noqa: FBT001  # a comparison's outcome, not a flag
 ) -> Replica:
-    """A valid one gets the credit that the canonical one got."""
-    if reading is Readability.UNREADABLE:
-        return replace(replica, **_UNREADABLE)
-    judged = _judged(replica, agrees)
-    return replace(judged, credit=canonical.credit) if agrees else judged
+    """Set a late replica's validity. A valid one gets the same credit as the canonical one."""
+    if readability is Readability.UNREADABLE:
+        return replace(replica, **_UNREADABLE_FIELDS)
+    validated = _with_validity(replica, agrees)
+    return replace(validated, credit=canonical.credit) if agrees else validated
 
 
-def _late_done(task: Task, judged: Sequence[Replica], now: float) -> Task:
-    """V1, V7. The last result may have been among them: then files may go."""
+def _finish_late_validation(task: Task, validated: Sequence[Replica], now: float) -> Task:
+    """V1, V7: clear the request. Another pass is due now, since files can be deleted after the last
+    result.
+    """
     task = replace(task, need_validate=False)
-    return replace(replace_replicas(task, judged), transition_time=now) if judged else task
+    return replace(replace_replicas(task, validated), transition_time=now) if validated else task
 
 
-def _later(task: Task, now: float) -> Task:
-    when = min(task.transition_time, now + REVALIDATE_AFTER)
-    return replace(task, need_validate=False, transition_time=when)
+def _defer_validation(task: Task, now: float) -> Task:
+    next_time = min(task.transition_time, now + REVALIDATE_DELAY_SECONDS)
+    return replace(task, need_validate=False, transition_time=next_time)
 
 
-def _judged(replica: Replica, agrees: bool | None) -> Replica:  # noqa: FBT001  # as above
-    """Return the replica with what its result is worth. If nobody can tell, it is held against nobody."""
-    return replace(replica, validity=_WORTH[agrees])
+def _with_validity(replica: Replica, agrees: bool | None) -> Replica:  # noqa: FBT001  # as above
+    """Set the replica's validity. An undecided comparison penalizes no executor."""
+    return replace(replica, validity=_VALIDITY_BY_AGREEMENT[agrees])
 
 
-_WORTH = {True: Validity.VALID, False: Validity.INVALID, None: Validity.NO_CHECK}
+_VALIDITY_BY_AGREEMENT = {True: Validity.VALID, False: Validity.INVALID, None: Validity.NO_CHECK}
 
 
 # -- whether two results agree -----------------------------------------------------------
 
 
-PARSE_MOST = INLINE_STREAM
-"""Bytes of one standard output that core interprets: what a document holds inline anyway."""
+MAX_PARSE_BYTES = MAX_INLINE_STREAM_BYTES
+"""The largest stdout that the validator parses itself: what a document holds inline anyway."""
 
-MOST_APART = 16
-"""Distinct outputs that core compares pair by pair; a judging run takes any number."""
-APART_BYTES = 8 * PARSE_MOST
-"""Bytes of all of these together."""
+MAX_DISTINCT_OUTPUTS = 16
+"""The validator compares this many pairwise. A comparison run handles any number."""
+MAX_DISTINCT_OUTPUT_BYTES = 8 * MAX_PARSE_BYTES
+"""Their total size."""
 
-_LIMITS = (
+_LIMIT_VERDICTS = (
     Verdict.TIME_LIMIT,
     Verdict.MEMORY_LIMIT,
     Verdict.OUTPUT_LIMIT,
@@ -352,147 +369,182 @@ _LIMITS = (
 )
 
 
-def agree(
-    comparator: Comparator, one: Result, other: Result, most: int = PARSE_MOST
+def replicas_agree(
+    comparator: Comparator, first: Result, second: Result, max_bytes: int = MAX_PARSE_BYTES
 ) -> bool | None:
-    """Return whether two results agree; None where only a judging run can say it. Not transitive."""
-    if _end(one) != _end(other):
+    """Return whether two results agree, or None if only a comparison run can tell. Not transitive."""
+    if _termination_key(first) != _termination_key(second):
         return False
-    if one.verdict is not Verdict.OK:
-        return not _counts_output(comparator, one) or _left(one) == _left(other)
-    return _AGREE[type(comparator)](comparator, one, other, most)
+    if first.verdict is not Verdict.OK:
+        return not _compares_output_on_failure(comparator, first) or _outputs_key(
+            first
+        ) == _outputs_key(second)
+    return _COMPARE_FUNCTIONS[type(comparator)](comparator, first, second, max_bytes)
 
 
-def unreadable(comparator: Comparator, result: Result, most: int = PARSE_MOST) -> str:
-    """Return why a result can only be compared byte for byte; else empty."""
+def unreadable_reason(
+    comparator: Comparator, result: Result, max_bytes: int = MAX_PARSE_BYTES
+) -> str:
+    """Return why a result can only be compared byte for byte, or an empty string."""
     if result.verdict is not Verdict.OK:
         return ""
     if isinstance(comparator, FilesComparator):
         missing = [path for path in comparator.paths if path not in result.kept]
         return f"The file {missing[0]} is missing." if missing else ""
     if isinstance(comparator, JsonComparator):
-        text = _text(result, most)
-        parsed = text is None or compare.parsed(text) is not compare.NOT_JSON
-        return "" if parsed else "The output is not one JSON value."
+        text = _inline_stdout(result, max_bytes)
+        is_parsable = text is None or compare.parse_json(text) is not compare.NOT_JSON
+        return "" if is_parsable else "The output is not one JSON value."
     return ""
 
 
-def too_many(results: Iterable[Result]) -> bool:
-    """Return whether so much was printed, and so differently, that core does not compare each with each."""
-    found = {_digest(r): _text(r, PARSE_MOST) or b"" for r in results if r.verdict is Verdict.OK}
-    return len(found) > MOST_APART or sum(map(len, found.values())) > APART_BYTES
+def too_costly_to_compare(results: Iterable[Result]) -> bool:
+    """Return whether the distinct outputs are too many or too large to compare pairwise in the validator."""
+    outputs_by_digest = {
+        _stdout_digest(r): _inline_stdout(r, MAX_PARSE_BYTES) or b""
+        for r in results
+        if r.verdict is Verdict.OK
+    }
+    return (
+        len(outputs_by_digest) > MAX_DISTINCT_OUTPUTS
+        or sum(map(len, outputs_by_digest.values())) > MAX_DISTINCT_OUTPUT_BYTES
+    )
 
 
-# -- how it ended ------------------------------------------------------------------------
+# -- comparing termination ---------------------------------------------------------------
 
 
-def _end(result: Result) -> tuple[object, ...]:
-    """Return verdict, points and exit, and the verdict of each case. After a limit the exit says nothing."""
+def _termination_key(result: Result) -> tuple[object, ...]:
+    """Return the verdict, points, exit status and test case verdicts. The exit status is ignored after a
+    limit.
+    """
     step = result.execute
-    many = result.many.verdicts if result.many else None
-    cases = (result.points, many, *(case.verdict for case in result.cases))
+    spilled_verdicts = result.many.verdicts if result.many else None
+    cases = (result.points, spilled_verdicts, *(case.verdict for case in result.cases))
     if step is None:
         return (result.verdict, "compile", cases)
-    if result.verdict in _LIMITS:
+    if result.verdict in _LIMIT_VERDICTS:
         return (result.verdict, cases)
     return (result.verdict, step.exit_code, step.signal, cases)
 
 
-def _counts_output(comparator: Comparator, result: Result) -> bool:
-    """Return whether what was printed before a failure counts. Not after a limit: then it is chance."""
+def _compares_output_on_failure(comparator: Comparator, result: Result) -> bool:
+    """Return whether the output of a failed run is compared. After a limit it is not, since it is
+    arbitrary.
+    """
     return (
         isinstance(comparator, DefaultComparator | ExactComparator)
-        and result.verdict not in _LIMITS
+        and result.verdict not in _LIMIT_VERDICTS
     )
 
 
-def _left(result: Result) -> tuple[object, ...]:
-    """Return what the program left. Standard error and the compiler's messages do not count."""
-    return (_printed(result), {path: content.digest for path, content in result.kept.items()})
+def _outputs_key(result: Result) -> tuple[object, ...]:
+    """Return the digests of stdout and the output files. Stderr and compiler messages are ignored."""
+    return (_stdout_key(result), {path: content.digest for path, content in result.kept.items()})
 
 
-def _printed(result: Result) -> tuple[object, ...]:
-    """Its standard output, and which part of that is of which case."""
-    return (_digest(result), *(case.stdout for case in result.cases))
+def _stdout_key(result: Result) -> tuple[object, ...]:
+    """Return the digest of stdout, and how it is split among the test cases."""
+    return (_stdout_digest(result), *(case.stdout for case in result.cases))
 
 
-# -- what it left, by comparator ---------------------------------------------------------
+# -- comparing outputs, by comparator ----------------------------------------------------
 
 
-def _default(_comparator: DefaultComparator, one: Result, other: Result, _most: int) -> bool:
-    return _left(one) == _left(other)
+def _compare_default(
+    _comparator: DefaultComparator, first: Result, second: Result, _max_bytes: int
+) -> bool:
+    return _outputs_key(first) == _outputs_key(second)
 
 
-def _exact(_comparator: ExactComparator, one: Result, other: Result, _most: int) -> bool:
-    return _printed(one) == _printed(other)
+def _compare_exact(
+    _comparator: ExactComparator, first: Result, second: Result, _max_bytes: int
+) -> bool:
+    return _stdout_key(first) == _stdout_key(second)
 
 
-def _files(comparator: FilesComparator, one: Result, other: Result, _most: int) -> bool:
-    """A file that neither kept says nothing of what they had to write."""
-    kept = all(path in one.kept and path in other.kept for path in comparator.paths)
-    if not kept:
-        return _left(one) == _left(other)
-    return all(one.kept[path].digest == other.kept[path].digest for path in comparator.paths)
+def _compare_files(
+    comparator: FilesComparator, first: Result, second: Result, _max_bytes: int
+) -> bool:
+    """Compare the listed files. If one is missing, compare all outputs instead: a missing file proves
+    nothing.
+    """
+    both_have_files = all(path in first.kept and path in second.kept for path in comparator.paths)
+    if not both_have_files:
+        return _outputs_key(first) == _outputs_key(second)
+    return all(first.kept[path].digest == second.kept[path].digest for path in comparator.paths)
 
 
-def _program(_comparator: ProgramComparator, one: Result, other: Result, _most: int) -> bool | None:
-    """The same bytes need no program to be called equal."""
-    return True if _left(one) == _left(other) else None
+def _compare_by_program(
+    _comparator: ProgramComparator, first: Result, second: Result, _max_bytes: int
+) -> bool | None:
+    """Identical outputs agree without running the comparator program."""
+    return True if _outputs_key(first) == _outputs_key(second) else None
 
 
-_Texts = LinesComparator | TokensComparator | NumbersComparator | JsonComparator
+_TextComparator = LinesComparator | TokensComparator | NumbersComparator | JsonComparator
 
 
-def _by_text(comparator: _Texts, one: Result, other: Result, most: int) -> bool | None:
-    """Interpret both standard outputs, unless they are the same anyway."""
-    if _digest(one) == _digest(other):
+def _compare_as_text(
+    comparator: _TextComparator, first: Result, second: Result, max_bytes: int
+) -> bool | None:
+    """Parse and compare both standard outputs, unless they are identical."""
+    if _stdout_digest(first) == _stdout_digest(second):
         return True
-    first, second = _text(one, most), _text(other, most)
-    if first is None or second is None:
+    first_stdout, second_stdout = (
+        _inline_stdout(first, max_bytes),
+        _inline_stdout(second, max_bytes),
+    )
+    if first_stdout is None or second_stdout is None:
         return None
-    return _same(comparator, min(first, second), max(first, second))
+    # Order the pair, so that both directions share one cache entry.
+    return _texts_match(
+        comparator, min(first_stdout, second_stdout), max(first_stdout, second_stdout)
+    )
 
 
 @functools.lru_cache(maxsize=512)
-def _same(comparator: _Texts, one: bytes, other: bytes) -> bool:
-    """The same pairs are asked of again with each result that a task gets."""
+def _texts_match(comparator: _TextComparator, first: bytes, second: bytes) -> bool:
+    """Cached, because the same pairs are compared again whenever a task gets another result."""
     if isinstance(comparator, NumbersComparator):
-        return compare.same_words(_words(one), _words(other), comparator.abs, comparator.rel)
-    return _SAME[type(comparator)](one, other)
+        return compare.same_parsed_tokens(
+            _parse_tokens(first), _parse_tokens(second), comparator.abs, comparator.rel
+        )
+    return _TEXT_MATCHERS[type(comparator)](first, second)
 
 
-@functools.lru_cache(maxsize=MOST_APART)
-def _words(text: bytes) -> tuple[tuple[bytes, float | None], ...]:
-    """Reading the numbers takes longer than comparing them."""
-    return compare.words_of(text)
+@functools.lru_cache(maxsize=MAX_DISTINCT_OUTPUTS)
+def _parse_tokens(text: bytes) -> tuple[tuple[bytes, float | None], ...]:
+    """Cached, because parsing numbers takes longer than comparing them."""
+    return compare.parse_tokens(text)
 
 
-_SAME: Mapping[type, Callable[[bytes, bytes], bool]] = {
+_TEXT_MATCHERS: Mapping[type, Callable[[bytes, bytes], bool]] = {
     LinesComparator: compare.same_lines,
     TokensComparator: compare.same_tokens,
     JsonComparator: compare.same_json,
 }
 
 
-_AGREE: Mapping[type, Callable[[Any, Result, Result, int], bool | None]] = {
-    DefaultComparator: _default,
-    ExactComparator: _exact,
-    LinesComparator: _by_text,
-    TokensComparator: _by_text,
-    NumbersComparator: _by_text,
-    JsonComparator: _by_text,
-    FilesComparator: _files,
-    ProgramComparator: _program,
+_COMPARE_FUNCTIONS: Mapping[type, Callable[[Any, Result, Result, int], bool | None]] = {
+    DefaultComparator: _compare_default,
+    ExactComparator: _compare_exact,
+    LinesComparator: _compare_as_text,
+    TokensComparator: _compare_as_text,
+    NumbersComparator: _compare_as_text,
+    JsonComparator: _compare_as_text,
+    FilesComparator: _compare_files,
+    ProgramComparator: _compare_by_program,
 }
 
 
-def _digest(result: Result) -> str | None:
+def _stdout_digest(result: Result) -> str | None:
     return result.execute.stdout.digest if result.execute else None
 
 
-def _text(result: Result, most: int) -> bytes | None:
-    """Its standard output, where that is at hand and not too large."""
+def _inline_stdout(result: Result, max_bytes: int) -> bytes | None:
+    """Return stdout if it is inline and at most ``max_bytes`` long, otherwise None."""
     if result.execute is None:
         return b""
     inline = result.execute.stdout.inline
-    return None if inline is None or len(inline) > most else inline
+    return None if inline is None or len(inline) > max_bytes else inline

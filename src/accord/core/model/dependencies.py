@@ -1,8 +1,8 @@
-"""Tasks that wait for others: when they begin, when they fail, and what they get.
+"""Task dependencies: when a dependent task starts, when it fails, and which files it receives.
 
-A task has no replica until all of its dependencies have ended. It notes their ends in its own document, with
-the files that they kept, so that it needs nothing of them any more. Dependencies exist before the task does,
-and never change, so tasks cannot wait for each other in a circle.
+A task has no replicas until all its dependencies are done. It copies their outcomes and output files into
+its own document, so that it no longer needs them. Dependencies are immutable and must exist before the
+task does, so there can be no cycles.
 """
 
 from __future__ import annotations
@@ -14,78 +14,94 @@ import msgspec
 from accord.core.model.ids import ExecutorName
 from accord.core.model.result import Content
 from accord.core.model.spec import Dependency, Source, Spec
-from accord.core.model.task import End, Task
+from accord.core.model.task import DependencyOutcome, Task
 
-FIRST_LOOK = 2.0
-"""Seconds after which a new task looks at its dependencies: one may have ended while it was being stored."""
-NEXT_LOOK = 86400.0
-"""Seconds between two later looks. Who ends tells those that wait, so nothing depends on them."""
-MOST_NAMED = 512 << 10
-"""Bytes that the files of all dependencies may take in the document of a task, which is sent in one piece."""
-_FILE = 100
-"""Bytes that a file takes there beside its name."""
-TOO_MANY = "one that kept too many files"
-"""The failure of a dependency whose files have no room in the tasks that wait for it."""
-TELLS = ExecutorName("after:")
-"""The holder (``status.Index.held_by``) of tasks that have ended, and have to tell others of it."""
-
-
-def waits(task: Task) -> bool:
-    """Return whether it waits for a dependency."""
-    return bool(task.spec.after) and not task.error_mask and bool(missing(task))
+FIRST_RECHECK_SECONDS = 2.0
+"""A new task rechecks its dependencies soon, because one may have ended while it was being stored."""
+RECHECK_INTERVAL_SECONDS = 86400.0
+"""Later rechecks are only a safety net, because a dependency notifies its dependents when it ends."""
+MAX_DEPENDENCY_FILES_BYTES = 512 << 10
+"""The space for all dependencies' file entries in a task's document, which is sent as one message."""
+_FILE_ENTRY_OVERHEAD_BYTES = 100
+TOO_MANY_FILES = "one that kept too many files"
+"""The failure recorded for a dependency whose file entries do not fit in the dependent task."""
+NOTIFY_DEPENDENTS_HOLDER = ExecutorName("after:")
+"""The pseudo-holder (``status.TaskIndex.held_by``) of done tasks that must still notify their dependents."""
 
 
-def missing(task: Task) -> list[Dependency]:
-    """Return the dependencies that have not ended, as far as the task knows."""
-    ended = {end.id for end in task.ended}
-    return [one for one in task.spec.after if one.id not in ended]
+def is_blocked(task: Task) -> bool:
+    """Return whether the task is waiting for a dependency."""
+    return bool(task.spec.after) and not task.error_mask and bool(unfinished_dependencies(task))
 
 
-def broken(task: Task) -> End | None:
-    """Return the end of the first dependency without which the task cannot begin, or None."""
-    needed = {one.id for one in task.spec.after if one.on == "success"}
-    ended = (end for end in task.ended if end.failed)
-    return next((end for end in ended if end.id in needed or end.failed == TOO_MANY), None)
+def unfinished_dependencies(task: Task) -> list[Dependency]:
+    """Return the dependencies whose outcome the task has not recorded yet."""
+    ended = {outcome.id for outcome in task.ended}
+    return [dependency for dependency in task.spec.after if dependency.id not in ended]
 
 
-def fitting(ended: Iterable[End]) -> tuple[End, ...]:
-    """Return the ends as a task can have them: one with too many files has none, and counts as failed."""
-    found, room = [], MOST_NAMED
-    for end in ended:
-        files = end.files.items()
-        size = sum(len(p.encode()) + len(c.inline or b"") + _FILE for p, c in files)
-        if size > room:
-            end = msgspec.structs.replace(end, files={}, failed=TOO_MANY)  # as it fits
+def failed_dependency(task: Task) -> DependencyOutcome | None:
+    """Return the first outcome that prevents the task from ever starting, or None."""
+    must_succeed = {dependency.id for dependency in task.spec.after if dependency.on == "success"}
+    failed = (outcome for outcome in task.ended if outcome.failed)
+    return next(
+        (
+            outcome
+            for outcome in failed
+            if outcome.id in must_succeed or outcome.failed == TOO_MANY_FILES
+        ),
+        None,
+    )
+
+
+def fit_outcomes(outcomes: Iterable[DependencyOutcome]) -> tuple[DependencyOutcome, ...]:
+    """Fit outcomes into a task's document. One whose files do not fit loses them and counts as failed."""
+    fitted, remaining_bytes = [], MAX_DEPENDENCY_FILES_BYTES
+    for outcome in outcomes:
+        files = outcome.files.items()
+        size = sum(
+            len(path.encode()) + len(file.inline or b"") + _FILE_ENTRY_OVERHEAD_BYTES
+            for path, file in files
+        )
+        if size > remaining_bytes:
+            outcome = msgspec.structs.replace(outcome, files={}, failed=TOO_MANY_FILES)
         else:
-            room -= size
-        found.append(end)
-    return tuple(found)
+            remaining_bytes -= size
+        fitted.append(outcome)
+    return tuple(fitted)
 
 
-def holder(id_: str) -> ExecutorName:
-    """Return the name by which a store finds those that wait for a task or batch. No executor has it."""
-    return ExecutorName(f"{TELLS}{id_}")
+def dependency_holder(dependency_id: str) -> ExecutorName:
+    """Return the pseudo-holder that indexes the dependents of a task or batch. No executor has this name."""
+    return ExecutorName(f"{NOTIFY_DEPENDENTS_HOLDER}{dependency_id}")
 
 
-def holders(task: Task, *, done: bool) -> set[ExecutorName]:
-    """Return by whom a task is held beside executors."""
+def dependency_holders(task: Task, *, done: bool) -> set[ExecutorName]:
+    """Return the task's holders other than executors."""
     if done:
-        return {TELLS} if task.awaited else set()
-    return {holder(one.id) for one in missing(task)} if waits(task) else set()
+        return {NOTIFY_DEPENDENTS_HOLDER} if task.awaited else set()
+    return (
+        {dependency_holder(dependency.id) for dependency in unfinished_dependencies(task)}
+        if is_blocked(task)
+        else set()
+    )
 
 
-def whole_spec(task: Task) -> Spec:
-    """Return the description with the files of its dependencies. A file of its own is not replaced."""
+def spec_with_dependency_files(task: Task) -> Spec:
+    """Return the spec with its dependencies' output files added. The task's own files take precedence."""
     if not task.spec.after:
         return task.spec
-    folders = {one.id: one.folder.strip("/") for one in task.spec.after}
-    found: dict[str, Content] = {}
-    for end in task.ended:
-        folder = folders.get(end.id, "")
-        found |= {f"{folder}/{path}" if folder else path: c for path, c in end.files.items()}
+    directories = {dependency.id: dependency.folder.strip("/") for dependency in task.spec.after}
+    files: dict[str, Content] = {}
+    for outcome in task.ended:
+        directory = directories.get(outcome.id, "")
+        files |= {
+            f"{directory}/{path}" if directory else path: file
+            for path, file in outcome.files.items()
+        }
     source = task.spec.source or Source()
-    if found:
-        source = msgspec.structs.replace(source, files=found | dict(source.files))
+    if files:
+        source = msgspec.structs.replace(source, files=files | dict(source.files))
     return msgspec.structs.replace(
-        task.spec, after=(), source=source if found else task.spec.source
+        task.spec, after=(), source=source if files else task.spec.source
     )

@@ -1,6 +1,6 @@
-"""The tree of errors. The docstring of a class is its default message; its code is stable.
+"""The error hierarchy. A class's docstring is its default message, and its ``code`` is stable.
 
-``retry`` says whether the same call may succeed later; ``fields`` are facts for a program.
+``retry`` says whether the same call may succeed later. ``fields`` holds machine-readable details.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ from typing import ClassVar
 
 
 class AccordError(Exception):
-    """Accord has an internal error. The logs of the platform have the details."""
+    """Accord has an internal error. The server logs have the details."""
 
     code: ClassVar[str] = "internal"
     retry: ClassVar[bool] = False
@@ -27,7 +27,7 @@ class Invalid(AccordError):
 
 
 class NotYet(AccordError):
-    """This version of Accord does not do that yet."""
+    """This version of Accord does not support that yet."""
 
     code = "not_yet"
 
@@ -69,7 +69,7 @@ class TooLarge(AccordError):
 
 
 class StorageFull(AccordError):
-    """There is no room for this. Delete done tasks that you no longer need: accord purge --done"""
+    """There is not enough storage. Delete done tasks that you no longer need: accord purge --done"""
 
     code = "storage_full"
 
@@ -106,41 +106,41 @@ class Superseded(AccordError):
 
 
 class Unavailable(AccordError):
-    """The platform does not answer now. Try again in a moment."""
+    """The server is temporarily unavailable. Try again in a moment."""
 
     code = "unavailable"
     retry = True
 
 
 class Corrupt(AccordError):
-    """Stored or received data cannot be read. The logs of the platform say more."""
+    """Stored or received data cannot be read. The server logs have the details."""
 
     code = "corrupt"
 
 
 class SandboxError(AccordError):
-    """The box could not run the program. ``accord doctor`` shows what is missing on the machine."""
+    """The sandbox could not run the program. ``accord doctor`` shows what is missing on the machine."""
 
     code = "sandbox"
     retry = True
 
 
 class JudgeBroke(SandboxError):
-    """The program that judges a problem broke on the output. Accord judges it once more."""
+    """The problem's checker failed on this output. Accord grades it once more."""
 
 
 class InvalidTransition(AccordError):
-    """An event that cannot follow the item's state. This is a fault of Accord itself."""
+    """This event is not allowed in the current state. This is a bug in Accord."""
 
     code = "invalid_transition"
 
 
-def all_errors() -> dict[str, type[AccordError]]:
-    found: dict[str, type[AccordError]] = {AccordError.code: AccordError}
-    waiting = list(AccordError.__subclasses__())
-    while waiting:
-        cls = waiting.pop()
-        if "code" in vars(cls):  # one without stands for its parent's
-            found[cls.code] = cls
-        waiting.extend(cls.__subclasses__())
-    return found
+def errors_by_code() -> dict[str, type[AccordError]]:
+    by_code: dict[str, type[AccordError]] = {AccordError.code: AccordError}
+    unvisited = list(AccordError.__subclasses__())
+    while unvisited:
+        cls = unvisited.pop()
+        if "code" in vars(cls):  # a class without its own code is reported as its parent
+            by_code[cls.code] = cls
+        unvisited.extend(cls.__subclasses__())
+    return by_code

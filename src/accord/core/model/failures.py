@@ -1,9 +1,9 @@
-"""Name what went wrong, and decide what is tried again: how often, how soon, where, with how much memory.
+"""Classify failures, and decide on retries: how often, how soon, where and with how much memory.
 
-One table names exceptions, signals, limits and exit codes by a class and a stable code. By itself the
-platform only retries what the infrastructure failed at, and what failed by the network that a task may use.
-What a program did is a result. A task's ``retry`` may ask for more, or less. As long as there are attempts
-left, the replica is *retried*: its result can be read, and counts for nothing.
+One table maps exceptions, signals, limits and exit codes to a failure class and a stable code. By default
+only infrastructure failures are retried, and network errors of tasks that may use the network; anything
+else that a program does is a result. A task's ``retry`` rules override this. While attempts remain, a
+failed replica gets the outcome *retried*: its result can be read but does not count.
 """
 
 from __future__ import annotations
@@ -14,18 +14,25 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 
 import msgspec
 
-from accord.core.model.masking import masked
+from accord.core.model.masking import mask_secrets
 from accord.core.model.policy import Policy
 from accord.core.model.replica import Outcome, Replica, ReplicaState
-from accord.core.model.result import ErrorClass, Raised, Result, StackFrame, StepResult, Verdict
-from accord.core.model.spec import MASK, RetryRule, Spec
+from accord.core.model.result import (
+    ErrorClass,
+    ExceptionInfo,
+    Result,
+    StackFrame,
+    StepResult,
+    Verdict,
+)
+from accord.core.model.spec import SECRET_MASK, RetryRule, Spec
 from accord.core.model.task import NEVER, ErrorMask, Task
 
 FailureClass = ErrorClass | Verdict
 
 
-class By(enum.StrEnum):
-    """The signs of a failure, in the order in which they are looked for."""
+class FailureSource(enum.StrEnum):
+    """The evidence that identifies a failure, in order of precedence."""
 
     CHECK = "check"
     LIMIT = "limit"
@@ -36,95 +43,113 @@ class By(enum.StrEnum):
 
 
 class FailureKind(msgspec.Struct, frozen=True):
-    """A row of the table."""
+    """A row of the failure table."""
 
-    by: By
-    what: str
-    """The name of an exception's class or of a limit, a number, or ``any``."""
-    fails_as: FailureClass
+    source: FailureSource
+    key: str
+    """An exception class name, a limit name, a signal number, an exit code, or ``any``."""
+    failure_class: FailureClass
     code: str
-    meaning: str
-    says: str = ""
-    """A text that the exception's message must hold besides."""
+    description: str
+    message_contains: str = ""
+    """A substring that the exception's message must also contain."""
 
 
-def _rows(
-    by: By, fails_as: FailureClass, *rows: tuple[str, str, str], says: str = ""
+def _failure_kinds(
+    source: FailureSource,
+    failure_class: FailureClass,
+    *rows: tuple[str, str, str],
+    message_contains: str = "",
 ) -> list[FailureKind]:
-    """Return the failures of one class; each row has ``what``, ``code`` and ``meaning``."""
-    return [FailureKind(by, what, fails_as, code, meaning, says) for what, code, meaning in rows]
+    """Build the table rows of one failure class from (key, code, description) tuples."""
+    return [
+        FailureKind(source, key, failure_class, code, description, message_contains)
+        for key, code, description in rows
+    ]
 
 
-def _network(code: str, meaning: str, *names: str, says: str = "") -> list[FailureKind]:
-    rows = ((name, code, meaning) for name in names)
-    return _rows(By.EXCEPTION, ErrorClass.NETWORK_FAIL, *rows, says=says)
+def _network_failures(
+    code: str, description: str, *names: str, message_contains: str = ""
+) -> list[FailureKind]:
+    rows = ((name, code, description) for name in names)
+    return _failure_kinds(
+        FailureSource.EXCEPTION, ErrorClass.NETWORK_FAIL, *rows, message_contains=message_contains
+    )
 
 
 _RUNTIME = Verdict.RUNTIME_ERROR
 _NO_ROUTE = "The network or host cannot be reached."
 
-FAILURES: tuple[FailureKind, ...] = (
-    *_rows(
-        By.CHECK,
+FAILURE_KINDS: tuple[FailureKind, ...] = (
+    *_failure_kinds(
+        FailureSource.CHECK,
         Verdict.WRONG_ANSWER,
         ("answer", "wrong_answer", "The output is not the expected one."),
     ),
-    *_rows(
-        By.CHECK,
+    *_failure_kinds(
+        FailureSource.CHECK,
         Verdict.FORMAT_ERROR,
-        ("form", "wrong_form", "The output does not have the right form."),
+        ("form", "wrong_form", "The output has the wrong format."),
     ),
-    *_rows(
-        By.LIMIT,
+    *_failure_kinds(
+        FailureSource.LIMIT,
         Verdict.TIME_LIMIT,
         ("wall", "wall_limit", "The program ran too long."),
         ("cpu", "cpu_limit", "The program used too much CPU time."),
     ),
-    *_rows(
-        By.LIMIT,
+    *_failure_kinds(
+        FailureSource.LIMIT,
         Verdict.MEMORY_LIMIT,
         ("memory", "memory_limit", "The program used too much memory."),
     ),
-    *_rows(
-        By.LIMIT, Verdict.OUTPUT_LIMIT, ("output", "output_limit", "The program printed too much.")
+    *_failure_kinds(
+        FailureSource.LIMIT,
+        Verdict.OUTPUT_LIMIT,
+        ("output", "output_limit", "The program printed too much."),
     ),
-    *_rows(
-        By.LIMIT,
+    *_failure_kinds(
+        FailureSource.LIMIT,
         Verdict.DISK_LIMIT,
         ("file", "file_limit", "The program wrote a file that is too large."),
         ("disk", "disk_limit", "The program wrote too much to disk."),
     ),
-    *_rows(
-        By.LIMIT,
+    *_failure_kinds(
+        FailureSource.LIMIT,
         _RUNTIME,
         ("processes", "process_limit", "The program needs more processes than allowed."),
         ("open_files", "open_files_limit", "The program opened too many files."),
     ),
-    *_network(
+    *_network_failures(
         "name_not_found", "The name of the host was not found.", "socket.gaierror", "socket.herror"
     ),
-    *_network("connection_refused", "The connection was refused.", "ConnectionRefusedError"),
-    *_network(
+    *_network_failures(
+        "connection_refused", "The connection was refused.", "ConnectionRefusedError"
+    ),
+    *_network_failures(
         "connection_lost",
         "The other side closed the connection.",
         *("ConnectionResetError", "ConnectionAbortedError", "ConnectionError"),
     ),
-    *_network("network_timeout", "No answer came in time.", "TimeoutError", says="timed out"),
-    *_network("network_timeout", "No answer came in time.", "socket.timeout"),
-    *_network("unreachable", _NO_ROUTE, "OSError", says="Network is unreachable"),
-    *_network("unreachable", _NO_ROUTE, "OSError", says="No route to host"),
-    *_network("tls", "No secure connection could be made.", "ssl.SSLError"),
-    *_network(
+    *_network_failures(
+        "network_timeout", "The request timed out.", "TimeoutError", message_contains="timed out"
+    ),
+    *_network_failures("network_timeout", "The request timed out.", "socket.timeout"),
+    *_network_failures(
+        "unreachable", _NO_ROUTE, "OSError", message_contains="Network is unreachable"
+    ),
+    *_network_failures("unreachable", _NO_ROUTE, "OSError", message_contains="No route to host"),
+    *_network_failures("tls", "No secure connection could be made.", "ssl.SSLError"),
+    *_network_failures(
         "http_status",
-        "The server answered with an error.",
+        "The server responded with an error.",
         *("urllib.error.HTTPError", "requests.exceptions.HTTPError", "httpx.HTTPStatusError"),
         "aiohttp.client_exceptions.ClientResponseError",
     ),
-    *_rows(
-        By.EXCEPTION,
+    *_failure_kinds(
+        FailureSource.EXCEPTION,
         _RUNTIME,
         *(
-            (name, "bad_address", "The address is not valid.")
+            (name, "bad_address", "The URL is not valid.")
             for name in (
                 "http.client.InvalidURL",
                 "requests.exceptions.InvalidURL",
@@ -134,7 +159,7 @@ FAILURES: tuple[FailureKind, ...] = (
             )
         ),
     ),
-    *_network(
+    *_network_failures(
         "http",
         "A request over HTTP failed.",
         *("urllib.error.URLError", "http.client.HTTPException"),
@@ -142,8 +167,8 @@ FAILURES: tuple[FailureKind, ...] = (
         *("requests.exceptions.RequestException", "urllib3.exceptions.HTTPError"),
         *("httpx.TransportError", "httpx.HTTPError", "aiohttp.client_exceptions.ClientError"),
     ),
-    *_rows(
-        By.EXCEPTION,
+    *_failure_kinds(
+        FailureSource.EXCEPTION,
         _RUNTIME,
         ("MemoryError", "out_of_memory", "Python ran out of memory."),
         ("RecursionError", "recursion", "The recursion is too deep."),
@@ -152,8 +177,8 @@ FAILURES: tuple[FailureKind, ...] = (
         ("EOFError", "input_ended", "The program expected more input."),
         ("any", "exception", "Any other exception."),
     ),
-    *_rows(
-        By.SIGNAL,
+    *_failure_kinds(
+        FailureSource.SIGNAL,
         _RUNTIME,
         ("4", "illegal_instruction", "SIGILL"),
         ("6", "aborted", "SIGABRT: the program aborted, for example after a failed assertion."),
@@ -164,22 +189,22 @@ FAILURES: tuple[FailureKind, ...] = (
         ("13", "broken_pipe", "SIGPIPE: the program wrote to a closed pipe."),
         ("any", "signal", "Any other signal."),
     ),
-    *_rows(
-        By.EXIT_CODE,
+    *_failure_kinds(
+        FailureSource.EXIT_CODE,
         _RUNTIME,
         ("126", "not_executable", "The command cannot be run."),
         ("127", "command_not_found", "There is no such command."),
         ("any", "exit_code", "Any other exit code but 0."),
     ),
-    *_rows(
-        By.EXIT_CODE,
+    *_failure_kinds(
+        FailureSource.EXIT_CODE,
         Verdict.COMPILE_ERROR,
         ("compile", "compile_error", "The program does not compile."),
     ),
     *(
-        FailureKind(By.EXECUTOR, what, fails_as, code, meaning)
+        FailureKind(FailureSource.EXECUTOR, what, fails_as, code, meaning)
         for what, fails_as, code, meaning in (
-            ("box", ErrorClass.INTERNAL_FAIL, "internal", "The box or the executor failed."),
+            ("box", ErrorClass.INTERNAL_FAIL, "internal", "The sandbox or the executor failed."),
             ("network", ErrorClass.NETWORK_FAIL, "network", "The network of the executor failed."),
             (
                 "room",
@@ -187,151 +212,183 @@ FAILURES: tuple[FailureKind, ...] = (
                 "resources",
                 "The machine had no free memory or disk space.",
             ),
-            ("silence", ErrorClass.LOST, "lost", "The executor stopped answering."),
+            ("silence", ErrorClass.LOST, "lost", "The executor stopped responding."),
             (
                 "judge",
                 ErrorClass.JUDGE_FAIL,
                 "judge",
-                "The judge of a problem broke on the output.",
+                "The problem's checker failed on the output.",
             ),
             ("input", ErrorClass.BAD_INPUT, "bad_input", "The files of the task cannot be used."),
         )
     ),
 )
-"""Of several rows that fit the first holds; of an exception's classes, the most special."""
+"""The first matching row wins. For an exception, its most specific class is tried first."""
 
 NETWORK_OFF = FailureKind(
-    By.EXCEPTION,
+    FailureSource.EXCEPTION,
     "network",
     _RUNTIME,
     "network_off",
     "The network is off for this task.",
 )
-"""The failure that stands for all of network_fail where the task's network is off."""
+"""Replaces any network_fail if the task has no network access."""
 
-VERDICTS: Mapping[str, Verdict] = {
-    known.what: known.fails_as
-    for known in FAILURES
-    if known.by is By.LIMIT
-    and isinstance(known.fails_as, Verdict)
-    and known.fails_as is not _RUNTIME
+VERDICT_BY_LIMIT: Mapping[str, Verdict] = {
+    known.key: known.failure_class
+    for known in FAILURE_KINDS
+    if known.source is FailureSource.LIMIT
+    and isinstance(known.failure_class, Verdict)
+    and known.failure_class is not _RUNTIME
 }
-"""By limits that are a verdict of their own, whatever the program made of it."""
+"""The limits that determine the verdict when they are hit, however the program exits."""
 
-CODES = frozenset(known.code for known in (*FAILURES, NETWORK_OFF))
-CLASSES = frozenset(str(known.fails_as) for known in FAILURES)
+FAILURE_CODES = frozenset(known.code for known in (*FAILURE_KINDS, NETWORK_OFF))
+FAILURE_CLASSES = frozenset(str(known.failure_class) for known in FAILURE_KINDS)
 
 
-def failure_of(spec: Spec, replica: Replica) -> FailureKind | None:
-    """Return what a replica failed by; None where it did not, or is not over."""
+def classify_replica(spec: Spec, replica: Replica) -> FailureKind | None:
+    """Return how a replica failed, or None if it did not fail or is not over."""
     if replica.result is not None:
-        return cause_of(replica.result, network=spec.network)
+        return classify_result(replica.result, network=spec.network)
     if replica.error_class is None:
         return None
-    return next(k for k in FAILURES if k.by is By.EXECUTOR and k.fails_as is replica.error_class)
+    return next(
+        kind
+        for kind in FAILURE_KINDS
+        if kind.source is FailureSource.EXECUTOR and kind.failure_class is replica.error_class
+    )
 
 
-def cause_of(result: Result, *, network: bool) -> FailureKind | None:
-    """Return what a program failed by; None where its verdict is ok. ``network`` is whether it may use it."""
+def classify_result(result: Result, *, network: bool) -> FailureKind | None:
+    """Return how a program failed, or None if its verdict is ok. ``network``: whether it had network
+    access.
+    """
     verdict = result.verdict
     if verdict is Verdict.OK:
         return None
     if verdict in (Verdict.WRONG_ANSWER, Verdict.FORMAT_ERROR):
-        return next(known for known in FAILURES if known.fails_as is verdict)
+        return next(kind for kind in FAILURE_KINDS if kind.failure_class is verdict)
     if verdict is Verdict.COMPILE_ERROR:
-        return _first(By.EXIT_CODE, "compile")
+        return _find_kind(FailureSource.EXIT_CODE, "compile")
     step = result.execute or result.compile or StepResult()
-    if step.limit is not None and (found := _first(By.LIMIT, step.limit)):
-        return found
+    if step.limit is not None and (failure := _find_kind(FailureSource.LIMIT, step.limit)):
+        return failure
     if step.raised is not None:
-        found = _of_exception(step.raised)
-        return NETWORK_OFF if found.fails_as is ErrorClass.NETWORK_FAIL and not network else found
+        failure = _classify_exception(step.raised)
+        return (
+            NETWORK_OFF
+            if failure.failure_class is ErrorClass.NETWORK_FAIL and not network
+            else failure
+        )
     if step.signal is not None:
-        return _first(By.SIGNAL, str(step.signal)) or _first(By.SIGNAL, "any")
-    return _first(By.EXIT_CODE, str(step.exit_code)) or _first(By.EXIT_CODE, "any")
+        return _find_kind(FailureSource.SIGNAL, str(step.signal)) or _find_kind(
+            FailureSource.SIGNAL, "any"
+        )
+    return _find_kind(FailureSource.EXIT_CODE, str(step.exit_code)) or _find_kind(
+        FailureSource.EXIT_CODE, "any"
+    )
 
 
-def _first(by: By, what: str) -> FailureKind | None:
-    return _BY_WHAT.get((by, what))
+def _find_kind(source: FailureSource, key: str) -> FailureKind | None:
+    return _KIND_BY_KEY.get((source, key))
 
 
-_BY_WHAT = {(known.by, known.what): known for known in reversed(FAILURES)}
-_BY_CLASS: dict[str, list[FailureKind]] = {}
-for _known in FAILURES:
-    if _known.by is By.EXCEPTION:
-        _BY_CLASS.setdefault(_known.what, []).append(_known)
+_KIND_BY_KEY = {(known.source, known.key): known for known in reversed(FAILURE_KINDS)}
+_KINDS_BY_EXCEPTION: dict[str, list[FailureKind]] = {}
+for _kind in FAILURE_KINDS:
+    if _kind.source is FailureSource.EXCEPTION:
+        _KINDS_BY_EXCEPTION.setdefault(_kind.key, []).append(_kind)
 
 
-def _of_exception(raised: Raised) -> FailureKind:
-    for kind in (*raised.kinds, "any"):
-        for known in _BY_CLASS.get(kind, ()):
-            if known.says in raised.message:
-                return known
-    return _BY_CLASS["any"][0]
+def _classify_exception(exception: ExceptionInfo) -> FailureKind:
+    for class_name in (*exception.kinds, "any"):
+        for failure in _KINDS_BY_EXCEPTION.get(class_name, ()):
+            if failure.message_contains in exception.message:
+                return failure
+    return _KINDS_BY_EXCEPTION["any"][0]
 
 
-# -- records of exceptions ---------------------------------------------------------------
+# -- exception records --- ---------------------------------------------------------------
 
-_RECORD = msgspec.json.Decoder(Raised)
-_TYPE, _MESSAGE, _KINDS, _FRAMES, _LOCALS, _TEXT = 200, 2_000, 12, 20, 12, 100
-_FILE = 300
-_SECRET = 6
-"""Characters by which a secret is recognised, also where it was cut short."""
+_EXCEPTION_DECODER = msgspec.json.Decoder(ExceptionInfo)
+_MAX_TYPE_CHARS, _MAX_MESSAGE_CHARS, _MAX_CLASSES, _MAX_FRAMES, _MAX_LOCALS, _MAX_TEXT_CHARS = (
+    200,
+    2_000,
+    12,
+    20,
+    12,
+    100,
+)
+_MAX_PATH_CHARS = 300
+_SECRET_PREFIX_CHARS = 6
+"""Secrets are recognized by a prefix, because the values of locals may be truncated."""
 
 
-def read_record(data: bytes, secrets: Collection[str]) -> Raised | None:
-    """Return a program's record of its exception, bounded and without ``secrets``; None if it is nonsense."""
+def parse_exception_info(data: bytes, secrets: Collection[str]) -> ExceptionInfo | None:
+    """Parse a program's exception record, mask ``secrets`` and truncate it. Return None if it is
+    malformed.
+    """
     try:
-        found = _RECORD.decode(data)
+        exception = _EXCEPTION_DECODER.decode(data)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
         return None
-    signs = [_bare(repr(secret)[1:-1])[:_SECRET] for secret in secrets if secret]
-    message = masked(found.message, secrets, cut=len(found.message) >= _MESSAGE)
-    frames = tuple(_masked(frame, signs) for frame in found.frames)
-    return bounded_record(msgspec.structs.replace(found, message=message, frames=frames))
+    prefixes = [
+        _strip_backslashes(repr(secret)[1:-1])[:_SECRET_PREFIX_CHARS]
+        for secret in secrets
+        if secret
+    ]
+    message = mask_secrets(
+        exception.message, secrets, truncated=len(exception.message) >= _MAX_MESSAGE_CHARS
+    )
+    frames = tuple(_mask_locals(frame, prefixes) for frame in exception.frames)
+    return truncate_exception_info(
+        msgspec.structs.replace(exception, message=message, frames=frames)
+    )
 
 
-def _masked(frame: StackFrame, signs: list[str]) -> StackFrame:
-    shown = {
-        name: MASK if any(sign in _bare(text) for sign in signs) else text
+def _mask_locals(frame: StackFrame, secret_prefixes: list[str]) -> StackFrame:
+    masked_locals = {
+        name: SECRET_MASK
+        if any(prefix in _strip_backslashes(text) for prefix in secret_prefixes)
+        else text
         for name, text in frame.locals.items()
     }
-    return msgspec.structs.replace(frame, locals=shown)
+    return msgspec.structs.replace(frame, locals=masked_locals)
 
 
-def _bare(text: str) -> str:
-    """Without backslashes: whether a quote has one depends on what else the text holds."""
+def _strip_backslashes(text: str) -> str:
+    """Whether ``repr`` escapes a quote depends on the rest of the string, so compare without backslashes."""
     return text.replace("\\", "")
 
 
-def bounded_record(raised: Raised) -> Raised:
-    """A record as an executor tells it, no larger than any should be."""
-    return Raised(
-        type=raised.type[:_TYPE],
-        message=raised.message[:_MESSAGE],
-        kinds=tuple(kind[:_TYPE] for kind in raised.kinds[:_KINDS]),
+def truncate_exception_info(exception: ExceptionInfo) -> ExceptionInfo:
+    """Limit the size of every part of an untrusted exception record."""
+    return ExceptionInfo(
+        type=exception.type[:_MAX_TYPE_CHARS],
+        message=exception.message[:_MAX_MESSAGE_CHARS],
+        kinds=tuple(kind[:_MAX_TYPE_CHARS] for kind in exception.kinds[:_MAX_CLASSES]),
         frames=tuple(
             StackFrame(
-                file=frame.file[-_FILE:],
+                file=frame.file[-_MAX_PATH_CHARS:],
                 line=min(max(frame.line, 0), 1 << 31),
-                function=frame.function[:_TEXT],
+                function=frame.function[:_MAX_TEXT_CHARS],
                 locals={
-                    name[:_TEXT]: text[:_TEXT]
-                    for name, text in list(frame.locals.items())[:_LOCALS]
+                    name[:_MAX_TEXT_CHARS]: text[:_MAX_TEXT_CHARS]
+                    for name, text in list(frame.locals.items())[:_MAX_LOCALS]
                 },
             )
-            for frame in raised.frames[:_FRAMES]
+            for frame in exception.frames[:_MAX_FRAMES]
         ),
     )
 
 
-# -- which failures are tried again ------------------------------------------------------
+# -- which failures are retried --- ------------------------------------------------------
 
 
-DEFAULTS: Mapping[str, RetryRule] = {str(ErrorClass.NETWORK_FAIL): RetryRule(attempts=3)}
-"""The rules that hold though nobody asked for them."""
+DEFAULT_RETRY_RULES: Mapping[str, RetryRule] = {str(ErrorClass.NETWORK_FAIL): RetryRule(attempts=3)}
 
-FAULTS = frozenset(
+FAILED_OUTCOMES = frozenset(
     {
         Outcome.CLIENT_ERROR,
         Outcome.NO_REPLY,
@@ -341,9 +398,9 @@ FAULTS = frozenset(
         Outcome.RETRIED,
     }
 )
-"""Outcomes of attempts that came to nothing. An unneeded or handed-back replica was no attempt."""
+"""The outcomes of failed attempts. A replica that was not needed or was handed back is not an attempt."""
 
-_BY_INFRASTRUCTURE = {
+_ERROR_BIT_BY_OUTCOME = {
     Outcome.CLIENT_ERROR: ErrorMask.TOO_MANY_ERRORS,
     Outcome.NO_REPLY: ErrorMask.TOO_MANY_LOST,
     Outcome.DETACHED: ErrorMask.TOO_MANY_LOST,
@@ -357,209 +414,219 @@ class NextAttempt(msgspec.Struct, frozen=True):
     delay: float = 0.0
     """Seconds before it may be sent."""
     memory: int = 0
-    """Bytes for its execute step; 0: as the task has it."""
+    """The execute step's memory limit in bytes; 0 to use the spec's."""
 
 
-def faults(replicas: Iterable[Replica]) -> int:
-    return sum(r.outcome in FAULTS for r in replicas)
+def count_failed_attempts(replicas: Iterable[Replica]) -> int:
+    return sum(r.outcome in FAILED_OUTCOMES for r in replicas)
 
 
-# -- what a task asks for ----------------------------------------------------------------
+# -- a task's retry rules ----------------------------------------------------------------
 
 
-def rule_of(
-    spec: Spec, known: FailureKind, exit_code: int | None = None
+def retry_rule_for(
+    spec: Spec, failure: FailureKind, exit_code: int | None = None
 ) -> tuple[str, RetryRule] | None:
-    """By which of its names a failure is tried again, and how; None where it is not."""
-    for name in (f"exit:{exit_code}", known.code, str(known.fails_as)):
-        found = spec.retry.get(name) or DEFAULTS.get(name)
-        if found is not None:
-            return name, found
+    """Return the (key, rule) that retries a failure, or None. Tries exit:N, then its code, then its class."""
+    for name in (f"exit:{exit_code}", failure.code, str(failure.failure_class)):
+        rule = spec.retry.get(name) or DEFAULT_RETRY_RULES.get(name)
+        if rule is not None:
+            return name, rule
     return None
 
 
-def rule_after(spec: Spec, replica: Replica) -> tuple[str, RetryRule] | None:
-    """The same, of a replica that is over."""
-    known = failure_of(spec, replica)
+def retry_rule_for_replica(spec: Spec, replica: Replica) -> tuple[str, RetryRule] | None:
+    """Return the (key, rule) that retries a finished replica, or None."""
+    failure = classify_replica(spec, replica)
     step = replica.result.execute if replica.result else None
-    return rule_of(spec, known, step.exit_code if step else None) if known else None
+    return retry_rule_for(spec, failure, step.exit_code if step else None) if failure else None
 
 
-def retry_cause(task: Task, result: Result, now: float, policy: Policy) -> dict[str, object] | None:
-    """Return the fields that the replica takes if its result is to be tried again, in time; else None."""
-    known = cause_of(result, network=task.spec.network)
-    if known is None or task.error_mask or task.canonical is not None:
+def retry_fields(
+    task: Task, result: Result, now: float, policy: Policy
+) -> dict[str, object] | None:
+    """Return the fields to set on the replica if its result is to be retried before the deadline, else
+    None.
+    """
+    failure = classify_result(result, network=task.spec.network)
+    if failure is None or task.error_mask or task.canonical is not None:
         return None
     step = result.execute or result.compile
-    found = rule_of(task.spec, known, step.exit_code if step else None)
-    if found is None:
+    match = retry_rule_for(task.spec, failure, step.exit_code if step else None)
+    if match is None:
         return None
-    name, rule = found
-    spent = _spent(task, name)
-    tried = sum(r.outcome is not Outcome.DIDNT_NEED for r in task.replicas)
-    if spent >= rule.attempts or tried >= task.spec.redundancy.max_total_replicas:
+    name, rule = match
+    retries_used = _count_failures_for_rule(task, name)
+    attempts = sum(r.outcome is not Outcome.DIDNT_NEED for r in task.replicas)
+    if retries_used >= rule.attempts or attempts >= task.spec.redundancy.max_total_replicas:
         return None
-    wished = task.spec.deadline
-    deadline = NEVER if wished is None else task.add_time + wished
-    if now + _delay(task, rule, spent + 1, policy) >= deadline:
+    timeout = task.spec.deadline
+    deadline = NEVER if timeout is None else task.add_time + timeout
+    if now + _retry_delay(task, rule, retries_used + 1, policy) >= deadline:
         return None
-    error_class = known.fails_as if isinstance(known.fails_as, ErrorClass) else None
-    return {"error_class": error_class, "message": cause_text(known, result)}
+    error_class = failure.failure_class if isinstance(failure.failure_class, ErrorClass) else None
+    return {"error_class": error_class, "message": describe_failure(failure, result)}
 
 
-def _spent(task: Task, name: str) -> int:
-    rules = (rule_after(task.spec, r) for r in task.replicas if r.outcome in FAULTS)
+def _count_failures_for_rule(task: Task, name: str) -> int:
+    rules = (
+        retry_rule_for_replica(task.spec, r) for r in task.replicas if r.outcome in FAILED_OUTCOMES
+    )
     return sum(rule is not None and rule[0] == name for rule in rules)
 
 
-def cause_text(known: FailureKind, result: Result) -> str:
+def describe_failure(failure: FailureKind, result: Result) -> str:
     step = result.execute or result.compile
     if step is not None and step.raised is not None:
         return f"{step.raised.type}: {step.raised.message}"[:500].rstrip(": ")
     if step is not None and step.exit_code and step.limit is None:
         return f"It ended with exit code {step.exit_code}."
-    return known.meaning
+    return failure.description
 
 
-def exhausted(task: Task) -> int:
-    """Which bits of ErrorMask the task's own rules call for, of what the infrastructure did."""
+def exhausted_retries_mask(task: Task) -> int:
+    """Return the ErrorMask bits for infrastructure failures that have used up the task's own retry rules."""
     mask = 0
     if not task.spec.retry:
         return mask
     counts: dict[str, int] = {}
     for replica in task.replicas:
-        bit = _BY_INFRASTRUCTURE.get(replica.outcome) if replica.outcome else None
-        found = rule_after(task.spec, replica) if bit else None
-        if bit and found:
-            name, rule = found
+        bit = _ERROR_BIT_BY_OUTCOME.get(replica.outcome) if replica.outcome else None
+        match = retry_rule_for_replica(task.spec, replica) if bit else None
+        if bit and match:
+            name, rule = match
             counts[name] = counts.get(name, 0) + 1
             mask |= bit if counts[name] > rule.attempts else 0
     return mask
 
 
-# -- the attempt that follows ------------------------------------------------------------
+# -- the next attempt ------- ------------------------------------------------------------
 
 
 def next_attempt(task: Task, policy: Policy) -> NextAttempt:
-    """Return the delay and the memory of the next attempt, by what became of those before it."""
-    latest = latest_fault(task)
+    """Return the delay and memory limit of the next attempt, based on the previous ones."""
+    latest = latest_failed_attempt(task)
     if latest is None:
         return NextAttempt()
-    found = rule_after(task.spec, latest)
-    if found is None:
-        count, had = faults(task.replicas), max(r.memory for r in task.replicas)
-        return NextAttempt(_jittered(task, count, after_faults(count, policy), policy), had)
-    name, rule = found
-    return NextAttempt(_delay(task, rule, _spent(task, name), policy), _memory(task, rule))
+    match = retry_rule_for_replica(task.spec, latest)
+    if match is None:
+        count, memory = count_failed_attempts(task.replicas), max(r.memory for r in task.replicas)
+        return NextAttempt(
+            _add_jitter(task, count, delay_after_failures(count, policy), policy), memory
+        )
+    name, rule = match
+    return NextAttempt(
+        _retry_delay(task, rule, _count_failures_for_rule(task, name), policy),
+        _retry_memory(task, rule),
+    )
 
 
 def attempts_left(task: Task) -> tuple[str, int] | None:
-    """Return the name by which the latest attempt is tried again, and how many more there are; or None."""
-    latest = latest_fault(task)
-    found = rule_after(task.spec, latest) if latest else None
-    if found is None:
+    """Return the key of the rule that retries the latest failure and its remaining attempts, or None."""
+    latest = latest_failed_attempt(task)
+    match = retry_rule_for_replica(task.spec, latest) if latest else None
+    if match is None:
         return None
-    name, rule = found
-    return name, max(0, 1 + rule.attempts - _spent(task, name))
+    name, rule = match
+    return name, max(0, 1 + rule.attempts - _count_failures_for_rule(task, name))
 
 
-def latest_fault(task: Task) -> Replica | None:
-    failed = [r for r in task.replicas if r.outcome in FAULTS]
+def latest_failed_attempt(task: Task) -> Replica | None:
+    failed = [r for r in task.replicas if r.outcome in FAILED_OUTCOMES]
     return max(failed, key=lambda r: r.over_time or 0.0, default=None)
 
 
-def _delay(task: Task, rule: RetryRule, count: int, policy: Policy) -> float:
-    first = policy.retry_first if rule.delay is None else rule.delay
-    most = max(policy.retry_most, first) if rule.longest is None else rule.longest
-    return _jittered(task, count, doubled(count, first, most), policy)
+def _retry_delay(task: Task, rule: RetryRule, count: int, policy: Policy) -> float:
+    initial = policy.retry_first if rule.delay is None else rule.delay
+    maximum = max(policy.retry_most, initial) if rule.longest is None else rule.longest
+    return _add_jitter(task, count, exponential_delay(count, initial, maximum), policy)
 
 
-def _jittered(task: Task, count: int, delay: float, policy: Policy) -> float:
-    """Longer by a part that is the task's own."""
+def _add_jitter(task: Task, count: int, delay: float, policy: Policy) -> float:
+    """Lengthen the delay by a fraction hashed from the task id, since the core has no randomness."""
     if not policy.retry_jitter:
         return delay
-    part = zlib.crc32(f"{task.id}/{count}".encode()) / 0xFFFF_FFFF
-    return delay * (1 + policy.retry_jitter * part)
+    fraction = zlib.crc32(f"{task.id}/{count}".encode()) / 0xFFFF_FFFF
+    return delay * (1 + policy.retry_jitter * fraction)
 
 
-def _memory(task: Task, rule: RetryRule) -> int:
-    """More than the last one had, in whole MiB."""
+def _retry_memory(task: Task, rule: RetryRule) -> int:
+    """Return the memory limit for a retry: the previous one times the rule's factor, in whole MiB."""
     if rule.memory <= 1:
         return max((r.memory for r in task.replicas), default=0)
-    had = max([task.spec.execute.limits.memory, *(r.memory for r in task.replicas)])
-    return max(had, min(int(had * rule.memory) // _MIB * _MIB, rule.most_memory))
+    previous = max([task.spec.execute.limits.memory, *(r.memory for r in task.replicas)])
+    return max(previous, min(int(previous * rule.memory) // _MIB * _MIB, rule.most_memory))
 
 
 def with_memory(spec: Spec, memory: int) -> Spec:
-    """Return the spec with so many bytes for the execute step."""
+    """Return the spec with the execute step's memory limit set to ``memory`` bytes."""
     step = spec.execute
     limits = msgspec.structs.replace(step.limits, memory=memory)
     return msgspec.structs.replace(spec, execute=msgspec.structs.replace(step, limits=limits))
 
 
 def needed_memory(task: Task) -> int:
-    """Bytes that the next attempt needs, where that is more than the task's limit; else 0."""
-    waiting = (r.memory for r in task.replicas if r.state is ReplicaState.UNSENT)
-    return max(waiting, default=0)
+    """Return the next attempt's memory limit in bytes if it exceeds the spec's, else 0."""
+    unsent_limits = (r.memory for r in task.replicas if r.state is ReplicaState.UNSENT)
+    return max(unsent_limits, default=0)
 
 
 def preferred_executor(task: Task) -> str:
-    """Return where the next attempt goes first: ``other``, ``same`` or ``any``."""
-    latest = latest_fault(task) if task.spec.retry else None
-    found = rule_after(task.spec, latest) if latest else None
-    return found[1].executor if found else "other"
+    """Return the executor preference of the next attempt: ``other``, ``same`` or ``any``."""
+    latest = latest_failed_attempt(task) if task.spec.retry else None
+    match = retry_rule_for_replica(task.spec, latest) if latest else None
+    return match[1].executor if match else "other"
 
 
-# -- the pause before the next attempt ---------------------------------------------------
+# -- backoff ------------------------- ---------------------------------------------------
 
 
-RETURNS = 3
-"""Times in a row that a task is handed back before the next attempt has to wait."""
+HANDBACKS_BEFORE_BACKOFF = 3
 
 
-def doubled(count: int, first: float, longest: float) -> float:
-    """Return the pause in seconds after so many failures: ``first``, then twice as long each time.
+def exponential_delay(count: int, initial: float, maximum: float) -> float:
+    """Return the delay in seconds after ``count`` failures: ``initial``, then doubling up to ``maximum``.
 
-    >>> [doubled(n, 1.0, 5.0) for n in range(5)]
+    >>> [exponential_delay(n, 1.0, 5.0) for n in range(5)]
     [0.0, 1.0, 2.0, 4.0, 5.0]
     """
     if count == 0:
         return 0.0
-    doublings = min(count - 1, 64)  # a float would overflow after more, long after any limit
-    return min(longest, first * 2.0**doublings)
+    doublings = min(count - 1, 64)  # avoids float overflow; the cap applies long before
+    return min(maximum, initial * 2.0**doublings)
 
 
-def after_faults(count: int, policy: Policy) -> float:
-    """Return the seconds to wait after so many attempts that came to nothing."""
-    return doubled(count, policy.retry_first, policy.retry_most)
+def delay_after_failures(count: int, policy: Policy) -> float:
+    """Return the delay in seconds after ``count`` failed attempts."""
+    return exponential_delay(count, policy.retry_first, policy.retry_most)
 
 
-def after_returns(count: int, policy: Policy) -> float:
-    """Return the seconds to wait after a task was handed back so many times in a row.
+def delay_after_handbacks(count: int, policy: Policy) -> float:
+    """Return the delay in seconds after a task was handed back ``count`` times in a row.
 
-    >>> [after_returns(n, Policy(retry_first=1.0)) for n in range(6)]
+    >>> [delay_after_handbacks(n, Policy(retry_first=1.0)) for n in range(6)]
     [0.0, 0.0, 0.0, 1.0, 2.0, 4.0]
     """
-    return after_faults(max(0, count - RETURNS + 1), policy)
+    return delay_after_failures(max(0, count - HANDBACKS_BEFORE_BACKOFF + 1), policy)
 
 
 class Backoff:
-    """Doubling pauses in seconds, with ``jitter``, so that machines that failed together come back apart."""
+    """Exponential backoff with jitter, so that machines that failed together do not retry together."""
 
     def __init__(
-        self, jitter: Callable[[], float], first: float = 0.1, longest: float = 3.0
+        self, jitter: Callable[[], float], initial: float = 0.1, maximum: float = 3.0
     ) -> None:
         self._jitter = jitter
-        self._first = first
-        self._longest = longest
+        self._initial = initial
+        self._maximum = maximum
         self._failures = 0
 
     def next(self) -> float:
-        """Return the next pause in seconds."""
+        """Return the next delay in seconds."""
         self._failures += 1
-        bound = doubled(self._failures, self._first, self._longest)
-        return bound * (0.5 + 0.5 * self._jitter())
+        ceiling = exponential_delay(self._failures, self._initial, self._maximum)
+        return ceiling * (0.5 + 0.5 * self._jitter())
 
     def reset(self) -> None:
-        """Begin anew with the shortest pause, because an attempt went well."""
+        """Return to the initial delay, after a success."""
         self._failures = 0

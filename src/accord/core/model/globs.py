@@ -1,8 +1,8 @@
-"""Shell patterns over relative paths, in time that no pattern can blow up.
+"""Match relative paths against untrusted glob patterns, without catastrophic backtracking.
 
-``*`` and ``?`` stay within a folder, ``**`` stands for any number of folders. Each piece between stars
-takes the first place where it fits, for good: ``(?>…)``. So the steps are at most the characters of the
-patterns times those of the path.
+``*`` and ``?`` match within one path component; ``**`` matches any number of directories. Each run between
+stars commits to its first match through an atomic group, ``(?>…)``. Matching therefore takes at most
+(pattern length) x (path length) steps.
 """
 
 from __future__ import annotations
@@ -10,78 +10,83 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterable, Sequence
 
-Matcher = Callable[[str], bool]
+GlobMatcher = Callable[[str], bool]
 
 
-def matcher(globs: Sequence[str]) -> Matcher:
-    """Return whether a path matches any of them.
+def compile_globs(globs: Sequence[str]) -> GlobMatcher:
+    """Return a predicate that tests whether a path matches any of the globs.
 
-    >>> matcher(["out/*.txt"])("out/a.txt"), matcher(["*.txt"])("out/a.txt")
+    >>> compile_globs(["out/*.txt"])("out/a.txt"), compile_globs(["*.txt"])("out/a.txt")
     (True, False)
-    >>> matcher(["**/*.txt"])("a.txt"), matcher(["out/**"])("out/a/b"), matcher(["[ab]?"])("ac")
-    (True, True, True)
+    >>> compile_globs(["**/*.txt"])("a.txt")
+    True
+    >>> compile_globs(["out/**"])("out/a/b")
+    True
+    >>> compile_globs(["[ab]?"])("ac")
+    True
     """
-    # one by one, since other threads wait while an expression is at work
-    patterns = [re.compile(_path(glob)) for glob in globs]
+    # One regex per glob: a match holds the GIL, so a single large one would block other threads.
+    patterns = [re.compile(_glob_regex(glob)) for glob in globs]
     return lambda path: any(pattern.match(f"{path}/") for pattern in patterns)
 
 
-_NOTHING = "(?!)"
+_NEVER_MATCHES = "(?!)"
 
 
-def _path(glob: str) -> str:
+def _glob_regex(glob: str) -> str:
     parts = [part for part in glob.split("/") if part not in ("", ".")]
-    return _in_order(parts, "**", _part, gap="(?:(?>[^/]*/))*?", end=r"\Z")
+    return _sequence_regex(parts, "**", _component_regex, gap="(?:(?>[^/]*/))*?", end=r"\Z")
 
 
-def _part(glob: str) -> str:
-    """One folder's name, with the slash after it."""
-    return _in_order(_tokens(glob), "*", _one, gap="[^/]*?", end="/")
+def _component_regex(glob: str) -> str:
+    """Return the regex for one path component, including its trailing slash."""
+    return _sequence_regex(_tokenize(glob), "*", _char_regex, gap="[^/]*?", end="/")
 
 
-def _in_order(
-    items: Iterable[str], star: str, spell: Callable[[str], str], *, gap: str, end: str
+def _sequence_regex(
+    items: Iterable[str], star: str, translate: Callable[[str], str], *, gap: str, end: str
 ) -> str:
-    """Return the expression for pieces with gaps between them, where ``star`` stands."""
-    pieces = [""]
+    """Translate ``items`` to a regex, with ``gap`` in place of each ``star`` and ``end`` appended."""
+    runs = [""]
     for item in items:
         if item == star:
-            pieces.append("")
+            runs.append("")
         else:
-            pieces[-1] += spell(item)
-    first, *others = pieces
+            runs[-1] += translate(item)
+    first, *others = runs
     if not others:
         return f"(?>{first}{end})"
-    between = "".join(f"(?>{gap}{piece})" for piece in others[:-1] if piece)
+    between = "".join(f"(?>{gap}{run})" for run in others[:-1] if run)
     return f"(?>{first}{between}{gap}{others[-1]}{end})"
 
 
-def _tokens(pattern: str) -> list[str]:
-    tokens, at = [], 0
-    while at < len(pattern):
-        end = pattern.find("]", at + 2) if pattern[at] == "[" else -1
-        end = at if end < 0 else end
-        tokens.append(pattern[at : end + 1])
-        at = end + 1
+def _tokenize(pattern: str) -> list[str]:
+    """Split a pattern into single characters and bracket expressions."""
+    tokens, position = [], 0
+    while position < len(pattern):
+        end = pattern.find("]", position + 2) if pattern[position] == "[" else -1
+        end = position if end < 0 else end
+        tokens.append(pattern[position : end + 1])
+        position = end + 1
     return tokens
 
 
-def _one(item: str) -> str:
-    """One character."""
-    if len(item) == 1:
-        return "[^/]" if item == "?" else re.escape(item)
-    inside = item[1:-1]
-    wanted = inside[0] not in "!^"
-    inside = inside if wanted else inside[1:]
-    chars, at = "", 0
-    while at < len(inside):
-        if at + 2 < len(inside) and inside[at + 1] == "-":
-            first, last = inside[at], inside[at + 2]
+def _char_regex(token: str) -> str:
+    """Return the regex for one literal character, ``?`` or bracket expression."""
+    if len(token) == 1:
+        return "[^/]" if token == "?" else re.escape(token)
+    members = token[1:-1]
+    is_positive = members[0] not in "!^"
+    members = members if is_positive else members[1:]
+    chars, position = "", 0
+    while position < len(members):
+        if position + 2 < len(members) and members[position + 1] == "-":
+            first, last = members[position], members[position + 2]
             chars += f"{re.escape(first)}-{re.escape(last)}" if first <= last else ""
-            at += 3
+            position += 3
         else:
-            chars += re.escape(inside[at])
-            at += 1
+            chars += re.escape(members[position])
+            position += 1
     if not chars:
-        return _NOTHING if wanted else "[^/]"
-    return f"(?!/)[{'' if wanted else '^'}{chars}]"
+        return _NEVER_MATCHES if is_positive else "[^/]"
+    return f"(?!/)[{'' if is_positive else '^'}{chars}]"

@@ -1,4 +1,4 @@
-"""Names of things, as distinct types, so that one cannot be passed for another."""
+"""Identifiers, as distinct types so that one cannot be passed for another."""
 
 from __future__ import annotations
 
@@ -8,52 +8,52 @@ from typing import NewType
 from accord.core.model.errors import Invalid
 
 TaskId = NewType("TaskId", str)
-"""A ULID, 26 characters: ids sort by the time at which they were made."""
+"""A ULID of 26 characters, so ids sort by creation time."""
 BatchId = NewType("BatchId", str)
 """A ULID too. The tasks of a batch share its first 19 characters, see ``member``."""
 ExecutorName = NewType("ExecutorName", str)
 RegistrationId = NewType("RegistrationId", str)
-"""One life of an executor's process; made anew at each start."""
+"""Identifies one run of an executor process. A new one is generated at each start."""
 UserName = NewType("UserName", str)
 ProblemName = NewType("ProblemName", str)
-"""A name by the rule of ``name``. Unique."""
+"""Unique, and valid by ``validate_name``."""
 TokenId = NewType("TokenId", str)
 Digest = NewType("Digest", str)
-"""SHA-256 of some bytes, 64 lower-case hexadecimal digits."""
+"""A SHA-256 in 64 lowercase hexadecimal digits."""
 
-MOST_MEMBERS = 1 << 28
-"""Places in a batch; the last one is its finishing task's."""
-MOST_ATTEMPTS = 1 << 7
-"""Tasks that may take one place of a batch, one after the other."""
+MAX_BATCH_INDEXES = 1 << 28
+"""28 bits of a task id hold its index in the batch. The last index is reserved for the reduce task."""
+MAX_ATTEMPTS_PER_INDEX = 1 << 7
+"""7 bits of a task id count the tasks that have successively held one index of a batch."""
 
-_DIGITS = "0123456789ABCDEFGHJKMNPQRSTVWXYZ"
-_OWN = 19
-"""Characters that the tasks of a batch share with it: 48 bits of time, 45 bits of chance."""
-_DIGEST = re.compile(r"[0-9a-f]{64}")
-_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._@-]{0,63}")
-_ULID = re.compile(r"[0-9A-HJKMNP-TV-Z]{26}")
+_BASE32_DIGITS = "0123456789ABCDEFGHJKMNPQRSTVWXYZ"
+_BATCH_PREFIX_CHARS = 19
+"""The prefix that a batch's tasks share with it: 48 bits of time and 45 random bits."""
+_DIGEST_PATTERN = re.compile(r"[0-9a-f]{64}")
+_NAME_PATTERN = re.compile(r"[A-Za-z0-9][A-Za-z0-9._@-]{0,63}")
+_ULID_PATTERN = re.compile(r"[0-9A-HJKMNP-TV-Z]{26}")
 
 
-def digest(text: str) -> Digest:
-    """Check that ``text`` is a digest. Raises Invalid."""
-    if not _DIGEST.fullmatch(text):
+def parse_digest(text: str) -> Digest:
+    """Return ``text`` as a digest. Raises Invalid if it is not one."""
+    if not _DIGEST_PATTERN.fullmatch(text):
         raise Invalid("A digest is 64 lower-case hexadecimal digits.", field="digest")
     return Digest(text)
 
 
-def check_digest(found: Digest, expected: Digest | None) -> None:
-    """Check the digest of bytes that came. Raises Invalid where others were expected."""
-    if expected is not None and found != expected:
+def check_digest(actual: Digest, expected: Digest | None) -> None:
+    """Raise Invalid if ``expected`` is given and differs from the digest of the received bytes."""
+    if expected is not None and actual != expected:
         raise Invalid(
-            f"The SHA-256 of these bytes is {found}, not {expected}, so they were not kept. Send the "
-            "right bytes from the beginning.",
+            f"The SHA-256 of these bytes is {actual}, not {expected}, so they were discarded. Upload "
+            "the correct bytes from the beginning.",
             field="sha256",
         )
 
 
-def name(text: str, field: str = "name") -> str:
-    """Check the name of a user, executor or the like. Raises Invalid."""
-    if not _NAME.fullmatch(text):
+def validate_name(text: str, field: str = "name") -> str:
+    """Return the name of a user, executor or similar object. Raises Invalid if it is malformed."""
+    if not _NAME_PATTERN.fullmatch(text):
         raise Invalid(
             f"{field} must be 1 to 64 letters, digits or . _ @ - and begin with a letter or digit.",
             field=field,
@@ -61,75 +61,80 @@ def name(text: str, field: str = "name") -> str:
     return text
 
 
-def task_id(text: str) -> TaskId | None:
-    """Return the task id that ``text`` spells in any case, or None where it spells none.
+def parse_task_id(text: str) -> TaskId | None:
+    """Parse a task id, ignoring case. Return None if it is malformed.
 
-    >>> task_id("01arz3ndektsv4rrffq69g5fav")
+    >>> parse_task_id("01arz3ndektsv4rrffq69g5fav")
     '01ARZ3NDEKTSV4RRFFQ69G5FAV'
-    >>> task_id("../etc") is None
+    >>> parse_task_id("../etc") is None
     True
     """
     upper = text.upper()
-    return TaskId(upper) if _ULID.fullmatch(upper) else None
+    return TaskId(upper) if _ULID_PATTERN.fullmatch(upper) else None
 
 
-def ulid(number: int) -> str:
-    """Return the ULID of a number of 128 bits.
+def encode_ulid(number: int) -> str:
+    """Encode a 128-bit integer as a ULID.
 
-    >>> ulid(1_469_918_176_385 << 80)
+    >>> encode_ulid(1_469_918_176_385 << 80)
     '01ARYZ6S410000000000000000'
     """
-    return _spelled(number, 26)
+    return _encode_base32(number, 26)
 
 
-def _spelled(number: int, digits: int) -> str:
-    return "".join([_DIGITS[(number >> shift) & 31] for shift in range(5 * digits - 5, -1, -5)])
+def _encode_base32(number: int, digits: int) -> str:
+    return "".join(
+        [_BASE32_DIGITS[(number >> shift) & 31] for shift in range(5 * digits - 5, -1, -5)]
+    )
 
 
-def moment(time: float) -> str:
-    """Return a text that sorts after the ids of all tasks made before that time, and before all others.
+def id_prefix_at(time: float) -> str:
+    """Return a string that sorts after the ids of all tasks created before ``time``, and before all
+    others.
 
-    >>> moment(1_469_918_176.385)
+    >>> id_prefix_at(1_469_918_176.385)
     '01ARYZ6S41'
     """
-    return _spelled(max(0, int(time * 1000)), 10)
+    return _encode_base32(max(0, int(time * 1000)), 10)
 
 
-def member(batch: BatchId, index: int, attempt: int = 0) -> TaskId:
-    """Return the id of the task in place ``index`` of a batch; ``attempt`` counts its retries from 0.
+def batch_task_id(batch: BatchId, index: int, attempt: int = 0) -> TaskId:
+    """Return the id of the task at ``index`` in a batch; ``attempt`` counts its retries from 0.
 
-    The ids of a batch sort by their places. That they follow from the place is what makes a
-    repeated addition find the task that is there instead of making another.
+    The ids sort by index. Because they are deterministic, adding a task twice finds the existing one
+    instead of creating a duplicate.
 
-    >>> member(BatchId("01ARZ3NDEKTSV4RRFFQ69G5FAV"), 5)
+    >>> batch_task_id(BatchId("01ARZ3NDEKTSV4RRFFQ69G5FAV"), 5)
     '01ARZ3NDEKTSV4RRFFQ00000M0'
     """
-    return TaskId(batch[:_OWN] + _spelled(index * MOST_ATTEMPTS + attempt, 7))
+    return TaskId(
+        batch[:_BATCH_PREFIX_CHARS] + _encode_base32(index * MAX_ATTEMPTS_PER_INDEX + attempt, 7)
+    )
 
 
-def finisher(batch: BatchId, attempt: int) -> TaskId:
-    """Return the id of a finishing task of a batch; ``attempt`` counts them from 0."""
-    return member(batch, MOST_MEMBERS - 1, attempt)
+def reduce_task_id(batch: BatchId, attempt: int) -> TaskId:
+    """Return the id of a batch's reduce task; ``attempt`` counts from 0."""
+    return batch_task_id(batch, MAX_BATCH_INDEXES - 1, attempt)
 
 
-def successor(task: TaskId) -> TaskId:
-    """Return the id of the task that takes the place of this one in its batch."""
-    index, attempt = place(task)
-    return member(BatchId(task), index, attempt + 1)
+def next_attempt_id(task: TaskId) -> TaskId:
+    """Return the id of the task that replaces this one in its batch."""
+    index, attempt = index_and_attempt(task)
+    return batch_task_id(BatchId(task), index, attempt + 1)
 
 
-def may_follow(task: TaskId) -> bool:
-    """Return whether another task may take the place of this one in its batch."""
-    return place(task)[1] + 1 < MOST_ATTEMPTS
+def has_next_attempt_id(task: TaskId) -> bool:
+    """Return whether there is an id left for a task that replaces this one in its batch."""
+    return index_and_attempt(task)[1] + 1 < MAX_ATTEMPTS_PER_INDEX
 
 
-def place(task: TaskId) -> tuple[int, int]:
-    """Return the place and the attempt that the id of a task of a batch spells.
+def index_and_attempt(task: TaskId) -> tuple[int, int]:
+    """Decode the index and the attempt from the id of a batch's task.
 
-    >>> place(member(BatchId("01ARZ3NDEKTSV4RRFFQ69G5FAV"), 777, 3))
+    >>> index_and_attempt(batch_task_id(BatchId("01ARZ3NDEKTSV4RRFFQ69G5FAV"), 777, 3))
     (777, 3)
     """
     number = 0
-    for digit in task[_OWN:]:
-        number = number * 32 + _DIGITS.index(digit)
-    return divmod(number, MOST_ATTEMPTS)
+    for digit in task[_BATCH_PREFIX_CHARS:]:
+        number = number * 32 + _BASE32_DIGITS.index(digit)
+    return divmod(number, MAX_ATTEMPTS_PER_INDEX)

@@ -1,6 +1,6 @@
-"""Language presets: small declarative entries that fill in a task's commands.
+"""Language presets: declarative entries that supply a task's default commands.
 
-Commands run in the work directory. A list is a program with its arguments, a text is a script for bash.
+Commands run in the working directory. A list is a program and its arguments; a string is a bash script.
 """
 
 from __future__ import annotations
@@ -11,27 +11,29 @@ import msgspec
 
 from accord.core.model.errors import Invalid
 
-AIDS = ".accord"
-"""The folder in the work directory that holds the ``aid`` of a language."""
+HELPER_DIR = ".accord"
+"""Holds a language's helper file (``Preset.helper_file``), relative to the working directory."""
 
-Words = str | tuple[str, ...]
+CommandLine = str | tuple[str, ...]
 
 
-class Library(msgspec.Struct, frozen=True, kw_only=True):
-    """The work that a compiler would do for each program, done once on each machine."""
+class PrebuiltLibrary(msgspec.Struct, frozen=True, kw_only=True):
+    """Compiler work that is done once per machine instead of once per program, such as precompiled
+    headers.
+    """
 
-    command: str
-    """A regular expression of the compile steps that can use it."""
-    make: str
-    """A script that writes it to the work directory, or nothing if the compiler has it. Its arguments are the
-    ``flags``."""
-    use: str
-    """A script that runs the compile step (``$@``) with it. ``$0`` is its folder, which is read-only."""
-    flags: str = ""
-    """A regular expression of flags that need a library of their own. Of those with the same first letter
-    the last counts."""
-    waits: bool = False
-    """True if the first compile steps wait for it. Otherwise they run without it."""
+    command_pattern: str
+    """A regex for the compile commands that can use it."""
+    build_script: str
+    """Builds it in the working directory, or does nothing if the compiler ships it. Gets the matched
+    flags.
+    """
+    wrapper_script: str
+    """Runs the compile command (``$@``) with the library. ``$0`` is the library's read-only directory."""
+    flags_pattern: str = ""
+    """A regex for flags that need a separate build. Among flags with the same first letter, the last wins."""
+    wait_for_build: bool = False
+    """True if compile steps wait until it is built. Otherwise they run without it."""
 
 
 class Preset(msgspec.Struct, frozen=True, kw_only=True):
@@ -40,46 +42,45 @@ class Preset(msgspec.Struct, frozen=True, kw_only=True):
     name: str
     title: str
     file: str
-    """The name that a single source gets."""
+    """The file name of a single-file source."""
     suffixes: tuple[str, ...] = ()
     """Suffixes of files in this language."""
     aliases: tuple[str, ...] = ()
-    """Other names that people use for it."""
+    """Alternative names of the language."""
     package: str = ""
-    """Debian's package, or several, that an executor needs."""
+    """The Debian packages that an executor needs, separated by spaces."""
     compile: tuple[str, ...] = ()
-    compile_all: Words = ()
-    """The compile step of several files. Empty: there must be a file of this name."""
-    aid: str = ""
-    """A file of Accord (in ``executor/aids``) that the compile step needs."""
-    library: Library | None = None
+    compile_all: CommandLine = ()
+    """The compile command for a multi-file program. If empty, the program must contain ``file``."""
+    helper_file: str = ""
+    """A file in ``executor/aids`` that the compile step needs."""
+    library: PrebuiltLibrary | None = None
     run: tuple[str, ...]
     probe: tuple[str, ...]
-    """A command whose first line of output tells the version."""
+    """A command that prints the version on its first line."""
     mounts: tuple[str, ...] = ()
-    """Directories of the host to show in the box where they exist; ``~`` is the executor's
-    home."""
+    """Host directories to mount in the sandbox if they exist. ``~`` is the executor's home directory."""
     env: Mapping[str, str] = {}
-    """More environment; ``~`` at the beginning of a value is the executor's home."""
+    """Extra environment variables. A leading ``~`` in a value is the executor's home directory."""
 
-    def compile_of(self, files: Iterable[str] | None) -> Words:
-        """Return the compile step of a program of these files; None: nobody knows their names yet."""
-        if self.compile_all and (files is None or self._own(files) != [self.file]):
+    def compile_command(self, files: Iterable[str] | None) -> CommandLine:
+        """Return the compile command for these files. Pass None if their names are not known yet."""
+        if self.compile_all and (files is None or self._source_files(files) != [self.file]):
             return self.compile_all
         return self.compile
 
-    def lacks(self, files: Iterable[str]) -> str:
-        """Return the file that a program of these files still needs; empty where it has all."""
+    def missing_file(self, files: Iterable[str]) -> str:
+        """Return the name or glob of a required file that is not among ``files``, or an empty string."""
         if self.compile_all:
-            return "" if self._own(files) else f"*{self.suffixes[0]}"
+            return "" if self._source_files(files) else f"*{self.suffixes[0]}"
         return "" if self.file in files else self.file
 
-    def _own(self, files: Iterable[str]) -> list[str]:
+    def _source_files(self, files: Iterable[str]) -> list[str]:
         return [path for path in files if path.endswith(self.suffixes)]
 
 
-def _all_files(compiler: str, pattern: str) -> str:
-    """Return a script that compiles all files of that pattern, save those that others include."""
+def _compile_all_script(compiler: str, pattern: str) -> str:
+    """Return a script that compiles all files matching ``pattern``, except those that others #include."""
     included = rf"""sed -nE 's/^\s*#\s*include\s*"(.*\.c[a-z+]*)".*/\1:*\/\1/p' {pattern}"""
     return (
         "shopt -s globstar nullglob; "
@@ -87,25 +88,26 @@ def _all_files(compiler: str, pattern: str) -> str:
     )
 
 
-QUICK_JAVA = ("-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1")
-"""Flags by which short programs in Java, such as compilers, take less time."""
-_JAVA = ("java", "-XX:+UseSerialGC", "-XX:-UsePerfData", "-XX:CompileThresholdScaling=5")
-"""Short programs spend a third of their time on compiling methods that they hardly call again. With these
-flags that begins some thousand calls later, which long programs do not notice."""
-_JAVA_COMPILER = ("java", *QUICK_JAVA, f"{AIDS}/Compile.java")
-_JAVA_ARCHIVE = f"""set -e
+JAVA_STARTUP_FLAGS = ("-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1")
+"""These speed up short-lived Java programs such as compilers."""
+_JAVA_COMMAND = ("java", "-XX:+UseSerialGC", "-XX:-UsePerfData", "-XX:CompileThresholdScaling=5")
+"""Short programs spend a third of their time JIT-compiling methods that they rarely call again. These
+flags delay the JIT by a few thousand calls, which does not affect long programs.
+"""
+_JAVA_COMPILER = ("java", *JAVA_STARTUP_FLAGS, f"{HELPER_DIR}/Compile.java")
+_BUILD_JAVA_ARCHIVE_SCRIPT = f"""set -e
 echo 'class Main {{ public static void main(String[] a) {{ System.out.println("" + 1); }} }}' > Main.java
-javac -d /tmp/compile {AIDS}/Compile.java
-jar cf {AIDS}/compile.jar -C /tmp/compile .
-touch -d @1000000000 {AIDS}/compile.jar
-java {" ".join(QUICK_JAVA)} -XX:ArchiveClassesAtExit=compile.jsa -cp {AIDS}/compile.jar Compile
-mv {AIDS}/compile.jar .
+javac -d /tmp/compile {HELPER_DIR}/Compile.java
+jar cf {HELPER_DIR}/compile.jar -C /tmp/compile .
+touch -d @1000000000 {HELPER_DIR}/compile.jar
+java {" ".join(JAVA_STARTUP_FLAGS)} -XX:ArchiveClassesAtExit=compile.jsa -cp {HELPER_DIR}/compile.jar Compile
+mv {HELPER_DIR}/compile.jar .
 echo "$(dirname "$(realpath "$(command -v java)")")/../lib/modules" > headers
-rm -r {AIDS} Main.* main.*"""
-"""The JVM accepts the archive only with the same jar file: its path, size and time of the last change."""
+rm -r {HELPER_DIR} Main.* main.*"""
+"""The JVM accepts the class data archive only if the jar's path, size and mtime are unchanged."""
 _C_FLAGS = ("-O2", "-fopenmp", "-Wl,--as-needed", "-DONLINE_JUDGE")
-"""OpenMP is linked only to programs that use it. Programs for contests open files if no judge is defined."""
-_CPP_HEADERS = """set -e
+"""OpenMP is linked only if used. Contest programs often read local files unless ONLINE_JUDGE is defined."""
+_PRECOMPILE_CPP_HEADERS_SCRIPT = """set -e
 mkdir -p bits/stdc++.h.gch
 echo '#include <bits/stdc++.h>' > /tmp/all.cpp
 g++ "$@" -M /tmp/all.cpp | grep -o '/[^ ]*' | grep -v ^/tmp/ > headers
@@ -113,14 +115,14 @@ g++ -print-prog-name=cc1plus >> headers
 cp "$(grep /bits/stdc++.h$ headers)" bits/
 g++ "$@" -x c++-header bits/stdc++.h -o bits/stdc++.h.gch/all"""
 
-_SELDOM_GO = (
+_RARE_GO_PACKAGES_PATTERN = (
     "(^|/)(vendor|internal)(/|$)"
     "|^(cmd|debug|go|image|net|testing|plugin|expvar|simd|database|crypto/(tls|x509))(/|$)"
 )
-"""Packages of Go's library that take long to compile, and that hardly any program in a box uses."""
+"""Standard library packages that are slow to compile and rarely used in a sandbox."""
 _MCS = ("mcs", "-optimize", "-unsafe", "-r:System.Numerics.dll", "-out:main.exe")
 _KOTLINC = ("kotlinc", "-jvm-target", "1.8", "-include-runtime", "-d", "main.jar")
-_RUSTC = ("bash", f"{AIDS}/rust.sh")
+_RUSTC = ("bash", f"{HELPER_DIR}/rust.sh")
 
 PRESETS: Mapping[str, Preset] = {
     preset.name: preset
@@ -133,7 +135,9 @@ PRESETS: Mapping[str, Preset] = {
             aliases=("gcc",),
             package="gcc libc6-dev",
             compile=("gcc", *_C_FLAGS, "-std=gnu17", "-o", "main", "main.c", "-lm"),
-            compile_all=_all_files(f"gcc {' '.join(_C_FLAGS)} -std=gnu17 -o main", "**/*.c"),
+            compile_all=_compile_all_script(
+                f"gcc {' '.join(_C_FLAGS)} -std=gnu17 -o main", "**/*.c"
+            ),
             run=("./main",),
             probe=("gcc", "--version"),
         ),
@@ -145,13 +149,13 @@ PRESETS: Mapping[str, Preset] = {
             aliases=("c++", "g++", "cxx", "cplusplus"),
             package="g++",
             compile=("g++", *_C_FLAGS, "-std=gnu++20", "-o", "main", "main.cpp"),
-            library=Library(
-                command=r"(^|[ /])[gc]\+\+ ",
-                flags=r"(?<!\S)-(?:std=(?:c|gnu)\+\+(?:1[147]|2[03])|O[0-3s]|g|fopenmp)(?!\S)",
-                make=_CPP_HEADERS,
-                use='CPLUS_INCLUDE_PATH=$0${CPLUS_INCLUDE_PATH:+:$CPLUS_INCLUDE_PATH} exec "$@"',
+            library=PrebuiltLibrary(
+                command_pattern=r"(^|[ /])[gc]\+\+ ",
+                flags_pattern=r"(?<!\S)-(?:std=(?:c|gnu)\+\+(?:1[147]|2[03])|O[0-3s]|g|fopenmp)(?!\S)",
+                build_script=_PRECOMPILE_CPP_HEADERS_SCRIPT,
+                wrapper_script='CPLUS_INCLUDE_PATH=$0${CPLUS_INCLUDE_PATH:+:$CPLUS_INCLUDE_PATH} exec "$@"',
             ),
-            compile_all=_all_files(
+            compile_all=_compile_all_script(
                 f"g++ {' '.join(_C_FLAGS)} -std=gnu++20 -o main", "**/*.{cc,cpp,cxx,c++,C}"
             ),
             run=("./main",),
@@ -187,9 +191,15 @@ PRESETS: Mapping[str, Preset] = {
             compile=(
                 *("tsc", "--target", "es2021", "--lib", "es2022", "--module", "commonjs"),
                 *("--moduleDetection", "force", "--experimentalDecorators"),
-                *("--esModuleInterop", "--typeRoots", AIDS, f"{AIDS}/node.d.ts", "main.ts"),
+                *(
+                    "--esModuleInterop",
+                    "--typeRoots",
+                    HELPER_DIR,
+                    f"{HELPER_DIR}/node.d.ts",
+                    "main.ts",
+                ),
             ),
-            aid="node.d.ts",
+            helper_file="node.d.ts",
             run=("node", "main.js"),
             probe=("tsc", "--version"),
         ),
@@ -201,15 +211,15 @@ PRESETS: Mapping[str, Preset] = {
             package="default-jdk-headless",
             compile=_JAVA_COMPILER,
             compile_all=_JAVA_COMPILER,
-            aid="Compile.java",
-            library=Library(
-                command=f"{AIDS}/Compile.java$",
-                make=_JAVA_ARCHIVE,
-                use=f'ln -s "$0/compile.jar" {AIDS}/ && '
+            helper_file="Compile.java",
+            library=PrebuiltLibrary(
+                command_pattern=f"{HELPER_DIR}/Compile.java$",
+                build_script=_BUILD_JAVA_ARCHIVE_SCRIPT,
+                wrapper_script=f'ln -s "$0/compile.jar" {HELPER_DIR}/ && '
                 'exec "${@:1:$#-1}" -XX:SharedArchiveFile="$0/compile.jsa" '
-                f"-cp {AIDS}/compile.jar Compile",
+                f"-cp {HELPER_DIR}/compile.jar Compile",
             ),
-            run=(*_JAVA, "-DONLINE_JUDGE=true", "-cp", ".", "@main.class.txt"),
+            run=(*_JAVA_COMMAND, "-DONLINE_JUDGE=true", "-cp", ".", "@main.class.txt"),
             probe=("javac", "-version"),
         ),
         Preset(
@@ -221,9 +231,9 @@ PRESETS: Mapping[str, Preset] = {
             package="kotlin",
             compile=(*_KOTLINC, "main.kt"),
             compile_all=(*_KOTLINC, "."),
-            run=(*_JAVA, "-jar", "main.jar"),
+            run=(*_JAVA_COMMAND, "-jar", "main.jar"),
             probe=("bash", "-c", "kotlinc -version 2>&1 | grep -o 'kotlinc-.*'"),  # after warnings
-            env={"JAVA_OPTS": f"-Xmx1024M {' '.join(QUICK_JAVA)}"},
+            env={"JAVA_OPTS": f"-Xmx1024M {' '.join(JAVA_STARTUP_FLAGS)}"},
         ),
         Preset(
             name="csharp",
@@ -246,14 +256,17 @@ PRESETS: Mapping[str, Preset] = {
             package="golang-go",
             compile=("go", "build", "-o", "main", "."),
             compile_all=("go", "build", "-o", "main", "."),
-            library=Library(
-                command="go ",
-                make="export GOCACHE=/box; "
+            library=PrebuiltLibrary(
+                command_pattern="go ",
+                build_script="export GOCACHE=/box; "
                 'test -e "$(go env GOROOT)/pkg/$(go env GOOS)_$(go env GOARCH)/fmt.a" || '
-                f"go build $(go list std | grep -Ev '{_SELDOM_GO}'); rm -f trim.txt",
-                # it locks a file in this folder, and shares the rest
-                use='cp -rs "$0" "$GOCACHE" && printf "%(%s)T" -1 > "$GOCACHE/trim.txt" && exec "$@"',
-                waits=True,
+                f"go build $(go list std | grep -Ev '{_RARE_GO_PACKAGES_PATTERN}'); rm -f trim.txt",
+                # Go locks a file in its cache, so make a writable tree of symlinks.
+                wrapper_script=(
+                    'cp -rs "$0" "$GOCACHE" && '
+                    'printf "%(%s)T" -1 > "$GOCACHE/trim.txt" && exec "$@"'
+                ),
+                wait_for_build=True,
             ),
             run=("./main",),
             probe=("go", "version"),
@@ -274,7 +287,7 @@ PRESETS: Mapping[str, Preset] = {
             package="rustc",
             compile=_RUSTC,
             compile_all=_RUSTC,
-            aid="rust.sh",
+            helper_file="rust.sh",
             run=("./main",),
             probe=("rustc", "--version"),
             mounts=("~/.cargo/bin", "~/.rustup"),
@@ -355,59 +368,62 @@ PRESETS: Mapping[str, Preset] = {
     )
 }
 
-_ASIDE = ("__MACOSX", ".DS_Store", "Thumbs.db", "desktop.ini")
-"""The names of what file managers put beside the files of a zip."""
+_FILE_MANAGER_METADATA = ("__MACOSX", ".DS_Store", "Thumbs.db", "desktop.ini")
+"""Entries that file managers add to a zip archive."""
 
 
-def below_top(paths: Iterable[str]) -> list[str]:
-    """Return the paths as they are in the one folder that has all of them; nothing where there is none.
+def strip_top_directory(paths: Iterable[str]) -> list[str]:
+    """Return the paths relative to their single top-level directory, or an empty list if there is none.
 
-    >>> below_top(["app/main.py", "app/lib/a.py", "__MACOSX/app/._main.py"])
+    >>> strip_top_directory(["app/main.py", "app/lib/a.py", "__MACOSX/app/._main.py"])
     ['main.py', 'lib/a.py']
     """
     parts = [path.partition("/") for path in paths]
-    own = [(top, below) for top, _, below in parts if top not in _ASIDE]
-    alone = len({top for top, _ in own}) == 1 and all(below for _, below in own)
-    return [below for _, below in own] if alone else []
+    entries = [(top, rest) for top, _, rest in parts if top not in _FILE_MANAGER_METADATA]
+    has_single_top = len({top for top, _ in entries}) == 1 and all(rest for _, rest in entries)
+    return [rest for _, rest in entries] if has_single_top else []
 
 
-SUFFIXES: Mapping[str, str] = {
+LANGUAGE_BY_SUFFIX: Mapping[str, str] = {
     suffix: preset.name for preset in PRESETS.values() for suffix in preset.suffixes
 }
-"""The languages of suffixes."""
 
-_NAMES: Mapping[str, Preset] = {
+_PRESET_BY_NAME: Mapping[str, Preset] = {
     name: preset for preset in PRESETS.values() for name in (preset.name, *preset.aliases)
 }
 
 
-def by_suffix(path: str) -> str | None:
-    """Return the language that a file's name suggests. Only ``.C`` differs from ``.c``.
+def language_from_suffix(path: str) -> str | None:
+    """Guess the language from a file name. Case matters only for ``.C`` and ``.c``.
 
-    >>> by_suffix("prog.C"), by_suffix("PROG.PY"), by_suffix("Makefile")
+    >>> language_from_suffix("prog.C"), language_from_suffix("PROG.PY"), language_from_suffix("Makefile")
     ('cpp', 'python', None)
     """
     suffix = path[path.rfind(".") :] if "." in path else ""
-    return SUFFIXES.get(suffix) or SUFFIXES.get(suffix.lower())
+    return LANGUAGE_BY_SUFFIX.get(suffix) or LANGUAGE_BY_SUFFIX.get(suffix.lower())
 
 
-def by_files(paths: Iterable[str]) -> str | None:
-    """Return the language of a program of several files, where they suggest one.
+def language_from_files(paths: Iterable[str]) -> str | None:
+    """Guess the language of a multi-file program. Return None unless exactly one fits.
 
-    >>> by_files(["run.sh", "main.py", "lib.c"]), by_files(["util.c", "prog.c", "util.h"])
-    ('python', 'c')
+    >>> language_from_files(["run.sh", "main.py", "lib.c"])
+    'python'
+    >>> language_from_files(["util.c", "prog.c", "util.h"])
+    'c'
     """
     paths = list(paths)
-    named = [one.name for one in PRESETS.values() if one.file in paths]
-    found = named or [one.name for one in PRESETS.values() if not one.lacks(paths)]
-    return found[0] if len(found) == 1 else None
+    by_main_file = [candidate.name for candidate in PRESETS.values() if candidate.file in paths]
+    matches = by_main_file or [
+        candidate.name for candidate in PRESETS.values() if not candidate.missing_file(paths)
+    ]
+    return matches[0] if len(matches) == 1 else None
 
 
-def preset(language: str) -> Preset:
-    """Return the preset of that name or alias. Raises Invalid, listing those that there are."""
-    found = _NAMES.get(language.strip().lower())
-    if found is None:
-        known = ", ".join(sorted(PRESETS))
-        message = f"There is no language {language[:80]!r}. There are: {known}."
+def get_preset(language: str) -> Preset:
+    """Return the preset with this name or alias. Raises Invalid, listing the available ones."""
+    match = _PRESET_BY_NAME.get(language.strip().lower())
+    if match is None:
+        available = ", ".join(sorted(PRESETS))
+        message = f"There is no language {language[:80]!r}. There are: {available}."
         raise Invalid(message, field="language")
-    return found
+    return match

@@ -1,4 +1,4 @@
-"""Secrets in what a program prints: *** takes their place, also where they come in pieces."""
+"""Replace secrets in a program's output with ***, even if they span chunks."""
 
 from __future__ import annotations
 
@@ -8,158 +8,171 @@ from collections.abc import Callable, Iterable, Iterator
 from functools import cached_property, reduce
 from operator import getitem
 
-from accord.core.model.spec import MASK
+from accord.core.model.spec import SECRET_MASK
 
-SHORTEST = 4
-"""Bytes: what is shorter hides nothing, and would be found everywhere."""
-_PIECE = 256
-"""Bytes; a longer secret is masked in pieces, so that little is ever held back."""
-_FEW = 5
-"""Entries of a dict that need no more memory than one."""
+MIN_SECRET_BYTES = 4
+"""A shorter secret would match everywhere, and masking it would hide nothing."""
+_SECRET_CHUNK_BYTES = 256
+"""A longer secret is masked in chunks, so that little output is ever held back."""
+_SMALL_DICT_ENTRIES = 5
+"""A dict with this many entries takes no more memory than a dict with one."""
 
 
-class Masker:
-    """Hands on what it is called with to ``told``, masked.
+class SecretMasker:
+    """A streaming filter: call it with chunks of output, and it passes them to ``sink`` with secrets
+    masked.
 
-    What may be the beginning of a secret waits for what comes next, or for ``end``. Strangers choose
-    both the secrets and the output: the time grows with the output alone, however alike the secrets are.
+    A possible start of a secret is held back until the next chunk or ``end``. Both secrets and output are
+    untrusted, so the time depends only on the size of the output, however similar the secrets are.
     """
 
-    def __init__(self, secrets: Iterable[str], told: Callable[[bytes], None]) -> None:
-        self._secrets = {piece for secret in secrets for piece in _pieces(secret)}
-        # most output has nothing that begins like a secret, and this tells so quickly
-        columns = zip(*(secret[:SHORTEST] for secret in self._secrets), strict=True)
-        self._alike = re.compile(b"".join(map(_any_of, columns)))
-        self._told = told
-        self._held = b""
+    def __init__(self, secrets: Iterable[str], sink: Callable[[bytes], None]) -> None:
+        self._secrets = {chunk for secret in secrets for chunk in _split_secret(secret)}
+        # A fast prefilter: most output contains nothing that starts like a secret.
+        columns = zip(*(secret[:MIN_SECRET_BYTES] for secret in self._secrets), strict=True)
+        self._prefix_pattern = re.compile(b"".join(map(_byte_class_regex, columns)))
+        self._sink = sink
+        self._pending = b""
 
     def __call__(self, data: bytes) -> None:
         if self._secrets:
-            data = self._held + data
-            data, self._held = self._masked(data, self._waits(data))
+            data = self._pending + data
+            data, self._pending = self._mask(data, self._partial_match_offsets(data))
         if data:
-            self._told(data)
+            self._sink(data)
 
-    def end(self, *, cut: bool = False) -> None:
-        """No more will come; ``cut`` says that there would have been more."""
-        held, self._held = self._held, b""
-        if held:
-            self._told(_MASK if cut else self._masked(held, iter([len(held)]))[0])
+    def end(self, *, truncated: bool = False) -> None:
+        """Flush the held-back bytes. If the output was ``truncated``, they may start a secret and are
+        masked.
+        """
+        pending, self._pending = self._pending, b""
+        if pending:
+            self._sink(_MASK_BYTES if truncated else self._mask(pending, iter([len(pending)]))[0])
 
-    def _masked(self, data: bytes, waits: Iterator[int]) -> tuple[bytes, bytes]:
-        """Return what can be shown, and what waits: from the first of ``waits`` that no secret covers."""
-        shown, at, wait = [], 0, next(waits)
-        for start, size in self._found(data, wait):
-            if start >= wait:
+    def _mask(self, data: bytes, hold_offsets: Iterator[int]) -> tuple[bytes, bytes]:
+        """Return (masked output, bytes to hold back), split at the first offset that is not inside a
+        secret.
+        """
+        parts, position, hold_from = [], 0, next(hold_offsets)
+        for start, size in self._find_secrets(data, hold_from):
+            if start >= hold_from:
                 break
-            if start >= at:
-                shown += [data[at:start], _MASK]
-                at = start + size
-                while wait < at:
-                    wait = next(waits)
-        return b"".join([*shown, data[at:wait]]), data[wait:]
+            if start >= position:
+                parts += [data[position:start], _MASK_BYTES]
+                position = start + size
+                while hold_from < position:
+                    hold_from = next(hold_offsets)
+        return b"".join([*parts, data[position:hold_from]]), data[hold_from:]
 
-    def _found(self, data: bytes, wait: int) -> Iterable[tuple[int, int]]:
-        """Return where secrets begin, in order, each with the size of the longest that begins there."""
-        first = self._alike.search(data)
-        if first is None or first.start() >= wait:
+    def _find_secrets(self, data: bytes, hold_from: int) -> Iterable[tuple[int, int]]:
+        """Return (offset, length) of the longest secret starting at each offset, in order."""
+        first = self._prefix_pattern.search(data)
+        if first is None or first.start() >= hold_from:
             return ()
-        # read backwards, a secret is complete where it begins
-        found, node = [], self._backwards
+        # Scan backwards, so that each match is reported at its start.
+        matches, node = [], self._backward_automaton
         for start in range(len(data) - 1, first.start() - 1, -1):
             node = node[data[start]]
-            if node.longest:
-                found.append((start, node.longest))
-        return reversed(found)
+            if node.match_length:
+                matches.append((start, node.match_length))
+        return reversed(matches)
 
-    def _waits(self, data: bytes) -> Iterator[int]:
-        """Yield where secrets may begin of which only a part is there, in order, and then the end."""
-        node: _Node | None = reduce(getitem, data[-2 * _PIECE :], self._forwards)
+    def _partial_match_offsets(self, data: bytes) -> Iterator[int]:
+        """Yield, in order, the offsets at which an incomplete secret may start, and then the end of
+        ``data``.
+        """
+        node: _Node | None = reduce(
+            getitem, data[-2 * _SECRET_CHUNK_BYTES :], self._forward_automaton
+        )
         while node is not None:
-            if node.goes_on:
+            if node.has_children:
                 yield len(data) - node.depth
-            node = node.shorter
+            node = node.failure_link
 
     @cached_property
-    def _forwards(self) -> _Node:
-        return _automaton(self._secrets)
+    def _forward_automaton(self) -> _Node:
+        return _build_automaton(self._secrets)
 
     @cached_property
-    def _backwards(self) -> _Node:
-        return _automaton(secret[::-1] for secret in self._secrets)
+    def _backward_automaton(self) -> _Node:
+        return _build_automaton(secret[::-1] for secret in self._secrets)
 
 
 class _Node(dict[int, "_Node"]):
-    """A node of the automaton of Aho and Corasick: ``node[byte]`` is the node after one more byte."""
+    """A state of an Aho-Corasick automaton. ``node[byte]`` is the next state."""
 
-    __slots__ = ("depth", "goes_on", "longest", "shorter")
+    __slots__ = ("depth", "failure_link", "has_children", "match_length")
 
     def __init__(self, depth: int) -> None:
         self.depth = depth
-        self.goes_on = False
-        self.longest = 0
-        self.shorter: _Node | None = None
+        self.has_children = False
+        self.match_length = 0
+        self.failure_link: _Node | None = None
 
     def __missing__(self, byte: int) -> _Node:
         node = self
         while byte not in node:
-            if node.shorter is None:
-                found = node
+            if node.failure_link is None:
+                target = node
                 break
-            node = node.shorter
+            node = node.failure_link
         else:
-            found = node[byte]
-        if self.depth < 2 or len(self) < _FEW:  # so that memory stays bounded
-            self[byte] = found
-        return found
+            target = node[byte]
+        if (
+            self.depth < 2 or len(self) < _SMALL_DICT_ENTRIES
+        ):  # memoize only while memory stays bounded
+            self[byte] = target
+        return target
 
 
-def _automaton(words: Iterable[bytes]) -> _Node:
-    """Return the node at which nothing was read yet."""
+def _build_automaton(patterns: Iterable[bytes]) -> _Node:
+    """Build the automaton and return its root."""
     root = _Node(0)
-    for word in words:
+    for pattern in patterns:
         node = root
-        for byte in word:
+        for byte in pattern:
             if byte not in node:
                 node[byte] = _Node(node.depth + 1)
-                node.goes_on = True
+                node.has_children = True
             node = node[byte]
-        node.longest = len(word)
-    todo = deque([root])
-    while todo:
-        node = todo.popleft()
-        for byte, longer in node.items():
-            longer.shorter = shorter = root if node.shorter is None else node.shorter[byte]
-            longer.longest = longer.longest or shorter.longest
-            todo.append(longer)
+        node.match_length = len(pattern)
+    queue = deque([root])
+    while queue:
+        node = queue.popleft()
+        for byte, child in node.items():
+            child.failure_link = fallback = (
+                root if node.failure_link is None else node.failure_link[byte]
+            )
+            child.match_length = child.match_length or fallback.match_length
+            queue.append(child)
     return root
 
 
-def masked(text: str, secrets: Iterable[str], *, cut: bool = False) -> str:
-    """The whole text, masked.
+def mask_secrets(text: str, secrets: Iterable[str], *, truncated: bool = False) -> str:
+    """Mask the secrets in a complete string.
 
-    >>> masked("login hunter2 failed", ["hunter2"])
+    >>> mask_secrets("login hunter2 failed", ["hunter2"])
     'login *** failed'
     """
-    found: list[bytes] = []
-    masker = Masker(secrets, found.append)
+    chunks: list[bytes] = []
+    masker = SecretMasker(secrets, chunks.append)
     masker(text.encode("utf-8", "surrogateescape"))
-    masker.end(cut=cut)
-    return b"".join(found).decode("utf-8", "surrogateescape")
+    masker.end(truncated=truncated)
+    return b"".join(chunks).decode("utf-8", "surrogateescape")
 
 
-def _pieces(secret: str) -> Iterator[bytes]:
+def _split_secret(secret: str) -> Iterator[bytes]:
     data = secret.encode("utf-8", "surrogateescape")
-    if len(data) < SHORTEST:
+    if len(data) < MIN_SECRET_BYTES:
         return
-    while len(data) >= 2 * _PIECE:
-        yield data[:_PIECE]
-        data = data[_PIECE:]
+    while len(data) >= 2 * _SECRET_CHUNK_BYTES:
+        yield data[:_SECRET_CHUNK_BYTES]
+        data = data[_SECRET_CHUNK_BYTES:]
     yield data
 
 
-def _any_of(column: Iterable[int]) -> bytes:
+def _byte_class_regex(column: Iterable[int]) -> bytes:
     return b"[%s]" % b"".join(b"\\x%02x" % byte for byte in set(column))
 
 
-_MASK = MASK.encode()
+_MASK_BYTES = SECRET_MASK.encode()

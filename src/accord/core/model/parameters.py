@@ -1,7 +1,7 @@
-"""The parameters in which the tasks of a template vary: axes of values, their grid, and placeholders.
+"""Parameter sweeps: axes of values, their grid, and the placeholders in a task template.
 
-The values of place ``n`` are worked out from ``n`` alone, so a sweep of a million costs no more than its
-description.
+The values at index ``n`` are computed from ``n`` alone, so a sweep of a million tasks is stored as only
+its description.
 """
 
 from __future__ import annotations
@@ -15,20 +15,26 @@ from decimal import Decimal
 import msgspec
 
 from accord.core.model.errors import Invalid
-from accord.core.model.result import Content, content
-from accord.core.model.spec import Answer, Case, FilesComparator, Redundancy, Source, Spec, Step
-from accord.core.model.task import INLINE_DOCUMENT, NewTask, Scalar
+from accord.core.model.result import Content, inline_content
+from accord.core.model.spec import (
+    Case,
+    ExpectedOutput,
+    FilesComparator,
+    Redundancy,
+    Source,
+    Spec,
+    Step,
+)
+from accord.core.model.task import MAX_INLINE_TOTAL_BYTES, NewTask, Scalar
 
 replace = msgspec.structs.replace
 
-NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]{0,63}")
-"""The form of a parameter's name."""
-MOST_NAMES = 64
-"""Parameters of one template."""
+PARAMETER_NAME_PATTERN = re.compile(r"[A-Za-z_][A-Za-z0-9_]{0,63}")
+MAX_PARAMETERS = 64
 
 
-class Range(msgspec.Struct, frozen=True, kw_only=True, tag="range"):
-    """Numbers from ``start`` up to, but without, ``stop``, as Python's range has it."""
+class RangeAxis(msgspec.Struct, frozen=True, kw_only=True, tag="range"):
+    """Numbers from ``start`` up to but excluding ``stop``, like Python's range."""
 
     name: str
     start: int | float
@@ -43,25 +49,25 @@ class Range(msgspec.Struct, frozen=True, kw_only=True, tag="range"):
     def size(self) -> int:
         """The number of values.
 
-        >>> Range(name="x", start=0, stop=1, step=0.1).size
+        >>> RangeAxis(name="x", start=0, stop=1, step=0.1).size
         10
         """
         start, stop, step = (Decimal(str(v)) for v in (self.start, self.stop, self.step))
         return max(0, math.ceil((stop - start) / step))
 
-    def at(self, number: int) -> tuple[Scalar, ...]:
-        """The values of that number. Exact in decimals:
+    def values_at(self, index: int) -> tuple[Scalar, ...]:
+        """Return the value at ``index``, computed in decimal arithmetic to avoid rounding errors.
 
-        >>> Range(name="x", start=0, stop=1, step=0.1).at(3)
+        >>> RangeAxis(name="x", start=0, stop=1, step=0.1).at(3)
         (0.3,)
         """
-        value = Decimal(str(self.start)) + number * Decimal(str(self.step))
-        whole = isinstance(self.start, int) and isinstance(self.step, int)
-        return (int(value) if whole else float(value),)
+        value = Decimal(str(self.start)) + index * Decimal(str(self.step))
+        is_integer = isinstance(self.start, int) and isinstance(self.step, int)
+        return (int(value) if is_integer else float(value),)
 
 
-class Values(msgspec.Struct, frozen=True, kw_only=True, tag="values"):
-    """A list."""
+class ListAxis(msgspec.Struct, frozen=True, kw_only=True, tag="values"):
+    """An explicit list of values."""
 
     name: str
     values: tuple[Scalar, ...]
@@ -74,54 +80,57 @@ class Values(msgspec.Struct, frozen=True, kw_only=True, tag="values"):
     def size(self) -> int:
         return len(self.values)
 
-    def at(self, number: int) -> tuple[Scalar, ...]:
-        return (self.values[number],)
+    def values_at(self, index: int) -> tuple[Scalar, ...]:
+        return (self.values[index],)
 
 
-class Rows(msgspec.Struct, frozen=True, kw_only=True, tag="rows"):
-    """A table: names that vary together. Only the first axis, the slowest, may be one."""
+class TableAxis(msgspec.Struct, frozen=True, kw_only=True, tag="rows"):
+    """A table of parameters that vary together. Allowed only as the first, slowest axis."""
 
     names: tuple[str, ...]
     rows: Content
-    """JSON lines, each a list of as many values as there are names."""
+    """JSON Lines. Each line is a list with one value per name."""
     size: int
 
 
-Axis = Range | Values | Rows
+Axis = RangeAxis | ListAxis | TableAxis
 
 
 def grid_size(axes: Sequence[Axis]) -> int:
-    """Return how many tasks a grid makes: the product of its axes.
+    """Return the number of tasks in a grid: the product of the axis sizes.
 
-    >>> grid_size([Range(name="n", start=0, stop=3), Values(name="c", values=("a", "b"))])
+    >>> grid_size([RangeAxis(name="n", start=0, stop=3), ListAxis(name="c", values=("a", "b"))])
     6
     """
     return math.prod(axis.size for axis in axes)
 
 
 def inner_size(axes: Sequence[Axis]) -> int:
-    """Return how many tasks one value of the first axis makes."""
+    """Return the number of tasks per value of the first axis."""
     return grid_size(axes[1:])
 
 
-def at(axes: Sequence[Axis], number: int, row: Sequence[Scalar] = ()) -> dict[str, Scalar]:
-    """The parameters of place ``number``: the last axis varies fastest. ``row`` is that of a table.
+def parameters_at(
+    axes: Sequence[Axis], index: int, row: Sequence[Scalar] = ()
+) -> dict[str, Scalar]:
+    """Return the parameters at ``index``; the last axis varies fastest. ``row`` is the table's row, if
+    any.
 
-    >>> at([Range(name="n", start=0, stop=3), Values(name="c", values=("a", "b"))], 3)
+    >>> at([RangeAxis(name="n", start=0, stop=3), ListAxis(name="c", values=("a", "b"))], 3)
     {'n': 1, 'c': 'b'}
     """
-    found: list[tuple[str, Scalar]] = []
+    pairs: list[tuple[str, Scalar]] = []
     for axis in reversed(axes):
-        number, here = divmod(number, axis.size)
-        values = row if isinstance(axis, Rows) else axis.at(here)
-        found[:0] = zip(axis.names, values, strict=True)
-    return dict(found)
+        index, axis_index = divmod(index, axis.size)
+        values = row if isinstance(axis, TableAxis) else axis.values_at(axis_index)
+        pairs[:0] = zip(axis.names, values, strict=True)
+    return dict(pairs)
 
 
-def spelled(value: Scalar) -> str:
-    """A value as it stands in a command.
+def format_value(value: Scalar) -> str:
+    """Format a parameter value as it appears in a command.
 
-    >>> spelled(5), spelled(0.5), spelled(True), spelled("a b")
+    >>> format_value(5), format_value(0.5), format_value(True), format_value("a b")
     ('5', '0.5', 'true', 'a b')
     """
     if isinstance(value, bool):
@@ -129,157 +138,162 @@ def spelled(value: Scalar) -> str:
     return value if isinstance(value, str) else repr(value)
 
 
-def filler(values: Mapping[str, Scalar]) -> Callable[[str], str]:
-    r"""Return a function that puts values in the place of ``{name}``.
+def make_substituter(values: Mapping[str, Scalar]) -> Callable[[str], str]:
+    """Return a function that replaces each ``{name}`` in a string with its value.
 
-    ``{{name}}`` stands for the text ``{name}``. ``${name}`` is the shell's and stays, as does
-    whatever else stands in braces. Raises Invalid where all that one filler puts in is more than a
-    task may hold: few bytes of placeholders could stand for any number of bytes.
+    ``{{name}}`` yields a literal ``{name}``. Shell variables (``${name}``) and other braces are left
+    alone. The function raises Invalid once its substitutions exceed what a task may hold in total, because
+    a few placeholders could otherwise expand without limit.
 
-    >>> filler({"n": 5})("f {n} {{n}} ${n} {m} {'a': {n}}")
-    "f 5 {n} ${n} {m} {'a': 5}"
+    >>> make_substituter({"n": 5})("f {n} {{n}} ${n} {m} {'a': {n}}")
+    "f 5 {n} ${n} {m} {'a': 5}
     """
     if not values:
         return lambda text: text
-    known = "|".join(map(re.escape, values))
-    pattern = re.compile(rf"\{{\{{({known})\}}\}}|(?<!\$)\{{({known})\}}")
+    names = "|".join(map(re.escape, values))
+    pattern = re.compile(rf"\{{\{{({names})\}}\}}|(?<!\$)\{{({names})\}}")
 
-    room = INLINE_DOCUMENT
+    remaining_chars = MAX_INLINE_TOTAL_BYTES
 
-    def put(match: re.Match[str]) -> str:
-        nonlocal room
+    def expand(match: re.Match[str]) -> str:
+        nonlocal remaining_chars
         literal, name = match.groups()
-        text = f"{{{literal}}}" if literal else spelled(values[name])
-        room -= len(text)
-        if room < 0:
+        text = f"{{{literal}}}" if literal else format_value(values[name])
+        remaining_chars -= len(text)
+        if remaining_chars < 0:
             raise Invalid(
-                f"The parameters add more than {INLINE_DOCUMENT // 1024} KiB. Shorten them, or let "
+                f"The parameters add more than {MAX_INLINE_TOTAL_BYTES // 1024} KiB. Shorten them, or let "
                 "the program read them from a file.",
                 field="spec",
             )
         return text
 
-    return lambda text: pattern.sub(put, text) if "{" in text else text
+    return lambda text: pattern.sub(expand, text) if "{" in text else text
 
 
-def names_in(text: str) -> Iterator[str]:
-    """Yield the names of all possible placeholders in a text.
+def placeholder_names(text: str) -> Iterator[str]:
+    """Yield the name of every potential placeholder in a string.
 
-    >>> list(names_in("a {n} ${x} {{c}} {1}"))
+    >>> list(placeholder_names("a {n} ${x} {{c}} {1}"))
     ['n', 'c']
     """
-    for found in re.finditer(rf"(?<!\$)\{{({NAME.pattern})\}}", text):
-        yield found[1]
+    for match in re.finditer(rf"(?<!\$)\{{({PARAMETER_NAME_PATTERN.pattern})\}}", text):
+        yield match[1]
 
 
-def fill(template: NewTask, values: Mapping[str, Scalar]) -> NewTask:
-    """The task that a template makes of these values.
+def fill_template(template: NewTask, values: Mapping[str, Scalar]) -> NewTask:
+    """Return the task that results from substituting ``values`` into a template.
 
-    Filled are its name, its labels' values, commands, arguments, environment, stdin, expected
-    outputs, those of cases included, and the names of source and output files, also of those that are
-    compared or checked. Contents of source files are the same for all, and so are secrets, the options
-    of checks, and programs that compare or check. Raises Invalid where two files come
-    to have one name, or the values take more room than a task has.
+    Substitution covers the name, label values, commands, arguments, environment variables, stdin, expected
+    outputs (also of test cases), and the names of source, output, compared and checked files. It does not
+    cover the contents of source files, secrets, check options, comparators or checkers.
+
+    Raises Invalid if two files get the same name, or if the values are too large for a task.
     """
-    put = filler(values)
-    labels = {key: put(value) for key, value in template.labels.items()}
+    substitute = make_substituter(values)
+    labels = {key: substitute(value) for key, value in template.labels.items()}
     return replace(
-        template, name=put(template.name), labels=labels, spec=_filled(template.spec, put)
+        template,
+        name=substitute(template.name),
+        labels=labels,
+        spec=_fill_spec(template.spec, substitute),
     )
 
 
-def _filled(spec: Spec, put: Callable[[str], str]) -> Spec:
+def _fill_spec(spec: Spec, substitute: Callable[[str], str]) -> Spec:
     return replace(
         spec,
-        source=_filled_source(spec.source, put),
-        compile=_filled_step(spec.compile, put) if spec.compile else None,
-        execute=_filled_step(spec.execute, put),
-        outputs=tuple(map(put, spec.outputs)),
-        redundancy=_filled_redundancy(spec.redundancy, put),
-        check=tuple(replace(form, file=put(form.file)) for form in spec.check),
-        expected=_filled_answer(spec.expected, put) if spec.expected else None,
-        cases=tuple(_filled_case(case, put) for case in spec.cases),
+        source=_fill_source(spec.source, substitute),
+        compile=_fill_step(spec.compile, substitute) if spec.compile else None,
+        execute=_fill_step(spec.execute, substitute),
+        outputs=tuple(map(substitute, spec.outputs)),
+        redundancy=_fill_redundancy(spec.redundancy, substitute),
+        check=tuple(replace(check, file=substitute(check.file)) for check in spec.check),
+        expected=_fill_expected(spec.expected, substitute) if spec.expected else None,
+        cases=tuple(_fill_case(case, substitute) for case in spec.cases),
     )
 
 
-def _filled_answer(answer: Answer, put: Callable[[str], str]) -> Answer:
-    text = _filled_content(answer.text, put) if answer.text else None
-    return replace(answer, file=put(answer.file), text=text)
+def _fill_expected(expected: ExpectedOutput, substitute: Callable[[str], str]) -> ExpectedOutput:
+    text = _fill_content(expected.text, substitute) if expected.text else None
+    return replace(expected, file=substitute(expected.file), text=text)
 
 
-def _filled_case(case: Case, put: Callable[[str], str]) -> Case:
+def _fill_case(case: Case, substitute: Callable[[str], str]) -> Case:
     return replace(
         case,
-        name=put(case.name),
-        stdin=_filled_content(case.stdin, put) if case.stdin else None,
-        expected=_filled_content(case.expected, put) if case.expected else None,
+        name=substitute(case.name),
+        stdin=_fill_content(case.stdin, substitute) if case.stdin else None,
+        expected=_fill_content(case.expected, substitute) if case.expected else None,
     )
 
 
-def _filled_redundancy(policy: Redundancy, put: Callable[[str], str]) -> Redundancy:
-    """The names of files that are compared, as they are those of output files."""
-    if not isinstance(policy.comparator, FilesComparator):
-        return policy
-    paths = tuple(map(put, policy.comparator.paths))
-    return replace(policy, comparator=FilesComparator(paths=paths))
+def _fill_redundancy(redundancy: Redundancy, substitute: Callable[[str], str]) -> Redundancy:
+    """Fill in the paths of compared files, which must match the names of the output files."""
+    if not isinstance(redundancy.comparator, FilesComparator):
+        return redundancy
+    paths = tuple(map(substitute, redundancy.comparator.paths))
+    return replace(redundancy, comparator=FilesComparator(paths=paths))
 
 
-def _filled_source(source: Source | None, put: Callable[[str], str]) -> Source | None:
+def _fill_source(source: Source | None, substitute: Callable[[str], str]) -> Source | None:
     if source is None or not source.files:
         return source
-    files = {put(path): found for path, found in source.files.items()}
+    files = {substitute(path): file for path, file in source.files.items()}
     if len(files) < len(source.files):
         raise Invalid("Two source files have the same name.", field="source.files")
     return replace(source, files=files)
 
 
-def _filled_step(step: Step, put: Callable[[str], str]) -> Step:
+def _fill_step(step: Step, substitute: Callable[[str], str]) -> Step:
     command = step.command
     return replace(
         step,
-        command=put(command) if isinstance(command, str) else tuple(map(put, command)),
-        args=tuple(map(put, step.args)),
+        command=substitute(command)
+        if isinstance(command, str)
+        else tuple(map(substitute, command)),
+        args=tuple(map(substitute, step.args)),
         env={
-            name: put(value) if isinstance(value, str) else value
+            name: substitute(value) if isinstance(value, str) else value
             for name, value in step.env.items()
         },
-        stdin=_filled_content(step.stdin, put) if step.stdin else None,
+        stdin=_fill_content(step.stdin, substitute) if step.stdin else None,
     )
 
 
-def _filled_content(found: Content, put: Callable[[str], str]) -> Content:
-    """Bytes that are no UTF-8 pass as they are."""
-    if found.inline is None or b"{" not in found.inline:
-        return found
-    text = put(found.inline.decode("utf-8", "surrogateescape"))
-    return content(text.encode("utf-8", "surrogateescape"))
+def _fill_content(template: Content, substitute: Callable[[str], str]) -> Content:
+    """Fill in inline content. Bytes that are not valid UTF-8 pass through unchanged."""
+    if template.inline is None or b"{" not in template.inline:
+        return template
+    text = substitute(template.inline.decode("utf-8", "surrogateescape"))
+    return inline_content(text.encode("utf-8", "surrogateescape"))
 
 
 def check_axes(axes: Sequence[Axis]) -> None:
-    """Raises Invalid where they contradict each other or have no values."""
+    """Raise Invalid if the axes conflict, have bad names or are empty."""
     names = list(itertools.chain.from_iterable(axis.names for axis in axes))
-    if len(names) > MOST_NAMES:
+    if len(names) > MAX_PARAMETERS:
         raise Invalid(
-            f"There are {len(names)} parameters. At most {MOST_NAMES} are allowed.",
+            f"There are {len(names)} parameters. At most {MAX_PARAMETERS} are allowed.",
             field="parameters",
         )
     for name in names:
-        if not NAME.fullmatch(name):
+        if not PARAMETER_NAME_PATTERN.fullmatch(name):
             raise Invalid(
                 f"{name[:80]!r} is not a valid name for a parameter. Use letters, digits and _, at most 64.",
                 field="parameters",
             )
         if names.count(name) > 1:
             raise Invalid(f"The parameter {name} is given twice. Rename one.", field="parameters")
-    for number, axis in enumerate(axes):
-        if isinstance(axis, Rows) and number > 0:
+    for index, axis in enumerate(axes):
+        if isinstance(axis, TableAxis) and index > 0:
             raise Invalid("A table of rows comes before other parameters.", field="parameters")
         _check_axis(axis)
 
 
 def _check_axis(axis: Axis) -> None:
     name = " and ".join(axis.names)
-    if isinstance(axis, Range):
+    if isinstance(axis, RangeAxis):
         numbers = (axis.start, axis.stop, axis.step)
         if not all(math.isfinite(n) for n in numbers) or axis.step == 0:
             raise Invalid(

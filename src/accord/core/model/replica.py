@@ -1,4 +1,4 @@
-"""A replica: one run of a task on one executor. Lives inside its task's document."""
+"""Replicas and comparison runs. Both are stored inside their task's document."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from accord.core.model.result import ErrorClass, Result, Verdict
 
 
 class ReplicaState(enum.StrEnum):
-    """unsent → in_progress → over. One that was lost may go back while a cancellation waits for its box."""
+    """unsent → in_progress → over. A lost replica may go back while a cancellation waits for its sandbox."""
 
     UNSENT = "unsent"
     IN_PROGRESS = "in_progress"
@@ -19,10 +19,10 @@ class ReplicaState(enum.StrEnum):
 
 
 class Outcome(enum.StrEnum):
-    """The end of a replica as a run. Not to be confused with the verdict."""
+    """How a replica ended from the infrastructure's point of view. Not the program's verdict."""
 
     SUCCESS = "success"
-    """The box ran the program to a verdict, whichever."""
+    """The program ran to a verdict, good or bad."""
     CLIENT_ERROR = "client_error"
     """The executor could not run it: an infrastructure fault."""
     NO_REPLY = "no_reply"
@@ -31,15 +31,15 @@ class Outcome(enum.StrEnum):
     DIDNT_NEED = "didnt_need"
     VALIDATE_ERROR = "validate_error"
     ABORTED = "aborted"
-    """Killed on the task's cancellation; its box was seen empty."""
+    """Killed because the task was cancelled; its sandbox was verified empty."""
     DETACHED = "detached"
-    """Its executor came back in another registration and knew nothing of it."""
+    """Its executor registered again and no longer had it."""
     RETRIED = "retried"
-    """The box ran the program to a verdict, for which the task has another attempt (``failures``)."""
+    """The program ran to a verdict that the task's rules retry (``failures``)."""
 
 
 class Validity(enum.StrEnum):
-    """The opinion of validation on a successful replica's result."""
+    """The validator's decision on a successful replica's result."""
 
     INIT = "init"
     VALID = "valid"
@@ -58,7 +58,7 @@ class Stage(enum.StrEnum):
 
 
 class Phase(enum.StrEnum):
-    """The progress of a running replica. Kept beside the task, never in it."""
+    """The progress of a running replica. Stored separately from the task."""
 
     FETCHING = "fetching"
     COMPILING = "compiling"
@@ -70,16 +70,16 @@ class Replica(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """One run of a task on one executor."""
 
     number: int
-    """From 0, rising; never used twice in a task."""
+    """Increases from 0, and is never reused within a task."""
     state: ReplicaState = ReplicaState.UNSENT
     not_before: float = 0.0
-    """While unsent: the back-off's end; 0 when it may be sent at once."""
+    """While unsent: when its backoff ends, or 0 if it may be sent now."""
     since: float = 0.0
-    """Since when it has been waiting to be sent: since it was made, or its back-off was over."""
+    """When it became ready to be sent: at its creation, or at the end of its backoff."""
     priority: int = 0
-    """Added to the task's: retries may be put first, and on reliable executors (T11)."""
+    """Added to the task's priority, so that retries can go first and to reliable executors (T11)."""
     memory: int = 0
-    """Bytes that its execute step may use, where that is more than the task's limit."""
+    """The execute step's memory limit in bytes, if it exceeds the spec's."""
     returns: int = 0
     """The number of replicas in a row that were handed back before this one replaced them."""
     returned_by: ExecutorName | None = None
@@ -91,7 +91,7 @@ class Replica(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     sent_time: float | None = None
     report_deadline: float | None = None
     received_time: float | None = None
-    """The time at which its end was delivered, by whatever message; never set by a mere loss."""
+    """When its executor reported its end, in any way. Not set if it was merely lost."""
     over_time: float | None = None
     """The time at which its state became over."""
     outcome: Outcome | None = None
@@ -100,9 +100,9 @@ class Replica(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     message: str = ""
     """The reason for the outcome, if it needs one."""
     started: bool = False
-    """True if its box is known to have begun running the program."""
+    """True if the program is known to have started."""
     killed_at: float | None = None
-    """The time at which its box was reported empty after a kill."""
+    """When its sandbox was reported empty after a kill."""
     validity: Validity = Validity.INIT
     file_delete_state: Stage = Stage.INIT
     """The progress of deleting its output files (T14, D1)."""
@@ -111,7 +111,7 @@ class Replica(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     @property
     def sendable(self) -> bool:
-        """True if it may be sent at once, no back-off holding it."""
+        """True if it is unsent and not in backoff."""
         return self.state is ReplicaState.UNSENT and not self.not_before
 
     @property
@@ -119,66 +119,66 @@ class Replica(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         return self.result.verdict if self.result else None
 
 
-# -- judging runs ------------------------------------------------------------------------
+# -- comparison runs---------------------------------------------------------------------
 
 
-class JudgingState(enum.StrEnum):
-    """unsent → in_progress → over, and back to unsent where a run is lost or fails."""
+class ComparisonState(enum.StrEnum):
+    """unsent → in_progress → over, and back to unsent if a run is lost or fails."""
 
     UNSENT = "unsent"
     IN_PROGRESS = "in_progress"
     OVER = "over"
 
 
-class Judgement(msgspec.Struct, frozen=True, kw_only=True, tag=True):
-    """The answer of a judging run: the candidates in groups of equal results. One that is absent is alone."""
+class ComparisonResult(msgspec.Struct, frozen=True, kw_only=True, tag="Judgement"):
+    """Groups of replica numbers with equal results. A candidate in no group equals no other."""
 
     groups: tuple[tuple[int, ...], ...] = ()
     unreadable: tuple[int, ...] = ()
 
 
-class Judging(msgspec.Struct, frozen=True, kw_only=True):
-    """A judging run of a task. There is one at a time; the next takes its place."""
+class ComparisonRun(msgspec.Struct, frozen=True, kw_only=True):
+    """A task's comparison run. A task has one at a time; a new one replaces it."""
 
     number: int = 0
-    """Rises with each sending, so that no answer is taken for another's."""
+    """Increases each time the run is sent, so that a stale result can be recognized."""
     candidates: tuple[int, ...] = ()
-    """The numbers of the replicas whose results are to be told apart, the canonical one first."""
-    state: JudgingState = JudgingState.UNSENT
+    """The numbers of the replicas to compare, the canonical one first."""
+    state: ComparisonState = ComparisonState.UNSENT
     since: float = 0.0
-    """The time at which it was asked for."""
+    """When it was requested."""
     attempts: int = 0
     """The number of runs for this task that were lost or failed."""
     not_before: float = 0.0
-    """While unsent: the back-off's end; 0 when it may be sent at once."""
+    """While unsent: when its backoff ends, or 0 if it may be sent now."""
     executor: ExecutorName | None = None
     registration: RegistrationId | None = None
     sent_time: float | None = None
     deadline: float | None = None
-    answer: Judgement | None = None
-    """Set exactly when it is over and was answered."""
+    answer: ComparisonResult | None = None
+    """Set only if the run is over and produced a result."""
     message: str = ""
-    """The reason why the last run gave no answer."""
+    """Why the last attempt produced no result."""
     failed_on: tuple[ExecutorName, ...] = ()
-    """Executors on which runs for this task failed, or that handed them back: others are tried first."""
+    """Executors that failed or handed back a comparison run of this task. Others are preferred."""
     failed_at: float = 0.0
-    """The time of the last of them."""
+    """The time of the last failure or handback."""
 
     @property
     def pending(self) -> bool:
-        """True if an answer is still to be had."""
-        return self.state is not JudgingState.OVER
+        """True if the run is not over."""
+        return self.state is not ComparisonState.OVER
 
     @property
     def sendable(self) -> bool:
-        """True if it may be sent at once, no back-off holding it."""
-        return self.state is JudgingState.UNSENT and not self.not_before
+        """True if it is unsent and not in backoff."""
+        return self.state is ComparisonState.UNSENT and not self.not_before
 
 
-def run_number(run: Judging) -> int:
-    """Return the number of its sending among the runs of its task: -1, -2, …"""
+def comparison_replica_number(run: ComparisonRun) -> int:
+    """Return the negative replica number under which the run was last sent: -1, -2, …"""
     return -run.number
 
 
-def is_judging(number: int) -> bool:
+def is_comparison_number(number: int) -> bool:
     return number < 0

@@ -12,23 +12,25 @@ from accord.core.model.ids import Digest
 
 
 class Content(msgspec.Struct, frozen=True, kw_only=True):
-    """Some bytes: here in the document, or in the blob store under their digest."""
+    """Bytes that are either inline in the document, or in the blob store under their digest."""
 
     digest: Digest
     size: int
     inline: bytes | None = None
 
 
-def content(data: bytes) -> Content:
+def inline_content(data: bytes) -> Content:
     digest = Digest(hashlib.sha256(data).hexdigest())
     return Content(digest=digest, size=len(data), inline=data)
 
 
-EMPTY = content(b"")
+EMPTY_CONTENT = inline_content(b"")
 
 
 class Verdict(enum.StrEnum):
-    """The judgement of what a program did. Limits of the compile step carry the limit's verdict too."""
+    """The classification of what a program did. A limit hit in the compile step gives that limit's
+    verdict.
+    """
 
     OK = "ok"
     COMPILE_ERROR = "compile_error"
@@ -49,31 +51,31 @@ class ErrorClass(enum.StrEnum):
     RESOURCE_FAIL = "resource_fail"
     LOST = "lost"
     JUDGE_FAIL = "judge_fail"
-    """The program that judges a problem broke on the output. If it does so again, the output is wrong."""
+    """A problem's checker failed on the output. If it fails again, the output counts as wrong."""
     BAD_INPUT = "bad_input"
-    """The task's own archive or files cannot be used; another attempt would fail alike."""
+    """The task's own archive or files are unusable, so a retry would fail too."""
 
 
 class StackFrame(msgspec.Struct, frozen=True, kw_only=True):
-    """A call that was under way when an exception was raised."""
+    """One frame of an exception's traceback."""
 
     file: str
     line: int
     function: str
     locals: Mapping[str, str] = {}
-    """The values of its variables, in few characters each."""
+    """The truncated values of its local variables."""
 
 
-class Raised(msgspec.Struct, frozen=True, kw_only=True):
-    """An exception that a Python program did not catch, as the program itself has it."""
+class ExceptionInfo(msgspec.Struct, frozen=True, kw_only=True):
+    """An uncaught exception, as reported by the Python program itself."""
 
     type: str
-    """The name of its class, with the module's."""
+    """The class name, qualified with its module."""
     message: str = ""
     kinds: tuple[str, ...] = ()
-    """The names of its class and of those above, the most special first."""
+    """The names of its class and base classes, most specific first."""
     frames: tuple[StackFrame, ...] = ()
-    """From the outermost to where it was raised; of many the first and last."""
+    """Outermost first. A long traceback keeps only its first and last frames."""
 
 
 class StepResult(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -83,42 +85,42 @@ class StepResult(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     signal: int | None = None
     wall_time: float = 0.0
     cpu_time: float = 0.0
-    """Seconds, of the whole process tree."""
+    """Seconds, for the whole process tree."""
     peak_memory: int = 0
-    """Bytes, of the whole process tree where a cgroup measures it, else of sampled RSS."""
+    """Bytes, for the whole process tree if a cgroup measures it, otherwise from sampled RSS."""
     processes: int = 0
-    """The most processes seen at once; 0 where nothing counts them."""
+    """The peak number of processes; 0 if not measured."""
     written: int = 0
-    """Bytes that its processes wrote, wherever to; 0 where nothing counts them."""
+    """Bytes that its processes wrote to any destination; 0 if not measured."""
     limit: str | None = None
     """The name of the limit that was hit, a field of Limits."""
-    stdout: Content = EMPTY
-    stderr: Content = EMPTY
+    stdout: Content = EMPTY_CONTENT
+    stderr: Content = EMPTY_CONTENT
     stdout_truncated: bool = False
     stderr_truncated: bool = False
     cached: bool = False
-    """The executor had run the same compile step before. What stands here is of that run."""
-    raised: Raised | None = None
-    """The exception that ended it, where it is a Python program that tells."""
+    """True if the executor reused an identical earlier compile step. The other fields describe that run."""
+    raised: ExceptionInfo | None = None
+    """The uncaught exception, if a Python program reported one."""
 
 
-class Finding(msgspec.Struct, frozen=True, kw_only=True):
-    """The first thing that a check found wrong in an output."""
+class Feedback(msgspec.Struct, frozen=True, kw_only=True):
+    """The first error that a check found in an output."""
 
     check: str
     """The type of the check."""
     message: str
-    """One whole sentence for people, with the place and what was expected."""
+    """A complete human-readable sentence, with the location and what was expected."""
     where: str = ""
-    """A line, a word, a path in JSON; empty where it is of the whole."""
+    """The location: a line, a token or a JSON path. Empty if it concerns the whole output."""
     expected: str | None = None
-    """The right value at that place, if it can be said; cut short."""
+    """The expected value at that location, if known. Truncated."""
     found: str | None = None
-    """The value at that place."""
+    """The actual value at that location."""
 
 
 class CaseResult(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """The result of one case, in the order of the spec's."""
+    """The result of one test case."""
 
     verdict: Verdict
     exit_code: int | None = None
@@ -128,56 +130,56 @@ class CaseResult(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     cpu_time: float = 0.0
     peak_memory: int = 0
     stdout: tuple[int, int] = (0, 0)
-    """The beginning and the end of its output in that of the execute step."""
+    """The start and end offsets of its output within the execute step's."""
     stderr: tuple[int, int] = (0, 0)
-    finding: Finding | None = None
+    finding: Feedback | None = None
     share: float = 1.0
-    """The part of its points that a right output gets, from 0 to 1, as a checker program has it."""
+    """The fraction of its points that the checker awarded, from 0 to 1."""
     place: int | None = None
-    """Its place among the spec's, from 0. None: the same as in this list."""
+    """Its index among the spec's test cases, from 0. None if that equals its index in the list of results."""
 
 
-class ManyCases(msgspec.Struct, frozen=True, kw_only=True):
-    """The results of so many cases that a task's document does not hold them."""
+class SpilledCases(msgspec.Struct, frozen=True, kw_only=True):
+    """A summary of test case results that are too many for the task's document."""
 
     ran: int
-    """The number of those that were run."""
+    """The number of test cases that ran."""
     right: int
-    """The number of those with the verdict ok."""
+    """The number of test cases with the verdict ok."""
     verdicts: Digest
-    """The SHA-256 of all verdicts: where two results agree, it is the same."""
+    """The SHA-256 of all verdicts, for comparing two results."""
     file: Content
     """All results in their order, as a msgpack list of ``CaseResult``."""
 
 
 class Result(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=True):
-    """An executor's report of a replica that the box ran to a verdict."""
+    """An executor's report of a replica that ran to a verdict."""
 
     verdict: Verdict
     compile: StepResult | None = None
     execute: StepResult | None = None
     kept: Mapping[str, Content] = {}
-    """Kept output files by path, always relative, never with ``..``."""
+    """Output files by path. Paths are relative and never contain ``..``."""
     kept_dropped: tuple[str, ...] = ()
     """Paths that matched ``outputs`` but were over the caps or not regular files."""
-    finding: Finding | None = None
-    """The reason for the verdict wrong_answer or format_error; of several cases, of the first that failed."""
+    finding: Feedback | None = None
+    """The reason for wrong_answer or format_error. With test cases, that of the first failure."""
     cases: tuple[CaseResult, ...] = ()
-    """Those that were run. The execute step has their outputs and times together."""
-    many: ManyCases | None = None
-    """All cases, where there are too many for ``cases``. Then that has only some, the failed ones first."""
+    """The test cases that ran. The execute step has their concatenated output and total times."""
+    many: SpilledCases | None = None
+    """Set if there are too many test cases for ``cases``, which then has only some, failures first."""
     points: float | None = None
-    """The points that were made, where the tests lie apart (``Spec.tests``)."""
+    """The score, if the test cases are in a pack (``Spec.tests``)."""
     fetch_time: float = 0.0
-    """Seconds that went by on the executor before the first program: for the box and its files."""
+    """Seconds that the executor spent preparing the sandbox and its files before the first step."""
 
     def contents(self) -> list[Content]:
-        found: list[Content] = []
+        contents: list[Content] = []
         for step in (self.compile, self.execute):
             if step:
-                found += step.stdout, step.stderr
-        found += self.kept.values()
-        return [*found, self.many.file] if self.many else found
+                contents += step.stdout, step.stderr
+        contents += self.kept.values()
+        return [*contents, self.many.file] if self.many else contents
 
 
 class Failure(msgspec.Struct, frozen=True, kw_only=True, tag=True):
@@ -185,6 +187,6 @@ class Failure(msgspec.Struct, frozen=True, kw_only=True, tag=True):
 
     error_class: ErrorClass
     message: str
-    """For a person: what failed and what to do about it."""
+    """A human-readable description of what failed and what to do about it."""
     started: bool = False
     """True if a program of the task had begun to run."""

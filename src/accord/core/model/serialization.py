@@ -1,13 +1,13 @@
-"""Write structs down as documents, and check the bounds of their fields.
+"""Serialize structs, and validate the constraints on their fields.
 
-Stores and the wire have the same documents: msgpack maps by field name. Unknown fields are passed over
-and absent ones take their defaults, so documents of a neighbouring version are read. ``FORMAT`` rises
-when that is not enough. The documents of tasks leave out defaults, which makes them less than half as long.
+The stores and the wire use the same documents: msgpack maps keyed by field name. Unknown fields are
+ignored and missing ones take their defaults, so adjacent versions can read each other's documents.
+``FORMAT_VERSION`` is incremented when that is not enough. Task documents omit defaults, which more than
+halves their size.
 
-A bound stands at its field, ``Annotated[int, bound(minimum=1)]``, in the words of JSON Schema. The schema of
-the API shows it, and ``check_bounds`` checks it. msgspec's own ``Meta(ge=1)`` would also be checked whenever
-a stored document is read: a task that another version of Accord took by a wider bound could not be read any
-more.
+Constraints are declared with JSON Schema keywords, as in ``Annotated[int, constraint(minimum=1)]``. They
+appear in the API schema, and ``check_constraints`` enforces them. msgspec's ``Meta(ge=1)`` would also be
+enforced on every read, making a task unreadable if another version accepted it under a looser constraint.
 """
 
 from __future__ import annotations
@@ -25,235 +25,261 @@ import msgspec
 
 from accord.core.model.errors import Corrupt, Invalid
 
-FORMAT = 1
+FORMAT_VERSION = 1
 
 T = TypeVar("T")
 _Map = dict[str, Any]
 
-_SCALARS = frozenset({str, int, float, bool, type(None)})
+_SCALAR_TYPES = frozenset({str, int, float, bool, type(None)})
 _encoder = msgspec.msgpack.Encoder()
 
 
 def encode(value: object) -> bytes:
-    """``value``, a struct of the core or ports, as msgpack."""
+    """Encode a struct of the core or the ports as msgpack."""
     return _encoder.encode(value)
 
 
-class Reader(Generic[T]):
-    """Reads documents of one type. Make it at import: two threads that do so at once crash msgspec."""
+class Decoder(Generic[T]):
+    """Decodes documents of one type. Create it at import time: concurrent creation crashes msgspec."""
 
     def __init__(self, type_: type[T]) -> None:
         self.type = type_
         self._decoder = msgspec.msgpack.Decoder(type_)
 
     def __call__(self, data: bytes) -> T:
-        """The value that ``data`` spells. Raises Corrupt."""
+        """Decode a document. Raises Corrupt."""
         try:
             return self._decoder.decode(data)
         except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
             raise Corrupt(f"Not a readable {self.type.__name__}: {error}") from error
 
 
-def plain(value: Any, leaf: Callable[[Any], Any], *, brief: bool = False) -> Any:
-    """Return a value as JSON has it. ``leaf`` may replace structs; ``brief`` leaves out defaults."""
+def to_builtins(
+    value: Any, convert_struct: Callable[[Any], Any], *, omit_defaults: bool = False
+) -> Any:
+    """Convert a value to JSON-compatible types. ``convert_struct`` may replace a struct, or return None."""
     if isinstance(value, msgspec.Struct):
-        found = leaf(value)
-        return _fields(value, leaf, brief=brief) if found is None else found
+        converted = convert_struct(value)
+        return (
+            _struct_to_dict(value, convert_struct, omit_defaults=omit_defaults)
+            if converted is None
+            else converted
+        )
     if isinstance(value, (tuple, list)):
-        return [plain(inner, leaf, brief=brief) for inner in value]
+        return [to_builtins(item, convert_struct, omit_defaults=omit_defaults) for item in value]
     if isinstance(value, Mapping):
-        return {key: plain(inner, leaf, brief=brief) for key, inner in value.items()}
+        return {
+            key: to_builtins(item, convert_struct, omit_defaults=omit_defaults)
+            for key, item in value.items()
+        }
     return value.value if isinstance(value, enum.Enum) else value
 
 
-def _fields(value: msgspec.Struct, leaf: Callable[[Any], Any], *, brief: bool) -> _Map:
+def _struct_to_dict(
+    value: msgspec.Struct, convert_struct: Callable[[Any], Any], *, omit_defaults: bool
+) -> _Map:
     config = value.__struct_config__
-    found: _Map = {config.tag_field: config.tag} if config.tag_field else {}
-    found |= msgspec.structs.asdict(value)
-    for field in _fields_of(type(value)) if brief else ():
-        if found[field.name] in (field.default, {}):
-            del found[field.name]
-    for name, inner in found.items():
-        if type(inner) not in _SCALARS:
-            found[name] = plain(inner, leaf, brief=brief)
-    return found
+    fields: _Map = {config.tag_field: config.tag} if config.tag_field else {}
+    fields |= msgspec.structs.asdict(value)
+    for field in _fields_of(type(value)) if omit_defaults else ():
+        if fields[field.name] in (field.default, {}):
+            del fields[field.name]
+    for name, item in fields.items():
+        if type(item) not in _SCALAR_TYPES:
+            fields[name] = to_builtins(item, convert_struct, omit_defaults=omit_defaults)
+    return fields
 
 
 @functools.cache
 def _fields_of(type_: type[msgspec.Struct]) -> tuple[msgspec.structs.FieldInfo, ...]:
-    """Cached, since msgspec works out all type hints anew each time."""
+    """Cached, because msgspec resolves all type hints on every call."""
     return msgspec.structs.fields(type_)
 
 
-def shape_of(type_: type) -> str:
-    """Return a short text that tells which fields a type and its parts have in this version."""
-    parts = msgspec.json.schema(type_)["$defs"]
+def schema_fingerprint(type_: type) -> str:
+    """Return a short hash of the field names of a type and of the types within it."""
+    definitions = msgspec.json.schema(type_)["$defs"]
     fields = {
-        name: sorted(part["properties"]) for name, part in parts.items() if "properties" in part
+        name: sorted(definition["properties"])
+        for name, definition in definitions.items()
+        if "properties" in definition
     }
     return hashlib.sha256(msgspec.json.encode(fields, order="sorted")).hexdigest()[:12]
 
 
-def carry(changed: bytes, stored: bytes, read: Reader[Any]) -> tuple[bytes, bool]:
-    """``changed``, and what ``stored``, the document that it replaces, holds beyond its type: fields
-    that another version of Accord wrote. Second, whether there are such.
+def preserve_unknown_fields(
+    changed: bytes, stored: bytes, decode: Decoder[Any]
+) -> tuple[bytes, bool]:
+    """Copy fields that another version of Accord wrote from ``stored`` into its replacement, ``changed``.
 
-    They stay with what they belong to: with the document itself, with each part that has a number of
-    its own (a replica), and within whatever did not change.
+    Return the merged document, and whether there were any. They are preserved at the top level, in list
+    elements with a ``number`` (replicas), and inside every value that did not change.
     """
-    known = msgspec.msgpack.decode(encode(read(stored)))
-    there = msgspec.msgpack.decode(stored)
+    known = msgspec.msgpack.decode(encode(decode(stored)))
+    original = msgspec.msgpack.decode(stored)
     new = msgspec.msgpack.decode(changed)
-    whole = _with_unknown(new, there, known)
-    return (changed, False) if whole == new else (encode(whole), True)
+    merged = _merge_map(new, original, known)
+    return (changed, False) if merged == new else (encode(merged), True)
 
 
-def _with_unknown(new: _Map, there: _Map, known: _Map) -> _Map:
-    """``there`` is what is stored, ``known`` what could be read of it, ``new`` what takes its place."""
-    beyond = {name: value for name, value in there.items() if name not in known}
-    return beyond | {
-        name: _part(value, there[name], known[name]) if name in there and name in known else value
+def _merge_map(new: _Map, stored: _Map, known: _Map) -> _Map:
+    """Merge into ``new`` the fields of ``stored`` that are missing from ``known``, its decoded form."""
+    unknown = {name: value for name, value in stored.items() if name not in known}
+    return unknown | {
+        name: _merge_value(value, stored[name], known[name])
+        if name in stored and name in known
+        else value
         for name, value in new.items()
     }
 
 
-def _part(new: Any, there: Any, known: Any) -> Any:
+def _merge_value(new: Any, stored: Any, known: Any) -> Any:
     if isinstance(new, dict) and new == known:
-        return _with_unknown(new, there, known)
+        return _merge_map(new, stored, known)
     if not (isinstance(new, list) and isinstance(known, list)):
         return new
-    former = {_name(at, k): (t, k) for at, (t, k) in enumerate(zip(there, known, strict=True))}
+    previous = {
+        _element_key(index, decoded): (raw, decoded)
+        for index, (raw, decoded) in enumerate(zip(stored, known, strict=True))
+    }
     return [
-        _element(part, *former[_name(at, part)]) if _name(at, part) in former else part
-        for at, part in enumerate(new)
+        _merge_element(item, *previous[_element_key(index, item)])
+        if _element_key(index, item) in previous
+        else item
+        for index, item in enumerate(new)
     ]
 
 
-def _element(new: Any, there: Any, known: Any) -> Any:
-    return _with_unknown(new, there, known) if _is_numbered(new) else _part(new, there, known)
+def _merge_element(new: Any, stored: Any, known: Any) -> Any:
+    return _merge_map(new, stored, known) if _is_numbered(new) else _merge_value(new, stored, known)
 
 
-def _name(at: int, part: Any) -> Any:
-    """Return what tells an element of a list from the others: its number, else its place."""
-    return part["number"] if _is_numbered(part) else at
+def _element_key(index: int, element: Any) -> Any:
+    """Identify a list element by its ``number`` if it has one, otherwise by its index."""
+    return element["number"] if _is_numbered(element) else index
 
 
-def _is_numbered(part: Any) -> bool:
-    return isinstance(part, dict) and "number" in part
+def _is_numbered(element: Any) -> bool:
+    return isinstance(element, dict) and "number" in element
 
 
-_KEY = "bound"
+_META_KEY = "bound"
 
 
-def bound(**words: Any) -> msgspec.Meta:
-    """Return what bounds a field: ``minimum``, ``exclusiveMinimum``, ``maximum``, ``enum``, ``pattern``,
-    ``minLength``, ``maxLength``, ``minItems``, ``maxItems``, ``maxProperties``. A word says nothing of
-    values of another type.
+def constraint(**keywords: Any) -> msgspec.Meta:
+    """Declare constraints on a field. Each keyword applies only to values of its own type.
+
+    The keywords are ``minimum``, ``exclusiveMinimum``, ``maximum``, ``enum``, ``pattern``, ``minLength``,
+    ``maxLength``, ``minItems``, ``maxItems`` and ``maxProperties``.
     """
-    return msgspec.Meta(extra={_KEY: words})
+    return msgspec.Meta(extra={_META_KEY: keywords})
 
 
-def bounds_of(type_: type[msgspec.Struct]) -> Mapping[str, Mapping[str, Any]]:
-    return {field.name: field.words for field in _plan(type_) if field.words}
+def constraints_of(type_: type[msgspec.Struct]) -> Mapping[str, Mapping[str, Any]]:
+    return {field.name: field.keywords for field in _constrained_fields(type_) if field.keywords}
 
 
-def check_bounds(value: msgspec.Struct, path: str = "", *, deep: bool = True) -> None:
-    """Check the fields of a struct, and of those within it if ``deep``. Raises Invalid, naming the path."""
-    for name, words, nested, default in _plan(type(value)):
-        found = getattr(value, name)
-        if found is None or found == default:
+def check_constraints(value: msgspec.Struct, path: str = "", *, deep: bool = True) -> None:
+    """Validate a struct's fields, recursively if ``deep``. Raises Invalid with the field's path."""
+    for name, keywords, nested, default in _constrained_fields(type(value)):
+        field_value = getattr(value, name)
+        if field_value is None or field_value == default:
             continue
-        if words:
-            _check(f"{path}{name}", words, found)
+        if keywords:
+            _check_value(f"{path}{name}", keywords, field_value)
         if nested and deep:
-            _check_within(found, f"{path}{name}")
+            _check_nested(field_value, f"{path}{name}")
 
 
-def _check_within(value: Any, path: str) -> None:
+def _check_nested(value: Any, path: str) -> None:
     if isinstance(value, msgspec.Struct):
-        check_bounds(value, f"{path}.")
+        check_constraints(value, f"{path}.")
     elif isinstance(value, tuple):
-        for number, inner in enumerate(value):
-            _check_within(inner, f"{path}.{number}")
+        for index, item in enumerate(value):
+            _check_nested(item, f"{path}.{index}")
     elif isinstance(value, dict):
-        for key, inner in value.items():
-            _check_within(inner, f"{path}.{key}")
+        for key, item in value.items():
+            _check_nested(item, f"{path}.{key}")
 
 
-def finite(seconds: float) -> float:
-    """Return ``seconds`` where it is a number, else 0: waits of callers, of whom some send NaN."""
+def finite_or_zero(seconds: float) -> float:
+    """Replace NaN and infinity with 0. Some callers send NaN as a wait time."""
     return seconds if math.isfinite(seconds) else 0.0
 
 
-class _Field(NamedTuple):
+class _ConstrainedField(NamedTuple):
     name: str
-    words: Mapping[str, Any]
+    keywords: Mapping[str, Any]
     nested: bool
-    """True if it may hold structs with bounds of their own."""
+    """True if it can hold structs with constraints of their own."""
     default: Any
 
 
 @functools.cache
-def _plan(type_: type[msgspec.Struct]) -> tuple[_Field, ...]:
-    """The fields that are to be looked at."""
-    found = []
+def _constrained_fields(type_: type[msgspec.Struct]) -> tuple[_ConstrainedField, ...]:
+    """Return the fields that have constraints, directly or in nested structs."""
+    fields = []
     for field in msgspec.structs.fields(type_):
-        words: dict[str, Any] = {}
-        for part in _parts(field.type):
+        keywords: dict[str, Any] = {}
+        for part in _walk_annotation(field.type):
             if isinstance(part, msgspec.Meta):
-                words |= (part.extra or {}).get(_KEY, {})
-        nested = any(_is_bounded(part) for part in _parts(field.type))
-        if words or nested:
+                keywords |= (part.extra or {}).get(_META_KEY, {})
+        nested = any(_has_constraints(part) for part in _walk_annotation(field.type))
+        if keywords or nested:
             default = {} if field.default_factory is dict else field.default
-            found.append(_Field(field.name, words, nested, default))
-    return tuple(found)
+            fields.append(_ConstrainedField(field.name, keywords, nested, default))
+    return tuple(fields)
 
 
-def _is_bounded(type_: Any) -> bool:
-    return isinstance(type_, type) and issubclass(type_, msgspec.Struct) and bool(_plan(type_))
+def _has_constraints(type_: Any) -> bool:
+    return (
+        isinstance(type_, type)
+        and issubclass(type_, msgspec.Struct)
+        and bool(_constrained_fields(type_))
+    )
 
 
-def _parts(type_: Any) -> Iterator[Any]:
+def _walk_annotation(type_: Any) -> Iterator[Any]:
     yield type_
-    inner = typing.get_args(type_)
-    for part in inner:
-        yield from _parts(part)
+    arguments = typing.get_args(type_)
+    for argument in arguments:
+        yield from _walk_annotation(argument)
 
 
-def _check(path: str, words: Mapping[str, Any], value: Any) -> None:
-    for word, wanted in words.items():
-        kind, holds, _ = _WORDS[word]
-        if isinstance(value, kind) and not holds(value, wanted):
-            raise Invalid(f"{path} {_told(word, words)}.", field=path)
+def _check_value(path: str, keywords: Mapping[str, Any], value: Any) -> None:
+    for keyword, argument in keywords.items():
+        kind, is_satisfied, _ = _KEYWORDS[keyword]
+        if isinstance(value, kind) and not is_satisfied(value, argument):
+            raise Invalid(f"{path} {_describe_constraint(keyword, keywords)}.", field=path)
 
 
-def _told(word: str, words: Mapping[str, Any]) -> str:
-    if {"minimum", "maximum"} <= words.keys() and word in {"minimum", "maximum"}:
-        return f"must lie between {words['minimum']} and {words['maximum']}"
-    return _WORDS[word][2](words[word])
+def _describe_constraint(keyword: str, keywords: Mapping[str, Any]) -> str:
+    if {"minimum", "maximum"} <= keywords.keys() and keyword in {"minimum", "maximum"}:
+        return f"must be between {keywords['minimum']} and {keywords['maximum']}"
+    return _KEYWORDS[keyword][2](keywords[keyword])
 
 
-_Holds = Callable[[Any, Any], bool]
-_WORDS: Mapping[str, tuple[Any, _Holds, Callable[[Any], str]]] = {
+_Predicate = Callable[[Any, Any], bool]
+_KEYWORDS: Mapping[str, tuple[Any, _Predicate, Callable[[Any], str]]] = {
     "minimum": (
         (int, float),
-        lambda value, least: least <= value < math.inf,  # a NaN fails this too
-        lambda least: f"must be a number of at least {least}",
+        lambda value, minimum: minimum <= value < math.inf,  # a NaN fails this too
+        lambda minimum: f"must be a number of at least {minimum}",
     ),
     "exclusiveMinimum": (
         (int, float),
-        lambda value, least: least < value < math.inf,
-        lambda least: f"must be a number over {least}",
+        lambda value, minimum: minimum < value < math.inf,
+        lambda minimum: f"must be a number over {minimum}",
     ),
     "maximum": (
         (int, float),
-        lambda value, most: value <= most,
-        lambda most: f"must be at most {most}",
+        lambda value, maximum: value <= maximum,
+        lambda maximum: f"must be at most {maximum}",
     ),
     "enum": (
         str,
-        lambda value, known: value in known,
-        lambda known: f"must be one of {', '.join(filter(None, known))}",
+        lambda value, choices: value in choices,
+        lambda choices: f"must be one of {', '.join(filter(None, choices))}",
     ),
     "pattern": (
         str,
@@ -262,28 +288,30 @@ _WORDS: Mapping[str, tuple[Any, _Holds, Callable[[Any], str]]] = {
     ),
     "minLength": (
         str,
-        lambda value, least: len(value) >= least,
-        lambda least: "must not be empty" if least == 1 else f"needs {least} characters or more",
+        lambda value, minimum: len(value) >= minimum,
+        lambda minimum: (
+            "must not be empty" if minimum == 1 else f"needs {minimum} characters or more"
+        ),
     ),
     "maxLength": (
         str,
-        lambda value, most: len(value) <= most,
-        lambda most: f"takes at most {most} characters",
+        lambda value, maximum: len(value) <= maximum,
+        lambda maximum: f"takes at most {maximum} characters",
     ),
     "minItems": (
         tuple,
-        lambda value, least: len(value) >= least,
-        lambda least: f"needs {least} or more",
+        lambda value, minimum: len(value) >= minimum,
+        lambda minimum: f"needs {minimum} or more",
     ),
     "maxItems": (
         tuple,
-        lambda value, most: len(value) <= most,
-        lambda most: f"takes at most {most}",
+        lambda value, maximum: len(value) <= maximum,
+        lambda maximum: f"takes at most {maximum}",
     ),
     "maxProperties": (
         dict,
-        lambda value, most: len(value) <= most,
-        lambda most: f"takes at most {most}",
+        lambda value, maximum: len(value) <= maximum,
+        lambda maximum: f"takes at most {maximum}",
     ),
 }
-"""By word: the types that it speaks of, whether a value holds to it, and how that is told."""
+"""For each keyword: the types that it applies to, its predicate, and its error text."""

@@ -12,34 +12,31 @@ import msgspec
 from accord.core.model.ids import UserName
 from accord.core.model.limits import Limits
 from accord.core.model.result import Content
-from accord.core.model.serialization import bound
+from accord.core.model.serialization import constraint
 
-MASK = "***"
-"""The text that is shown in place of a secret."""
+SECRET_MASK = "***"
 ISOLATION_LEVELS = ("none", "landlock", "bwrap+poll", "bwrap+cgv1", "bwrap+cgv2")
 """From weakest to strongest."""
-YEAR = 365 * 86400
-"""Seconds."""
-MOST_CASES = 10_000
-"""Cases of one task."""
-CASES_INLINE = 100
-"""Cases that lie in a task's document, with their results. More are in blobs."""
+YEAR_SECONDS = 365 * 86400
+MAX_CASES = 10_000
+MAX_INLINE_CASES = 100
+"""With more test cases than this, they and their results are stored in blobs instead of in the task."""
 
 
 # -- programs --------------------------------------------------------------------------------
 
 
 class Source(msgspec.Struct, frozen=True, kw_only=True):
-    """The parts of a program: files by relative path, a zip archive, or both."""
+    """A program's source: files by relative path, a zip archive, or both."""
 
-    files: Annotated[Mapping[str, Content], bound(maxProperties=256)] = {}
-    """By relative path."""
+    files: Annotated[Mapping[str, Content], constraint(maxProperties=256)] = {}
+    """File contents by relative path."""
     zip: Content | None = None
-    """An archive. It is unpacked before the files are written."""
+    """A zip archive, extracted before the files are written."""
 
 
 class Secret(msgspec.Struct, frozen=True, kw_only=True):
-    """The value of a variable that is for the program alone. It is shown as ``***``."""
+    """An environment variable value that only the program sees. It is displayed as ``***``."""
 
     secret: str
     """The value."""
@@ -49,79 +46,77 @@ class Step(msgspec.Struct, frozen=True, kw_only=True):
     """One command."""
 
     command: str | tuple[str, ...]
-    """A text is a script for bash; a list is a program with its arguments, without a shell."""
+    """A string is a bash script. A list is a program and its arguments, run without a shell."""
     args: tuple[str, ...] = ()
     """Arguments that follow the command."""
     env: Mapping[str, str | Secret] = {}
-    """Variables of the environment."""
+    """Environment variables."""
     stdin: Content | None = None
-    """The input."""
+    """Standard input."""
     limits: Limits
-    """Its limits. A limit that is left out has its default."""
-    umask: Annotated[str | int | None, bound(pattern="^[0-7]{1,4}$", minimum=0, maximum=0o777)] = (
-        None
-    )
-    """Permissions that its new files do not get: an octal text such as 027, or a number. By default 022."""
+    """Resource limits. Omitted limits have their default values."""
+    umask: Annotated[
+        str | int | None, constraint(pattern="^[0-7]{1,4}$", minimum=0, maximum=0o777)
+    ] = None
+    """The umask for new files: an octal string such as 027, or an integer. Defaults to 022."""
     live: bool = False
-    """Print each line at once. Otherwise most languages collect their output first, which is faster."""
+    """Flush output after each line. Otherwise most languages buffer it, which is faster."""
 
 
 class Runnable(msgspec.Struct, frozen=True, kw_only=True):
     """A program and how it is run."""
 
     language: str | None = None
-    """It fills in the commands and names a source that is one text."""
+    """The language preset. It supplies default commands, and the file name of a single-string source."""
     source: Source | None = None
-    """A text, files by path, or a zip."""
+    """A string, files by path, or a zip archive."""
     compile: Step | None = None
-    """Runs first, where there is something to compile."""
+    """An optional step that runs first."""
     execute: Step
     """Runs the program."""
 
 
-# -- when two results agree ------------------------------------------------------------------
+# -- comparators: when results agree----------------------------------------------------------
 
 
 class DefaultComparator(msgspec.Struct, frozen=True, kw_only=True, tag_field="type", tag="default"):
-    """The verdict, the exit, standard output and all kept files are equal, byte for byte."""
+    """The verdict, exit status, standard output and all output files are equal, byte for byte."""
 
 
 class ExactComparator(msgspec.Struct, frozen=True, kw_only=True, tag_field="type", tag="exact"):
-    """Standard output is equal, byte for byte. Kept files do not count."""
+    """Standard output is equal, byte for byte. Output files are ignored."""
 
 
 class LinesComparator(msgspec.Struct, frozen=True, kw_only=True, tag_field="type", tag="lines"):
-    """The lines of standard output are equal. Blanks at the end of a line and empty lines at the end
-    do not count.
-    """
+    """The lines of standard output are equal, ignoring trailing whitespace and trailing empty lines."""
 
 
 class TokensComparator(msgspec.Struct, frozen=True, kw_only=True, tag_field="type", tag="tokens"):
-    """The words of standard output are equal. The space between them does not count."""
+    """The whitespace-separated tokens of standard output are equal."""
 
 
 class NumbersComparator(msgspec.Struct, frozen=True, kw_only=True, tag_field="type", tag="numbers"):
-    """The words of standard output are equal, but numbers may differ a little."""
+    """The tokens of standard output are equal, but numbers may differ within a tolerance."""
 
-    abs: Annotated[float, bound(minimum=0, maximum=1e17)] = 0.0
-    """By so much."""
-    rel: Annotated[float, bound(minimum=0, maximum=1e17)] = 0.0
-    """Or by so much times the larger of the two."""
+    abs: Annotated[float, constraint(minimum=0, maximum=1e17)] = 0.0
+    """The absolute tolerance."""
+    rel: Annotated[float, constraint(minimum=0, maximum=1e17)] = 0.0
+    """The tolerance relative to the larger number. Meeting either tolerance is enough."""
 
 
 class JsonComparator(msgspec.Struct, frozen=True, kw_only=True, tag_field="type", tag="json"):
-    """Standard output is the same JSON value. The order of keys and the spelling do not count."""
+    """Standard output is the same JSON value, ignoring key order and formatting."""
 
 
 class FilesComparator(msgspec.Struct, frozen=True, kw_only=True, tag_field="type", tag="files"):
-    """The kept files of these paths are equal, byte for byte. Standard output does not count."""
+    """The listed output files are equal, byte for byte. Standard output is ignored."""
 
-    paths: Annotated[tuple[str, ...], bound(minItems=1, maxItems=100)]
-    """The paths of kept files."""
+    paths: Annotated[tuple[str, ...], constraint(minItems=1, maxItems=100)]
+    """The paths of the output files to compare."""
 
 
 class ProgramComparator(Runnable, frozen=True, kw_only=True, tag_field="type", tag="program"):
-    """A program of the submitter decides, in a box of its own (see ``judging``)."""
+    """A program from the submitter compares the results, in a separate sandbox."""
 
 
 Comparator = (
@@ -137,229 +132,238 @@ Comparator = (
 """The rule by which two results of a task agree; ``validator`` applies it."""
 
 
-# -- what an output must be ------------------------------------------------------------------
+# -- output checks -------- ------------------------------------------------------------------
 
 
-class _OfOutput(msgspec.Struct, frozen=True, kw_only=True, tag_field="type"):
+class _OutputCheck(msgspec.Struct, frozen=True, kw_only=True, tag_field="type"):
     file: str = ""
-    """The kept file that is checked. Empty: standard output."""
+    """The output file to check. If empty, standard output is checked."""
 
 
-class JsonForm(_OfOutput, frozen=True, kw_only=True, tag="json"):
-    """The output is one JSON value, and follows a JSON Schema where one is given."""
+class JsonFormat(_OutputCheck, frozen=True, kw_only=True, tag="json"):
+    """The output is one JSON value that conforms to the schema, if one is given."""
 
     schema: dict[str, Any] | bool | None = None
     """A JSON Schema of draft 2020-12, or of the draft that it names."""
 
 
-class RegexForm(_OfOutput, frozen=True, kw_only=True, tag="regex"):
-    """A regular expression (Python's) matches the output from beginning to end."""
+class RegexFormat(_OutputCheck, frozen=True, kw_only=True, tag="regex"):
+    """The output fully matches a Python regular expression."""
 
-    pattern: Annotated[str, bound(minLength=1)]
+    pattern: Annotated[str, constraint(minLength=1)]
     """The regular expression."""
-    per: Annotated[str, bound(enum=("line", "whole"))] = "line"
-    """A regular expression for each line, or the whole output."""
+    per: Annotated[str, constraint(enum=("line", "whole"))] = "line"
+    """Whether the pattern must match each line or the whole output."""
 
 
-class CsvForm(_OfOutput, frozen=True, kw_only=True, tag="csv"):
-    """The output is a table. Its first row names the columns, and each row has as many fields."""
+class CsvFormat(_OutputCheck, frozen=True, kw_only=True, tag="csv"):
+    """The output is CSV with a header row, and every row has the same number of fields."""
 
-    columns: Annotated[tuple[str, ...], bound(minItems=1, maxItems=1000)]
+    columns: Annotated[tuple[str, ...], constraint(minItems=1, maxItems=1000)]
     """The names of the columns."""
-    separator: Annotated[str, bound(pattern=r'^[^\r\n"]$')] = ","
+    separator: Annotated[str, constraint(pattern=r'^[^\r\n"]$')] = ","
     """One character."""
 
 
-class SequenceForm(_OfOutput, frozen=True, kw_only=True, tag="sequence"):
-    """The output has numbers in their order, and none is missing."""
+class SequenceFormat(_OutputCheck, frozen=True, kw_only=True, tag="sequence"):
+    """The output contains consecutive numbers, in order and without gaps."""
 
-    pattern: Annotated[str, bound(minLength=1)]
+    pattern: Annotated[str, constraint(minLength=1)]
     """A regular expression whose first group is the number, such as ``page(\\\\d+)``."""
-    start: Annotated[int, bound(minimum=0, maximum=1 << 53)] = 1
+    start: Annotated[int, constraint(minimum=0, maximum=1 << 53)] = 1
     """The first number."""
-    end: Annotated[int | None, bound(minimum=0, maximum=1 << 53)] = None
-    """The last number. By default any."""
+    end: Annotated[int | None, constraint(minimum=0, maximum=1 << 53)] = None
+    """The last number. By default it is not checked."""
 
 
-class UrlForm(_OfOutput, frozen=True, kw_only=True, tag="url"):
-    """Each line is an address of http or https."""
+class UrlFormat(_OutputCheck, frozen=True, kw_only=True, tag="url"):
+    """Each line is an HTTP or HTTPS URL."""
 
     pattern: str | None = None
-    """A regular expression that matches each address as a whole."""
+    """A regular expression that each URL must fully match."""
 
 
-class SizeForm(_OfOutput, frozen=True, kw_only=True, tag="size"):
-    """The output has so many bytes."""
+class SizeFormat(_OutputCheck, frozen=True, kw_only=True, tag="size"):
+    """The size of the output is within a range."""
 
-    min: Annotated[int, bound(minimum=0, maximum=1 << 53)] = 0
-    """At least so many bytes."""
-    max: Annotated[int | None, bound(minimum=0, maximum=1 << 53)] = None
-    """At most so many bytes."""
+    min: Annotated[int, constraint(minimum=0, maximum=1 << 53)] = 0
+    """The minimum size in bytes."""
+    max: Annotated[int | None, constraint(minimum=0, maximum=1 << 53)] = None
+    """The maximum size in bytes."""
 
 
-class EncodingForm(_OfOutput, frozen=True, kw_only=True, tag="encoding"):
-    """The output is text in an encoding."""
+class EncodingFormat(_OutputCheck, frozen=True, kw_only=True, tag="encoding"):
+    """The output is valid text in the given encoding."""
 
-    name: Annotated[str, bound(maxLength=200)] = "utf-8"
+    name: Annotated[str, constraint(maxLength=200)] = "utf-8"
     """The encoding, as Python names it."""
 
 
-Passes = Annotated[int, bound(minimum=1, maximum=100)]
+PassCount = Annotated[int, constraint(minimum=1, maximum=100)]
 
 
-class ProgramForm(Runnable, frozen=True, kw_only=True, tag_field="type", tag="program"):
-    """A program of the submitter decides, in a box of its own."""
+class CheckerProgram(Runnable, frozen=True, kw_only=True, tag_field="type", tag="program"):
+    """A checker from the submitter validates the output, in a separate sandbox."""
 
     file: str = ""
-    """The kept file that is checked. Empty: standard output."""
-    protocol: Annotated[str, bound(enum=("accord", "testlib", "kattis"))] = "accord"
-    """The way in which it is called and answers: Accord's own, or that of checkers with testlib, or of
-    output validators in problem packages of Kattis and the ICPC."""
-    passes: Passes = 1
-    """With kattis: how often the program runs at most for a case. The checker writes the next input."""
+    """The output file to check. If empty, standard output is checked."""
+    protocol: Annotated[str, constraint(enum=("accord", "testlib", "kattis"))] = "accord"
+    """The checker's calling convention: Accord's own, testlib's, or that of Kattis/ICPC output validators."""
+    passes: PassCount = 1
+    """For kattis: the maximum number of runs per test case. The checker writes the next run's input."""
 
 
-Form = (
-    JsonForm | RegexForm | CsvForm | SequenceForm | UrlForm | SizeForm | EncodingForm | ProgramForm
+FormatCheck = (
+    JsonFormat
+    | RegexFormat
+    | CsvFormat
+    | SequenceFormat
+    | UrlFormat
+    | SizeFormat
+    | EncodingFormat
+    | CheckerProgram
 )
-"""The form that an output must have."""
+"""A check of an output's format."""
 
 
-class _Answer(_OfOutput, frozen=True, kw_only=True):
+class _ExpectedOutput(_OutputCheck, frozen=True, kw_only=True):
     text: Content | None = None
-    """The expected output. Cases may have their own."""
+    """The expected output. A test case may override it."""
 
 
-class _TextAnswer(_Answer, frozen=True, kw_only=True):
+class _ExpectedText(_ExpectedOutput, frozen=True, kw_only=True):
     ignore_case: bool = False
-    """Upper and lower case of the letters A to Z are the same."""
+    """Ignore the case of ASCII letters."""
 
 
-class ExactAnswer(_TextAnswer, frozen=True, kw_only=True, tag="exact"):
-    """The output is the expected one, byte for byte."""
+class ExpectedBytes(_ExpectedText, frozen=True, kw_only=True, tag="exact"):
+    """The output equals the expected output, byte for byte."""
 
 
-class LinesAnswer(_TextAnswer, frozen=True, kw_only=True, tag="lines"):
-    """The output has the expected lines. Blanks at the end of a line and empty lines at the end do not
-    count.
-    """
+class ExpectedLines(_ExpectedText, frozen=True, kw_only=True, tag="lines"):
+    """The output has the expected lines, ignoring trailing whitespace and trailing empty lines."""
 
 
-class TokensAnswer(_TextAnswer, frozen=True, kw_only=True, tag="tokens"):
-    """The output has the expected words. The space between them does not count."""
+class ExpectedTokens(_ExpectedText, frozen=True, kw_only=True, tag="tokens"):
+    """The output has the expected whitespace-separated tokens."""
 
 
-class NumbersAnswer(_TextAnswer, frozen=True, kw_only=True, tag="numbers"):
-    """The output has the expected words, but numbers may differ a little."""
+class ExpectedNumbers(_ExpectedText, frozen=True, kw_only=True, tag="numbers"):
+    """The output has the expected tokens, but numbers may differ within a tolerance."""
 
-    abs: Annotated[float, bound(minimum=0, maximum=1e17)] = 0.0
-    """By so much."""
-    rel: Annotated[float, bound(minimum=0, maximum=1e17)] = 0.0
-    """Or by so much times the larger of the two."""
+    abs: Annotated[float, constraint(minimum=0, maximum=1e17)] = 0.0
+    """The absolute tolerance."""
+    rel: Annotated[float, constraint(minimum=0, maximum=1e17)] = 0.0
+    """The tolerance relative to the larger number. Meeting either tolerance is enough."""
 
 
-class JsonAnswer(_Answer, frozen=True, kw_only=True, tag="json"):
+class ExpectedJson(_ExpectedOutput, frozen=True, kw_only=True, tag="json"):
     """The output is the expected JSON value."""
 
 
-class ProgramAnswer(ProgramForm, frozen=True, kw_only=True, tag="program"):
-    """A program of the submitter decides, in a box of its own."""
+class CustomChecker(CheckerProgram, frozen=True, kw_only=True, tag="program"):
+    """A checker from the submitter decides whether the output is correct, in a separate sandbox."""
 
     text: Content | None = None
-    """The expected output. Cases may have their own."""
+    """The expected output. A test case may override it."""
 
 
-Answer = ExactAnswer | LinesAnswer | TokensAnswer | NumbersAnswer | JsonAnswer | ProgramAnswer
-"""The answer that an output must be."""
+ExpectedOutput = (
+    ExpectedBytes | ExpectedLines | ExpectedTokens | ExpectedNumbers | ExpectedJson | CustomChecker
+)
+"""The expected output, and how it is compared."""
 
 
 class Interactor(Runnable, frozen=True, kw_only=True):
-    """A program that talks with the task's program and decides, in a box of its own. What one prints, the
-    other reads.
+    """A program that interacts with the task's program and decides the verdict, in a separate sandbox.
+
+    The standard output of each is the standard input of the other.
     """
 
-    protocol: Annotated[str, bound(enum=("kattis", "testlib"))] = "kattis"
-    """The way in which it is called and answers: that of interactive output validators in problem packages
-    of Kattis and the ICPC, or of interactors with testlib."""
-    passes: Passes = 1
-    """With kattis: how often both run at most for a case. The interactor writes the next input."""
+    protocol: Annotated[str, constraint(enum=("kattis", "testlib"))] = "kattis"
+    """The calling convention: that of Kattis/ICPC interactive output validators, or of testlib
+    interactors.
+    """
+    passes: PassCount = 1
+    """For kattis: the maximum number of runs per test case. The interactor writes the next run's input."""
 
 
 class Case(msgspec.Struct, frozen=True, kw_only=True):
-    """One run of several with the same program."""
+    """A test case: one of several runs of the same program."""
 
-    name: Annotated[str, bound(maxLength=128)] = ""
+    name: Annotated[str, constraint(maxLength=128)] = ""
     """The name in the result."""
     stdin: Content | None = None
-    """Its input. By default that of the execute step."""
+    """Standard input. Defaults to that of the execute step."""
     expected: Content | None = None
-    """The expected output, compared as the task's ``expected`` says, else by lines."""
-    points: Annotated[float, bound(minimum=0, maximum=1_000_000)] = 1.0
-    """The points that a right output gets."""
+    """The expected output. It is compared as the task's ``expected`` specifies, by default line by line."""
+    points: Annotated[float, constraint(minimum=0, maximum=1_000_000)] = 1.0
+    """The points for a correct output."""
     limits: Limits | None = None
-    """Limits of this case. A limit that is left out is that of the execute step."""
-    judge_args: Annotated[tuple[str, ...], bound(maxItems=100)] = ()
-    """More arguments for the program that judges this case, after its own."""
+    """Limits for this test case. Omitted limits are those of the execute step."""
+    judge_args: Annotated[tuple[str, ...], constraint(maxItems=100)] = ()
+    """Extra arguments for the checker or interactor, appended to its own."""
 
 
-class Tests(msgspec.Struct, frozen=True, kw_only=True):
-    """Cases that lie in a blob of their own, with all that judges them (``core.grading.case_pack``).
-    Submitters cannot give it: the gateway makes it of many cases, or of the problem that a submission names.
+class CasePackRef(msgspec.Struct, frozen=True, kw_only=True):
+    """A reference to test cases and their checks, stored in a blob (``core.grading.case_pack``).
+
+    Submitters cannot set it. The gateway creates it for a task with many test cases, or for a submission
+    to a problem.
     """
 
     pack: Content
     """The blob."""
     number: int
-    """Of the cases."""
+    """The number of test cases."""
     points: float
-    """The points of all cases together."""
+    """The total points of all test cases."""
     limits: Limits | None = None
-    """The largest of the limits that cases have of their own, each field by itself."""
+    """The field-wise maximum of the test cases' own limits."""
     judging: float = 0.0
-    """Seconds that it may take to judge one run by what lies in the blob."""
+    """The maximum seconds that the pack's checks may take for one run."""
     beside: int = 0
-    """Bytes of memory of an interactor in the blob, which runs at the same time as the program."""
+    """The memory limit in bytes of the pack's interactor, which runs alongside the program."""
     problem: str = ""
-    """The problem whose tests these are. Nothing of them may be shown then. Empty: the submitter's own."""
+    """The problem that the test cases belong to, which makes them hidden. Empty for the submitter's own."""
     version: int = 0
     """The version of the problem."""
     owner: UserName = UserName("")
-    """The user who made the problem, and sees everything."""
+    """The problem's author, who may see everything."""
     samples: int = 0
-    """The first so many tests are samples, which everybody sees."""
+    """The number of leading test cases that are public samples."""
     show: str = "tests"
-    """As the problem's rules have it."""
+    """How much submitters see, copied from the problem's rules."""
 
 
-# -- how it is run ---------------------------------------------------------------------------
+# -- scheduling -- ---------------------------------------------------------------------------
 
 
-class Requires(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """The needs that an executor must meet to get the task."""
+class Requirements(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """The requirements that an executor must meet to run the task."""
 
-    tags: Annotated[tuple[str, ...], bound(maxItems=32)] = ()
-    """Tags that it has."""
-    cpus: Annotated[int, bound(minimum=1, maximum=1024)] = 1
-    """Processors of the machine."""
-    memory: Annotated[int, bound(minimum=0, maximum=1 << 50)] = 0
-    """Bytes of memory of the machine. The limits of the steps count as a minimum anyway."""
-    isolation: Annotated[str, bound(enum=("", *ISOLATION_LEVELS))] = ""
-    """The lowest level of isolation. Empty: the cluster's default."""
-    language_version: Annotated[str, bound(maxLength=100)] = ""
-    """The version of the language, as far as it matters: 3.11 takes 3.11.2. Or the name of a toolchain, such
-    as sci for python@sci. Empty: any."""
+    tags: Annotated[tuple[str, ...], constraint(maxItems=32)] = ()
+    """Tags that the executor must have."""
+    cpus: Annotated[int, constraint(minimum=1, maximum=1024)] = 1
+    """The minimum number of CPUs of the machine."""
+    memory: Annotated[int, constraint(minimum=0, maximum=1 << 50)] = 0
+    """The minimum memory of the machine, in bytes. The steps' memory limits always apply as well."""
+    isolation: Annotated[str, constraint(enum=("", *ISOLATION_LEVELS))] = ""
+    """The minimum isolation level. If empty, the cluster's default."""
+    language_version: Annotated[str, constraint(maxLength=100)] = ""
+    """A version prefix (3.11 matches 3.11.2) or a toolchain name (sci for python@sci). If empty, any."""
 
 
 class Environment(msgspec.Struct, frozen=True, kw_only=True):
-    """Python packages that a user has made ready for programs."""
+    """A set of Python packages that a user has prepared for tasks."""
 
     name: str
     archive: Content
-    """A tar archive, compressed by gzip."""
+    """A gzip-compressed tar archive."""
     python: str = ""
-    """The version of Python that they are for, such as 3.11."""
+    """The Python version that the packages are built for, such as 3.11."""
     interpreter: bool = False
-    """True if the archive has this Python, as ``.python/bin/python3``."""
+    """True if the archive includes that Python, as ``.python/bin/python3``."""
 
 
 class Environments(msgspec.Struct, frozen=True, kw_only=True):
@@ -368,175 +372,194 @@ class Environments(msgspec.Struct, frozen=True, kw_only=True):
     all: tuple[Environment, ...] = ()
 
 
-Count = Annotated[int, bound(minimum=1, maximum=100)]
-"""So many replicas. All of a task lie in its document."""
+ReplicaCount = Annotated[int, constraint(minimum=1, maximum=100)]
+"""Limited because all replicas are stored in the task's document."""
 
 
 class Redundancy(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """The number of runs, and the rule by which their results are one. BOINC's policy fields in our words."""
+    """How many replicas run, and how their results are validated. Modeled on BOINC's workunit fields."""
 
-    min_quorum: Count = 1
+    min_quorum: ReplicaCount = 1
     """The number of results that are compared. More than half must agree."""
-    target_replicas: Count = 1
-    """The number of runs that start at once. By default as many as are compared."""
-    max_error_replicas: Count = 3
-    """More runs that fail end the task."""
-    max_total_replicas: Count = 10
-    """More runs than that are not made. By default there is room for what else is asked."""
-    max_success_replicas: Count = 6
-    """More results than that end the task, where they do not agree. By default 6, or twice
-    target_replicas if that is more."""
-    max_lost_replicas: Count = 3
-    """More runs that are lost with their executors end the task."""
-    delay_bound: Annotated[float | None, bound(exclusiveMinimum=0, maximum=30 * 86400)] = None
-    """Seconds from sending a run to the deadline of its report. By default the limits and some grace."""
-    distinct: Annotated[str, bound(enum=("executor", "owner", "none"))] = "executor"
+    target_replicas: ReplicaCount = 1
+    """The number of replicas that start at once. Defaults to min_quorum."""
+    max_error_replicas: ReplicaCount = 3
+    """The task fails once more than this many replicas have failed."""
+    max_total_replicas: ReplicaCount = 10
+    """The maximum number of replicas. By default it is large enough for the task's other settings."""
+    max_success_replicas: ReplicaCount = 6
+    """The task fails once it has more than this many results without agreement. Defaults to 6, or to twice
+    target_replicas if that is more.
+    """
+    max_lost_replicas: ReplicaCount = 3
+    """The task fails once more than this many replicas have been lost with their executors."""
+    delay_bound: Annotated[float | None, constraint(exclusiveMinimum=0, maximum=30 * 86400)] = None
+    """Seconds from sending a replica until its result is due. Defaults to the time limits plus a grace
+    period.
+    """
+    distinct: Annotated[str, constraint(enum=("executor", "owner", "none"))] = "executor"
     """Run on different executors, on executors of different owners, or anywhere (none)."""
     comparator: Comparator = DefaultComparator()
     """The rule by which two results agree."""
-    homogeneous: Annotated[str, bound(enum=("none", "os", "os+cpu"))] = "none"
-    """The things that all machines have in common: the operating system (os), also the type of CPU (os+cpu),
-    or nothing (none)."""
+    homogeneous: Annotated[str, constraint(enum=("none", "os", "os+cpu"))] = "none"
+    """What the machines of all replicas must share: the operating system (os), also the CPU type (os+cpu),
+    or nothing (none).
+    """
     adaptive: bool = False
     """Accept one result if its executor is trusted."""
 
 
 class Assimilation(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """The handler that is told of the task's end (rule A1)."""
+    """The handler that is notified when the task is done (rule A1)."""
 
-    handler: Annotated[str, bound(maxLength=200)] = "keep"
+    handler: Annotated[str, constraint(maxLength=200)] = "keep"
     """A registered handler."""
-    options: Annotated[Mapping[str, str], bound(maxProperties=32)] = {}
+    options: Annotated[Mapping[str, str], constraint(maxProperties=32)] = {}
     """Options for the handler."""
 
 
 class Dependency(msgspec.Struct, frozen=True, kw_only=True):
     """A task or batch that must end before this task begins."""
 
-    id: Annotated[str, bound(pattern="^[0-9A-HJKMNP-TV-Z]{26}$")]
-    """Its id."""
-    on: Annotated[str, bound(enum=("success", "end"))] = "success"
-    """The end that is needed. With success, this task fails if the other one does not succeed."""
-    folder: Annotated[str, bound(maxLength=200)] = ""
-    """The folder in which the program finds the files that it kept. By default the work directory."""
+    id: Annotated[str, constraint(pattern="^[0-9A-HJKMNP-TV-Z]{26}$")]
+    """The id of the task or batch."""
+    on: Annotated[str, constraint(enum=("success", "end"))] = "success"
+    """With success, this task fails unless the dependency succeeds. With end, any outcome will do."""
+    folder: Annotated[str, constraint(maxLength=200)] = ""
+    """The directory that receives the dependency's output files. Defaults to the working directory."""
 
 
 class RetryRule(msgspec.Struct, frozen=True, kw_only=True):
-    """The way in which one kind of failure is retried; see ``failures``."""
+    """How one kind of failure is retried."""
 
-    attempts: Annotated[int, bound(minimum=0, maximum=50)]
-    """Further attempts, of the whole task."""
-    delay: Annotated[float | None, bound(minimum=0, maximum=86400)] = None
-    """Seconds before the first of them. It doubles each time. By default as the cluster has it."""
-    longest: Annotated[float | None, bound(minimum=0, maximum=7 * 86400)] = None
-    """Seconds of the longest pause. By default as the cluster has it."""
-    executor: Annotated[str, bound(enum=("other", "same", "any"))] = "other"
-    """The executor that gets them first. One that is not there, or has no room for long, is not
-    waited for."""
-    memory: Annotated[float, bound(minimum=1, maximum=16)] = 1.0
-    """Times as much memory for each of them."""
-    most_memory: Annotated[int, bound(minimum=0)] = 0
-    """Bytes that it may come to. By default what a task may have at most."""
+    attempts: Annotated[int, constraint(minimum=0, maximum=50)]
+    """The maximum number of retries, counted over the whole task."""
+    delay: Annotated[float | None, constraint(minimum=0, maximum=86400)] = None
+    """Seconds before the first retry, doubled for each further one. Defaults to the cluster's setting."""
+    longest: Annotated[float | None, constraint(minimum=0, maximum=7 * 86400)] = None
+    """The maximum delay in seconds. Defaults to the cluster's setting."""
+    executor: Annotated[str, constraint(enum=("other", "same", "any"))] = "other"
+    """The preferred executor for a retry. The preference is dropped if that executor is gone or stays
+    busy.
+    """
+    memory: Annotated[float, constraint(minimum=1, maximum=16)] = 1.0
+    """The factor by which the memory limit grows with each retry."""
+    most_memory: Annotated[int, constraint(minimum=0)] = 0
+    """The most bytes that the memory limit may grow to. Defaults to the maximum for a task."""
 
 
 class Spec(Runnable, frozen=True, kw_only=True, omit_defaults=True, dict=True):
-    """The description of a task. It never changes."""
+    """The immutable description of a task."""
 
     data: Content | None = None
-    """A zip archive. It is unpacked to data/ before the execute step."""
-    outputs: Annotated[tuple[str, ...], bound(maxItems=100)] = ()
-    """Files to keep: globs, relative to the work directory."""
+    """A zip archive, extracted to data/ before the execute step."""
+    outputs: Annotated[tuple[str, ...], constraint(maxItems=100)] = ()
+    """The output files to collect, as globs relative to the working directory."""
     environment: Environment | None = None
-    """The name of an environment. Programs find its packages in /env, as it was when the task came."""
+    """The name of an environment. Its packages, as of submission, are available in /env."""
     live_input: bool = False
-    """Send the input while the program runs, on the page of the task or by the API."""
+    """Accept input while the program runs, from the task's page or through the API."""
     network: bool = False
     """Let the programs use the network. The administrator must allow it."""
     public: bool = False
-    """Let machines of strangers run it, too. They see all of it. Their results count if two owners agree."""
-    requires: Requires = Requires()
-    """The needs that an executor must meet."""
+    """Allow volunteers' machines to run the task. They see all of it, and a result counts once two owners
+    agree.
+    """
+    requires: Requirements = Requirements()
+    """The requirements that an executor must meet."""
     redundancy: Redundancy = Redundancy()
-    """The number of runs, and the rule by which their results agree."""
-    after: Annotated[tuple[Dependency, ...], bound(maxItems=100)] = ()
-    """Tasks and batches that must end first. The program finds the files that they kept."""
-    deadline: Annotated[float | None, bound(exclusiveMinimum=0, maximum=YEAR)] = None
-    """Seconds from now by which the task is to be done. Else it fails."""
-    retry: Annotated[Mapping[str, RetryRule], bound(maxProperties=32)] = {}
-    """The failures that are tried again: by class or code of a failure, or exit:N, and how often."""
+    """How many replicas run, and how their results are compared."""
+    after: Annotated[tuple[Dependency, ...], constraint(maxItems=100)] = ()
+    """Tasks and batches that must be done first. The program receives their output files."""
+    deadline: Annotated[float | None, constraint(exclusiveMinimum=0, maximum=YEAR_SECONDS)] = None
+    """The task fails unless it is done within this many seconds of submission."""
+    retry: Annotated[Mapping[str, RetryRule], constraint(maxProperties=32)] = {}
+    """Retry rules, keyed by failure class, failure code or exit:N."""
     assimilate: Assimilation = Assimilation()
-    """A registered handler that is told of the end."""
-    keep: Annotated[float | None, bound(minimum=0, maximum=YEAR)] = None
-    """Seconds after its end after which the task is deleted. By default as the platform has it. Tasks of a
-    batch are deleted with their batch."""
-    check: Annotated[tuple[Form, ...], bound(maxItems=10)] = ()
-    """The form that the output must have, or several."""
-    expected: Answer | None = None
+    """A registered handler that is notified when the task is done."""
+    keep: Annotated[float | None, constraint(minimum=0, maximum=YEAR_SECONDS)] = None
+    """The task is deleted this many seconds after it is done. Defaults to the server's setting. Tasks in a
+    batch are deleted with the batch.
+    """
+    check: Annotated[tuple[FormatCheck, ...], constraint(maxItems=10)] = ()
+    """One or more checks of the output's format."""
+    expected: ExpectedOutput | None = None
     """The expected output."""
     interactor: Interactor | None = None
-    """A program that talks with this one and decides. It gets the input and the expected output."""
-    cases: Annotated[tuple[Case, ...], bound(maxItems=MOST_CASES)] = ()
-    """The program is compiled once and run for each."""
-    tests: Tests | None = None
-    """Cases that lie apart. Accord sets this itself."""
+    """A program that interacts with this one and decides the verdict. It gets the input and the expected
+    output.
+    """
+    cases: Annotated[tuple[Case, ...], constraint(maxItems=MAX_CASES)] = ()
+    """Test cases. The program is compiled once and run for each."""
+    tests: CasePackRef | None = None
+    """Test cases that are stored in a blob. Set by Accord."""
     stop_at_failure: bool = False
-    """Run no more cases after the first that fails."""
+    """Skip the remaining test cases after the first failure."""
 
     @functools.cached_property
     def contents(self) -> tuple[Content, ...]:
-        """Every content that it refers to."""
-        return tuple(found for _, found in _walk_contents(self, ""))
+        """Every ``Content`` in the spec."""
+        return tuple(content for _, content in _walk_contents(self, ""))
 
 
-Name = Annotated[str, bound(maxLength=200)]
-Labels = Annotated[Mapping[str, str], bound(maxProperties=32)]
-Priority = Annotated[int, bound(minimum=-100, maximum=100)]
+Name = Annotated[str, constraint(maxLength=200)]
+Labels = Annotated[Mapping[str, str], constraint(maxProperties=32)]
+Priority = Annotated[int, constraint(minimum=-100, maximum=100)]
 
 
 class Submission(Spec, frozen=True, kw_only=True):
     """A task as it is submitted."""
 
     name: Name = ""
-    """A name for people."""
+    """A human-readable name."""
     labels: Labels = {}
-    """By which it can be found."""
+    """Key-value pairs to search by."""
     priority: Priority = 0
     """Tasks of a higher priority go first. Only administrators can ask for more than 0."""
 
 
 def env_of(step: Step) -> dict[str, str]:
-    """Return the variables as the program gets them."""
-    return {n: v.secret if isinstance(v, Secret) else v for n, v in step.env.items()}
+    """Return the step's environment variables, with secrets in plain text."""
+    return {
+        name: value.secret if isinstance(value, Secret) else value
+        for name, value in step.env.items()
+    }
 
 
 def secrets_of(*steps: Step | None) -> tuple[str, ...]:
-    """Return the values that these steps have as secrets."""
+    """Return the secret values in these steps' environment variables."""
     return tuple(
-        v.secret for step in steps if step for v in step.env.values() if isinstance(v, Secret)
+        value.secret
+        for step in steps
+        if step
+        for value in step.env.values()
+        if isinstance(value, Secret)
     )
 
 
-def type_of(check: Comparator | Form | Answer) -> str:
-    """Return the type that a comparator or check has in documents."""
+def type_tag(check: Comparator | FormatCheck | ExpectedOutput) -> str:
+    """Return the ``type`` tag of a comparator or check."""
     return str(check.__struct_config__.tag)
 
 
-def plain_types(union: Any) -> tuple[str, ...]:
-    """Return the types of ``Comparator`` or ``Answer`` that need no more than their name.
+def shorthand_types(union: Any) -> tuple[str, ...]:
+    """Return the tags of a union's members that have no required field, so that the tag alone is enough.
 
-    >>> plain_types(Comparator)
+    >>> shorthand_types(Comparator)
     ('default', 'exact', 'lines', 'tokens', 'numbers', 'json')
     """
     members = typing.get_args(union)
     return tuple(
-        type_of(member)
+        type_tag(member)
         for member in members
         if not any(field.required for field in msgspec.structs.fields(member))
     )
 
 
 def contents_in(value: Any) -> Iterator[tuple[str, Content]]:
-    """Yield every content within a spec or a part of one, with its path: ``execute.stdin``."""
+    """Yield (path, content) for every ``Content`` in a spec or part of one. A path looks like
+    ``execute.stdin``.
+    """
     if isinstance(value, Spec) and not value.contents:  # cached; a walk takes about 5 microseconds
         return iter(())
     return _walk_contents(value, "")
@@ -546,41 +569,39 @@ def _walk_contents(value: Any, path: str) -> Iterator[tuple[str, Content]]:
     if isinstance(value, Content):
         yield path, value
     elif isinstance(value, msgspec.Struct):
-        for name, default in _holding(type(value)):
-            if (inner := getattr(value, name)) and inner is not default:
-                yield from _walk_contents(inner, f"{path}.{name}" if path else name)
+        for name, default in _content_fields(type(value)):
+            if (child := getattr(value, name)) and child is not default:
+                yield from _walk_contents(child, f"{path}.{name}" if path else name)
     elif isinstance(value, tuple):
-        for number, inner in enumerate(value):
-            yield from _walk_contents(inner, f"{path}.{number}")
+        for index, child in enumerate(value):
+            yield from _walk_contents(child, f"{path}.{index}")
     elif isinstance(value, dict):
-        for key, inner in value.items():
-            yield from _walk_contents(inner, f"{path}.{key}")
+        for key, child in value.items():
+            yield from _walk_contents(child, f"{path}.{key}")
 
 
 @functools.cache
-def _holding(type_: type[msgspec.Struct]) -> tuple[tuple[str, object], ...]:
-    """Return the fields that may hold contents, with their defaults, which hold none."""
+def _content_fields(type_: type[msgspec.Struct]) -> tuple[tuple[str, object], ...]:
+    """Return (name, default) for each field that can hold a ``Content``. The defaults hold none."""
     fields = msgspec.structs.fields(type_)
-    return tuple((field.name, field.default) for field in fields if _may_hold(field.type))
+    return tuple((field.name, field.default) for field in fields if _can_hold_content(field.type))
 
 
-def _may_hold(hint: Any) -> bool:
+def _can_hold_content(hint: Any) -> bool:
     if isinstance(hint, type) and issubclass(hint, msgspec.Struct):
-        return hint is Content or bool(_holding(hint))
-    return any(_may_hold(part) for part in typing.get_args(hint))
+        return hint is Content or bool(_content_fields(hint))
+    return any(_can_hold_content(part) for part in typing.get_args(hint))
 
 
-def checks_of(spec: Spec) -> tuple[Form | Answer, ...]:
-    """Return all that is asked of an output: its form first, then the answer."""
+def checks_of(spec: Spec) -> tuple[FormatCheck | ExpectedOutput, ...]:
+    """Return all checks of the output: the format checks, then the expected output."""
     return (*spec.check, spec.expected) if spec.expected else spec.check
 
 
-def programs_of(spec: Spec) -> dict[str, Runnable]:
-    """Return the programs that judge for it, by the field that each is in: the one that compares
-    results, and those that check an output.
-    """
-    places: dict[str, Any] = {"redundancy.comparator": spec.redundancy.comparator}
-    for number, check in enumerate(spec.check):
-        places[f"check.{number}"] = check
-    places |= {"expected": spec.expected, "interactor": spec.interactor}
-    return {place: found for place, found in places.items() if isinstance(found, Runnable)}
+def auxiliary_programs(spec: Spec) -> dict[str, Runnable]:
+    """Return the spec's comparator program, checkers and interactor, by field path."""
+    by_field: dict[str, Any] = {"redundancy.comparator": spec.redundancy.comparator}
+    for index, check in enumerate(spec.check):
+        by_field[f"check.{index}"] = check
+    by_field |= {"expected": spec.expected, "interactor": spec.interactor}
+    return {field: program for field, program in by_field.items() if isinstance(program, Runnable)}

@@ -1,9 +1,9 @@
-"""A task. ``Spec`` and its parts are the one description of what a submitter asks for: the API's
-documents, the wire and the stores have the same fields by the same names. What a task came to is
-beside it in ``Task``, one document that holds its replicas and is only replaced whole.
+"""The task document: a submitter's ``Spec`` together with the task's state and replicas.
 
-A field that is added here needs a default, which never changes: documents leave out what is as usual. Its
-docstring is what the API's schema and the reference say of it.
+The API, the wire and the stores use the same field names. A document is always replaced as a whole.
+
+A new field needs a default that never changes, because documents omit default values. Field docstrings
+appear in the API schema and the reference.
 """
 
 from __future__ import annotations
@@ -14,17 +14,17 @@ from collections.abc import Mapping
 import msgspec
 
 from accord.core.model.ids import BatchId, Digest, ExecutorName, TaskId, UserName
-from accord.core.model.replica import Judging, Replica, Stage
+from accord.core.model.replica import ComparisonRun, Replica, Stage
 from accord.core.model.result import Content
 from accord.core.model.spec import Labels, Name, Priority, Spec
 
 NEVER = 1e18
-"""A time that does not come: the transition time of a task that waits for nothing."""
+"""The transition time of a task that has no timer pending."""
 
-INLINE_STREAM = 8 * 1024
-"""A stream up to this many bytes lies in the document; a longer one is a blob."""
-INLINE_DOCUMENT = 128 * 1024
-"""All inline bytes of one document together; beyond it the largest become blobs."""
+MAX_INLINE_STREAM_BYTES = 8 * 1024
+"""A longer stream is stored as a blob instead of in the document."""
+MAX_INLINE_TOTAL_BYTES = 128 * 1024
+"""The limit on all inline contents of one document. Above it, the largest become blobs."""
 
 
 Scalar = str | int | float | bool
@@ -45,21 +45,21 @@ class ErrorMask(enum.IntFlag):
     DEADLINE = 128
     BAD_INPUT = 256
     DEPENDENCY = 512
-    """A task or batch for which it waited did not succeed."""
+    """A task or batch that it depends on did not succeed."""
 
 
-class End(msgspec.Struct, frozen=True, kw_only=True):
-    """The end of a task or batch, as those learn of it that wait for it."""
+class DependencyOutcome(msgspec.Struct, frozen=True, kw_only=True):
+    """How a task or batch ended, as recorded in the tasks that depend on it."""
 
     id: str
     failed: str = ""
-    """What became of it, such as run_failed; empty if it succeeded."""
+    """Its status, such as run_failed; empty if it succeeded."""
     files: Mapping[str, Content] = {}
-    """The files that it kept."""
+    """Its output files."""
 
 
 class Task(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """One document. Every change is a compare-and-set on ``version``; times are store time."""
+    """A stored task. Every change is a compare-and-swap on ``version``. Times are by the store's clock."""
 
     id: TaskId
     user: UserName
@@ -67,15 +67,15 @@ class Task(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     add_time: float
     name: str = ""
     batch: BatchId | None = None
-    """The batch that it was made for."""
+    """The batch that it belongs to."""
     parameters: Mapping[str, Scalar] = {}
     """The values with which its batch's template was filled."""
     finishes: BatchId | None = None
-    """The batch whose finishing task it is; it is not one of that batch's own."""
+    """The batch whose reduce task it is. A reduce task is not a member of that batch."""
     retried_by: TaskId | None = None
-    """The task that took its place in its batch. This one does not count there any more."""
+    """The task that replaced it in its batch. The batch no longer counts this one."""
     replayed_by: TaskId | None = None
-    """The task by which it was tried once more after its end, where it was a dead letter."""
+    """The task that replayed it, if it was a dead letter."""
     labels: Mapping[str, str] = {}
     priority: int = 0
     key: str | None = None
@@ -93,23 +93,23 @@ class Task(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     transition_time: float = 0.0
     cancel_requested_at: float | None = None
     target_replicas: int = 1
-    """Grows where results disagree (V6)."""
+    """Increases when results disagree (V6)."""
     quorum: int | None = None
-    """The quorum that holds now, where it is not the policy's (S3); see ``quorum_of``."""
+    """The current quorum, if it differs from the spec's (S3); see ``quorum_of``."""
     hr_class: str = ""
-    """The platform that it is committed to, where its replicas must be of one (S1, T8)."""
+    """The homogeneous redundancy class: the platform that all its replicas must run on (S1, T8)."""
     barred: tuple[ExecutorName, ...] = ()
-    """Executors that it must not be sent to: of an audit, those that have answered already."""
+    """Executors that it must not be sent to. For an audit, those that already returned a result."""
     disputed_by: TaskId | None = None
-    """The audit whose answers say that its result is wrong."""
+    """The audit that contradicts its result."""
     judged_by: ExecutorName | None = None
-    """The executor whose judging run told which results agree, where the result was chosen by that."""
-    judging: Judging | None = None
-    """The judging run that validation waits for, or whose answer it goes by."""
-    ended: tuple[End, ...] = ()
-    """The ends of the dependencies that have ended."""
+    """The executor of the comparison run that chose the canonical result, if one did."""
+    judging: ComparisonRun | None = None
+    """The comparison run that validation waits for, or whose result it uses."""
+    ended: tuple[DependencyOutcome, ...] = ()
+    """The outcomes of the dependencies that are done."""
     awaited: bool = False
-    """True if other tasks wait for its end and were not told of it yet."""
+    """True if it has dependents that have not yet been notified that it is done."""
     replicas: tuple[Replica, ...] = ()
 
     def replica(self, number: int) -> Replica | None:
@@ -121,7 +121,7 @@ class Task(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class NewTask(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """A task as a judicator is asked to add it: all that the submitter decides."""
+    """A request to add a task: the fields that the submitter chooses."""
 
     user: UserName
     spec: Spec
@@ -133,23 +133,24 @@ class NewTask(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 def quorum_of(task: Task) -> int:
-    """Return how many results must be there before one can be the task's."""
+    """Return how many results are needed before a canonical one can be chosen."""
     return task.spec.redundancy.min_quorum if task.quorum is None else task.quorum
 
 
-def inputs(task: Task) -> tuple[Content, ...]:
-    """Return the contents of its description, and the files of its dependencies."""
+def input_contents(task: Task) -> tuple[Content, ...]:
+    """Return the contents in the task's spec, and the output files of its dependencies."""
     if not task.ended:
         return task.spec.contents
-    return (*task.spec.contents, *(c for end in task.ended for c in end.files.values()))
+    return (
+        *task.spec.contents,
+        *(file for outcome in task.ended for file in outcome.files.values()),
+    )
 
 
-def blobs(task: Task) -> frozenset[Digest]:
-    """Return the digests of the blobs that must not be swept while this task stands: of all files that
-    are not deleted (D1).
-    """
-    found = [] if task.file_delete_state is Stage.DONE else [*inputs(task)]
+def referenced_blobs(task: Task) -> frozenset[Digest]:
+    """Return the blobs that must not be swept while the task exists: all its undeleted files (D1)."""
+    contents = [] if task.file_delete_state is Stage.DONE else [*input_contents(task)]
     for replica in task.replicas:
         if replica.result and replica.file_delete_state is not Stage.DONE:
-            found += replica.result.contents()
-    return frozenset([c.digest for c in found if c.inline is None])
+            contents += replica.result.contents()
+    return frozenset([content.digest for content in contents if content.inline is None])

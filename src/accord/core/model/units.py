@@ -1,4 +1,4 @@
-"""Sizes and lengths of time as text, for the command line, the website and error messages."""
+"""Format sizes and durations for the CLI, the web pages and error messages."""
 
 from __future__ import annotations
 
@@ -42,16 +42,16 @@ def format_duration(seconds: float | None) -> str:
     """
     if seconds is None:
         return ""
-    whole = max(1, round(seconds))
+    total = max(1, round(seconds))
     for (length, unit), (finer_length, finer_unit) in pairwise(_TIME_UNITS):
-        if whole >= length:
-            rest = whole % length // finer_length
-            return f"{whole // length} {unit}" + (f" {rest} {finer_unit}" if rest else "")
-    return f"{whole} s"
+        if total >= length:
+            remainder = total % length // finer_length
+            return f"{total // length} {unit}" + (f" {remainder} {finer_unit}" if remainder else "")
+    return f"{total} s"
 
 
 def format_rough_duration(seconds: float) -> str:
-    """Format a length of time as one short number, for use in a sentence.
+    """Format a duration as one short number and unit, for use in a sentence.
 
     >>> [format_rough_duration(s) for s in (-1.0, 0.004, 2.25, 59.0, 90.0, 5400.0, 200000.0)]
     ['0 ms', '4 ms', '2.2 s', '59 s', '1.5 min', '1.5 h', '2.3 days']
@@ -63,7 +63,7 @@ def format_rough_duration(seconds: float) -> str:
 
 
 def format_short(number: float) -> str:
-    """Format a number with one decimal below ten, and with none from there on."""
+    """Format a number with one decimal if it is below ten, and otherwise with none."""
     return f"{number:.1f}".removesuffix(".0") if number < 10 else f"{number:.0f}"
 
 

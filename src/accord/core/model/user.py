@@ -1,4 +1,4 @@
-"""Users, the tokens by which they are known, and what they may store."""
+"""Users, their tokens, and storage quotas."""
 
 from __future__ import annotations
 
@@ -10,86 +10,84 @@ import msgspec
 
 from accord.core.model.errors import Invalid, StorageFull
 from accord.core.model.ids import TokenId, UserName
-from accord.core.model.serialization import bound
+from accord.core.model.serialization import constraint
 from accord.core.model.units import format_size
 
-AUDITOR = UserName("accord-audits")
-"""The user of audits. No real user has them, so they count against none. Their programs are those of all."""
+AUDIT_USER = UserName("accord-audits")
+"""Owns audit tasks, so that they count against no real user. Their programs come from all users."""
 LOCAL_USER = UserName("local")
-"""Whoever calls over loopback where no token is needed."""
-HEAVIEST = 1000.0
-"""The highest weight of a user. The lowest is one divided by it."""
+"""The user of loopback requests when no token is required."""
+MAX_WEIGHT = 1000.0
+"""The minimum weight is its reciprocal."""
 
 
 class Role(enum.StrEnum):
-    """The rights of a token; each includes the ones after it."""
+    """The permissions of a token. Each role includes the ones after it."""
 
     ADMIN = "admin"
     TEACHER = "teacher"
-    """Makes problems and courses, and sees what is submitted to them. Sees nothing of the machines."""
+    """Creates problems and courses, and sees submissions to them. Cannot see the machines."""
     SUBMITTER = "submitter"
     READER = "reader"
 
-    def may(self, needed: Role) -> bool:
-        """Return whether this role includes ``needed``."""
+    def includes(self, other: Role) -> bool:
         order = list(Role)
-        return order.index(self) <= order.index(needed)
+        return order.index(self) <= order.index(other)
 
 
 class User(msgspec.Struct, frozen=True, kw_only=True):
-    """A person or program that submits."""
+    """A person or program that submits tasks."""
 
     name: UserName
     created: float = 0.0
     weight: float = 1.0
-    """With twice the weight a user's tasks get twice as much of the executors, where others wait too."""
+    """The fair-share weight. Under contention, twice the weight gets twice the share of the executors."""
     storage: int | None = None
-    """Bytes that the user can store; None: as many as all others (``judicator.user_storage``)."""
+    """The storage quota in bytes. None for the default (``judicator.user_storage``)."""
 
     def check(self) -> None:
-        """Raise Invalid for a weight or a limit that nobody can have."""
-        if not 1 / HEAVIEST <= self.weight <= HEAVIEST:
+        """Raise Invalid if the weight or the storage quota is out of range."""
+        if not 1 / MAX_WEIGHT <= self.weight <= MAX_WEIGHT:
             raise Invalid(
-                f"The weight must lie between {1 / HEAVIEST:g} and {HEAVIEST:g}.", field="weight"
+                f"The weight must be between {1 / MAX_WEIGHT:g} and {MAX_WEIGHT:g}.", field="weight"
             )
         if not 0 <= (self.storage or 0) <= 1 << 60:
-            raise Invalid("The storage must lie between 0 and a billion GiB.", field="storage")
+            raise Invalid("The storage must be between 0 and a billion GiB.", field="storage")
 
 
 class Token(msgspec.Struct, frozen=True, kw_only=True):
-    """A bearer token. Only its SHA-256 is kept; the secret is shown once."""
+    """A bearer token. Only its SHA-256 is stored; the secret is shown once."""
 
     id: TokenId
     user: UserName
-    role: Annotated[Role, bound(enum=("admin", "submitter", "reader"))]
-    """A teacher's is ``submitter``: the version before does not know teachers."""
+    role: Annotated[Role, constraint(enum=("admin", "submitter", "reader"))]
+    """``submitter`` for a teacher, because the previous version has no teacher role."""
     hash: str
     created: float
     expires: float | None = None
     revoked: float | None = None
     note: str = ""
     course: str = ""
-    """The course that made it, or that its user is in. Whoever has it sees nothing of the machines."""
+    """The course that issued it or that its user is in. Such a token cannot see the machines."""
     teacher: bool = False
     """True for a submitter who is a teacher."""
 
     @property
-    def allows(self) -> Role:
-        """The role of whoever has it."""
+    def effective_role(self) -> Role:
         return Role.TEACHER if self.teacher else self.role
 
     @property
-    def sees_machines(self) -> bool:
-        """Return whether its user may know what runs the programs, and how."""
+    def can_see_machines(self) -> bool:
+        """True if its user may see which machines run the programs, and how."""
         return not self.teacher and not self.course
 
-    def alive(self, now: float) -> bool:
-        """Return whether it is accepted at ``now``."""
+    def is_valid(self, now: float) -> bool:
+        """Return whether it is neither revoked nor expired at ``now``."""
         return self.revoked is None and (self.expires is None or now < self.expires)
 
 
 class Accounts(msgspec.Struct, frozen=True, kw_only=True):
-    """Some users, and their valid tokens without the hashes."""
+    """A page of users, and their valid tokens without the hashes."""
 
     users: tuple[User, ...] = ()
     tokens: tuple[Token, ...] = ()
@@ -97,35 +95,34 @@ class Accounts(msgspec.Struct, frozen=True, kw_only=True):
     """True if more users match."""
 
 
-def hash_of(secret: str) -> str:
-    """Return the hash that is kept of a token's secret."""
+def hash_token(secret: str) -> str:
+    """Return the hash under which a token's secret is stored."""
     return hashlib.sha256(secret.encode("utf-8", "surrogateescape")).hexdigest()
 
 
-SHARE = 4
-"""By default one user can store the disk divided by this."""
-LEAST_FILE = 16 << 10
-"""Bytes that a file counts at least. A usual disk has one inode for so many."""
-RESERVED = 20
-LARGEST_RESERVE = 1 << 30
-"""By default the reserve is the disk divided by ``RESERVED``, and at most so many bytes."""
-WARNED = 0.8
-"""The part of the limit from which on a user is warned."""
-EXCEEDED = 1.25
-"""Results may exceed the limit by a quarter. Then the user's tasks wait."""
-_DO = "Delete done tasks that you no longer need: accord purge --done"
+DEFAULT_QUOTA_DIVISOR = 4
+"""The default storage quota is the disk size divided by this."""
+MIN_CHARGED_FILE_BYTES = 16 << 10
+"""Every file counts as at least this size, because a typical disk has one inode per 16 KiB."""
+DEFAULT_RESERVE_DIVISOR = 20
+MAX_DEFAULT_RESERVE_BYTES = 1 << 30
+"""The default reserve is the disk size divided by ``DEFAULT_RESERVE_DIVISOR``, up to this limit."""
+QUOTA_WARNING_RATIO = 0.8
+QUOTA_HOLD_RATIO = 1.25
+"""Results may exceed the quota by a quarter. Beyond that, the user's tasks are not sent."""
+_PURGE_HINT = "Delete done tasks that you no longer need: accord purge --done"
 
 
-class Space(msgspec.Struct, frozen=True, kw_only=True):
-    """The disk that holds what is stored, in bytes."""
+class DiskSpace(msgspec.Struct, frozen=True, kw_only=True):
+    """The free and total bytes of the data disk."""
 
     free: int
-    """Bytes that can be written, also those that a store has free in its own files."""
+    """Includes free space inside the store's own files."""
     size: int
 
-    def reserve(self, wanted: int) -> int:
-        """Return the bytes that new tasks leave free: those ``wanted``, 0 for the default."""
-        return wanted or min(self.size // RESERVED, LARGEST_RESERVE)
+    def reserve(self, configured: int) -> int:
+        """Return the bytes that new tasks must leave free: ``configured``, or the default if that is 0."""
+        return configured or min(self.size // DEFAULT_RESERVE_DIVISOR, MAX_DEFAULT_RESERVE_BYTES)
 
 
 class UserStorage(msgspec.Struct, frozen=True, kw_only=True):
@@ -133,11 +130,11 @@ class UserStorage(msgspec.Struct, frozen=True, kw_only=True):
 
     user: UserName
     tasks: int = 0
-    """Of tasks and batches, with short inputs and results."""
+    """Task and batch documents, including small inputs and results."""
     files: int = 0
-    """Of large inputs and results. Each counts once, however many tasks use it."""
+    """Large inputs and results. Each counts once, however many tasks use it."""
     uploads: int = 0
-    """Of uploads that are not finished."""
+    """Unfinished uploads."""
     limit: int = 0
 
     @property
@@ -146,32 +143,34 @@ class UserStorage(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def warning(self) -> str:
-        """The warning for a user who comes near the limit; else an empty text."""
-        if self.used < WARNED * self.limit:
+        """A warning if the user is near the quota, otherwise an empty string."""
+        if self.used < QUOTA_WARNING_RATIO * self.limit:
             return ""
-        return f"You have stored {self._told()}. {_DO}"
+        return f"You have stored {self._describe_usage()}. {_PURGE_HINT}"
 
-    def _told(self) -> str:
+    def _describe_usage(self) -> str:
         return f"{format_size(self.used)} of the {format_size(self.limit)} that you can store"
 
     @property
-    def held(self) -> str:
-        """The reason why the user's tasks are not sent; empty where they are."""
-        if self.used <= EXCEEDED * self.limit:
+    def hold_reason(self) -> str:
+        """Why the user's tasks are not being sent, or an empty string if they are."""
+        if self.used <= QUOTA_HOLD_RATIO * self.limit:
             return ""
         used, limit = format_size(self.used), format_size(self.limit)
-        return f"Its user has stored {used} of {limit}. It waits until there is room."
+        return f"Its user has stored {used} of {limit}. It stays pending until space is freed."
 
-    def check(self, more: int) -> None:
-        """Raises StorageFull where the user cannot store so many more bytes."""
-        if self.used + more > self.limit:
-            asked = (
-                f", and this needs at least {format_size(more)} more"
+    def check(self, extra_bytes: int) -> None:
+        """Raise StorageFull if ``extra_bytes`` would exceed the quota."""
+        if self.used + extra_bytes > self.limit:
+            detail = (
+                f", and this needs at least {format_size(extra_bytes)} more"
                 if self.used < self.limit
                 else ""
             )
             raise StorageFull(
-                f"You have stored {self._told()}{asked}. {_DO}", used=self.used, limit=self.limit
+                f"You have stored {self._describe_usage()}{detail}. {_PURGE_HINT}",
+                used=self.used,
+                limit=self.limit,
             )
 
 
@@ -179,26 +178,26 @@ class Storage(msgspec.Struct, frozen=True, kw_only=True):
     """What users have stored, and the disk that holds it."""
 
     users: tuple[UserStorage, ...] = ()
-    """The largest first."""
-    space: Space
+    """Sorted by usage, largest first."""
+    space: DiskSpace
     reserve: int
     """Bytes that new tasks and uploads leave free."""
 
 
-def held_by(space: Space, reserve: int) -> str:
-    """Return why no tasks are sent: half of the reserve is used. Empty where they are sent."""
+def disk_hold_reason(space: DiskSpace, reserve: int) -> str:
+    """Return why no tasks are sent if half the reserve is used up, otherwise an empty string."""
     if space.free >= reserve // 2:
         return ""
-    return "The disk of the platform is full. It waits until there is room."
+    return "The disk of the server is full. It stays pending until space is freed."
 
 
-def check_space(space: Space, reserve: int, more: int) -> None:
-    """Raises StorageFull where so many new bytes would not leave the reserve free."""
-    if space.free - more < reserve:
+def check_space(space: DiskSpace, reserve: int, extra_bytes: int) -> None:
+    """Raise StorageFull if ``extra_bytes`` would cut into the reserve."""
+    if space.free - extra_bytes < reserve:
         raise StorageFull(
-            f"The disk of the platform is nearly full: {format_size(max(0, space.free))} are free, and "
-            f"{format_size(reserve)} are kept for results. New tasks are accepted again when there is room. "
-            "Make room on the disk, or delete done tasks: accord purge --done",
+            f"The disk of the server is nearly full: {format_size(max(0, space.free))} are free, and "
+            f"{format_size(reserve)} are reserved for results. New tasks are rejected until space is freed. "
+            "Free up disk space, or delete done tasks: accord purge --done",
             free=space.free,
             reserve=reserve,
         )

@@ -1,4 +1,4 @@
-"""What executors ran in the last minute, and what waits, as the website shows it."""
+"""Data for the website's activity view: the runs of the last minute, and the pending tasks."""
 
 from __future__ import annotations
 
@@ -10,49 +10,48 @@ import msgspec
 
 from accord.core.model.ids import ExecutorName, TaskId, UserName
 
-WINDOW = 60.0
-"""Seconds."""
-_COLUMNS = 800
-"""Spans of time, of all executors together, into which runs are summed."""
+ACTIVITY_WINDOW_SECONDS = 60.0
+_MAX_TIME_BUCKETS = 800
+"""Total over all executors."""
 
 
-class Ended(enum.StrEnum):
+class RunOutcome(enum.StrEnum):
     """How a run ended."""
 
     RUNNING = "running"
     SUCCESS = "success"
     CANCELLED = "cancelled"
     FAILED = "failed"
-    """By the program's fault."""
+    """The program failed."""
     FAULT = "fault"
-    """By a machine's fault: it is tried again."""
+    """The infrastructure failed, and the task is retried."""
 
 
 class Run(msgspec.Struct, frozen=True, kw_only=True):
-    """A run, or several short ones in a row."""
+    """One run, or several consecutive short ones merged."""
 
     executor: ExecutorName
     slot: int = 0
-    """From 0. Executors do not tell their slots: it is one that was free then."""
+    """Zero-based. Executors do not report slot numbers, so this is any slot that was free at the time."""
     begin: float
     end: float
-    """Of one that still runs: now."""
-    kind: Ended
+    """The current time if it is still running."""
+    kind: RunOutcome
     number: int = 1
     seconds: float = 0.0
-    """For how long they ran together."""
+    """The total run time."""
     task: TaskId
-    """Of several, the first."""
+    """The first task, if runs were merged."""
     user: UserName
 
 
-class RunSum(msgspec.Struct, frozen=True, kw_only=True):
-    """The runs that ended alike, on all slots of an executor, within a few seconds."""
+class RunAggregate(msgspec.Struct, frozen=True, kw_only=True):
+    """The runs with the same outcome in one time bucket, across all slots of an executor."""
 
     executor: ExecutorName
     begin: float
     end: float
-    kind: Ended
+    kind: RunOutcome
     number: int
     seconds: float
 
@@ -63,39 +62,46 @@ class Activity(msgspec.Struct, frozen=True, kw_only=True):
     now: float
     """The store's time."""
     runs: tuple[Run, ...] = ()
-    sums: tuple[RunSum, ...] = ()
-    """Runs that are too many to be told one by one."""
+    sums: tuple[RunAggregate, ...] = ()
+    """Aggregates, used when there are too many runs to list individually."""
 
 
-def summed(runs: Sequence[Run], now: float) -> tuple[RunSum, ...]:
-    """Return runs that ended as sums. The more executors there are, the more seconds each sum has."""
-    executors = len({run.executor for run in runs})
-    step = next((one for one in (1, 2, 3, 5, 10) if executors * WINDOW / one <= _COLUMNS), 20)
-    seconds: defaultdict[tuple[ExecutorName, int, Ended], float] = defaultdict(float)
-    numbers: defaultdict[tuple[ExecutorName, int, Ended], int] = defaultdict(int)
+def aggregate_runs(runs: Sequence[Run], now: float) -> tuple[RunAggregate, ...]:
+    """Aggregate finished runs into time buckets. The more executors there are, the wider the buckets."""
+    executor_count = len({run.executor for run in runs})
+    bucket_seconds = next(
+        (
+            width
+            for width in (1, 2, 3, 5, 10)
+            if executor_count * ACTIVITY_WINDOW_SECONDS / width <= _MAX_TIME_BUCKETS
+        ),
+        20,
+    )
+    seconds: defaultdict[tuple[ExecutorName, int, RunOutcome], float] = defaultdict(float)
+    counts: defaultdict[tuple[ExecutorName, int, RunOutcome], int] = defaultdict(int)
     for run in runs:
-        begin, end = max(run.begin, now - WINDOW), run.end
-        dense = run.seconds / (end - run.begin or 1)
-        last = int(end // step)
-        numbers[run.executor, last, run.kind] += run.number
-        for at in range(int(begin // step), last + 1):
-            within = min(end, (at + 1) * step) - max(begin, at * step)
-            seconds[run.executor, at, run.kind] += dense * within
+        begin, end = max(run.begin, now - ACTIVITY_WINDOW_SECONDS), run.end
+        utilization = run.seconds / (end - run.begin or 1)
+        last_bucket = int(end // bucket_seconds)
+        counts[run.executor, last_bucket, run.kind] += run.number
+        for bucket in range(int(begin // bucket_seconds), last_bucket + 1):
+            overlap = min(end, (bucket + 1) * bucket_seconds) - max(begin, bucket * bucket_seconds)
+            seconds[run.executor, bucket, run.kind] += utilization * overlap
     return tuple(
-        RunSum(
+        RunAggregate(
             executor=name,
-            begin=max(now - WINDOW, at * step),
-            end=min(now, (at + 1) * step),
+            begin=max(now - ACTIVITY_WINDOW_SECONDS, bucket * bucket_seconds),
+            end=min(now, (bucket + 1) * bucket_seconds),
             kind=kind,
-            number=numbers[name, at, kind],
-            seconds=spent,
+            number=counts[name, bucket, kind],
+            seconds=busy_seconds,
         )
-        for (name, at, kind), spent in seconds.items()
+        for (name, bucket, kind), busy_seconds in seconds.items()
     )
 
 
-class Waiting(msgspec.Struct, frozen=True, kw_only=True):
-    """Tasks of one user that wait for the same reason."""
+class PendingGroup(msgspec.Struct, frozen=True, kw_only=True):
+    """One user's tasks that are pending for the same reason."""
 
     user: UserName
     number: int
@@ -104,14 +110,14 @@ class Waiting(msgspec.Struct, frozen=True, kw_only=True):
     """True if they would not start even with free slots."""
     why: str
     task: TaskId
-    """One of them."""
+    """An example task."""
 
 
 class Backlog(msgspec.Struct, frozen=True, kw_only=True):
-    """The tasks that wait for an executor. Those that are stuck come first, then the most."""
+    """The tasks waiting for an executor. Stuck groups come first, then the largest."""
 
-    all: tuple[Waiting, ...] = ()
+    all: tuple[PendingGroup, ...] = ()
 
-    def of(self, user: str | None) -> list[Waiting]:
-        """Return those of a user; None: of all."""
-        return [one for one in self.all if user in {None, one.user}]
+    def for_user(self, user: str | None) -> list[PendingGroup]:
+        """Return a user's groups, or all groups if ``user`` is None."""
+        return [group for group in self.all if user in {None, group.user}]

@@ -1,8 +1,8 @@
-"""An executor: a machine that runs replicas, as the judicators know it.
+"""The judicators' model of an executor: capabilities, reputation, lease and prefetching.
 
-Its registration is lost after a lease without a report, or when both connections broke. After an outage of
-the judicators each executor gets one whole lease to report. Where runs are shorter than two round trips,
-slots would be idle. Then an executor asks for tasks before there is a slot for them (``Pace``).
+A registration is lost after one lease without a report, or once both connections have broken. After a
+judicator outage, every executor gets a full lease to report. If runs are shorter than two round trips,
+slots would sit idle between polls, so the executor prefetches tasks (``PrefetchController``).
 """
 
 from __future__ import annotations
@@ -16,16 +16,15 @@ import msgspec
 
 from accord.core.model.ids import ExecutorName, RegistrationId
 from accord.core.scheduling import reputation
-from accord.core.scheduling.reputation import DAY, Reliability, TrustPolicy
+from accord.core.scheduling.reputation import DAY_SECONDS, Reliability, TrustPolicy
 
-MOST_SLOTS = 1_000
-"""Replicas that one executor may run at once. Its further slots are those of its judges' boxes."""
-FASTEST = 1000.0
-"""The highest benchmark that is believed."""
+MAX_SLOTS = 1_000
+"""Per executor. Higher slot numbers are reserved for checker sandboxes."""
+MAX_BENCHMARK = 1000.0
 
 
 class ExecutorState(enum.StrEnum):
-    """The state that decides whether work is sent to it."""
+    """Determines whether an executor is sent work."""
 
     ONLINE = "online"
     DRAINING = "draining"
@@ -34,26 +33,28 @@ class ExecutorState(enum.StrEnum):
 
 
 class Isolation(msgspec.Struct, frozen=True, kw_only=True):
-    """The strength of an executor's box, and the reason why it is no better."""
+    """The isolation level of an executor's sandbox, and why it is not higher."""
 
     level: str
     why: str = ""
     checks: Mapping[str, str] = {}
-    """Self-test attacks by name: ``held``, ``not run: …``; a failed one closes the executor."""
+    """The self-test's attacks by name: ``held`` or ``not run: …``. A failed check disables the executor."""
 
 
 class ExecutorInfo(msgspec.Struct, frozen=True, kw_only=True):
-    """The facts that an executor tells of itself when it registers."""
+    """What an executor reports about itself when it registers."""
 
     name: ExecutorName
     instance_key: str
-    """Proves that two registrations of one name are the same installation (a fence against clones)."""
+    """Proves that two registrations with the same name are the same installation, which fences off clones."""
     registration: RegistrationId
     owner: str = ""
     address: str = ""
     tags: tuple[str, ...] = ()
     languages: Mapping[str, str] = {}
-    """Preset name to the version that its probe printed; others of a preset are NAME@WHICH."""
+    """Maps each toolchain to the version string that its probe printed. Additional toolchains are named
+    LANGUAGE@VARIANT.
+    """
     os: str = ""
     cpu: str = ""
     cores: int = 1
@@ -62,15 +63,15 @@ class ExecutorInfo(msgspec.Struct, frozen=True, kw_only=True):
     isolation: Isolation
     version: str = ""
     network: bool = False
-    """True if tasks that ask for the network get it there."""
+    """True if it gives network access to tasks that request it."""
     public: bool = False
-    """True if it belongs to a stranger, and so gets only public tasks. Its certificate says so."""
+    """True if it belongs to a volunteer and gets only public tasks. Taken from its certificate."""
     benchmark: float = 1.0
-    """The speed of one of its cores; a typical one has 1. Credit goes by it."""
+    """The relative speed of one core; a typical core is 1. Used to compute credit."""
 
 
 class Standing(msgspec.Struct, frozen=True, kw_only=True):
-    """A record of reliability, and what follows from it at a moment."""
+    """An executor's current reputation for one task class."""
 
     task_class: str
     consecutive_valid: int = 0
@@ -78,45 +79,47 @@ class Standing(msgspec.Struct, frozen=True, kw_only=True):
     caught: int = 0
     error_rate: float = 0.0
     turnaround: float = 0.0
-    """Mean seconds from sending to the report."""
+    """Mean seconds from sending a replica to its report."""
     quota: int = 0
-    """Replicas that it may begin today, on all slots."""
+    """The number of replicas that it may start today, across all slots."""
     sent_today: int = 0
     failures: int = 0
-    """Infrastructure failures in a row."""
+    """Consecutive infrastructure failures."""
     quarantined_until: float = 0.0
     rests_until: float = 0.0
     trusted: bool = False
-    """True if a result of its own may stand alone where a task is adaptive."""
+    """True if its results may be accepted without replication for adaptive tasks."""
     credit: float = 0.0
     note: str = ""
-    """The reason why it gets no work of the class, or only one task; empty if there is none."""
+    """Why it gets no tasks of this class, or only one. Empty if it is unrestricted."""
 
 
 class Credit(msgspec.Struct, frozen=True, kw_only=True):
-    """The credit that was granted: seconds of a processor of benchmark 1."""
+    """Granted credit, in CPU seconds on a core with benchmark 1."""
 
     users: dict[str, float] = {}
-    """By user: what was granted for replicas of tasks of theirs, that is what they had computed."""
+    """The credit granted for each user's tasks, that is, the work consumed."""
     owners: dict[str, float] = {}
-    """By owner: what their executors earned."""
+    """The credit earned by each owner's executors."""
 
 
 class Executor(msgspec.Struct, frozen=True, kw_only=True):
-    """An executor as the store keeps it."""
+    """The stored record of an executor."""
 
     info: ExecutorInfo
     state: ExecutorState = ExecutorState.ONLINE
     registered: float = 0.0
     last_report: float = 0.0
     held: bool = False
-    """Quarantined by a person: it stays so when it comes back."""
+    """True if an operator quarantined it. This survives a new registration."""
     left: bool = False
-    """True if it is lost because it was drained and then stopped. It is not listed until it comes back."""
+    """True if it was drained and then stopped. It is not listed until it returns."""
     stalled_since: float = 0.0
-    """Since when it is known to be idle while work that it could do waits; 0 where that is not so."""
+    """Since when it has been idle although tasks that it could run are pending. 0 if it is not stalled."""
     standings: tuple[Standing, ...] = ()
-    """By task class, where a judicator lists it. The store keeps what they follow from apart."""
+    """One per task class, filled in when executors are listed. The underlying records are stored
+    separately.
+    """
 
     @property
     def credit(self) -> float:
@@ -131,69 +134,83 @@ class Executor(msgspec.Struct, frozen=True, kw_only=True):
 # -- versions of toolchains --------------------------------------------------------------
 
 
-WISH = re.compile(r"\d{1,9}(\.\d{1,9}){0,7}|[A-Za-z0-9][A-Za-z0-9._-]{0,31}")
-"""The form of a version that a task may ask for: numbers between dots, or what a toolchain is called."""
+VERSION_CONSTRAINT_PATTERN = re.compile(r"\d{1,9}(\.\d{1,9}){0,7}|[A-Za-z0-9][A-Za-z0-9._-]{0,31}")
+"""A version that a task may require: dotted numbers, or the name of a toolchain."""
 
-_DOTTED = re.compile(r"\d+(?:\.\d+)+")
-_PLAIN = re.compile(r"\d+")
+_DOTTED_VERSION_PATTERN = re.compile(r"\d+(?:\.\d+)+")
+_INTEGER_PATTERN = re.compile(r"\d+")
 
 
-def base_of(name: str) -> str:
-    """Return the language of an announced toolchain.
+def toolchain_language(name: str) -> str:
+    """Return the language part of a toolchain name.
 
-    >>> base_of("python@3.12"), base_of("python")
+    >>> toolchain_language("python@3.12"), toolchain_language("python")
     ('python', 'python')
     """
     return name.partition("@")[0]
 
 
-def number_of(text: str) -> str:
-    """Return the version's number in what a probe printed; empty where there is none.
+def extract_version(probe_output: str) -> str:
+    """Return the version number in a probe's output, or an empty string if there is none.
 
-    >>> number_of("g++ (Debian 12.2.0-14) 12.2.0"), number_of("go version go1.22.1 linux/amd64")
+    >>> extract_version("g++ (Debian 12.2.0-14) 12.2.0"), extract_version("go version go1.22.1 linux/amd64")
     ('12.2.0', '1.22.1')
-    >>> number_of("javac 21"), number_of("v18.19.0"), number_of("unknown")
+    >>> extract_version("javac 21"), extract_version("v18.19.0"), extract_version("unknown")
     ('21', '18.19.0', '')
     """
-    found = _DOTTED.search(text) or _PLAIN.search(text)
-    return found[0] if found else ""
+    match = _DOTTED_VERSION_PATTERN.search(probe_output) or _INTEGER_PATTERN.search(probe_output)
+    return match[0] if match else ""
 
 
-def fits(text: str, wish: str) -> bool:
-    """Return whether a toolchain that printed ``text`` is of the version that is wished, as far as the wish
-    goes. An empty wish takes any.
+def matches_version(probe_output: str, constraint: str) -> bool:
+    """Return whether the version in ``probe_output`` starts with the components of ``constraint``.
 
-    >>> fits("Python 3.11.2", "3.11"), fits("Python 3.11.2", "3.1"), fits("Python 3.11.2", "")
-    (True, False, True)
+    An empty constraint matches every version.
+
+    >>> matches_version("Python 3.11.2", "3.11")
+    True
+    >>> matches_version("Python 3.11.2", "3.1")
+    False
+    >>> matches_version("Python 3.11.2", "")
+    True
     """
-    wanted = wish.split(".") if wish else []
-    return number_of(text).split(".")[: len(wanted)] == wanted
+    prefix = constraint.split(".") if constraint else []
+    return extract_version(probe_output).split(".")[: len(prefix)] == prefix
 
 
-def toolchain_for(languages: Mapping[str, str], language: str, wish: str) -> str | None:
-    """Return the announced toolchain that a task of that language gets: the one of that name, else the
-    preset's own where it fits, else the first of the others that does, by name. None where none does.
+def toolchain_for(languages: Mapping[str, str], language: str, constraint: str) -> str | None:
+    """Return the toolchain to use for a language and version constraint, or None if none matches.
+
+    A toolchain named after the constraint is preferred, then the default one, then the first by name.
 
     >>> toolchain_for({"c": "gcc 12.2", "c@14": "gcc 14.1"}, "c", "14")
     'c@14'
     >>> toolchain_for({"python": "Python 3.11.2", "python@sci": "Python 3.11.2"}, "python", "sci")
     'python@sci'
     """
-    if (named := f"{language}@{wish}") in languages:
-        return named
-    fitting = [n for n in languages if base_of(n) == language and fits(languages[n], wish)]
-    return min(fitting, default=None)
+    if (exact_name := f"{language}@{constraint}") in languages:
+        return exact_name
+    matching = [
+        name
+        for name in languages
+        if toolchain_language(name) == language and matches_version(languages[name], constraint)
+    ]
+    return min(matching, default=None)
 
 
 def versions_of(languages: Mapping[str, str], language: str) -> list[str]:
-    return [number_of(text) or text for n, text in languages.items() if base_of(n) == language]
+    return [
+        extract_version(probe_output) or probe_output
+        for name, probe_output in languages.items()
+        if toolchain_language(name) == language
+    ]
 
 
-# -- what is known of it, for people -----------------------------------------------------
+# -- reputation, for display -------------------------------------------------------------
 
 
-def standing(record: Reliability, policy: TrustPolicy, slots: int, now: float) -> Standing:
-    """Return the present standing of a record's executor."""
+def standing_of(record: Reliability, policy: TrustPolicy, slots: int, now: float) -> Standing:
+    """Return the current standing that follows from a reliability record."""
     return Standing(
         task_class=record.task_class,
         consecutive_valid=record.consecutive_valid,
@@ -201,145 +218,166 @@ def standing(record: Reliability, policy: TrustPolicy, slots: int, now: float) -
         caught=record.caught,
         error_rate=record.error_rate,
         turnaround=record.turnaround.mean,
-        quota=reputation.limit(record, slots, policy),
-        sent_today=reputation.begun_today(record, now),
+        quota=reputation.daily_limit(record, slots, policy),
+        sent_today=reputation.started_today(record, now),
         failures=record.failures,
         quarantined_until=record.quarantined_until,
         rests_until=record.rests_until,
-        trusted=reputation.proven(record, policy),
+        trusted=reputation.is_trusted(record, policy),
         credit=record.credit,
-        note=_note(record, policy, slots, now),
+        note=_restriction_note(record, policy, slots, now),
     )
 
 
-def _note(record: Reliability, policy: TrustPolicy, slots: int, now: float) -> str:
+def _restriction_note(record: Reliability, policy: TrustPolicy, slots: int, now: float) -> str:
     class_ = record.task_class
     if now < record.rests_until:
-        until = moment(record.rests_until, now)
+        until = format_future_time(record.rests_until, now)
         return f"no tasks of {class_} until {until}, because it gave a wrong result"
-    if reputation.quarantined(record, policy, now):
-        until = moment(record.quarantined_until, now)
+    if reputation.is_quarantined(record, policy, now):
+        until = format_future_time(record.quarantined_until, now)
         return (
             f"quarantined for {class_} until {until} after {record.failures} failures in a row;"
             " then it gets one task as a test"
         )
-    if reputation.probing(record, policy):
+    if reputation.is_probing(record, policy):
         return f"gets one task of {class_} as a test, after {record.failures} failures in a row"
-    most = reputation.limit(record, slots, policy)
-    if reputation.begun_today(record, now) >= most:
-        until = moment((record.day + 1) * DAY - reputation.shift(record.executor), now)
-        return f"has reached its quota of {most} tasks of {class_} a day; the next day begins at {until}"
+    daily_limit = reputation.daily_limit(record, slots, policy)
+    if reputation.started_today(record, now) >= daily_limit:
+        until = format_future_time(
+            (record.day + 1) * DAY_SECONDS - reputation.day_offset(record.executor), now
+        )
+        return (
+            f"has reached its quota of {daily_limit} tasks of {class_} a day; the "
+            f"next day begins at {until}"
+        )
     return ""
 
 
-def moment(time: float, now: float) -> str:
-    """Return a time for a person; with the days until then where it is not within one.
+def format_future_time(time: float, now: float) -> str:
+    """Format a time of day in UTC, adding the number of days if it is a day or more away.
 
-    >>> moment(43380.0, 0.0), moment(172800.0, 0.0)
+    >>> format_future_time(43380.0, 0.0), format_future_time(172800.0, 0.0)
     ('12:03 UTC', '00:00 UTC in 2 days')
     """
-    hour, minute = divmod(int(time % DAY) // 60, 60)
-    days = int((time - now) // DAY)
-    later = f" in {days} day{'s' if days > 1 else ''}" if days > 0 else ""
-    return f"{hour:02}:{minute:02} UTC{later}"
+    hour, minute = divmod(int(time % DAY_SECONDS) // 60, 60)
+    days = int((time - now) // DAY_SECONDS)
+    days_suffix = f" in {days} day{'s' if days > 1 else ''}" if days > 0 else ""
+    return f"{hour:02}:{minute:02} UTC{days_suffix}"
 
 
 # -- when its registration is lost ------------------------------------------------------------
 
 
 class Lease(msgspec.Struct, frozen=True, kw_only=True):
-    """The silence that is allowed, in seconds."""
+    """The timeouts after which an executor is lost, in seconds."""
 
     lease: float = 15.0
-    """From the last report. Three times the default duration of a poll, so one late report does no harm."""
+    """Counted from the last report. Three times the default poll duration, so one late report is harmless."""
     reconnect: float = 3.0
-    """From when the last open connection broke. Shorter than the lease, because a live executor reconnects at
-    once, if need be to another judicator."""
+    """Counted from when the last connection broke. Shorter than the lease, because a live executor
+    reconnects immediately, to another judicator if necessary.
+    """
 
 
-class Contact(msgspec.Struct, frozen=True, kw_only=True):
-    """The last signs of a registration; all times by one clock."""
+class LastContact(msgspec.Struct, frozen=True, kw_only=True):
+    """The latest signs of life from a registration. All times are from the same clock."""
 
     last_report: float
     broken_since: float | None = None
-    """The time at which its last connection broke; None while one is open, or none is known of."""
+    """When its last connection broke. None while one is open, or if none is known."""
 
 
-def lost_at(contact: Contact, lease: Lease, up_since: float) -> float:
-    """Return when the registration is lost. The judicators can be reached again since ``up_since``."""
-    silent = contact.last_report + lease.lease
-    broken = contact.broken_since
-    at = silent if broken is None else min(silent, broken + lease.reconnect)
-    return at if contact.last_report >= up_since else max(at, up_since + lease.lease)
+def lease_expires_at(contact: LastContact, lease: Lease, up_since: float) -> float:
+    """Return when the registration is lost. ``up_since`` is when the judicators last became reachable."""
+    report_deadline = contact.last_report + lease.lease
+    broken_since = contact.broken_since
+    expires_at = (
+        report_deadline
+        if broken_since is None
+        else min(report_deadline, broken_since + lease.reconnect)
+    )
+    return (
+        expires_at if contact.last_report >= up_since else max(expires_at, up_since + lease.lease)
+    )
 
 
-def lost(contact: Contact, lease: Lease, up_since: float, now: float) -> bool:
-    """Return whether the registration is lost.
+def is_lost(contact: LastContact, lease: Lease, up_since: float, now: float) -> bool:
+    """Return whether the registration's lease has expired.
 
-    >>> quiet = Contact(last_report=100.0)
-    >>> lost(quiet, Lease(), up_since=0.0, now=114.9), lost(quiet, Lease(), up_since=0.0, now=115.0)
+    >>> quiet = LastContact(last_report=100.0)
+    >>> is_lost(quiet, Lease(), up_since=0.0, now=114.9), is_lost(quiet, Lease(), up_since=0.0, now=115.0)
     (False, True)
-    >>> lost(quiet, Lease(), up_since=110.0, now=124.9)
+    >>> is_lost(quiet, Lease(), up_since=110.0, now=124.9)
     False
     """
-    return now >= lost_at(contact, lease, up_since)
+    return now >= lease_expires_at(contact, lease, up_since)
 
 
-# -- tasks that it asks for ahead --------------------------------------------------------
+# -- prefetching -------------------------------------------------------------------------
 
-RECENT = 0.125
-"""The weight of the newest sample (that of TCP's mean round trip)."""
-LEAST_PATIENCE = 1.0
-"""Seconds that a prefetched task waits behind a long run before it is handed back for another executor."""
-MOST_AHEAD = 32
-"""Tasks asked ahead for one slot: what an executor holds, no other can have."""
-SHORT = 0.15
-"""Seconds below which a run is short, however near the judicator is. Only short runs lead to prefetching:
-their slots would otherwise spend much of their time waiting for the next poll."""
-REACH = 0.06
-"""Seconds of work that are asked ahead at least. A poll for many tasks costs little more than one for one."""
+SMOOTHING_FACTOR = 0.125
+"""The weight of the newest sample, as in TCP's smoothed round-trip time."""
+MIN_PREFETCH_TIMEOUT_SECONDS = 1.0
+"""How long a prefetched task waits behind a long run before it is handed back for another executor."""
+MAX_PREFETCH_PER_SLOT = 32
+"""Limited because a prefetched task is unavailable to other executors."""
+SHORT_RUN_SECONDS = 0.15
+"""Runs below this count as short however low the latency is. Only short runs trigger prefetching, because
+their slots would otherwise spend much of their time waiting for the next poll.
+"""
+MIN_PREFETCH_SECONDS = 0.06
+"""The least amount of work to prefetch. A poll for many tasks costs little more than a poll for one."""
 
 
-class Pace:
-    """Decides how many tasks to prefetch beyond the free slots. Its caller holds a lock."""
+class PrefetchController:
+    """Decides how many tasks to prefetch beyond the free slots. Not thread-safe: the caller holds a lock."""
 
     def __init__(self) -> None:
-        self._run: float | None = None
-        self._trip: float | None = None
+        self._mean_run_seconds: float | None = None
+        self._mean_round_trip: float | None = None
 
-    def ran(self, seconds: float) -> None:
-        """A run that came to a verdict kept its slot for so long."""
-        self._run = _averaged(self._run, seconds)
+    def record_run(self, seconds: float) -> None:
+        """Record how long a run that reached a verdict occupied its slot."""
+        self._mean_run_seconds = _moving_average(self._mean_run_seconds, seconds)
 
-    def travelled(self, seconds: float) -> None:
-        """A poll took so long, beyond what the judicator held it for."""
-        self._trip = _averaged(self._trip, max(0.0, seconds))
-
-    @property
-    def short(self) -> float:
-        """A run of fewer seconds is a short one: at least two round trips. 0 where that is not known."""
-        return max(SHORT, 2 * self._trip) if self._trip is not None else 0.0
+    def record_round_trip(self, seconds: float) -> None:
+        """Record the duration of a poll, excluding the time that the judicator held it."""
+        self._mean_round_trip = _moving_average(self._mean_round_trip, max(0.0, seconds))
 
     @property
-    def ahead(self) -> int:
-        """The number of tasks to ask for ahead, for each slot; 0 if runs are not short."""
-        return self._runs_in(max(REACH, 4 * (self._trip or 0.0)))
+    def short_run_seconds(self) -> float:
+        """The duration below which a run is short: at least two round trips. 0 before the first poll."""
+        return (
+            max(SHORT_RUN_SECONDS, 2 * self._mean_round_trip)
+            if self._mean_round_trip is not None
+            else 0.0
+        )
 
     @property
-    def low(self) -> float:
-        """The number of tasks that wait for each slot when it is time to ask for more."""
-        return self._runs_in(4 * (self._trip or 0.0)) / 2
+    def prefetch_per_slot(self) -> int:
+        """The number of tasks to prefetch for each slot. 0 unless runs are short."""
+        return self._runs_within(max(MIN_PREFETCH_SECONDS, 4 * (self._mean_round_trip or 0.0)))
 
-    def _runs_in(self, seconds: float) -> int:
-        if self._run is None or self._run >= self.short:
+    @property
+    def low_watermark(self) -> float:
+        """Poll again when the prefetched tasks per slot fall to this number."""
+        return self._runs_within(4 * (self._mean_round_trip or 0.0)) / 2
+
+    def _runs_within(self, seconds: float) -> int:
+        if self._mean_run_seconds is None or self._mean_run_seconds >= self.short_run_seconds:
             return 0
-        return MOST_AHEAD if self._run * MOST_AHEAD <= seconds else math.ceil(seconds / self._run)
+        return (
+            MAX_PREFETCH_PER_SLOT
+            if self._mean_run_seconds * MAX_PREFETCH_PER_SLOT <= seconds
+            else math.ceil(seconds / self._mean_run_seconds)
+        )
 
     @property
-    def patience(self) -> float:
-        """Seconds for which a task that was asked for ahead may wait for a slot."""
-        return max(LEAST_PATIENCE, 2 * self.short)
+    def prefetch_timeout(self) -> float:
+        """Seconds that a prefetched task may wait for a slot."""
+        return max(MIN_PREFETCH_TIMEOUT_SECONDS, 2 * self.short_run_seconds)
 
 
-def _averaged(mean: float | None, sample: float) -> float:
-    return sample if mean is None else mean + RECENT * (sample - mean)
+def _moving_average(mean: float | None, sample: float) -> float:
+    return sample if mean is None else mean + SMOOTHING_FACTOR * (sample - mean)

@@ -1,8 +1,8 @@
-"""Which of the tasks that wait goes to which executor.
+"""Matching of pending tasks to executors.
 
-Few distinct sets of requirements exist, so executors are matched against *requirement classes*. Tasks of
-one class, user and priority stand in one *queue*. ``score`` ranks the queues that an executor can serve,
-and the tasks at the head of the best are claimed.
+Few distinct sets of requirements exist, so executors are matched against *requirement classes*. Tasks with
+the same class, user and priority form a *queue*. ``score`` ranks the queues that an executor can serve,
+and the tasks at the head of the best queue are claimed.
 """
 
 from __future__ import annotations
@@ -16,117 +16,134 @@ from typing import NamedTuple
 import msgspec
 
 from accord.core.model import failures
-from accord.core.model.comparison import bare_spec
-from accord.core.model.failures import FAULTS, RETURNS
+from accord.core.model.comparison import base_spec
+from accord.core.model.failures import FAILED_OUTCOMES, HANDBACKS_BEFORE_BACKOFF
 from accord.core.model.ids import Digest, ExecutorName, TaskId, UserName
-from accord.core.model.limits import COMPILE_DEFAULTS, MIB
+from accord.core.model.limits import DEFAULT_COMPILE_LIMITS, MIB
 from accord.core.model.replica import Outcome, Replica, ReplicaState
 from accord.core.model.result import Content
 from accord.core.model.spec import ISOLATION_LEVELS, Spec
 from accord.core.model.task import Task
 from accord.core.scheduling.executor import Executor, ExecutorInfo, ExecutorState, toolchain_for
 
-PATIENCE = 60.0
-"""Seconds for which a task that failed somewhere waits for a better executor to have room."""
+AVOIDANCE_TIMEOUT_SECONDS = 60.0
+"""How long a task that failed on an executor waits for a better one to have capacity."""
 
 
 class RequirementClass(msgspec.Struct, frozen=True, kw_only=True):
-    """The needs of a task, coarse enough that few classes exist."""
+    """A task's requirements, coarse enough that few distinct classes exist."""
 
     language: str = ""
     version: str = ""
-    """Of the language's toolchain; see ``executor.fits``."""
+    """The toolchain version constraint (see ``matches_version``)."""
     tags: tuple[str, ...] = ()
     cpus: int = 1
     memory: int = 0
     """Bytes that a machine must have, rounded up to a power of two of at least 512 MiB."""
     takes: int = 0
-    """Bytes of that which it takes for itself while it runs, rounded up more finely."""
+    """Bytes of memory reserved while the task runs, rounded up more finely."""
     isolation: str = ""
     network: bool = False
     platform: str = ""
     """The platform that the task is committed to; ``os`` or ``os+cpu`` before the first replica (S1)."""
     executors: tuple[ExecutorName, ...] = ()
-    """Those that it must not go to: they have run it, and its runs must be apart (S2)."""
+    """Executors that are excluded because they have already run a replica (S2)."""
     owners: tuple[str, ...] = ()
-    """Owners to whose executors it must not go."""
+    """Owners whose executors are excluded."""
     public: bool = False
-    """True if it may go to machines of strangers."""
+    """True if the task may run on volunteers' machines."""
 
     @property
     def key(self) -> str:
-        return _spelled(self)
+        return _class_key(self)
 
     @staticmethod
     def parse(key: str) -> RequirementClass:
-        return _classes.decode(key)
+        return _class_decoder.decode(key)
 
 
-_classes = msgspec.json.Decoder(RequirementClass)
+_class_decoder = msgspec.json.Decoder(RequirementClass)
 
 
 @functools.lru_cache(maxsize=4096)
-def _spelled(needs: RequirementClass) -> str:
-    """Few classes exist, and every write of a task asks for its own."""
+def _class_key(needs: RequirementClass) -> str:
+    """Cached, because few classes exist and every write of a task needs its key."""
     return json.dumps(msgspec.to_builtins(needs), sort_keys=True, separators=(",", ":"))
 
 
 Forecast = Callable[[Collection[RequirementClass]], Mapping[RequirementClass, str]]
-"""Returns those of the classes for which an executor is to be started, each with a sentence for the user.
+"""Returns the classes for which an executor will be started, each with an explanation for the user.
 
-Their tasks do not fail as unsendable. One call takes many classes, so that it reads the store once.
+Their tasks do not fail as unsendable. One call covers many classes, so the store is read only once.
 """
 
 
 def requirement_class(task: Task) -> RequirementClass:
-    """Return the class of a task's next replica. It names those who cannot be sent it."""
-    wished = task.spec.redundancy.homogeneous
-    platform = task.hr_class or ("" if wished == "none" else wished)
-    more = failures.needed_memory(task) if task.spec.retry else 0
-    needs = _needs(failures.with_memory(task.spec, more) if more else task.spec, platform)
-    return _apart(needs, task, occupying) if len(task.replicas) > 1 or task.barred else needs
+    """Return the requirement class of the task's next replica, including the excluded executors."""
+    homogeneous = task.spec.redundancy.homogeneous
+    platform = task.hr_class or ("" if homogeneous == "none" else homogeneous)
+    retry_memory = failures.needed_memory(task) if task.spec.retry else 0
+    needs = _class_from_spec(
+        failures.with_memory(task.spec, retry_memory) if retry_memory else task.spec, platform
+    )
+    return (
+        _with_exclusions(needs, task, excludes_its_executor)
+        if len(task.replicas) > 1 or task.barred
+        else needs
+    )
 
 
-def judging_class(task: Task) -> RequirementClass:
-    return _apart(_needs(bare_spec(task), ""), task, lambda r: r.result is not None)
+def comparison_class(task: Task) -> RequirementClass:
+    """Return the requirement class of the task's comparison run."""
+    return _with_exclusions(
+        _class_from_spec(base_spec(task), ""), task, lambda r: r.result is not None
+    )
 
 
-def next_class(task: Task) -> RequirementClass | None:
-    """Return the class of what can be sent of the task now, its judging run first; None where nothing can."""
+def next_sendable_class(task: Task) -> RequirementClass | None:
+    """Return the class of the comparison run or, failing that, the replica that can be sent now, or None."""
     if task.judging is not None and task.judging.sendable:
-        return judging_class(task)
+        return comparison_class(task)
     if any(r.sendable for r in task.replicas):
         return requirement_class(task)
     return None
 
 
-def waits_since(task: Task) -> float:
-    """Since when what can be sent of the task has been waiting for somebody to take it (T6)."""
+def pending_since(task: Task) -> float:
+    """Return since when the sendable replica or comparison run has been waiting for an executor (T6)."""
     if task.judging is not None and task.judging.sendable:
         return task.judging.since
-    moments = [t for r in task.replicas for t in (r.since, r.sent_time, r.over_time) if t]
-    return max(task.add_time, *moments, 0.0)
+    times = [t for r in task.replicas for t in (r.since, r.sent_time, r.over_time) if t]
+    return max(task.add_time, *times, 0.0)
 
 
-def _apart(
-    needs: RequirementClass, task: Task, counts: Callable[[Replica], bool]
+def _with_exclusions(
+    needs: RequirementClass, task: Task, excludes_executor: Callable[[Replica], bool]
 ) -> RequirementClass:
     distinct = task.spec.redundancy.distinct
-    made = [r for r in task.replicas if counts(r) and r.executor] if distinct != "none" else []
-    if not made and not task.barred:
+    excluding = (
+        [r for r in task.replicas if excludes_executor(r) and r.executor]
+        if distinct != "none"
+        else []
+    )
+    if not excluding and not task.barred:
         return needs
     return msgspec.structs.replace(
         needs,
-        executors=tuple(sorted({*task.barred, *(r.executor for r in made if r.executor)})),
-        owners=tuple(sorted({r.owner for r in made if r.owner})) if distinct == "owner" else (),
+        executors=tuple(sorted({*task.barred, *(r.executor for r in excluding if r.executor)})),
+        owners=tuple(sorted({r.owner for r in excluding if r.owner}))
+        if distinct == "owner"
+        else (),
     )
 
 
-def _needs(spec: Spec, platform: str) -> RequirementClass:
+def _class_from_spec(spec: Spec, platform: str) -> RequirementClass:
     steps = [s for s in (spec.compile, spec.execute) if s]
-    wanted = max([spec.requires.memory, _together(spec), *(s.limits.memory for s in steps)])
+    required_memory = max(
+        [spec.requires.memory, _concurrent_memory(spec), *(s.limits.memory for s in steps)]
+    )
     memory = 512 * MIB
-    while memory < wanted:
+    while memory < required_memory:
         memory *= 2
     return RequirementClass(
         language=spec.language or "",
@@ -134,7 +151,7 @@ def _needs(spec: Spec, platform: str) -> RequirementClass:
         tags=tuple(sorted(set(spec.requires.tags))),
         cpus=spec.requires.cpus,
         memory=memory,
-        takes=taken(spec),
+        takes=reserved_memory(spec),
         isolation=spec.requires.isolation,
         network=spec.network,
         platform=platform,
@@ -142,72 +159,76 @@ def _needs(spec: Spec, platform: str) -> RequirementClass:
     )
 
 
-def taken(spec: Spec) -> int:
-    """Return the bytes of memory that a task takes: its limit, rounded up by at most a quarter."""
-    wanted = max(spec.requires.memory, _together(spec))
-    if spec.compile and spec.compile.limits.memory > COMPILE_DEFAULTS.memory:
-        wanted = max(wanted, spec.compile.limits.memory)
-    if wanted <= 512 * MIB:
+def reserved_memory(spec: Spec) -> int:
+    """Return the bytes of memory to reserve for a task: its limit rounded up by at most a quarter, 512 MiB
+    or more.
+    """
+    required = max(spec.requires.memory, _concurrent_memory(spec))
+    if spec.compile and spec.compile.limits.memory > DEFAULT_COMPILE_LIMITS.memory:
+        required = max(required, spec.compile.limits.memory)
+    if required <= 512 * MIB:
         return 512 * MIB
-    step = 1 << (wanted.bit_length() - 3)
-    return -(-wanted // step) * step
+    step = 1 << (required.bit_length() - 3)
+    return -(-required // step) * step
 
 
-def _together(spec: Spec) -> int:
-    """Return the bytes of memory of the program, and of an interactor that runs at the same time."""
-    other = spec.interactor.execute.limits.memory if spec.interactor else 0
-    other += spec.tests.beside if spec.tests else 0
-    return spec.execute.limits.memory + other
+def _concurrent_memory(spec: Spec) -> int:
+    """Return the combined memory limit of the program and its interactor, in bytes."""
+    interactor_memory = spec.interactor.execute.limits.memory if spec.interactor else 0
+    interactor_memory += spec.tests.beside if spec.tests else 0
+    return spec.execute.limits.memory + interactor_memory
 
 
-def lacks(executor: Executor, needs: RequirementClass, weakest: str) -> list[str]:
-    """Return what the executor lacks for that class, in words; empty where it has all."""
+def unmet_requirement(executor: Executor, needs: RequirementClass, min_isolation: str) -> list[str]:
+    """Describe each requirement that the executor does not meet. The list is empty if it meets all."""
     info = executor.info
-    missing = []
-    missing += _lacks_language(info.languages, needs)
-    missing += [f"tag {tag}" for tag in needs.tags if tag not in info.tags]
+    unmet = []
+    unmet += _unmet_language(info.languages, needs)
+    unmet += [f"tag {tag}" for tag in needs.tags if tag not in info.tags]
     if needs.cpus > info.cores:
-        missing.append(f"{needs.cpus} cores")
+        unmet.append(f"{needs.cpus} cores")
     if needs.memory > info.memory:
-        missing.append(f"{needs.memory // MIB} MiB of memory")
+        unmet.append(f"{needs.memory // MIB} MiB of memory")
     if needs.network and not info.network:
-        missing.append("network")
+        unmet.append("network")
     if info.public and not needs.public:
-        missing.append("permission for tasks that are not public")
-    level = needs.isolation or weakest
+        unmet.append("permission for tasks that are not public")
+    level = needs.isolation or min_isolation
     if ISOLATION_LEVELS.index(info.isolation.level) < ISOLATION_LEVELS.index(level):
-        missing.append(f"isolation {level}")
-    if needs.platform and not _is_of(info.os, info.cpu, needs.platform):
-        missing.append(_PLATFORMS.get(needs.platform, f"platform {needs.platform}"))
-    return missing
+        unmet.append(f"isolation {level}")
+    if needs.platform and not _matches_platform(info.os, info.cpu, needs.platform):
+        unmet.append(_UNCOMMITTED_PLATFORM_LABELS.get(needs.platform, f"platform {needs.platform}"))
+    return unmet
 
 
-def _lacks_language(languages: Mapping[str, str], needs: RequirementClass) -> list[str]:
-    wanted = needs.language
-    if not wanted or toolchain_for(languages, wanted, needs.version):
+def _unmet_language(languages: Mapping[str, str], needs: RequirementClass) -> list[str]:
+    language = needs.language
+    if not language or toolchain_for(languages, language, needs.version):
         return []
-    there = toolchain_for(languages, wanted, "") is not None
-    return [f"language {wanted} {needs.version}" if there else f"language {wanted}"]
+    has_other_version = toolchain_for(languages, language, "") is not None
+    return [f"language {language} {needs.version}" if has_other_version else f"language {language}"]
 
 
-def satisfies(executor: Executor, needs: RequirementClass, weakest: str) -> bool:
-    return not kept_apart(executor, needs) and not lacks(executor, needs, weakest)
+def satisfies(executor: Executor, needs: RequirementClass, min_isolation: str) -> bool:
+    return not violates_anti_affinity(executor, needs) and not unmet_requirement(
+        executor, needs, min_isolation
+    )
 
 
-def kept_apart(executor: Executor, needs: RequirementClass) -> bool:
-    """Return whether it, or another executor of its owner, has run the task already (S2)."""
+def violates_anti_affinity(executor: Executor, needs: RequirementClass) -> bool:
+    """Return whether this executor, or another with the same owner, has already run the task (S2)."""
     return executor.name in needs.executors or executor.info.owner in needs.owners
 
 
-def takes_work(executor: Executor) -> bool:
+def accepts_work(executor: Executor) -> bool:
     return executor.state is ExecutorState.ONLINE
 
 
 def platform_of(os: str, cpu: str, homogeneous: str) -> str:
-    """The homogeneous class of a machine (S1): what must be the same on all that run a task.
+    """Return a machine's homogeneous redundancy class (S1), which all replicas of a task must share.
 
-    ``os`` and ``cpu`` are as an executor states them. Empty where it cannot be told, or where
-    the task does not ask: an executor of unknown class gets no work of one that does.
+    ``os`` and ``cpu`` are as the executor reports them. The result is empty if the class is unknown or not
+    required. An executor of unknown class gets no tasks that require one.
 
     >>> platform_of("Debian GNU/Linux 12, Linux 6.1, x86_64", "AMD EPYC 7B13", "os+cpu")
     'debian gnu/linux 12/amd'
@@ -219,11 +240,11 @@ def platform_of(os: str, cpu: str, homogeneous: str) -> str:
         return ""
     if homogeneous == "os":
         return system
-    family = next((name for word, name in _FAMILIES if word in cpu.lower()), "")
+    family = next((name for keyword, name in _CPU_FAMILIES if keyword in cpu.lower()), "")
     return f"{system}/{family}" if family else ""
 
 
-_FAMILIES = (
+_CPU_FAMILIES = (
     ("intel", "intel"),
     ("xeon", "intel"),
     ("amd", "amd"),
@@ -237,104 +258,119 @@ _FAMILIES = (
     ("ppc", "power"),
     ("riscv", "riscv"),
 )
-"""Words of a CPU's name, and its family. Within one the same program rounds alike."""
+"""Keywords in CPU names, and their families. Within a family, floating-point rounding is the same."""
 
 
-_PLATFORMS = {
+_UNCOMMITTED_PLATFORM_LABELS = {
     "os": "a known operating system",
     "os+cpu": "a known operating system and CPU family",
 }
 
 
-def _is_of(os: str, cpu: str, platform: str) -> bool:
-    if platform in _PLATFORMS:
+def _matches_platform(os: str, cpu: str, platform: str) -> bool:
+    if platform in _UNCOMMITTED_PLATFORM_LABELS:
         return bool(platform_of(os, cpu, platform))
-    return platform in (platform_of(os, cpu, kind) for kind in _PLATFORMS)
+    return platform in (platform_of(os, cpu, kind) for kind in _UNCOMMITTED_PLATFORM_LABELS)
 
 
-def misfit(task: Task, os: str, cpu: str) -> str:
-    """Why a machine is of the wrong platform for the task (S1); empty where it is not."""
-    wanted = task.spec.redundancy.homogeneous
-    if wanted == "none":
+def platform_mismatch(task: Task, os: str, cpu: str) -> str:
+    """Return why a machine's platform is wrong for the task (S1), or an empty string."""
+    homogeneous = task.spec.redundancy.homogeneous
+    if homogeneous == "none":
         return ""
-    found = platform_of(os, cpu, wanted)
-    if not found:
+    platform = platform_of(os, cpu, homogeneous)
+    if not platform:
         return "its platform is not known"
-    if task.hr_class and found != task.hr_class:
+    if task.hr_class and platform != task.hr_class:
         return f"the task is committed to {task.hr_class}"
     return ""
 
 
-def avoids(
+def should_avoid(
     task: Task,
     executor: ExecutorName,
     others: Collection[ExecutorName],
     now: float,
     owner: str = "",
 ) -> bool:
-    """Return whether the task had better not go to that executor now.
+    """Return whether the task should not be sent to this executor now.
 
-    ``others`` are the other executors that are online and satisfy its class. After an
-    infrastructure fault one on which the task failed less often is tried first, so that neither a
-    bad host nor a bad task is met twice in a row; but no longer than PATIENCE after the last
-    fault, since that one may be busy for hours. So it is with one that hands the task back time and
-    again.
+    ``others`` are the other online executors that satisfy its class. After an infrastructure fault, an
+    executor on which the task has failed less often is preferred, so that neither a bad host nor a bad
+    task strikes twice in a row. The preference ends AVOIDANCE_TIMEOUT_SECONDS after the last fault,
+    because the better executor may be busy for hours. An executor that keeps handing the task back is
+    avoided in the same way.
     """
-    if occupied(task, executor, owner):
+    if is_excluded(task, executor, owner):
         return True
-    if _keeps_returning(task, executor, now) and any(other != executor for other in others):
+    if _keeps_handing_back(task, executor, now) and any(other != executor for other in others):
         return True
-    if task.spec.retry and (first := failures.preferred_executor(task)) != "other":
-        had = failures.latest_fault(task)
-        last = had.executor if had and first == "same" else None
-        return last in others and executor != last and now < _last_fault(task) + PATIENCE
-    here = _faults_on(task, executor)
-    if not here or now >= _last_fault(task) + PATIENCE:
+    if task.spec.retry and (preference := failures.preferred_executor(task)) != "other":
+        fault = failures.latest_failed_attempt(task)
+        preferred = fault.executor if fault and preference == "same" else None
+        return (
+            preferred in others
+            and executor != preferred
+            and now < _last_fault_time(task) + AVOIDANCE_TIMEOUT_SECONDS
+        )
+    faults_here = _fault_count_on(task, executor)
+    if not faults_here or now >= _last_fault_time(task) + AVOIDANCE_TIMEOUT_SECONDS:
         return False
-    return any(_faults_on(task, other) < here for other in others if other != executor)
+    return any(_fault_count_on(task, other) < faults_here for other in others if other != executor)
 
 
-def avoids_judging(
+def should_avoid_for_comparison(
     task: Task, executor: ExecutorName, others: Collection[ExecutorName], now: float
 ) -> bool:
-    """Return whether the judging run had better go to one of ``others``, as it has failed there."""
+    """Return whether the comparison run recently failed on this executor, and one of ``others`` is
+    untried.
+    """
     run = task.judging
-    if run is None or executor not in run.failed_on or now >= run.failed_at + PATIENCE:
+    if (
+        run is None
+        or executor not in run.failed_on
+        or now >= run.failed_at + AVOIDANCE_TIMEOUT_SECONDS
+    ):
         return False
     return any(other not in run.failed_on for other in others)
 
 
-def occupied(task: Task, executor: ExecutorName, owner: str = "") -> bool:
-    """Return whether the executor, or its owner, has a replica already where they must be distinct."""
+def is_excluded(task: Task, executor: ExecutorName, owner: str = "") -> bool:
+    """Return whether the executor is barred, or it or its owner already has a replica that must be
+    distinct.
+    """
     return executor in task.barred or any(
-        occupying(r) and _same_side(task, r, executor, owner) for r in task.replicas
-    )
-
-
-def occupying(replica: Replica) -> bool:
-    """Return whether it keeps others away from its executor."""
-    return replica.state is ReplicaState.IN_PROGRESS or replica.outcome is Outcome.SUCCESS
-
-
-def repeats(task: Task, replica: Replica) -> bool:
-    """Return whether another result came from the same executor, or owner, where they must be distinct."""
-    return any(
-        r.outcome is Outcome.SUCCESS
-        and r.number != replica.number
-        and _same_side(task, r, replica.executor, replica.owner)
+        excludes_its_executor(r) and _is_same_source(task, r, executor, owner)
         for r in task.replicas
     )
 
 
-def may_judge(task: Task, executor: ExecutorName, owner: str = "") -> bool:
-    """Return whether the executor may judge: it made none of the results, nor did its owner."""
-    return not any(
-        r.result is not None and _same_side(task, r, executor, owner) for r in task.replicas
+def excludes_its_executor(replica: Replica) -> bool:
+    """Return whether this replica keeps the task's other replicas off its executor."""
+    return replica.state is ReplicaState.IN_PROGRESS or replica.outcome is Outcome.SUCCESS
+
+
+def duplicates_source(task: Task, replica: Replica) -> bool:
+    """Return whether replicas must be distinct and another result came from the same executor or owner."""
+    return any(
+        r.outcome is Outcome.SUCCESS
+        and r.number != replica.number
+        and _is_same_source(task, r, replica.executor, replica.owner)
+        for r in task.replicas
     )
 
 
-def _same_side(task: Task, replica: Replica, executor: str | None, owner: str) -> bool:
-    """Return whether a replica's executor counts as one with another. Who has no owner is alone."""
+def may_run_comparison(task: Task, executor: ExecutorName, owner: str = "") -> bool:
+    """Return whether the executor is independent of every executor that produced a result."""
+    return not any(
+        r.result is not None and _is_same_source(task, r, executor, owner) for r in task.replicas
+    )
+
+
+def _is_same_source(task: Task, replica: Replica, executor: str | None, owner: str) -> bool:
+    """Return whether the two executors count as one under ``distinct``. Ownerless executors are
+    independent.
+    """
     distinct = task.spec.redundancy.distinct
     if distinct == "none":
         return False
@@ -343,37 +379,41 @@ def _same_side(task: Task, replica: Replica, executor: str | None, owner: str) -
     )
 
 
-def _keeps_returning(task: Task, executor: ExecutorName, now: float) -> bool:
+def _keeps_handing_back(task: Task, executor: ExecutorName, now: float) -> bool:
     return any(
-        r.returns >= RETURNS and r.returned_by == executor and now < r.since + PATIENCE
+        r.returns >= HANDBACKS_BEFORE_BACKOFF
+        and r.returned_by == executor
+        and now < r.since + AVOIDANCE_TIMEOUT_SECONDS
         for r in task.replicas
         if r.state is ReplicaState.UNSENT
     )
 
 
-def _faults_on(task: Task, executor: ExecutorName) -> int:
-    return sum(r.executor == executor and r.outcome in FAULTS for r in task.replicas)
+def _fault_count_on(task: Task, executor: ExecutorName) -> int:
+    return sum(r.executor == executor and r.outcome in FAILED_OUTCOMES for r in task.replicas)
 
 
-def _last_fault(task: Task) -> float:
-    return max((r.over_time or 0.0 for r in task.replicas if r.outcome in FAULTS), default=0.0)
+def _last_fault_time(task: Task) -> float:
+    return max(
+        (r.over_time or 0.0 for r in task.replicas if r.outcome in FAILED_OUTCOMES), default=0.0
+    )
 
 
-SMALL = 512 * MIB
-"""A task that takes no more memory than this has enough in a slot, however small that is."""
-TOGETHER = 8
-"""Users that one claim serves at most: where it is for more tasks, each of them gets several."""
-QUEUES = 8
-"""Queues of one user that are looked at for one turn, those whose first task is the oldest."""
+SMALL_TASK_MEMORY_BYTES = 512 * MIB
+"""A task that reserves at most this much fits into any slot, however small."""
+MAX_USERS_PER_CLAIM = 8
+"""In a claim for more tasks than this, each user gets several."""
+MAX_QUEUES_PER_TURN = 8
+"""A user's queues with the oldest tasks are considered first."""
 
 
 # -- queues ------------------------------------------------------------------------------
 
 
 class Queue(msgspec.Struct, frozen=True, kw_only=True):
-    """The common properties of tasks that wait behind each other, the oldest first."""
+    """The properties shared by the tasks of one FIFO queue."""
 
-    class_: str
+    class_key: str
     """The key of ``needs``."""
     needs: RequirementClass
     user: UserName
@@ -381,227 +421,248 @@ class Queue(msgspec.Struct, frozen=True, kw_only=True):
 
     @staticmethod
     def parse(key: str) -> Queue:
-        return _parsed(key)
+        return _parse_queue_key(key)
 
 
-class _Whose(msgspec.Struct, frozen=True):
+class _QueueKeyFields(msgspec.Struct, frozen=True):
     user: UserName = UserName("")
     priority: int = 0
 
 
 @functools.lru_cache(maxsize=16384)
 def queue_key(needs: RequirementClass, user: UserName, priority: int) -> str:
-    """Return the queue as text. It reads as the class alone too, as former versions wrote it."""
-    about = msgspec.to_builtins(needs) | {"user": user, "priority": priority}
-    return json.dumps(about, sort_keys=True, separators=(",", ":"))
+    """Return the queue's key. It can also be parsed as a ``RequirementClass``."""
+    fields = msgspec.to_builtins(needs) | {"user": user, "priority": priority}
+    return json.dumps(fields, sort_keys=True, separators=(",", ":"))
 
 
-_whose = msgspec.json.Decoder(_Whose)
+_queue_key_decoder = msgspec.json.Decoder(_QueueKeyFields)
 
 
 @functools.lru_cache(maxsize=65536)
-def _parsed(key: str) -> Queue:
-    needs, whose = RequirementClass.parse(key), _whose.decode(key)
-    return Queue(class_=needs.key, needs=needs, user=whose.user, priority=whose.priority)
+def _parse_queue_key(key: str) -> Queue:
+    needs, fields = RequirementClass.parse(key), _queue_key_decoder.decode(key)
+    return Queue(class_key=needs.key, needs=needs, user=fields.user, priority=fields.priority)
 
 
 # -- packing -----------------------------------------------------------------------------
 
 
-class Room(NamedTuple):
-    """Slots and bytes of memory: what is free on an executor, or what a task takes there."""
+class Resources(NamedTuple):
+    """Slots and bytes of memory: either free on an executor, or required by a task."""
 
     slots: int
     memory: int
 
-    def holds(self, size: Room) -> bool:
+    def can_fit(self, size: Resources) -> bool:
         return size.slots <= self.slots and size.memory <= self.memory
 
-    def less(self, size: Room, count: int = 1) -> Room:
-        return Room(self.slots - count * size.slots, self.memory - count * size.memory)
+    def minus(self, size: Resources, count: int = 1) -> Resources:
+        return Resources(self.slots - count * size.slots, self.memory - count * size.memory)
 
-    def plus(self, size: Room) -> Room:
-        return Room(self.slots + size.slots, self.memory + size.memory)
-
-
-def size_of(needs: RequirementClass, info: ExecutorInfo) -> Room:
-    """Return the room that a task of that class takes on an executor: one slot for each processor."""
-    return sized(needs.cpus, needs.takes, info.slots, info.cores, info.memory)
+    def plus(self, size: Resources) -> Resources:
+        return Resources(self.slots + size.slots, self.memory + size.memory)
 
 
-def sized(cpus: int, takes: int, slots: int, cores: int, memory: int) -> Room:
-    """As ``size_of``, of plain numbers.
+def resources_for(needs: RequirementClass, info: ExecutorInfo) -> Resources:
+    """Return the resources that a task of this class occupies on an executor, with enough slots for its
+    CPUs.
+    """
+    return compute_resources(needs.cpus, needs.takes, info.slots, info.cores, info.memory)
 
-    >>> sized(1, 512 * MIB, slots=8, cores=2, memory=2048 * MIB)  # a slot's share is enough
+
+def compute_resources(
+    cpus: int, reserved_bytes: int, slots: int, cores: int, memory: int
+) -> Resources:
+    """Like ``resources_for``, but from plain numbers.
+
+    >>> compute_resources(1, 512 * MIB, slots=8, cores=2, memory=2048 * MIB)  # a slot's share is enough
     Room(slots=1, memory=268435456)
-    >>> sized(3, 4096 * MIB, slots=4, cores=8, memory=8192 * MIB)  # 2 cores a slot
+    >>> compute_resources(3, 4096 * MIB, slots=4, cores=8, memory=8192 * MIB)  # 2 cores a slot
     Room(slots=2, memory=4294967296)
     """
     slots, cores = max(1, slots), max(1, cores)
-    wide = 1 if cpus <= 1 else min(slots, -(-cpus * slots // cores))
-    return Room(wide, takes if takes > SMALL else min(takes, memory // slots))
+    slots_needed = 1 if cpus <= 1 else min(slots, -(-cpus * slots // cores))
+    return Resources(
+        slots_needed,
+        reserved_bytes
+        if reserved_bytes > SMALL_TASK_MEMORY_BYTES
+        else min(reserved_bytes, memory // slots),
+    )
 
 
 class ExecutorResources(NamedTuple):
-    """The resources of an executor, as it sees itself."""
+    """An executor's total capacity, as it sees it."""
 
     slots: int
     cores: int
     memory: int
 
-    def size(self, spec: Spec) -> Room:
-        return sized(spec.requires.cpus, taken(spec), self.slots, self.cores, self.memory)
+    def required_by(self, spec: Spec) -> Resources:
+        return compute_resources(
+            spec.requires.cpus, reserved_memory(spec), self.slots, self.cores, self.memory
+        )
 
-    def processors(self, size: Room) -> int:
-        """Return how many processors that much of it is worth: one at least.
+    def cpus_for(self, size: Resources) -> int:
+        """Return the number of CPUs that correspond to these resources, at least one.
 
-        >>> ExecutorResources(slots=4, cores=64, memory=0).processors(Room(slots=1, memory=0))
+        >>> ExecutorResources(slots=4, cores=64, memory=0).cpus_for(Resources(slots=1, memory=0))
         16
         """
         return max(1, self.cores * size.slots // max(1, self.slots))
 
 
-def room_of(info: ExecutorInfo, vacant: int, memory: int | None) -> Room:
+def free_resources(info: ExecutorInfo, free_slots: int, memory: int | None) -> Resources:
+    """Return an executor's free resources. If ``memory`` is None, it is proportional to the free slots."""
     if memory is None:
-        memory = info.memory * vacant // max(1, info.slots)
-    return Room(vacant, memory)
+        memory = info.memory * free_slots // max(1, info.slots)
+    return Resources(free_slots, memory)
 
 
 # -- scoring -----------------------------------------------------------------------------
 
 
-class Offer(NamedTuple):
-    """A queue that an executor could be sent tasks of."""
+class CandidateQueue(NamedTuple):
+    """A queue whose tasks an executor could run."""
 
     key: str
     queue: Queue
-    size: Room
-    """The room that each of its tasks takes on the executor."""
-    first: TaskId
-    """The oldest task in it."""
+    size: Resources
+    """The resources that each of its tasks occupies on the executor."""
+    oldest_task: TaskId
 
 
-class Claimant(NamedTuple):
-    """A user whose tasks wait."""
+class UserShare(NamedTuple):
+    """The fair-share state of a user with pending tasks."""
 
-    had: float
-    """The user's recent use of the executors, by weight (``judicator.scheduler.evaluator``)."""
-    last: int
-    """The number of the user's last turn."""
-    step: float
-    """By how much one more task raises ``had``."""
-
-
-Claimants = Callable[[Collection[UserName]], Mapping[UserName, Claimant]]
-"""The shares of some users."""
+    usage: float
+    """The user's recent executor usage, adjusted for weight (``judicator.scheduler.evaluator``)."""
+    last_turn: int
+    """The sequence number of the user's last turn."""
+    usage_per_task: float
+    """How much one more task adds to ``usage``."""
 
 
-class Score(NamedTuple):
-    """The rank of a queue: the least score is next. The terms count in this order."""
-
-    ordinary: bool
-    """False where it is its turn whatever its priority, so that nothing waits for ever."""
-    band: int
-    """The priority, negated."""
-    share: float
-    """Its user's recent use of the executors, by weight."""
-    last: int
-    """The number of its user's last turn: those who had the same take turns."""
-    age: TaskId
-    """Its oldest task's id, which begins with when that was added."""
+ShareLookup = Callable[[Collection[UserName]], Mapping[UserName, UserShare]]
+"""Returns the fair-share state of the given users."""
 
 
-def score(offer: Offer, user: Claimant, overdue: Collection[str] = ()) -> Score:
-    """Return the score of a queue; ``overdue`` are those whose turn it is whatever their priority."""
-    ordinary = offer.key not in overdue
-    return Score(ordinary, -offer.queue.priority, user.had, user.last, offer.first)
+class QueueScore(NamedTuple):
+    """A queue's rank. Fields are compared in order, and the lowest score is served next."""
+
+    not_overdue: bool
+    """False if the queue is served regardless of priority, to prevent starvation."""
+    negated_priority: int
+    usage: float
+    """The user's recent executor usage, adjusted for weight."""
+    last_turn: int
+    """Makes users with equal usage take turns."""
+    oldest_task: TaskId
+    """Task IDs begin with their creation time, so older tasks sort first."""
+
+
+def score(candidate: CandidateQueue, share: UserShare, overdue: Collection[str] = ()) -> QueueScore:
+    """Return a queue's score. ``overdue`` holds the keys of queues that are served regardless of priority."""
+    not_overdue = candidate.key not in overdue
+    return QueueScore(
+        not_overdue, -candidate.queue.priority, share.usage, share.last_turn, candidate.oldest_task
+    )
 
 
 class Turn(NamedTuple):
-    """So many tasks of one user, the oldest in these queues."""
+    """A number of tasks to claim for one user: the oldest in the given queues."""
 
     queues: tuple[str, ...]
     number: int
-    size: Room
-    """The room that each of them takes."""
+    size: Resources
+    """The resources that each task occupies."""
 
 
-def turns(
-    offers: Sequence[Offer],
-    room: Room,
-    claimants: Claimants,
+def plan_turns(
+    candidates: Sequence[CandidateQueue],
+    free: Resources,
+    share_lookup: ShareLookup,
     overdue: Collection[str] = (),
 ) -> list[Turn]:
-    """Return the queues whose tasks fill the room: those that are overdue, then the highest priority."""
-    found = []
-    for offer in offers:
-        if offer.key in overdue and room.holds(offer.size):
-            found.append(Turn((offer.key,), 1, offer.size))
-            room = room.less(offer.size)
-    band = max((offer.queue.priority for offer in offers), default=0)
-    users: dict[UserName, list[Offer]] = {}
-    for offer in offers:
-        if offer.queue.priority == band:
-            users.setdefault(offer.queue.user, []).append(offer)
-    return found + shared(users, room, claimants)
+    """Plan how to fill the free resources: one task per overdue queue, then the highest priority by fair
+    share.
+    """
+    overdue_turns = []
+    for candidate in candidates:
+        if candidate.key in overdue and free.can_fit(candidate.size):
+            overdue_turns.append(Turn((candidate.key,), 1, candidate.size))
+            free = free.minus(candidate.size)
+    top_priority = max((candidate.queue.priority for candidate in candidates), default=0)
+    by_user: dict[UserName, list[CandidateQueue]] = {}
+    for candidate in candidates:
+        if candidate.queue.priority == top_priority:
+            by_user.setdefault(candidate.queue.user, []).append(candidate)
+    return overdue_turns + plan_fair_turns(by_user, free, share_lookup)
 
 
-def shared(users: Mapping[UserName, list[Offer]], room: Room, claimants: Claimants) -> list[Turn]:
-    """Return the users whose tasks fill the room: each time the one who had least is next."""
-    if len(users) == 1:
-        (own,) = users.values()
-        return _turns_of(own, room, room.slots)
-    stand = claimants(users.keys())
-    waiting = [(score(min(own, key=_age), stand[user]), user) for user, own in users.items()]
-    heapq.heapify(waiting)
-    each = -(-room.slots // TOGETHER)
-    found: dict[tuple[str, ...], Turn] = {}
-    while waiting and room.slots > 0:
-        next_, user = heapq.heappop(waiting)
-        given = _turns_of(users[user], room, each)
-        for turn in given[:1]:
-            room = room.less(turn.size, turn.number)
-            before = found.get(turn.queues)
-            number = turn.number + (before.number if before else 0)
-            found[turn.queues] = turn._replace(number=number)
-            had = next_.share + stand[user].step * turn.number * turn.size.slots
-            heapq.heappush(waiting, (next_._replace(share=had), user))
-    return list(found.values())
+def plan_fair_turns(
+    by_user: Mapping[UserName, list[CandidateQueue]], free: Resources, share_lookup: ShareLookup
+) -> list[Turn]:
+    """Divide the free resources among users, always serving the one with the lowest usage next."""
+    if len(by_user) == 1:
+        (candidates,) = by_user.values()
+        return _plan_user_turns(candidates, free, free.slots)
+    shares = share_lookup(by_user.keys())
+    heap = [
+        (score(min(candidates, key=_oldest_task_id), shares[user]), user)
+        for user, candidates in by_user.items()
+    ]
+    heapq.heapify(heap)
+    tasks_per_turn = -(-free.slots // MAX_USERS_PER_CLAIM)
+    planned: dict[tuple[str, ...], Turn] = {}
+    while heap and free.slots > 0:
+        best_score, user = heapq.heappop(heap)
+        user_turns = _plan_user_turns(by_user[user], free, tasks_per_turn)
+        for turn in user_turns[:1]:
+            free = free.minus(turn.size, turn.number)
+            previous = planned.get(turn.queues)
+            number = turn.number + (previous.number if previous else 0)
+            planned[turn.queues] = turn._replace(number=number)
+            usage = best_score.usage + shares[user].usage_per_task * turn.number * turn.size.slots
+            heapq.heappush(heap, (best_score._replace(usage=usage), user))
+    return list(planned.values())
 
 
-def _turns_of(own: list[Offer], room: Room, most: int) -> list[Turn]:
-    """At most so many tasks of one user, the oldest first; those of one size go together."""
-    found: list[Turn] = []
-    sizes: dict[Room, list[str]] = {}
-    for offer in sorted(own, key=_age):
-        sizes.setdefault(offer.size, []).append(offer.key)
-    for size, keys in sizes.items():
-        count = min(most, room.slots // size.slots)
+def _plan_user_turns(
+    candidates: list[CandidateQueue], free: Resources, max_tasks: int
+) -> list[Turn]:
+    """Plan up to ``max_tasks`` tasks of one user, oldest first, with one turn per task size."""
+    planned: list[Turn] = []
+    keys_by_size: dict[Resources, list[str]] = {}
+    for candidate in sorted(candidates, key=_oldest_task_id):
+        keys_by_size.setdefault(candidate.size, []).append(candidate.key)
+    for size, keys in keys_by_size.items():
+        count = min(max_tasks, free.slots // size.slots)
         if size.memory:
-            count = min(count, room.memory // size.memory)
+            count = min(count, free.memory // size.memory)
         if count > 0:
-            found.append(Turn(tuple(keys[:QUEUES]), count, size))
-            room, most = room.less(size, count), most - count
-    return found
+            planned.append(Turn(tuple(keys[:MAX_QUEUES_PER_TURN]), count, size))
+            free, max_tasks = free.minus(size, count), max_tasks - count
+    return planned
 
 
-def _age(offer: Offer) -> TaskId:
-    return offer.first
+def _oldest_task_id(candidate: CandidateQueue) -> TaskId:
+    return candidate.oldest_task
 
 
 # -- locality ----------------------------------------------------------------------------
 
 
-def fetched(spec: Spec, there: Collection[Digest]) -> int:
-    """Return the bytes that an executor must fetch for a task, where it has the blobs ``there``."""
-    return sum(c.size for c in remote(spec) if c.digest not in there)
+def bytes_to_fetch(spec: Spec, cached: Collection[Digest]) -> int:
+    """Return the bytes that an executor must download for a task, given the blobs in its cache."""
+    return sum(c.size for c in blob_contents(spec) if c.digest not in cached)
 
 
-def remote(spec: Spec) -> list[Content]:
-    """Return the contents that an executor must fetch for a task, since they do not lie in its document."""
+def blob_contents(spec: Spec) -> list[Content]:
+    """Return the task's contents that are stored as blobs instead of inline."""
     return [content for content in spec.contents if content.inline is None]
 
 
-def nearest(tasks: Sequence[Task], count: int, there: Collection[Digest]) -> list[Task]:
-    """So many of the tasks: those of which the executor has most, then the oldest."""
-    return sorted(tasks, key=lambda task: (fetched(task.spec, there), task.id))[:count]
+def pick_by_locality(tasks: Sequence[Task], count: int, cached: Collection[Digest]) -> list[Task]:
+    """Return the ``count`` tasks with the fewest bytes to download. Ties go to the oldest."""
+    return sorted(tasks, key=lambda task: (bytes_to_fetch(task.spec, cached), task.id))[:count]

@@ -1,1 +1,1 @@
-"""What an executor keeps between tasks: inputs, environments and compiled programs."""
+"""The executor's caches: inputs, environments and compiled programs."""

@@ -1,8 +1,8 @@
-"""The cache of compile steps: what one left in the work directory is used again by others.
+"""The compile cache: reuses the work directory that an identical compile step produced.
 
-The key is made of the whole task but for ``NOT_COMPILED``, of the user, toolchain and size of the box. So a
-new field is part of it by itself, and nobody gets what another user's compiler made. If many tasks of one
-program start at once, the first one compiles, and the others wait for it.
+The key covers the user, the toolchain, the disk limit and every spec field except ``FIELDS_NOT_IN_KEY``.
+So new fields are included by default, and users never share compiler output. If many tasks with the same
+program start at once, one compiles and the others wait.
 """
 
 from __future__ import annotations
@@ -19,33 +19,32 @@ import msgspec
 from accord import __version__
 from accord.core.model import serialization
 from accord.core.model.errors import Corrupt, Invalid
-from accord.core.model.result import EMPTY, StepResult, Verdict
+from accord.core.model.result import EMPTY_CONTENT, StepResult, Verdict
 from accord.core.model.task import Task
-from accord.executor.cache.disk import DiskCache, SharedCall, SingleFlight, pieces
-from accord.executor.spool import Capture
+from accord.executor.cache.disk import DiskCache, SharedCall, SingleFlight, read_fd_chunks
+from accord.executor.spool import OutputCapture
 from accord.executor.toolchains import Toolchains
 from accord.ports.clock import Clock
-from accord.ports.sandbox import Box
+from accord.ports.sandbox import Sandbox
 
-MOST_FILES = 10_000
-MOST_BYTES = 64 << 20
-"""The largest work directory that is kept."""
-_REMEMBERED = 1_000
-"""Keys of steps whose work directory could not be kept, so that nobody waits for them again."""
+MAX_WORKDIR_FILES = 10_000
+MAX_WORKDIR_BYTES = 64 << 20
+_MAX_UNCACHEABLE_KEYS = 1_000
+"""Steps with an oversized work directory are remembered, so that no run waits for them again."""
 
-NOT_COMPILED = frozenset(
+FIELDS_NOT_IN_KEY = frozenset(
     {
-        # They come after the compile step. What it sees of them is the size of the box.
+        # Used after the compile step, which they affect only through the disk limit.
         "execute",
         "data",
         "outputs",
         "cases",
-        "tests",  # their files stand in the source by then
+        "tests",  # their files are part of the source by then
         "stop_at_failure",
         "check",
         "expected",
         "interactor",
-        # They decide where, when and how often the task runs, and who is told of its end.
+        # They decide where, when and how often the task runs, and who is notified when it ends.
         "redundancy",
         "deadline",
         "after",
@@ -57,15 +56,14 @@ NOT_COMPILED = frozenset(
         "requires",
     }
 )
-"""Fields of a task's description that cannot change what its compile step does."""
+"""Spec fields that cannot affect the compile step."""
 
-_FORMAT = 3
-_LENGTH = 4
-"""Bytes of the number before an item's document."""
+_FORMAT_VERSION = 3
+_LENGTH_PREFIX_BYTES = 4
 
 
 class CompileEntry(msgspec.Struct, frozen=True, kw_only=True):
-    """The beginning of an item. Then come the streams, then the work directory."""
+    """The header of a cache item. The streams and then the work directory follow it."""
 
     verdict: Verdict
     step: StepResult
@@ -74,133 +72,137 @@ class CompileEntry(msgspec.Struct, frozen=True, kw_only=True):
     """Bytes of stdout and stderr."""
 
     @property
-    def lasting(self) -> bool:
-        """True if another run would end the same. After a limit or a kill, the next one may do better."""
-        told = self.step.signal is None and self.step.limit is None
-        return self.verdict is Verdict.OK or (self.verdict is Verdict.COMPILE_ERROR and told)
+    def is_reproducible(self) -> bool:
+        """True if a rerun would end the same way. After a limit or a signal, it might succeed."""
+        exited_normally = self.step.signal is None and self.step.limit is None
+        return self.verdict is Verdict.OK or (
+            self.verdict is Verdict.COMPILE_ERROR and exited_normally
+        )
 
 
-_read_entry = serialization.Reader(CompileEntry)
+_entry_reader = serialization.Decoder(CompileEntry)
 
 
 class CachedCompile:
-    """A compile step that was run before, to be read from first to last."""
+    """A cached compile step. Read the streams first, then restore the files."""
 
     def __init__(self, fd: int) -> None:
         self._fd = fd
-        self.entry = _read_entry(_document(fd))
+        self.entry = _entry_reader(_read_header(fd))
 
     def streams(self) -> Iterator[Iterator[bytes]]:
-        """Yield what it printed: stdout, then stderr. Read each before the next."""
+        """Yield the chunks of stdout, then those of stderr. Exhaust each before reading the next."""
         for size in self.entry.streams:
-            yield pieces(self._fd, size)
+            yield read_fd_chunks(self._fd, size)
 
-    def place(self, box: Box) -> None:
-        """Put what it left into a fresh box. Raises Invalid where it does not fit."""
-        box.restore(self._fd)
+    def restore_into(self, sandbox: Sandbox) -> None:
+        """Restore the work directory into a fresh sandbox. Raises Invalid if it does not fit."""
+        sandbox.restore(self._fd)
 
 
 class CompileCache:
-    """The compile steps that an executor remembers; safe from any thread."""
+    """The executor's cached compile steps. Thread-safe."""
 
     def __init__(self, cache: DiskCache, clock: Clock, toolchains: Toolchains) -> None:
         self._cache = cache
         self._singleflight = SingleFlight(clock)
         self._toolchains = toolchains
         self._lock = threading.Lock()
-        self._unfit: OrderedDict[str, None] = OrderedDict()
+        self._uncacheable: OrderedDict[str, None] = OrderedDict()
 
-    def key(self, task: Task, disk: int) -> str | None:
-        """Return the name of the task's compile step; None where the step is not to be cached."""
-        spec, shown = task.spec, self._toolchains.shown
+    def key(self, task: Task, disk_bytes: int) -> str | None:
+        """Return the cache key of the task's compile step, or None if it must not be cached."""
+        spec, shared_mounts = task.spec, self._toolchains.shared_mounts
         toolchain = self._toolchains.for_task(spec)
-        mounts = (*toolchain.mounts, *shown)
-        shared = spec.network or any(m.writable for m in mounts)  # it may come out otherwise
-        if spec.compile is None or not self._cache.largest or shared:
+        mounts = (*toolchain.mounts, *shared_mounts)
+        has_external_state = spec.network or any(m.writable for m in mounts)  # the output may vary
+        if spec.compile is None or not self._cache.max_item_bytes or has_external_state:
             return None
-        seen = {
-            "format": _FORMAT,
+        key_fields = {
+            "format": _FORMAT_VERSION,
             "accord": __version__,
             "user": task.user,
             "spec": {
                 name: getattr(spec, name)
                 for name in spec.__struct_fields__
-                if name not in NOT_COMPILED
+                if name not in FIELDS_NOT_IN_KEY
             },
             "toolchain": toolchain,
-            "shown": shown,
+            "shown": shared_mounts,
             "versions": self._toolchains.versions,
-            "disk": disk,
+            "disk": disk_bytes,
         }
-        text = msgspec.msgpack.encode(seen, order="deterministic")
-        name = "compile-" + hashlib.sha256(text).hexdigest()
+        encoded = msgspec.msgpack.encode(key_fields, order="deterministic")
+        name = "compile-" + hashlib.sha256(encoded).hexdigest()
         with self._lock:
-            return None if name in self._unfit else name
+            return None if name in self._uncacheable else name
 
-    def join(self, name: str, stop: threading.Event) -> AbstractContextManager[SharedCall]:
-        """Wait for the same step of another task. Who is first compiles, and calls ``keep``."""
-        return self._singleflight.join(name, stop)
+    def join(self, key: str, stop: threading.Event) -> AbstractContextManager[SharedCall]:
+        """Join a concurrent identical compile step. The leader compiles and calls ``store``."""
+        return self._singleflight.join(key, stop)
 
     @contextmanager
-    def find(self, name: str, *, waited: bool) -> Iterator[CachedCompile | None]:
-        """Yield the cached step, or None. Who has ``waited`` for it gets it however it ended."""
-        fd = self._cache.open(name)
+    def find(self, key: str, *, waited: bool) -> Iterator[CachedCompile | None]:
+        """Yield the cached step, or None. A caller that ``waited`` for it gets even an irreproducible one."""
+        fd = self._cache.open(key)
         if fd is None:
             yield None
             return
         try:
-            found = self._read(name, fd)
-            yield found if found and (waited or found.entry.lasting) else None
+            cached = self._read(key, fd)
+            yield cached if cached and (waited or cached.entry.is_reproducible) else None
         finally:
             os.close(fd)
 
-    def keep(
+    def store(
         self,
-        name: str,
-        box: Box,
+        key: str,
+        sandbox: Sandbox,
         verdict: Verdict,
         step: StepResult,
-        streams: tuple[Capture, Capture],
+        streams: tuple[OutputCapture, OutputCapture],
     ) -> bool:
-        """Remember a step that was run just now in that box; whether that could be done."""
+        """Cache the step that just ran in the sandbox. Return whether it was cached."""
         entry = CompileEntry(
             verdict=verdict,
-            step=msgspec.structs.replace(step, stdout=EMPTY, stderr=EMPTY),
+            step=msgspec.structs.replace(step, stdout=EMPTY_CONTENT, stderr=EMPTY_CONTENT),
             streams=(streams[0].size, streams[1].size),
         )
         try:
-            with closing(self._item(entry, box, streams)) as item:
-                return self._cache.add(name, item)
+            with closing(self._serialize_item(entry, sandbox, streams)) as item:
+                return self._cache.add(key, item)
         except Invalid:  # it is too large
             with self._lock:
-                self._unfit[name] = None
-                while len(self._unfit) > _REMEMBERED:
-                    self._unfit.popitem(last=False)
+                self._uncacheable[key] = None
+                while len(self._uncacheable) > _MAX_UNCACHEABLE_KEYS:
+                    self._uncacheable.popitem(last=False)
             return False
 
-    def _item(
-        self, entry: CompileEntry, box: Box, streams: tuple[Capture, Capture]
+    def _serialize_item(
+        self, entry: CompileEntry, sandbox: Sandbox, streams: tuple[OutputCapture, OutputCapture]
     ) -> Generator[bytes, None, None]:
-        yield _framed(entry)
+        yield _encode_header(entry)
         for stream in streams:
-            yield from stream.pieces()
+            yield from stream.chunks()
         if entry.verdict is Verdict.OK:
-            yield from box.save(MOST_FILES, min(MOST_BYTES, self._cache.largest))
+            yield from sandbox.save(
+                MAX_WORKDIR_FILES, min(MAX_WORKDIR_BYTES, self._cache.max_item_bytes)
+            )
 
-    def _read(self, name: str, fd: int) -> CachedCompile | None:
+    def _read(self, key: str, fd: int) -> CachedCompile | None:
         try:
             return CachedCompile(fd)
-        except Corrupt:  # of another version
-            self._cache.drop(name)
+        except Corrupt:  # written by another version
+            self._cache.drop(key)
             return None
 
 
-def _framed(entry: CompileEntry) -> bytes:
+def _encode_header(entry: CompileEntry) -> bytes:
     data = serialization.encode(entry)
-    return len(data).to_bytes(_LENGTH, "big") + data
+    return len(data).to_bytes(_LENGTH_PREFIX_BYTES, "big") + data
 
 
-def _document(fd: int) -> bytes:
-    """Return the next document of an item; nothing at its end."""
-    length = int.from_bytes(os.read(fd, _LENGTH), "big")
-    return b"".join(pieces(fd, length))
+def _read_header(fd: int) -> bytes:
+    """Read a length-prefixed header. Return empty bytes at EOF."""
+    length = int.from_bytes(os.read(fd, _LENGTH_PREFIX_BYTES), "big")
+    return b"".join(read_fd_chunks(fd, length))

@@ -1,8 +1,7 @@
-"""The cache of an executor on disk: inputs of tasks, and what compilers made.
+"""The executor's LRU disk cache for task inputs and compiler output.
 
-An item is a file that begins with the SHA-256 of the rest, which is checked whenever it is opened. What was
-used longest ago makes room. If several runs want the same item, one fetches it, and the others wait
-(``SingleFlight``).
+An item is a file that starts with the SHA-256 of the rest, which is verified on every open. If several
+runs need the same item, one fetches it and the others wait (``SingleFlight``).
 """
 
 from __future__ import annotations
@@ -20,44 +19,44 @@ from pathlib import Path
 from accord import logs
 from accord.ports.clock import Clock
 
-PIECE = 1 << 20
-_HEAD = 32
-_NAME = re.compile(r"[a-z]+-[0-9a-f]{64}")
-_SHARE = 4
-"""No item takes more than one part in so many, else one would drive out all others."""
+CHUNK_BYTES = 1 << 20
+_CHECKSUM_BYTES = 32
+_ITEM_NAME_PATTERN = re.compile(r"[a-z]+-[0-9a-f]{64}")
+_MAX_ITEM_DIVISOR = 4
+"""An item may fill at most 1/N of the cache, so that it cannot evict all others."""
 
-_log = logs.get("executor.cache")
+_log = logs.get_logger("executor.cache")
 
 
-class Full(Exception):
-    """There is no room for more of the item. Never leaves this module."""
+class CacheFull(Exception):
+    """The item does not fit. Internal to this module."""
 
 
 class DiskCache:
-    """A folder of cached items, for any thread. ``bound`` is in bytes; 0 keeps nothing."""
+    """A directory of cached items. Thread-safe. A ``max_bytes`` of 0 disables caching."""
 
-    def __init__(self, root: Path, bound: int) -> None:
+    def __init__(self, root: Path, max_bytes: int) -> None:
         self._root = root
-        self._bound = max(0, bound)
+        self._max_bytes = max(0, max_bytes)
         self._lock = threading.Lock()
         self._sizes: OrderedDict[str, int] = OrderedDict()
-        self._total = 0
-        """Bytes of all items, those included that are being added."""
-        self._numbers = itertools.count()
+        self._total_bytes = 0
+        """Includes items that are still being written."""
+        self._temp_numbers = itertools.count()
         root.mkdir(mode=0o700, parents=True, exist_ok=True)
         self._restore()
 
     @property
-    def largest(self) -> int:
-        return max(0, self._bound // _SHARE - _HEAD)
+    def max_item_bytes(self) -> int:
+        return max(0, self._max_bytes // _MAX_ITEM_DIVISOR - _CHECKSUM_BYTES)
 
     @property
     def size(self) -> int:
         with self._lock:
-            return self._total
+            return self._total_bytes
 
     def open(self, name: str) -> int | None:
-        """Return a descriptor of the item, which the caller closes; None where it is missing or damaged."""
+        """Return a file descriptor that the caller must close, or None if the item is missing or corrupt."""
         with self._lock:
             if name not in self._sizes:
                 return None
@@ -65,47 +64,47 @@ class DiskCache:
         try:
             fd = os.open(self._root / name, os.O_RDONLY | os.O_CLOEXEC | os.O_NOFOLLOW)
         except OSError as error:
-            self._drop(name, error.strerror or "it cannot be opened")
+            self._drop_corrupt(name, error.strerror or "it cannot be opened")
             return None
-        if not _holds(fd):
+        if not _verify_checksum(fd):
             os.close(fd)
-            self._drop(name, "its checksum does not match")
+            self._drop_corrupt(name, "its checksum does not match")
             return None
-        os.utime(fd)  # the order of use, for after a restart
+        os.utime(fd)  # preserves the LRU order across restarts
         return fd
 
     def add(self, name: str, chunks: Iterator[bytes]) -> bool:
-        """Keep these bytes under that name. Return whether there was room."""
-        beside = self._root / f"{next(self._numbers)}.new"
-        with self._reserving() as reserved:
+        """Store an item. Return False if it does not fit or cannot be written."""
+        temp_path = self._root / f"{next(self._temp_numbers)}.new"
+        with self._reservation() as reserved:
             try:
-                self._write(beside, chunks, reserved)
+                self._write(temp_path, chunks, reserved)
                 with self._lock:
                     self._remove(name)
-                    beside.rename(self._root / name)
+                    temp_path.rename(self._root / name)
                     self._sizes[name], reserved.bytes = reserved.bytes, 0
-            except Full:
+            except CacheFull:
                 return False
             except OSError as error:
                 _log.warning(
-                    "The cache could not take an item; the executor goes on without",
+                    "Could not write a cache item; continuing without it",
                     extra={"action": "cache_failed", "item": name, "why": str(error)},
                 )
                 return False
             else:
                 return True
             finally:
-                beside.unlink(missing_ok=True)
+                temp_path.unlink(missing_ok=True)
 
     def drop(self, name: str) -> None:
         with self._lock:
             self._remove(name)
 
-    def _write(self, path: Path, chunks: Iterator[bytes], reserved: _Reserved) -> None:
+    def _write(self, path: Path, chunks: Iterator[bytes], reserved: _Reservation) -> None:
         digest = hashlib.sha256()
         with path.open("xb") as file:
-            self._reserve(reserved, _HEAD)
-            file.write(bytes(_HEAD))
+            self._reserve(reserved, _CHECKSUM_BYTES)
+            file.write(bytes(_CHECKSUM_BYTES))
             for chunk in chunks:
                 self._reserve(reserved, len(chunk))
                 file.write(chunk)
@@ -113,105 +112,104 @@ class DiskCache:
             file.seek(0)
             file.write(digest.digest())
 
-    def _reserve(self, reserved: _Reserved, size: int) -> None:
+    def _reserve(self, reserved: _Reservation, size: int) -> None:
         with self._lock:
-            if reserved.bytes + size > self.largest + _HEAD:
-                raise Full
-            while self._total + size > self._bound and self._sizes:
+            if reserved.bytes + size > self.max_item_bytes + _CHECKSUM_BYTES:
+                raise CacheFull
+            while self._total_bytes + size > self._max_bytes and self._sizes:
                 self._remove(next(iter(self._sizes)))
-            if self._total + size > self._bound:
-                raise Full  # the others are being added at this moment
-            self._total += size
+            if self._total_bytes + size > self._max_bytes:
+                raise CacheFull  # the remaining space is reserved by concurrent writers
+            self._total_bytes += size
             reserved.bytes += size
 
     @contextmanager
-    def _reserving(self) -> Iterator[_Reserved]:
-        reserved = _Reserved()
+    def _reservation(self) -> Iterator[_Reservation]:
+        reserved = _Reservation()
         try:
             yield reserved
         finally:
             with self._lock:
-                self._total -= reserved.bytes
+                self._total_bytes -= reserved.bytes
 
-    def _drop(self, name: str, why: str) -> None:
+    def _drop_corrupt(self, name: str, reason: str) -> None:
         with self._lock:
             if name not in self._sizes:
-                return  # it made room for another just now
+                return  # it was just evicted, not damaged
             self._remove(name)
         _log.warning(
             "An item of the cache is damaged and was dropped",
-            extra={"action": "cache_torn", "item": name, "why": why},
+            extra={"action": "cache_torn", "item": name, "why": reason},
         )
 
     def _remove(self, name: str) -> None:
         if name in self._sizes:
-            self._total -= self._sizes.pop(name)
+            self._total_bytes -= self._sizes.pop(name)
             (self._root / name).unlink(missing_ok=True)
 
     def _restore(self) -> None:
-        """Take over what an earlier process left, in the order in which it was used."""
-        found = []
+        """Load the items left by an earlier process, in LRU order."""
+        items = []
         for path in self._root.iterdir():
-            if _NAME.fullmatch(path.name) and path.is_file():
-                about = path.stat()
-                found.append((about.st_mtime_ns, path.name, about.st_size))
+            if _ITEM_NAME_PATTERN.fullmatch(path.name) and path.is_file():
+                stat = path.stat()
+                items.append((stat.st_mtime_ns, path.name, stat.st_size))
             elif path.is_file():
                 path.unlink()
-        self._sizes.update((name, size) for _, name, size in sorted(found))
-        self._total = sum(self._sizes.values())
-        while self._total > self._bound:
+        self._sizes.update((name, size) for _, name, size in sorted(items))
+        self._total_bytes = sum(self._sizes.values())
+        while self._total_bytes > self._max_bytes:
             self._remove(next(iter(self._sizes)))
 
 
-class _Reserved:
+class _Reservation:
     bytes = 0
 
 
-def pieces(fd: int, size: int | None = None) -> Iterator[bytes]:
-    """Yield the next ``size`` bytes of a descriptor, or all of them to the end."""
+def read_fd_chunks(fd: int, size: int | None = None) -> Iterator[bytes]:
+    """Yield the next ``size`` bytes of a file descriptor in chunks, or everything up to EOF."""
     while size is None or size > 0:
-        piece = os.read(fd, PIECE if size is None else min(PIECE, size))
-        if not piece:
+        chunk = os.read(fd, CHUNK_BYTES if size is None else min(CHUNK_BYTES, size))
+        if not chunk:
             return
         if size is not None:
-            size -= len(piece)
-        yield piece
+            size -= len(chunk)
+        yield chunk
 
 
-def _holds(fd: int) -> bool:
-    """Return whether the checksum is right. The descriptor is then at the first byte after it."""
+def _verify_checksum(fd: int) -> bool:
+    """Return whether the checksum matches, leaving the descriptor positioned just after it."""
     try:
-        head = os.read(fd, _HEAD)
+        checksum = os.read(fd, _CHECKSUM_BYTES)
         digest = hashlib.sha256()
-        for piece in pieces(fd):
-            digest.update(piece)
-        os.lseek(fd, _HEAD, os.SEEK_SET)
+        for chunk in read_fd_chunks(fd):
+            digest.update(chunk)
+        os.lseek(fd, _CHECKSUM_BYTES, os.SEEK_SET)
     except OSError:
         return False
-    return digest.digest() == head
+    return digest.digest() == checksum
 
 
-_LOOK = 0.1
-"""Seconds after which whoever waits looks whether it was stopped."""
+_STOP_CHECK_INTERVAL_SECONDS = 0.1
 
 
 class Stopped(Exception):
-    """The run was stopped from outside. Never leaves the run."""
+    """The run was stopped externally. Never propagates beyond the run."""
 
 
 class SharedCall:
-    """Something that one run does, and others may wait for."""
+    """Work that one run, the leader, performs while others wait."""
 
-    def __init__(self, *, first: bool) -> None:
-        self.first = first
-        """True if the caller is the one who is to do it."""
-        self.done: bool | None = None
-        """True if the result can be had now. None: the next one takes the place of the first."""
-        self.over = threading.Event()
+    def __init__(self, *, is_leader: bool) -> None:
+        self.is_leader = is_leader
+        """True if the caller must do the work."""
+        self.has_result: bool | None = None
+        """Set by the leader. If it stays None, a waiter becomes the new leader."""
+        self.finished = threading.Event()
 
 
 class SingleFlight:
-    """The shared calls under way, by name. Safe from any thread."""
+    """Deduplicates concurrent work by name. Thread-safe."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
@@ -220,28 +218,30 @@ class SingleFlight:
 
     @contextmanager
     def join(self, name: str, stop: threading.Event) -> Iterator[SharedCall]:
-        """Be the first at ``name``, and set ``done``, or wait for the first. Raises Stopped."""
+        """Become the leader for ``name``, or wait for the leader. Raises Stopped if ``stop`` is set
+        meanwhile.
+        """
         while True:
-            mine = SharedCall(first=True)
+            own_call = SharedCall(is_leader=True)
             with self._lock:
-                call = self._calls.setdefault(name, mine)
-            if call is mine:
+                call = self._calls.setdefault(name, own_call)
+            if call is own_call:
                 break
             self._wait(call, stop)
-            if call.done is not None:
-                followed = SharedCall(first=False)
-                followed.done = call.done
-                yield followed
+            if call.has_result is not None:
+                follower_call = SharedCall(is_leader=False)
+                follower_call.has_result = call.has_result
+                yield follower_call
                 return
         try:
-            yield mine
+            yield own_call
         finally:
             with self._lock:
                 del self._calls[name]
-            mine.over.set()
+            own_call.finished.set()
 
     def _wait(self, call: SharedCall, stop: threading.Event) -> None:
-        while not self._clock.wait_event(call.over, _LOOK):
+        while not self._clock.wait_event(call.finished, _STOP_CHECK_INTERVAL_SECONDS):
             if stop.is_set():
                 raise Stopped
         if stop.is_set():

@@ -1,6 +1,6 @@
-"""Environments that tasks name: fetched and unpacked once on each machine, and shown to programs read-only.
+"""Task environments: fetched and unpacked once per host, and mounted read-only in sandboxes.
 
-The archive is a stranger's, so it is unpacked in a box, and copied from there to a folder of the executor.
+The archive is untrusted, so it is unpacked in a sandbox and then copied to the executor's directory.
 """
 
 from __future__ import annotations
@@ -19,139 +19,149 @@ from accord.core.model.ids import Digest
 from accord.core.model.limits import MIB, Limits
 from accord.core.model.spec import Environment
 from accord.executor.cache.disk import SingleFlight
-from accord.executor.cache.inputs import Inputs
-from accord.executor.cache.precompiled import mount_of, save_files
+from accord.executor.cache.inputs import InputFetcher
+from accord.executor.cache.precompiled import export_files, mount_for
 from accord.executor.job_table import Job
-from accord.executor.toolchains import environment
+from accord.executor.toolchains import sandbox_env
 from accord.ports.clock import Clock
-from accord.ports.sandbox import Command, Mount, Sandbox
+from accord.ports.sandbox import Command, Mount, SandboxProvider
 
-_PLACE = "/env"
-"""Where programs see it."""
-_MOST_FILES = 200_000
-_COMPILE = (
+_MOUNT_POINT = "/env"
+_MAX_ENVIRONMENT_FILES = 200_000
+_COMPILE_BYTECODE_SCRIPT = (
     "find . -name '*.pyc' | grep -q . || PATH=$PWD/.python/bin:$PATH "
     "python3 -IB -m compileall -qq -j 2 --invalidation-mode unchecked-hash ."
 )
-"""Programs cannot write there, so Python would compile the packages anew for each of them."""
+"""The mount is read-only, so Python would otherwise recompile the packages on every run."""
 
-_log = logs.get("executor.environments")
-
-
-def variables(mount: Mount, path: str) -> dict[str, str]:
-    """Return the variables by which programs find an environment. ``path`` is their usual PATH."""
-    # Without the dot, a box without namespaces would take a folder below /tmp for one of its own.
-    place = mount.target or f"/.{mount.source}"
-    return {"PYTHONPATH": place, "PATH": f"{place}/.python/bin:{path}"}
+_log = logs.get_logger("executor.environments")
 
 
-class EnvironmentFolder:
-    """The environments of this machine, for any thread. They have at most ``bound`` bytes together: what was
-    used longest ago makes room.
-    """
+def environment_variables(mount: Mount, path: str) -> dict[str, str]:
+    """Return the variables that point programs to a mounted environment. ``path`` is their usual PATH."""
+    # Without the dot, a sandbox without namespaces would mistake a path under /tmp for its own /tmp.
+    root = mount.target or f"/.{mount.source}"
+    return {"PYTHONPATH": root, "PATH": f"{root}/.python/bin:{path}"}
+
+
+class EnvironmentCache:
+    """An LRU cache of unpacked environments, of up to ``max_bytes`` in total. Thread-safe."""
 
     def __init__(
-        self, folder: Path, bound: int, sandbox: Sandbox, inputs: Inputs, clock: Clock
+        self,
+        directory: Path,
+        max_bytes: int,
+        provider: SandboxProvider,
+        inputs: InputFetcher,
+        clock: Clock,
     ) -> None:
-        self._folder = folder
-        self._bound = bound
-        self._sandbox = sandbox
+        self._directory = directory
+        self._max_bytes = max_bytes
+        self._provider = provider
         self._inputs = inputs
-        self._calls = SingleFlight(clock)
+        self._singleflight = SingleFlight(clock)
         self._lock = threading.Lock()
         self._numbers = itertools.count()
-        self._there: OrderedDict[Digest, tuple[Path, int]] = OrderedDict()
-        """Folders with their sizes in bytes, the one that was used last at the end."""
-        self._used: Counter[str] = Counter()
-        """The number of boxes that show a folder."""
-        # nobody knows what an earlier process had finished
-        shutil.rmtree(folder, ignore_errors=True)
+        self._unpacked: OrderedDict[Digest, tuple[Path, int]] = OrderedDict()
+        """Directory and size in bytes, most recently used last."""
+        self._ref_counts: Counter[str] = Counter()
+        """The number of sandboxes that mount each directory."""
+        # An earlier process may have left partly unpacked environments.
+        shutil.rmtree(directory, ignore_errors=True)
 
-    def take(self, wanted: Environment, slot: int, job: Job) -> Mount:
-        """Return the mount of an environment, which is fetched if need be. Give it back with ``release``.
+    def acquire(self, requested: Environment, slot: int, job: Job) -> Mount:
+        """Return the mount for an environment, fetching it if necessary. Call ``release`` afterwards.
 
-        Raises Invalid where it cannot be unpacked, SandboxError, and what ``Inputs.chunks`` raises.
+        Raises Invalid if it cannot be unpacked, SandboxError if it cannot be mounted, and the errors of
+        ``InputFetcher.chunks``.
         """
-        mount = mount_of(self._sandbox, self._folder, _PLACE)
+        mount = mount_for(self._provider, self._directory, _MOUNT_POINT)
         if mount is None:
             raise SandboxError(
-                "This executor cannot show environments, because it cannot mount. Run it as an "
+                "This executor cannot provide environments, because it cannot mount. Run it as an "
                 "ordinary user, or see 'accord doctor'."
             )
-        digest = wanted.archive.digest
-        while (found := self._taken(digest)) is None:
-            with self._calls.join(digest, job.stop) as call:
-                if call.first:
-                    if digest not in self._there:
-                        self._fetch(wanted, slot, job)
-                    call.done = True
-        return Mount(source=found, target=mount.target)
+        digest = requested.archive.digest
+        while (path := self._acquire_if_cached(digest)) is None:
+            with self._singleflight.join(digest, job.stop) as call:
+                if call.is_leader:
+                    if digest not in self._unpacked:
+                        self._fetch(requested, slot, job)
+                    call.has_result = True
+        return Mount(source=path, target=mount.target)
 
     def release(self, mount: Mount) -> None:
-        """Say that a box does not show it any more."""
+        """Release a mount returned by ``acquire``."""
         with self._lock:
-            self._used[mount.source] -= 1
+            self._ref_counts[mount.source] -= 1
 
-    def _taken(self, digest: Digest) -> str | None:
+    def _acquire_if_cached(self, digest: Digest) -> str | None:
         with self._lock:
-            if digest not in self._there:
+            if digest not in self._unpacked:
                 return None
-            self._there.move_to_end(digest)
-            path = str(self._there[digest][0])
-            self._used[path] += 1
+            self._unpacked.move_to_end(digest)
+            path = str(self._unpacked[digest][0])
+            self._ref_counts[path] += 1
             return path
 
-    def _fetch(self, wanted: Environment, slot: int, job: Job) -> None:
+    def _fetch(self, requested: Environment, slot: int, job: Job) -> None:
         _log.info(
-            "An environment is fetched",
-            extra={"action": "environment_fetched", "environment": wanted.name},
+            "Fetching an environment",
+            extra={"action": "environment_fetched", "environment": requested.name},
         )
-        # Boxes that wait for work may still show a folder that was removed, so no path comes twice.
-        place = self._folder / f"{wanted.archive.digest}-{next(self._numbers)}"
+        # Never reuse a path: idle sandboxes may still have the deleted directory mounted.
+        directory = self._directory / f"{requested.archive.digest}-{next(self._numbers)}"
         try:
-            size = self._unpack(wanted, place, slot, job)
+            size = self._unpack(requested, directory, slot, job)
         except BaseException:
-            shutil.rmtree(place, ignore_errors=True)
+            shutil.rmtree(directory, ignore_errors=True)
             raise
         with self._lock:
-            self._there[wanted.archive.digest] = (place, size)
-            self._make_room(wanted.archive.digest)
+            self._unpacked[requested.archive.digest] = (directory, size)
+            self._evict(requested.archive.digest)
 
-    def _unpack(self, wanted: Environment, place: Path, slot: int, job: Job) -> int:
-        # no more than a task may ask for, since the Python that compiles may be a stranger's program
+    def _unpack(self, requested: Environment, directory: Path, slot: int, job: Job) -> int:
+        # No more than a task may request, because the archive's own Python is untrusted code.
         limits = Limits(
-            wall=300.0, cpu=300.0, memory=1024 * MIB, file=self._bound, disk=self._bound
+            wall=300.0, cpu=300.0, memory=1024 * MIB, file=self._max_bytes, disk=self._max_bytes
         )
-        said = bytearray()
-        self._folder.mkdir(parents=True, exist_ok=True)
-        with tempfile.TemporaryFile(buffering=0, dir=self._folder) as archive:
-            for piece in self._inputs.chunks(wanted.archive, job):
-                archive.write(piece)
+        output = bytearray()
+        self._directory.mkdir(parents=True, exist_ok=True)
+        with tempfile.TemporaryFile(buffering=0, dir=self._directory) as archive:
+            for chunk in self._inputs.chunks(requested.archive, job):
+                archive.write(chunk)
             archive.seek(0)
-            command = partial(Command, env=environment(), limits=limits)
+            command = partial(Command, env=sandbox_env(), limits=limits)
             unpack = command(argv=("tar", "xz"), stdin=archive.fileno())
-            box = self._sandbox.open(slot, self._bound)
+            sandbox = self._provider.open(slot, self._max_bytes)
             try:
-                ran = box.run(unpack, said.extend, said.extend, job.stop)
-                if ran.exit_code != 0:
-                    why = said[-500:].decode(errors="replace").strip() or f"limit {ran.limit}"
+                result = sandbox.run(unpack, output.extend, output.extend, job.stop)
+                if result.exit_code != 0:
+                    reason = (
+                        output[-500:].decode(errors="replace").strip() or f"limit {result.limit}"
+                    )
                     raise Invalid(
-                        f"The environment {wanted.name} cannot be unpacked: {why}",
+                        f"The environment {requested.name} cannot be unpacked: {reason}",
                         field="environment",
                     )
-                # what it cannot compile is only imported more slowly
-                box.run(command(argv=("bash", "-c", _COMPILE)), said.extend, said.extend, job.stop)
-                return save_files(box, place, _MOST_FILES, self._bound)
+                # Failures are harmless: uncompiled modules just import more slowly.
+                sandbox.run(
+                    command(argv=("bash", "-c", _COMPILE_BYTECODE_SCRIPT)),
+                    output.extend,
+                    output.extend,
+                    job.stop,
+                )
+                return export_files(sandbox, directory, _MAX_ENVIRONMENT_FILES, self._max_bytes)
             finally:
-                box.close()
+                sandbox.close()
 
-    def _make_room(self, but: Digest) -> None:
-        """Remove those that no box shows, until the others fit."""
-        total = sum(size for _, size in self._there.values())
-        for digest, (place, size) in list(self._there.items()):
-            if total <= self._bound:
+    def _evict(self, protected: Digest) -> None:
+        """Evict unused environments until the rest fit."""
+        total = sum(size for _, size in self._unpacked.values())
+        for digest, (directory, size) in list(self._unpacked.items()):
+            if total <= self._max_bytes:
                 return
-            if digest != but and not self._used[str(place)]:
-                del self._there[digest]
+            if digest != protected and not self._ref_counts[str(directory)]:
+                del self._unpacked[digest]
                 total -= size
-                shutil.rmtree(place, ignore_errors=True)
+                shutil.rmtree(directory, ignore_errors=True)

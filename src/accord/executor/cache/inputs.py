@@ -1,4 +1,4 @@
-"""A task's inputs, as streams: small ones from its document, others from the judicator or the cache."""
+"""Streams a task's inputs: small ones from its document, others from the cache or the judicator."""
 
 from __future__ import annotations
 
@@ -10,149 +10,161 @@ from collections import OrderedDict
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 
-from accord.core.grading.case_pack import Pack
+from accord.core.grading.case_pack import PackReader
 from accord.core.model.errors import AccordError, Corrupt, Unavailable
 from accord.core.model.failures import Backoff
 from accord.core.model.ids import Digest, TaskId
 from accord.core.model.result import Content
-from accord.executor.cache.disk import DiskCache, SingleFlight, Stopped, pieces
+from accord.executor.cache.disk import DiskCache, SingleFlight, Stopped, read_fd_chunks
 from accord.executor.job_table import Job
-from accord.ports.clock import Clock, Ids
+from accord.ports.clock import Clock, IdGenerator
 from accord.ports.reports import ExecutorCalls
 from accord.sandbox.guest.unzip import write_all
 
-PIECE = 1 << 20
-_HELD = 20.0
-"""Seconds for which a judicator holds the question for live input."""
-_OPEN_PACKS = 8
-"""Packs that stay open, so that the next submission to a problem need not check all of its tests."""
+CHUNK_BYTES = 1 << 20
+_LIVE_INPUT_POLL_SECONDS = 20.0
+"""How long a judicator holds a request for live input."""
+_MAX_OPEN_PACKS = 8
+"""Packs stay open so that the next submission to a problem skips verifying the whole pack's checksum."""
 
 
-class Inputs:
-    """Fetches contents for the runs of one executor; safe from any thread."""
+class InputFetcher:
+    """Fetches input contents for an executor's runs. Thread-safe."""
 
-    def __init__(self, judicator: ExecutorCalls, cache: DiskCache, clock: Clock, ids: Ids) -> None:
+    def __init__(
+        self, judicator: ExecutorCalls, cache: DiskCache, clock: Clock, ids: IdGenerator
+    ) -> None:
         self._judicator = judicator
         self._cache = cache
         self._singleflight = SingleFlight(clock)
         self._clock = clock
         self._ids = ids
         self._lock = threading.Lock()
-        self._packs: OrderedDict[Digest, Pack] = OrderedDict()
+        self._packs: OrderedDict[Digest, PackReader] = OrderedDict()
 
-    def pack(self, content: Content, job: Job) -> Pack:
-        """Return the tests that a blob holds. Raises what ``chunks`` raises."""
+    def open_pack(self, content: Content, job: Job) -> PackReader:
+        """Return the test case pack in a blob. Raises the same errors as ``chunks``."""
         with self._lock:
-            if (found := self._packs.get(content.digest)) is not None:
+            if (pack := self._packs.get(content.digest)) is not None:
                 self._packs.move_to_end(content.digest)
-                return found
+                return pack
         if (inline := content.inline) is not None:
-            return Pack(lambda offset, size: inline[offset : offset + size])
-        fd = self._kept(content, job)
+            return PackReader(lambda offset, size: inline[offset : offset + size])
+        fd = self._open_cached(content, job)
         if fd is None:  # too large for the cache
-            return Pack(lambda offset, size: self._piece(content, offset, job, size))
-        found = _on_disk(fd)
+            return PackReader(lambda offset, size: self._download_chunk(content, offset, job, size))
+        pack = _pack_from_fd(fd)
         with self._lock:
-            self._packs[content.digest] = found
-            if len(self._packs) > _OPEN_PACKS:
+            self._packs[content.digest] = pack
+            if len(self._packs) > _MAX_OPEN_PACKS:
                 self._packs.popitem(last=False)
-        return found
+        return pack
 
     def chunks(self, content: Content, job: Job) -> Iterator[bytes]:
-        """Yield the content's bytes. Raises NotFound, Corrupt, Stopped."""
+        """Yield the content's bytes.
+
+        Raises NotFound if the blob is gone, Corrupt if its digest is wrong, or Stopped if the job is
+        stopped.
+        """
         if content.inline is not None:
             yield content.inline
             return
         if job.pack is not None and content in job.pack:
             yield from job.pack.chunks(content)
             return
-        fd = self._kept(content, job)
+        fd = self._open_cached(content, job)
         if fd is None:
-            yield from self._fetched(content, job)
+            yield from self._download(content, job)
             return
         try:
-            for piece in pieces(fd):
+            for chunk in read_fd_chunks(fd):
                 if job.stop.is_set():
                     raise Stopped
-                yield piece
+                yield chunk
         finally:
             os.close(fd)
 
     @contextmanager
-    def live(self, task: TaskId) -> Iterator[int]:
-        """Yield a pipe with the live input of a program, from the beginning."""
-        over = threading.Event()
-        reads, writes = os.pipe()
-        feed = threading.Thread(target=self._feed, args=(task, writes, over), daemon=True)
-        feed.start()
+    def open_live_input(self, task: TaskId) -> Iterator[int]:
+        """Yield the read end of a pipe that carries the task's live input from the beginning."""
+        stop = threading.Event()
+        read_fd, write_fd = os.pipe()
+        feeder = threading.Thread(
+            target=self._feed_live_input, args=(task, write_fd, stop), daemon=True
+        )
+        feeder.start()
         try:
-            yield reads
-        finally:  # the thread ends as soon as its call is answered, which the task's end does
-            over.set()
-            os.close(reads)
+            yield read_fd
+        finally:  # the thread exits when its call returns, which the end of the task triggers
+            stop.set()
+            os.close(read_fd)
 
-    def _feed(self, task: TaskId, pipe: int, over: threading.Event) -> None:
+    def _feed_live_input(self, task: TaskId, pipe: int, stop: threading.Event) -> None:
         backoff, offset, ended = Backoff(self._ids.jitter), 0, False
-        with os.fdopen(pipe, "wb", buffering=0), suppress(BrokenPipeError):  # the program is over
-            while not (ended or over.is_set()):
+        with os.fdopen(pipe, "wb", buffering=0), suppress(BrokenPipeError):  # the program exited
+            while not (ended or stop.is_set()):
                 try:
-                    found = self._judicator.read_input(task, offset, _HELD)
-                except AccordError:  # whatever it is: the program must not take it for the end
-                    self._clock.wait_event(over, backoff.next())
+                    chunk = self._judicator.read_input(task, offset, _LIVE_INPUT_POLL_SECONDS)
+                except AccordError:  # retry on any error: the program must not see a false EOF
+                    self._clock.wait_event(stop, backoff.next())
                     continue
                 backoff.reset()
-                write_all(pipe, found.data)
-                offset, ended = offset + len(found.data), found.ended
+                write_all(pipe, chunk.data)
+                offset, ended = offset + len(chunk.data), chunk.ended
 
-    def _kept(self, content: Content, job: Job) -> int | None:
-        """Return a descriptor of the content in the cache, fetched if need be; None if it cannot be kept."""
+    def _open_cached(self, content: Content, job: Job) -> int | None:
+        """Return a descriptor for the cached content, fetching it if necessary; None if it cannot be
+        cached.
+        """
         name = f"blob-{content.digest}"
-        if content.size > self._cache.largest:
+        if content.size > self._cache.max_item_bytes:
             return None
         if (fd := self._cache.open(name)) is not None:
             return fd
         with self._singleflight.join(name, job.stop) as call:
-            if not call.first:
+            if not call.is_leader:
                 return self._cache.open(name)
-            fd = self._cache.open(name)  # it may have come between the two looks
-            if fd is None and self._cache.add(name, self._fetched(content, job)):
+            fd = self._cache.open(name)  # another run may have cached it since the first lookup
+            if fd is None and self._cache.add(name, self._download(content, job)):
                 fd = self._cache.open(name)
-            call.done = fd is not None
+            call.has_result = fd is not None
             return fd
 
-    def _fetched(self, content: Content, job: Job) -> Iterator[bytes]:
+    def _download(self, content: Content, job: Job) -> Iterator[bytes]:
         digest, offset = hashlib.sha256(), 0
         while offset < content.size:
-            piece = self._piece(content, offset, job)
-            digest.update(piece)
-            offset += len(piece)
-            yield piece
+            chunk = self._download_chunk(content, offset, job)
+            digest.update(chunk)
+            offset += len(chunk)
+            yield chunk
         if digest.hexdigest() != content.digest:
             raise Corrupt("An input file is damaged: its digest is wrong.")
 
-    def _piece(self, content: Content, offset: int, job: Job, size: int = PIECE) -> bytes:
+    def _download_chunk(
+        self, content: Content, offset: int, job: Job, size: int = CHUNK_BYTES
+    ) -> bytes:
         backoff = Backoff(self._ids.jitter)
         while not job.stop.is_set():
             try:
-                piece = self._judicator.read_blob(content.digest, offset, size)
+                chunk = self._judicator.read_blob(content.digest, offset, size)
             except Unavailable:
                 self._clock.wait_event(job.stop, backoff.next())
                 continue
-            if not piece:
+            if not chunk:
                 raise Corrupt("An input file is damaged: its digest is wrong.")
-            return piece
+            return chunk
         raise Stopped
 
 
-def _on_disk(fd: int) -> Pack:
-    """Return the pack that a descriptor is at the beginning of. It is closed when nobody has the pack any
-    more.
+def _pack_from_fd(fd: int) -> PackReader:
+    """Return the pack at the descriptor's position. The descriptor closes when the pack is garbage
+    collected.
     """
-    begin = os.lseek(fd, 0, os.SEEK_CUR)
+    start = os.lseek(fd, 0, os.SEEK_CUR)
     try:
-        found = Pack(lambda offset, size: os.pread(fd, size, begin + offset))
+        pack = PackReader(lambda offset, size: os.pread(fd, size, start + offset))
     except BaseException:
         os.close(fd)
         raise
-    weakref.finalize(found, os.close, fd)
-    return found
+    weakref.finalize(pack, os.close, fd)
+    return pack

@@ -1,6 +1,7 @@
-"""What a compiler does the same for each program, such as its standard library: done once on each machine.
+"""Precompiled libraries: work that is the same for every program, such as a standard library.
 
-Each box shows the folder of these libraries, read-only. Without one, a compiler only takes longer.
+They are built once per host and mounted read-only in every sandbox. Without them, compiling is only
+slower.
 """
 
 from __future__ import annotations
@@ -20,220 +21,251 @@ import msgspec
 
 from accord import logs
 from accord.core.model.errors import SandboxError
-from accord.core.model.languages import AIDS, Preset, Words
+from accord.core.model.languages import HELPER_DIR, CommandLine, Preset
 from accord.core.model.limits import MIB, Limits
-from accord.core.scheduling.executor import MOST_SLOTS
+from accord.core.scheduling.executor import MAX_SLOTS
 from accord.executor.cache.disk import SingleFlight
-from accord.executor.toolchains import Toolchain, environment
+from accord.executor.toolchains import Toolchain, sandbox_env
 from accord.ports.clock import Clock
-from accord.ports.sandbox import Box, Command, Kept, Mount, Sandbox
+from accord.ports.sandbox import Command, Mount, OutputFile, Sandbox, SandboxProvider
 from accord.sandbox import guest
-from accord.sandbox.guest.unzip import can_run
+from accord.sandbox.guest.unzip import looks_executable
 
-SHOWN = "/libraries"
-"""Where programs see them, in boxes that can show a folder at another place. Below /tmp, where the folder may
-lie, a box could not be emptied and used again."""
-HEADERS = "headers"
-"""The file that lists the headers and the compiler of a library. It is made again when one has changed."""
-_MOST_FILES = 20_000
-_MOST_BYTES = 1024 * MIB
-_MOST_LIBRARIES = 8
-"""What was used longest ago makes room, but for one that programs only save time with no sooner than after
-``_KEPT`` seconds: else a user who asks for one after the other keeps a processor busy."""
-_KEPT = 3600.0
-_LIMITS = Limits(
+MOUNT_POINT = "/libraries"
+"""Used if the sandbox can remap paths. The real directory may be under /tmp, where a mount would keep the
+sandbox from being cleaned and reused.
+"""
+HEADER_LIST_FILE = "headers"
+"""Lists a library's headers and compiler. The library is rebuilt if any of them changes."""
+_MAX_LIBRARY_FILES = 20_000
+_MAX_LIBRARY_BYTES = 1024 * MIB
+_MAX_LIBRARIES = 8
+"""The least recently used library is evicted first."""
+_MIN_IDLE_SECONDS = 3600.0
+"""An optional library evicts only one that has been unused this long. Otherwise a user who cycles through
+libraries could keep a CPU busy.
+"""
+_BUILD_LIMITS = Limits(
     wall=600.0,
     cpu=1200.0,
     memory=2048 * MIB,
     processes=256,
     file=256 * MIB,
-    disk=_MOST_BYTES,
+    disk=_MAX_LIBRARY_BYTES,
     open_files=1024,
 )
-_SLOT = 2 * MOST_SLOTS
-"""That of no program and no judge."""
-_CHANGED = 1_000_000_000
-"""The time of the last change that all files get. Java's archive knows that of its jar file."""
+_BUILD_SLOT = 2 * MAX_SLOTS
+"""Above the slots of programs and checkers."""
+_FIXED_MTIME = 1_000_000_000
+"""Given to all library files, because Java's class archive records the mtime of its jar file."""
 
-_log = logs.get("executor.libraries")
+_log = logs.get_logger("executor.libraries")
 
 
-class Libraries:
-    """The libraries of this machine, in a folder of the executor's. Safe from any thread."""
+class LibraryCache:
+    """The precompiled libraries of this host. Thread-safe."""
 
-    def __init__(self, folder: Path, sandbox: Sandbox, clock: Clock) -> None:
-        self._folder = folder
-        self._sandbox = sandbox
+    def __init__(self, directory: Path, provider: SandboxProvider, clock: Clock) -> None:
+        self._directory = directory
+        self._provider = provider
         self._clock = clock
-        self._calls = SingleFlight(clock)
-        self._making = threading.Lock()
-        self._wanted: Counter[str] = Counter()
+        self._singleflight = SingleFlight(clock)
+        self._build_lock = threading.Lock()
+        self._request_counts: Counter[str] = Counter()
         self._failed: set[str] = set()
 
     @functools.cached_property
     def mounts(self) -> tuple[Mount, ...]:
-        """What each box shows of them; nothing where programs could not read it."""
-        mount = mount_of(self._sandbox, self._folder, SHOWN)
+        """The library mount for every sandbox; empty if programs could not read it."""
+        mount = mount_for(self._provider, self._directory, MOUNT_POINT)
         if mount is None:
             return ()
-        self._folder.mkdir(parents=True, exist_ok=True)
-        self._folder.chmod(0o755)
+        self._directory.mkdir(parents=True, exist_ok=True)
+        self._directory.chmod(0o755)
         return (mount,)
 
-    def of(
+    def get_or_build(
         self,
         preset: Preset,
-        command: Words,
+        command: CommandLine,
         toolchain: Toolchain,
         version: str,
         stop: threading.Event,
     ) -> str | None:
-        """Return the folder of the library as a compile step sees it; None if there is none, or none yet.
-        Raises Stopped.
+        """Return the library's path in the sandbox, or None if there is none or it is not built yet.
+
+        Raises Stopped if ``stop`` is set while waiting for a build.
         """
         library = preset.library
-        text = command if isinstance(command, str) else " ".join(command)
-        if library is None or not re.search(library.command, text) or not self.mounts:
+        command_line = command if isinstance(command, str) else " ".join(command)
+        if (
+            library is None
+            or not re.search(library.command_pattern, command_line)
+            or not self.mounts
+        ):
             return None
-        matches = re.findall(library.flags, text) if library.flags else []
+        matches = re.findall(library.flags_pattern, command_line) if library.flags_pattern else []
         flags = sorted({flag[:2]: flag for flag in matches}.values())
-        seen = msgspec.json.encode(
-            (version, toolchain, library, flags, preset.aid and aid(preset.aid))
+        key = msgspec.json.encode(
+            (
+                version,
+                toolchain,
+                library,
+                flags,
+                preset.helper_file and read_support_file(preset.helper_file),
+            )
         )
-        place = self._folder / hashlib.sha256(seen).hexdigest()
-        if place.name not in self._failed and not _is_current(place):
-            self._wanted[place.name] += 1
+        directory = self._directory / hashlib.sha256(key).hexdigest()
+        if directory.name not in self._failed and not _is_up_to_date(directory):
+            self._request_counts[directory.name] += 1
 
-            def make() -> None:
-                with self._calls.join(place.name, stop) as call:
-                    if call.first:
-                        with self._making:
-                            if not _is_current(place) and (library.waits or not self._is_full()):
-                                self._make(place, preset, flags, toolchain, stop)
-                        self._wanted.pop(place.name, None)
-                        call.done = True
+            def build_once() -> None:
+                with self._singleflight.join(directory.name, stop) as call:
+                    if call.is_leader:
+                        with self._build_lock:
+                            if not _is_up_to_date(directory) and (
+                                library.wait_for_build or not self._is_full()
+                            ):
+                                self._build(directory, preset, flags, toolchain, stop)
+                        self._request_counts.pop(directory.name, None)
+                        call.has_result = True
 
-            if library.waits:
-                make()
-            elif self._wanted[place.name] == 2:  # a single program is not worth the effort
+            if library.wait_for_build:
+                build_once()
+            elif (
+                self._request_counts[directory.name] == 2
+            ):  # a single program is not worth the effort
                 stop = threading.Event()
-                threading.Thread(target=make, name="library", daemon=True).start()
-        if not _is_current(place) or not any(place.iterdir()):
+                threading.Thread(target=build_once, name="library", daemon=True).start()
+        if not _is_up_to_date(directory) or not any(directory.iterdir()):
             return None
-        os.utime(place, (self._clock.now(),) * 2)
+        os.utime(directory, (self._clock.now(),) * 2)
         (mount,) = self.mounts
-        return f"{mount.target or mount.source}/{place.name}"
+        return f"{mount.target or mount.source}/{directory.name}"
 
     def _is_full(self) -> bool:
-        """Return whether there are as many as may be, and all are in use."""
-        used = [path.stat().st_mtime for path in self._folder.iterdir()]
-        return len(used) >= _MOST_LIBRARIES and min(used) > self._clock.now() - _KEPT
+        """Return whether the cache is at its limit and every library was used recently."""
+        last_used = [path.stat().st_mtime for path in self._directory.iterdir()]
+        return (
+            len(last_used) >= _MAX_LIBRARIES
+            and min(last_used) > self._clock.now() - _MIN_IDLE_SECONDS
+        )
 
-    def _make(
+    def _build(
         self,
-        place: Path,
+        directory: Path,
         preset: Preset,
         flags: list[str],
         toolchain: Toolchain,
         stop: threading.Event,
     ) -> None:
-        _log.info("A library is compiled", extra={"action": "library_made", "library": place.name})
-        said = bytearray()
-        env = environment(toolchain.env, {"HOME": "/tmp"})  # noqa: S108 - of the box
-        script = preset.library.make if preset.library else ""
-        command = Command(argv=("bash", "-c", script, "make", *flags), env=env, limits=_LIMITS)
-        half = place.with_suffix(".new")
-        for left in (half, place):
-            shutil.rmtree(left, ignore_errors=True)
+        _log.info(
+            "Precompiling a library", extra={"action": "library_made", "library": directory.name}
+        )
+        output = bytearray()
+        env = sandbox_env(toolchain.env, {"HOME": "/tmp"})  # noqa: S108 - in the sandbox
+        script = preset.library.build_script if preset.library else ""
+        command = Command(
+            argv=("bash", "-c", script, "make", *flags), env=env, limits=_BUILD_LIMITS
+        )
+        staging = directory.with_suffix(".new")
+        for leftover in (staging, directory):
+            shutil.rmtree(leftover, ignore_errors=True)
         try:
-            box = self._sandbox.open(_SLOT, _LIMITS.disk, toolchain.mounts)
+            sandbox = self._provider.open(_BUILD_SLOT, _BUILD_LIMITS.disk, toolchain.mounts)
             try:
-                if preset.aid:
-                    box.write(f"{AIDS}/{preset.aid}", [aid(preset.aid)])
-                ran = box.run(command, said.extend, said.extend, stop)
-                if ran.exit_code == 0:
-                    save_files(box, half, _MOST_FILES, _MOST_BYTES)
-                    _finish(half)
-                    half.rename(place)
-                    self._make_room()
+                if preset.helper_file:
+                    sandbox.write(
+                        f"{HELPER_DIR}/{preset.helper_file}",
+                        [read_support_file(preset.helper_file)],
+                    )
+                result = sandbox.run(command, output.extend, output.extend, stop)
+                if result.exit_code == 0:
+                    export_files(sandbox, staging, _MAX_LIBRARY_FILES, _MAX_LIBRARY_BYTES)
+                    _finalize_library(staging)
+                    staging.rename(directory)
+                    self._evict()
                     return
             finally:
-                box.close()
+                sandbox.close()
         except (OSError, SandboxError) as error:
-            said.extend(str(error).encode())
-        if not stop.is_set():  # else the next one makes it
-            self._failed.add(place.name)
-            why = said[-1000:].decode(errors="replace")
+            output.extend(str(error).encode())
+        if not stop.is_set():  # after a stop, the next run retries
+            self._failed.add(directory.name)
+            reason = output[-1000:].decode(errors="replace")
             _log.warning(
-                "A library cannot be compiled ahead, so each program does it",
-                extra={"action": "library_failed", "why": why},
+                "A library could not be precompiled; each program will compile it",
+                extra={"action": "library_failed", "why": reason},
             )
 
-    def _make_room(self) -> None:
-        found = sorted(self._folder.iterdir(), key=lambda path: path.stat().st_mtime)
-        for path in found[:-_MOST_LIBRARIES]:
+    def _evict(self) -> None:
+        by_last_use = sorted(self._directory.iterdir(), key=lambda path: path.stat().st_mtime)
+        for path in by_last_use[:-_MAX_LIBRARIES]:
             shutil.rmtree(path, ignore_errors=True)
 
 
-def mount_of(sandbox: Sandbox, folder: Path, place: str) -> Mount | None:
-    """Return the mount that shows a folder of the executor at ``place``, or at its own path in boxes without
-    namespaces. None if programs could not read it there, because only root may.
+def mount_for(provider: SandboxProvider, directory: Path, target: str) -> Mount | None:
+    """Return a mount of an executor directory at ``target``, or at its own path without namespaces.
+
+    Return None if only root could read it there.
     """
-    if sandbox.isolation().level not in ("none", "landlock"):
-        return Mount(source=str(folder), target=place)
-    return None if os.geteuid() == 0 else Mount(source=str(folder))
+    if provider.isolation().level not in ("none", "landlock"):
+        return Mount(source=str(directory), target=target)
+    return None if os.geteuid() == 0 else Mount(source=str(directory))
 
 
 @functools.cache
-def aid(name: str) -> bytes:
-    """Return a file of Accord that a compile step needs."""
+def read_support_file(name: str) -> bytes:
+    """Return a language support file that a compile step needs."""
     return importlib.resources.files(guest).joinpath("language_support", name).read_bytes()
 
 
-def _is_current(place: Path) -> bool:
-    """Return whether a library is there, and made from the headers as they are now."""
-    if not place.exists():
+def _is_up_to_date(directory: Path) -> bool:
+    """Return whether the library exists and its headers are unchanged."""
+    if not directory.exists():
         return False
     try:
-        lines = (place / HEADERS).read_text().splitlines()
+        lines = (directory / HEADER_LIST_FILE).read_text().splitlines()
     except FileNotFoundError:
-        return place.exists()
-    return all(line == _described(line.partition(" ")[0]) for line in lines)
+        return directory.exists()
+    return all(line == _file_fingerprint(line.partition(" ")[0]) for line in lines)
 
 
-def _finish(folder: Path) -> None:
-    headers = folder / HEADERS
+def _finalize_library(directory: Path) -> None:
+    """Record the fingerprints of the headers, and give all files a fixed mtime."""
+    headers = directory / HEADER_LIST_FILE
     if headers.exists():
-        headers.write_text("\n".join(map(_described, headers.read_text().split())))
-    for path in folder.rglob("*"):
-        os.utime(path, (_CHANGED, _CHANGED))
+        headers.write_text("\n".join(map(_file_fingerprint, headers.read_text().split())))
+    for path in directory.rglob("*"):
+        os.utime(path, (_FIXED_MTIME, _FIXED_MTIME))
 
 
-def _described(path: str) -> str:
-    """Return the path of a file with its size and the time of its last change."""
+def _file_fingerprint(path: str) -> str:
+    """Return a file's path, size and mtime as one line."""
     try:
-        about = os.stat(path)  # noqa: PTH116 - hundreds before each compile step, and pathlib is slower
+        stat = os.stat(path)  # noqa: PTH116 - hundreds of calls per compile; pathlib is slower
     except OSError:
         return f"{path} none"
-    return f"{path} {about.st_size} {about.st_mtime_ns}"
+    return f"{path} {stat.st_size} {stat.st_mtime_ns}"
 
 
-def save_files(box: Box, folder: Path, most_files: int, most_bytes: int) -> int:
-    """Write all files of a box to a folder that programs of any uid can read, whatever our umask is. Return
-    their size in bytes. Raises OSError.
+def export_files(sandbox: Sandbox, directory: Path, max_files: int, max_bytes: int) -> int:
+    """Copy all files of a sandbox to a world-readable directory, regardless of the umask.
+
+    Return their size in bytes. Raises OSError if a file cannot be collected or written.
     """
-    folder.mkdir(parents=True)
+    directory.mkdir(parents=True)
     total = 0
-    for item in box.collect(("**",), most_files, most_bytes):
-        if not isinstance(item, Kept):
+    for item in sandbox.collect(("**",), max_files, max_bytes):
+        if not isinstance(item, OutputFile):
             raise OSError(f"{item} cannot be kept")
-        target = folder / item.path
+        target = directory / item.path
         target.parent.mkdir(parents=True, exist_ok=True)
         with target.open("wb") as file:
-            first = next(item.chunks, b"")
-            file.writelines(itertools.chain([first], item.chunks))
+            first_chunk = next(item.chunks, b"")
+            file.writelines(itertools.chain([first_chunk], item.chunks))
             total += file.tell()
-        target.chmod(0o755 if can_run(first) else 0o644)
-    for path in (folder, *filter(Path.is_dir, folder.rglob("*"))):
+        target.chmod(0o755 if looks_executable(first_chunk) else 0o644)
+    for path in (directory, *filter(Path.is_dir, directory.rglob("*"))):
         path.chmod(0o755)
     return total

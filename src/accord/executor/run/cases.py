@@ -1,8 +1,8 @@
-"""Runs of one program for several cases, on all slots that are free.
+"""Runs one program against several test cases, on all free slots.
 
-The program is compiled once. Each case has a box of its own, and finds there what was prepared. ``job_table``
-says which slot runs which case. Results and outputs are put together in the order of the cases, so they do
-not depend on who was quicker.
+The program is compiled once. Each test case gets its own sandbox with a copy of the prepared work
+directory. ``job_table`` assigns test cases to slots. Results and outputs are merged in test case order, so
+they do not depend on timing.
 """
 
 from __future__ import annotations
@@ -16,23 +16,23 @@ from typing import NamedTuple
 import msgspec
 
 from accord.core.grading import checks
-from accord.core.grading.case_pack import TestSet, expanded, points_made, samples_of
+from accord.core.grading.case_pack import TestSet, earned_points, expand_spec, sample_indexes
 from accord.core.grading.cases import (
-    file_of_cases,
-    limits_of,
+    combine_case_results,
+    encode_case_results,
+    limits_per_run,
+    make_case_result,
+    max_passes,
     number_of_cases,
-    passes_of,
-    result_of_case,
-    result_of_cases,
-    spec_for,
-    without_most,
+    spec_for_case,
+    spill_case_results,
 )
-from accord.core.grading.checker_protocols import is_at_fault, ruling_on_breaking
-from accord.core.grading.checks import Asked, Ruling
+from accord.core.grading.checker_protocols import checker_failure_result, is_checker_bug
+from accord.core.grading.checks import Check, CheckResult
 from accord.core.model.errors import Invalid, JudgeBroke, SandboxError
 from accord.core.model.replica import Phase
 from accord.core.model.result import (
-    EMPTY,
+    EMPTY_CONTENT,
     CaseResult,
     Content,
     ErrorClass,
@@ -40,352 +40,389 @@ from accord.core.model.result import (
     StepResult,
     Verdict,
 )
-from accord.core.model.spec import CASES_INLINE, Spec, Step, Tests
-from accord.executor.job_table import Job, Part
-from accord.executor.run.checked import JUDGES, CheckedRun, save_directory, unnoticed
-from accord.executor.run.replica import NAMES, ReplicaRun, Tools, save
-from accord.executor.spool import Capture
+from accord.core.model.spec import MAX_INLINE_CASES, CasePackRef, Spec, Step
+from accord.executor.job_table import CaseJob, Job
+from accord.executor.run.checked import (
+    CHECKER_SNAPSHOT_PREFIX,
+    CheckedRun,
+    ignore_output,
+    save_snapshot,
+)
+from accord.executor.run.replica import (
+    MAX_OUTPUT_NAME_BYTES,
+    ReplicaRun,
+    RunContext,
+    write_blob_file,
+)
+from accord.executor.spool import OutputCapture
 from accord.ports.reports import Assignment
-from accord.ports.sandbox import Box, Kept
-from accord.sandbox.guest.unzip import LARGEST_TEXT
+from accord.ports.sandbox import OutputFile, Sandbox
+from accord.sandbox.guest.unzip import MAX_TEXT_BYTES
 
-_STREAMS = ("stdout", "stderr")
-_MOST_OUTPUT = 1 << 30
-"""Bytes that are kept of each stream of all cases together."""
-_USED = ("wall_time", "cpu_time", "peak_memory")
-_KEPT = 1_000_000
-"""Apart lie the numbers of the files that two cases kept."""
+_STREAM_NAMES = ("stdout", "stderr")
+_MAX_STREAM_BYTES = 1 << 30
+"""Per stream, for all test cases together."""
+_USAGE_FIELDS = ("wall_time", "cpu_time", "peak_memory")
+_OUTPUT_NUMBER_STRIDE = 1_000_000
+"""Keeps the output file numbers of different test cases from colliding."""
 
-_PROGRAM = "main.py"
-_NUMPY = re.compile(rb"^[ \t]*(?:import|from)[ \t]+numpy\b", re.MULTILINE)
-"""Within a line, else it would take hours for a program of empty lines."""
-_WORTH_IT = 3
-"""Cases for which a box is made that has a module already."""
-_SMALL, _FEW = 64 << 10, 30
-"""Up to these bytes and cases, to write a file for each case takes less time than to save and watch it."""
+_PYTHON_MAIN_FILE = "main.py"
+_NUMPY_IMPORT_PATTERN = re.compile(rb"^[ \t]*(?:import|from)[ \t]+numpy\b", re.MULTILINE)
+"""Never matches across lines, which would take hours on a program full of empty lines."""
+_MIN_CASES_FOR_PRELOAD = 3
+_SMALL_SOURCE_BYTES, _FEW_CASES = 64 << 10, 30
+"""Up to these sizes, writing the source for each test case is faster than using a snapshot."""
 
 replace = msgspec.structs.replace
 
 
-def preloads_of(spec: Spec, read: Callable[[Content], Iterable[bytes]]) -> str:
-    """Return ``numpy`` if the program imports it and has some cases: that takes longer than most of them.
-    All modules that come with it must be the machine's own, so no other file may be there. ``read`` gives
-    the bytes of the program.
+def module_to_preload(spec: Spec, read: Callable[[Content], Iterable[bytes]]) -> str:
+    """Return ``numpy`` if the program imports it and has several test cases, otherwise an empty string.
+
+    The import takes longer than most test cases. The task may have no other file, which could shadow one
+    of the modules that numpy imports. ``read`` returns the bytes of a content.
     """
     source = spec.source
-    if source is None or source.zip or list(source.files) != [_PROGRAM]:
+    if source is None or source.zip or list(source.files) != [_PYTHON_MAIN_FILE]:
         return ""
-    if source.files[_PROGRAM].size > LARGEST_TEXT:
+    if source.files[_PYTHON_MAIN_FILE].size > MAX_TEXT_BYTES:
         return ""
-    if spec.compile or spec.environment or len(spec.cases) < _WORTH_IT:
+    if spec.compile or spec.environment or len(spec.cases) < _MIN_CASES_FOR_PRELOAD:
         return ""
-    return "numpy" if _NUMPY.search(b"".join(read(source.files[_PROGRAM]))) else ""
+    return (
+        "numpy"
+        if _NUMPY_IMPORT_PATTERN.search(b"".join(read(source.files[_PYTHON_MAIN_FILE])))
+        else ""
+    )
 
 
-def _is_small(spec: Spec) -> bool:
-    """Return whether a few cases need no more than one small file of the task."""
-    if spec.compile or spec.data or (spec.source and spec.source.zip) or len(spec.cases) > _FEW:
+def _is_cheap_to_rewrite(spec: Spec) -> bool:
+    """Return whether the task has few test cases and at most one small source file."""
+    if (
+        spec.compile
+        or spec.data
+        or (spec.source and spec.source.zip)
+        or len(spec.cases) > _FEW_CASES
+    ):
         return False
     sizes = [file.size for file in spec.source.files.values()] if spec.source else []
-    return len(sizes) <= 1 and sum(sizes) <= _SMALL
+    return len(sizes) <= 1 and sum(sizes) <= _SMALL_SOURCE_BYTES
 
 
 class CaseRun(CheckedRun):
-    """The run of one case. ``ended`` is called once, then ``forget``."""
+    """The run of one test case. Call ``run_case`` once, then ``discard_files``."""
 
-    def __init__(self, whole: CasesRun, part: Part, slot: int) -> None:
-        task = whole.assignment.task
-        case = task.spec.cases[part.place]
-        task = replace(task, spec=spec_for(task.spec, case))
-        super().__init__(whole.tools, slot, part, replace(whole.assignment, task=task))
-        self._disk = whole.disk
+    def __init__(self, parent: MultiCaseRun, case_job: CaseJob, slot: int) -> None:
+        task = parent.assignment.task
+        case = task.spec.cases[case_job.index]
+        task = replace(task, spec=spec_for_case(task.spec, case))
+        super().__init__(parent.context, slot, case_job, replace(parent.assignment, task=task))
+        self._disk_bytes = parent.disk_bytes
         self._points = case.points
-        self._saves_judges = len(whole.assignment.task.spec.cases) > 1
-        self._saved = whole.prepared
-        self.preloads = whole.preloads
-        self._number = part.place
-        self._hidden = part.place in whole.hidden
-        self._proved = whole.of_problem
-        self.stuck: str | None = None
-        """The reason why a box could not be emptied; None where all could."""
+        self._snapshot_checkers = len(parent.assignment.task.spec.cases) > 1
+        self._restore_from = parent.snapshot_path
+        self.preload_module = parent.preload_module
+        self._index = case_job.index
+        self._hidden = case_job.index in parent.hidden_indexes
+        self._checker_validated = parent.is_problem
+        self.cleanup_error: str | None = None
+        """Why a sandbox could not be cleaned up, or None."""
 
-    def _open(self) -> Box:
-        self._box = box = super()._open()
-        if self._saved is None:
-            self._place(box)
-        return box
+    def _open_sandbox(self) -> Sandbox:
+        self._sandbox = sandbox = super()._open_sandbox()
+        if self._restore_from is None:
+            self._write_source(sandbox)
+        return sandbox
 
-    def ended(self, box: Box | None) -> Result:
-        """Run it, in this box if there is one, where all is prepared. Raises what keeps it from running."""
+    def run_case(self, sandbox: Sandbox | None) -> Result:
+        """Run the test case, in ``sandbox`` if a prepared one is given. Raises if it cannot be run."""
         try:
-            self._box = box
-            if box is None:
-                box = self._open()
+            self._sandbox = sandbox
+            if sandbox is None:
+                sandbox = self._open_sandbox()
             else:
-                self._tools.jobs.attach(self._job, box)
-            result = self._steps(box)
-            while result.verdict is Verdict.OK and (wanted := self._judges.again):
-                result = self._once_more(result, wanted)
+                self._context.jobs.attach_sandbox(self._job, sandbox)
+            result = self._run_steps(sandbox)
+            while result.verdict is Verdict.OK and (next_input := self._checker_runner.next_input):
+                result = self._run_next_pass(result, next_input)
             return result
         finally:
-            self.stuck = self._emptied(self._box)
+            self.cleanup_error = self._clean_up(self._sandbox)
 
-    def _once_more(self, before: Result, stdin: Content) -> Result:
-        """Run it with another input in another box, as its judge wants it. Limits hold for each pass, so the
-        result has the most that one of them used.
+    def _run_next_pass(self, previous: Result, stdin: Content) -> Result:
+        """Rerun the program in a new sandbox, with the input that the checker asked for.
+
+        Limits apply to each pass, so the result reports the highest usage of any pass.
         """
-        box, self._box = self._box, None
-        if (stuck := self._emptied(box)) is not None:
-            self._stuck = stuck
-            raise SandboxError(stuck)
-        self.forget()
-        self._files.clear()
-        box = self._open()
+        sandbox, self._sandbox = self._sandbox, None
+        if (cleanup_error := self._clean_up(sandbox)) is not None:
+            self._cleanup_error = cleanup_error
+            raise SandboxError(cleanup_error)
+        self.discard_files()
+        self._blob_paths.clear()
+        sandbox = self._open_sandbox()
         self._spec = replace(self._spec, execute=replace(self._spec.execute, stdin=stdin))
-        result = self._steps(box)
-        one, other = before.execute, result.execute
-        if one is None or other is None:
+        result = self._run_steps(sandbox)
+        previous_step, current_step = previous.execute, result.execute
+        if previous_step is None or current_step is None:
             return result
-        most = {name: max(getattr(one, name), getattr(other, name)) for name in _USED}
-        return replace(result, execute=replace(other, **most))
+        peak_usage = {
+            name: max(getattr(previous_step, name), getattr(current_step, name))
+            for name in _USAGE_FIELDS
+        }
+        return replace(result, execute=replace(current_step, **peak_usage))
 
-    def stream(self, name: str) -> Capture:
-        """Return what it has printed."""
+    def stream(self, name: str) -> OutputCapture:
+        """Return the capture of stdout or stderr."""
         return self._streams[name]
 
-    def file(self, content: Content) -> Path | None:
-        """Return the file that holds a content that was kept; None of an empty one."""
-        return self._files.get(content.digest)
+    def output_path(self, content: Content) -> Path | None:
+        """Return the file that holds an output file's content, or None if it is empty."""
+        return self._blob_paths.get(content.digest)
 
-    def forget(self, used: Container[Path] = ()) -> None:
-        """Remove its files, but for those that are still used."""
+    def discard_files(self, in_use: Container[Path] = ()) -> None:
+        """Delete the run's files, except those ``in_use``."""
         for capture in self._streams.values():
             capture.remove()
-        for path in self._files.values():
-            if path not in used:
+        for path in self._blob_paths.values():
+            if path not in in_use:
                 path.unlink(missing_ok=True)
 
-    def _prepare(self, box: Box) -> tuple[StepResult | None, Verdict]:  # noqa: ARG002 - all is there
+    def _prepare(self, sandbox: Sandbox) -> tuple[StepResult | None, Verdict]:  # noqa: ARG002 - prepared
         return None, Verdict.OK
 
-    def _enter(self, phase: Phase) -> None:
-        """The task as a whole is running."""
+    def _enter_phase(self, phase: Phase) -> None:
+        """Do nothing: the task stays in the running phase."""
 
-    def _is_recorded(self, step: Step) -> bool:
-        return not self._hidden and super()._is_recorded(step)
+    def _should_record_exceptions(self, step: Step) -> bool:
+        return not self._hidden and super()._should_record_exceptions(step)
 
-    def _amiss(self, asked: Sequence[Asked], kept: Mapping[str, Content]) -> Ruling | None:
+    def _check_output(
+        self, requested: Sequence[Check], output_files: Mapping[str, Content]
+    ) -> CheckResult | None:
         try:
-            return super()._amiss(asked, kept)
+            return super()._check_output(requested, output_files)
         except (Invalid, SandboxError) as error:
             if not self._hidden:
                 raise
-            why = f"The output of test {self._number + 1} could not be judged."
-            raise type(error)(why) from error  # what a judge says may be of the hidden answer
+            message = f"The output of test case {self._index + 1} could not be checked."
+            raise type(error)(message) from error  # the checker's message may leak hidden data
 
-    def _broken(self, error: Invalid) -> Ruling:
-        """The judge of a problem was proved when that was made. So if it breaks, the first suspect is the
-        machine, and the next is the output.
+    def _handle_checker_error(self, error: Invalid) -> CheckResult:
+        """Handle a checker failure.
+
+        A problem's checker was validated when the problem was created. So the host is blamed first and the
+        replica retried; if the checker fails again, the output is blamed.
         """
-        if not self._proved:
+        if not self._checker_validated:
             raise error
-        if not is_at_fault(error):
-            raise SandboxError("The judge of the problem cannot be run here.") from error
+        if not is_checker_bug(error):
+            raise SandboxError("The problem's checker cannot be run on this executor.") from error
         if not any(run.error_class is ErrorClass.JUDGE_FAIL for run in self._task.replicas):
             raise JudgeBroke(
-                f"The judge broke on the output of test {self._number + 1}."
+                f"The checker failed on the output of test case {self._index + 1}."
             ) from error
-        return ruling_on_breaking(error)
+        return checker_failure_result(error)
 
-    def _capture(self, name: str) -> Capture:
-        """Keep its output apart until those of the cases before it are there."""
-        file = f"case-{self._number}-{name}"
-        capture = self._streams[name] = Capture(self._folder, file, unnoticed)
+    def _open_capture(self, name: str) -> OutputCapture:
+        """Capture into a separate buffer until all earlier test cases are merged."""
+        file_name = f"case-{self._index}-{name}"
+        capture = self._streams[name] = OutputCapture(self._spool_dir, file_name, ignore_output)
         return capture
 
-    def _stored(self, capture: Capture) -> Content:  # noqa: ARG002 - it goes to the whole
-        return EMPTY
+    def _finish_capture(self, capture: OutputCapture) -> Content:  # noqa: ARG002 - the parent run stores it
+        return EMPTY_CONTENT
 
-    def _keep(self, item: Kept, number: int) -> Content:
-        return super()._keep(item, number + _KEPT * self._number)
+    def _save_output_file(self, item: OutputFile, number: int) -> Content:
+        return super()._save_output_file(item, number + _OUTPUT_NUMBER_STRIDE * self._index)
 
 
-class _Ended(NamedTuple):
+class _FinishedCase(NamedTuple):
     run: CaseRun
     result: Result
 
 
-class CasesRun(ReplicaRun):
-    """The runs of a program for all cases of a task."""
+class MultiCaseRun(ReplicaRun):
+    """Runs a program against all test cases of a task."""
 
-    def __init__(self, tools: Tools, slot: int, job: Job, assignment: Assignment) -> None:
-        super().__init__(tools, slot, job, assignment)
-        self.tools, self.assignment = tools, assignment
-        self.prepared: Path | None = None
-        """All that a program finds in its work directory, if that is saved."""
-        self.of_problem = False
-        """True if the tests are those of a problem."""
-        self.hidden: frozenset[int] = frozenset()
-        """The places of the cases of which nobody may see what the program does with them."""
-        self._tests: TestSet | None = None
-        """The tests that lie apart."""
-        self._stuck: str | None = None
+    def __init__(self, context: RunContext, slot: int, job: Job, assignment: Assignment) -> None:
+        super().__init__(context, slot, job, assignment)
+        self.context, self.assignment = context, assignment
+        self.snapshot_path: Path | None = None
+        """The snapshot of the prepared work directory, if one was saved."""
+        self.is_problem = False
+        """True if the test cases belong to a problem."""
+        self.hidden_indexes: frozenset[int] = frozenset()
+        """The hidden test cases, whose outputs must not be disclosed."""
+        self._test_set: TestSet | None = None
+        """The test cases from the task's pack, if it has one."""
+        self._cleanup_error: str | None = None
         self._error: Exception | None = None
-        """The first that kept a case from being run."""
+        """The first error that kept a test case from running."""
         self._lock = threading.Lock()
-        self._waiting: dict[int, _Ended] = {}
-        """Those that wait for one before them, by place."""
+        self._unmerged: dict[int, _FinishedCase] = {}
+        """Finished test cases that wait for an earlier one, by index."""
         self._results: list[CaseResult] = []
-        self._runs: list[StepResult] = []
-        self._kept: dict[str, Content] = {}
-        self._dropped: list[str] = []
+        self._step_results: list[StepResult] = []
+        self._output_files: dict[str, Content] = {}
+        self._dropped_paths: list[str] = []
 
     @property
-    def disk(self) -> int:
-        """Bytes of each work directory."""
-        return self._disk
+    def disk_bytes(self) -> int:
+        """The size limit of each work directory."""
+        return self._disk_bytes
 
-    def _open(self) -> Box:
+    def _open_sandbox(self) -> Sandbox:
         if self._spec.tests is not None:
-            self._expand(self._spec.tests)
-        self._disk = max(self._disk, *(limits.disk for limits in limits_of(self._spec)))
-        self.preloads = preloads_of(self._spec, self._chunks)
-        return super()._open()
+            self._load_pack(self._spec.tests)
+        self._disk_bytes = max(
+            self._disk_bytes, *(limits.disk for limits in limits_per_run(self._spec))
+        )
+        self.preload_module = module_to_preload(self._spec, self._read_input)
+        return super()._open_sandbox()
 
-    def _expand(self, tests: Tests) -> None:
-        """Get the tests, and go on as if they stood in the task."""
-        self._job.pack = self._tools.inputs.pack(tests.pack, self._job)
-        self._tests = self._job.pack.tests
-        self.of_problem = bool(tests.problem)
-        if self.of_problem:
-            self.hidden = frozenset(range(tests.number)) - samples_of(self._tests)
-        self._spec = expanded(self._spec, self._tests)
+    def _load_pack(self, pack_ref: CasePackRef) -> None:
+        """Fetch the test case pack and inline its test cases into the spec."""
+        self._job.pack = self._context.inputs.open_pack(pack_ref.pack, self._job)
+        self._test_set = self._job.pack.tests
+        self.is_problem = bool(pack_ref.problem)
+        if self.is_problem:
+            self.hidden_indexes = frozenset(range(pack_ref.number)) - sample_indexes(self._test_set)
+        self._spec = expand_spec(self._spec, self._test_set)
         self._task = replace(self._task, spec=self._spec)
         self.assignment = replace(self.assignment, task=self._task)
 
-    def _steps(self, box: Box) -> Result:
-        compiled, verdict = self._prepare(box)
+    def _run_steps(self, sandbox: Sandbox) -> Result:
+        compiled, verdict = self._prepare(sandbox)
         if verdict is not Verdict.OK:
-            return Result(verdict=verdict, compile=compiled, points=0.0 if self._tests else None)
-        number = len(self._spec.cases)
-        if number * passes_of(self._spec) > 1 and not _is_small(self._spec):
-            self.prepared = self._folder / "prepared"
-            save_directory(box, self.prepared, self._disk)
-        streams = [self._capture(name) for name in _STREAMS]
+            return Result(verdict=verdict, compile=compiled, points=0.0 if self._test_set else None)
+        case_count = len(self._spec.cases)
+        if case_count * max_passes(self._spec) > 1 and not _is_cheap_to_rewrite(self._spec):
+            self.snapshot_path = self._spool_dir / "prepared"
+            save_snapshot(sandbox, self.snapshot_path, self._disk_bytes)
+        streams = [self._open_capture(name) for name in _STREAM_NAMES]
         self._started = True
-        self._enter(Phase.RUNNING)
-        self._tools.jobs.split(self._job, number, self._run_part)
-        while (part := self._tools.jobs.next_part(self._job)) is not None:
-            self._run_part(part, self._slot)
-        for ended in self._waiting.values():  # they come after the first that failed
-            ended.run.forget()
-        for path in filter(None, (self.prepared, *self._folder.glob(f"{JUDGES}*"))):
+        self._enter_phase(Phase.RUNNING)
+        self._context.jobs.split_into_cases(self._job, case_count, self._run_case)
+        while (case_job := self._context.jobs.next_case(self._job)) is not None:
+            self._run_case(case_job, self._slot)
+        for finished in self._unmerged.values():  # these follow the first failed test case
+            finished.run.discard_files()
+        for path in filter(
+            None, (self.snapshot_path, *self._spool_dir.glob(f"{CHECKER_SNAPSHOT_PREFIX}*"))
+        ):
             path.unlink(missing_ok=True)
         if self._error is not None:
             raise self._error
-        self._check_stop()
-        printed = map(self._stored, streams)
-        whole = result_of_cases(compiled, self._results, self._runs, *printed)
-        if len(self._results) > CASES_INLINE:
-            whole = without_most(whole, self._results, self._file_of_cases())
-        points = points_made(self._tests, self._results) if self._tests else None
-        return replace(whole, kept=self._kept, kept_dropped=tuple(self._dropped), points=points)
+        self._raise_if_stopped()
+        stream_contents = map(self._finish_capture, streams)
+        result = combine_case_results(compiled, self._results, self._step_results, *stream_contents)
+        if len(self._results) > MAX_INLINE_CASES:
+            result = spill_case_results(result, self._results, self._write_case_results())
+        points = earned_points(self._test_set, self._results) if self._test_set else None
+        return replace(
+            result, kept=self._output_files, kept_dropped=tuple(self._dropped_paths), points=points
+        )
 
-    def _file_of_cases(self) -> Content:
-        """Return the file with all results."""
-        path = self._folder / "cases"
-        found = save([file_of_cases(self._results)], path)
-        self._files[found.digest] = path
-        return found
+    def _write_case_results(self) -> Content:
+        """Write all test case results to a file and return its content."""
+        path = self._spool_dir / "cases"
+        content = write_blob_file([encode_case_results(self._results)], path)
+        self._blob_paths[content.digest] = path
+        return content
 
-    def _run_part(self, part: Part, slot: int) -> bool:
-        """Run a case on a slot. Return False where the slot must not be used again."""
-        box = None
-        if not part.helps and self._box is not None:
-            box, self._box = self._box, None  # the first case goes on where all was prepared
-            self._tools.jobs.detach(self._job, box)
-        run, done = CaseRun(self, part, slot), False
+    def _run_case(self, case_job: CaseJob, slot: int) -> bool:
+        """Run a test case on a slot. Return False if the slot must not be reused."""
+        sandbox = None
+        if not case_job.on_helper_slot and self._sandbox is not None:
+            sandbox, self._sandbox = (
+                self._sandbox,
+                None,
+            )  # the first test case reuses the prepared sandbox
+            self._context.jobs.detach_sandbox(self._job, sandbox)
+        run, done = CaseRun(self, case_job, slot), False
         try:
-            result = run.ended(box)
+            result = run.run_case(sandbox)
             with self._lock:
-                self._waiting[part.place] = _Ended(run, result)
-                self._put_together()
-            if self._is_last(result.verdict):
-                self._tools.jobs.cut(self._job, part.place + 1)
+                self._unmerged[case_job.index] = _FinishedCase(run, result)
+                self._merge_finished_cases()
+            if self._should_stop_after(result.verdict):
+                self._context.jobs.cancel_cases_from(self._job, case_job.index + 1)
             done = True
-        except Exception as error:  # noqa: BLE001 - it becomes the end of the whole run
-            run.forget()
-            if not part.stop.is_set():
+        except Exception as error:  # noqa: BLE001 - it becomes the outcome of the whole run
+            run.discard_files()
+            if not case_job.stop.is_set():
                 self._fail(error)
         finally:
-            if run.stuck is not None:
-                self._stuck = run.stuck
-                self._fail(SandboxError(run.stuck))
-            self._tools.jobs.end_part(part, done=done, reusable=run.stuck is None)
-        return run.stuck is None
+            if run.cleanup_error is not None:
+                self._cleanup_error = run.cleanup_error
+                self._fail(SandboxError(run.cleanup_error))
+            self._context.jobs.finish_case(case_job, done=done, reusable=run.cleanup_error is None)
+        return run.cleanup_error is None
 
-    def _is_last(self, verdict: Verdict) -> bool:
+    def _should_stop_after(self, verdict: Verdict) -> bool:
         return self._spec.stop_at_failure and verdict is not Verdict.OK
 
     def _fail(self, error: Exception) -> None:
         self._error = self._error or error
-        self._tools.jobs.cut(self._job, 0)
+        self._context.jobs.cancel_cases_from(self._job, 0)
 
-    def _emptied(self, box: Box | None) -> str | None:
-        return super()._emptied(box) or self._stuck
+    def _clean_up(self, sandbox: Sandbox | None) -> str | None:
+        return super()._clean_up(sandbox) or self._cleanup_error
 
-    def _put_together(self) -> None:
-        """Add the results whose turn it is to those before them. The lock is held."""
-        while not (self._results and self._is_last(self._results[-1].verdict)):
-            if (ended := self._waiting.pop(len(self._results), None)) is None:
+    def _merge_finished_cases(self) -> None:
+        """Merge finished test cases in index order. The caller holds the lock."""
+        while not (self._results and self._should_stop_after(self._results[-1].verdict)):
+            if (finished := self._unmerged.pop(len(self._results), None)) is None:
                 break
-            run, result = ended
-            hidden, step = len(self._results) in self.hidden, result.execute or StepResult()
-            places = {}
-            for name in _STREAMS:
-                whole, own = self._streams[name], run.stream(name)
-                begin = whole.size
-                if begin + own.size > _MOST_OUTPUT:
+            run, result = finished
+            hidden, step = len(self._results) in self.hidden_indexes, result.execute or StepResult()
+            ranges = {}
+            for name in _STREAM_NAMES:
+                merged, case_stream = self._streams[name], run.stream(name)
+                start = merged.size
+                if start + case_stream.size > _MAX_STREAM_BYTES:
                     step = replace(step, **{f"{name}_truncated": True})
                 elif not hidden:
-                    for piece in own.pieces():
-                        whole.append(piece)
-                places[name] = begin, whole.size
+                    for chunk in case_stream.chunks():
+                        merged.append(chunk)
+                ranges[name] = start, merged.size
             if not hidden:
-                self._take(run, result)
-            self._results.append(result_of_case(result, run.share, **places))
-            self._runs.append(step)
-            run.forget(frozenset(self._files.values()))
+                self._merge_output_files(run, result)
+            self._results.append(make_case_result(result, run.score_fraction, **ranges))
+            self._step_results.append(step)
+            run.discard_files(frozenset(self._blob_paths.values()))
 
-    def _take(self, run: CaseRun, result: Result) -> None:
-        """Keep a case's files in a folder of its own, as long as all of them are within the caps."""
-        caps, folder = self._tools.settings, f"{len(self._results) + 1}/"
-        kept, dropped = self._kept, self._dropped
-        found = (*result.kept.items(), *((path, None) for path in result.kept_dropped))
-        if not found:
+    def _merge_output_files(self, run: CaseRun, result: Result) -> None:
+        """Add a test case's output files under its own directory, within the limits for the whole task."""
+        settings, prefix = self._context.settings, f"{len(self._results) + 1}/"
+        output_files, dropped = self._output_files, self._dropped_paths
+        entries = (*result.kept.items(), *((path, None) for path in result.kept_dropped))
+        if not entries:
             return
-        names = NAMES - sum(len(path.encode(errors="replace")) for path in (*kept, *dropped))
-        size = sum(content.size for content in kept.values())
-        for path, content in found:
-            path = folder + path
-            names -= len(path.encode(errors="replace"))
-            if names < 0:
+        name_bytes_left = MAX_OUTPUT_NAME_BYTES - sum(
+            len(path.encode(errors="replace")) for path in (*output_files, *dropped)
+        )
+        size = sum(content.size for content in output_files.values())
+        for path, content in entries:
+            path = prefix + path
+            name_bytes_left -= len(path.encode(errors="replace"))
+            if name_bytes_left < 0:
                 return
             if (
                 content is None
-                or len(kept) >= caps.kept_files
-                or size + content.size > caps.kept_bytes
+                or len(output_files) >= settings.kept_files
+                or size + content.size > settings.kept_bytes
             ):
                 dropped.append(path)
                 continue
-            kept[path] = content
+            output_files[path] = content
             size += content.size
-            if (file := run.file(content)) is not None:
-                self._files[content.digest] = file
+            if (file := run.output_path(content)) is not None:
+                self._blob_paths[content.digest] = file
 
 
-def run_of(spec: Spec) -> type[ReplicaRun]:
-    """Return the kind of run that a task needs."""
+def run_class_for(spec: Spec) -> type[ReplicaRun]:
     if number_of_cases(spec):
-        return CasesRun
-    return CheckedRun if spec.interactor or checks.asked_of(spec) else ReplicaRun
+        return MultiCaseRun
+    return CheckedRun if spec.interactor or checks.plan_checks(spec) else ReplicaRun

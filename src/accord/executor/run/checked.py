@@ -1,7 +1,7 @@
-"""Runs with checks of their output, and runs for several cases; all others are those of ``run``.
+"""Runs whose output is checked, and the runs of their checkers.
 
-A judge in a box of its own (``judges``) looks at each output right after its run. The program's box is
-still there then, but nothing runs in it.
+The checker runs in its own sandbox right after the program. The program's sandbox still exists then, but
+nothing runs in it.
 """
 
 from __future__ import annotations
@@ -16,28 +16,37 @@ from pathlib import Path
 import msgspec
 
 from accord.core.grading import checks
-from accord.core.grading.checker_protocols import FEEDBACK, MOST_FEEDBACK, NEXT, JudgeAnswer
-from accord.core.grading.checks import Asked, Ruling
+from accord.core.grading.checker_protocols import (
+    FEEDBACK_DIR,
+    MAX_FEEDBACK_DIR_BYTES,
+    NEXT_PASS_INPUT_PATH,
+    CheckerOutput,
+)
+from accord.core.grading.checks import Check, CheckResult
 from accord.core.model.errors import Invalid
-from accord.core.model.replica import Phase, is_judging
+from accord.core.model.replica import Phase, is_comparison_number
 from accord.core.model.result import Content, Result, StepResult, Verdict
 from accord.core.model.spec import Step
-from accord.executor.cache.disk import pieces
+from accord.executor.cache.disk import read_fd_chunks
 from accord.executor.job_table import Job
-from accord.executor.run.checker_runner import FIRST_SLOT, JudgeRequest, OutputJudge, RunOutput
+from accord.executor.run.checker_runner import (
+    FIRST_CHECKER_SLOT,
+    CheckerRequest,
+    CheckerRunner,
+    RunOutput,
+)
 from accord.executor.run.interactor import Pipes
-from accord.executor.run.replica import ReplicaRun, Tools
-from accord.executor.spool import Capture
+from accord.executor.run.replica import ReplicaRun, RunContext
+from accord.executor.spool import OutputCapture
 from accord.ports.reports import Assignment
-from accord.ports.sandbox import Box, Command, Kept
+from accord.ports.sandbox import Command, OutputFile, Sandbox
 
-_PIECE = 1 << 20
-_MOST_FILES = 100_000
-"""Files and folders of a work directory that is saved."""
-JUDGES = "judge-"
-"""How files begin in which judges are saved once they are prepared."""
+_CHUNK_BYTES = 1 << 20
+_MAX_SNAPSHOT_FILES = 100_000
+"""Includes directories."""
+CHECKER_SNAPSHOT_PREFIX = "judge-"
 
-_FEEDBACK_FILES = 100
+_MAX_FEEDBACK_FILES = 100
 
 replace = msgspec.structs.replace
 
@@ -45,202 +54,235 @@ replace = msgspec.structs.replace
 class CheckedRun(ReplicaRun):
     """A run whose output is checked."""
 
-    def __init__(self, tools: Tools, slot: int, job: Job, assignment: Assignment) -> None:
-        super().__init__(tools, slot, job, assignment)
-        self._judges = OutputJudge(tools.sandbox.python, self._bytes_of, self._judge, self._broken)
-        self._saves_judges = False
-        """True if other cases have the same judges."""
+    def __init__(self, context: RunContext, slot: int, job: Job, assignment: Assignment) -> None:
+        super().__init__(context, slot, job, assignment)
+        self._checker_runner = CheckerRunner(
+            context.sandbox_provider.python,
+            self._read_content,
+            self._run_checker,
+            self._handle_checker_error,
+        )
+        self._snapshot_checkers = False
+        """True if other test cases use the same checkers."""
         self._points = 1.0
-        """The points of a right output."""
-        self.share = 1.0
-        """The part of them that it gets."""
+        """The points for a correct output."""
+        self.score_fraction = 1.0
+        """The fraction of the points that the output earned."""
         self._pipes: Pipes | None = None
-        """The pipes through which the program talks with an interactor."""
-        self._talk: Ruling | None = None
-        """The word of the interactor."""
-        self._written = b""
-        """The output that the interactor has written for a checker."""
-        self._stuck: str | None = None
-        """The reason why the box of a judge could not be emptied; None where it could."""
+        """The program's pipes to the interactor."""
+        self._interactor_result: CheckResult | None = None
+        self._interactor_output = b""
+        """What the interactor wrote for the checker."""
+        self._cleanup_error: str | None = None
+        """Why a checker's sandbox could not be cleaned up, or None."""
 
-    def _steps(self, box: Box) -> Result:
-        result = super()._steps(box)
-        if is_judging(self._assignment.number):
+    def _run_steps(self, sandbox: Sandbox) -> Result:
+        result = super()._run_steps(sandbox)
+        if is_comparison_number(self._assignment.number):
             return result
-        ruling = self._talk or Ruling(result.verdict)
-        asked = checks.asked_of(self._spec, self._points)
-        if ruling.verdict is Verdict.OK and asked:
-            self._enter(Phase.JUDGING)
-            ruling = self._amiss(asked, result.kept) or ruling
-        self.share = ruling.share
-        return replace(result, verdict=ruling.verdict, finding=ruling.finding)
+        check_result = self._interactor_result or CheckResult(result.verdict)
+        requested = checks.plan_checks(self._spec, self._points)
+        if check_result.verdict is Verdict.OK and requested:
+            self._enter_phase(Phase.JUDGING)
+            check_result = self._check_output(requested, result.kept) or check_result
+        self.score_fraction = check_result.share
+        return replace(result, verdict=check_result.verdict, finding=check_result.feedback)
 
-    def _step(self, box: Box, step: Step, phase: Phase, prefix: str) -> tuple[StepResult, Verdict]:
-        interactor, run = self._spec.interactor, super()._step
+    def _run_step(
+        self, sandbox: Sandbox, step: Step, phase: Phase, prefix: str
+    ) -> tuple[StepResult, Verdict]:
+        interactor, run_step = self._spec.interactor, super()._run_step
         if interactor is None or step is not self._spec.execute:
-            return run(box, step, phase, prefix)
+            return run_step(sandbox, step, phase, prefix)
 
-        def program(pipes: Pipes) -> tuple[StepResult, Verdict]:
+        def run_program(pipes: Pipes) -> tuple[StepResult, Verdict]:
             self._pipes = pipes
-            return run(box, replace(step, stdin=None), phase, prefix)
+            return run_step(sandbox, replace(step, stdin=None), phase, prefix)
 
-        ended, ruling, written = self._judges.talked(interactor, self._points, self._spec, program)
-        self._talk, self._written = ruling, written
-        return ended, ruling.verdict
+        step_result, check_result, interactor_output = self._checker_runner.interact(
+            interactor, self._points, self._spec, run_program
+        )
+        self._interactor_result, self._interactor_output = check_result, interactor_output
+        return step_result, check_result.verdict
 
-    def _command(self, step: Step, stdin: int | None) -> Command:
-        command = super()._command(step, stdin)
+    def _build_command(self, step: Step, stdin: int | None) -> Command:
+        command = super()._build_command(step, stdin)
         return replace(command, pipes=self._pipes) if self._pipes else command
 
-    def _amiss(self, asked: Sequence[Asked], kept: Mapping[str, Content]) -> Ruling | None:
-        """Return the first thing that the checks find wrong with the output."""
+    def _check_output(
+        self, requested: Sequence[Check], output_files: Mapping[str, Content]
+    ) -> CheckResult | None:
+        """Return the result of the first check that fails, or None."""
         stdout, stdin = self._streams["stdout"], self._spec.execute.stdin
-        output = RunOutput(stdin=stdin, stdout=stdout.pieces, size=stdout.size, kept=kept)
-        if self._talk:
-            output = replace(output, stdout=lambda: (self._written,), size=len(self._written))
-        return self._judges.found(asked, output)
+        output = RunOutput(
+            stdin=stdin, stdout=stdout.chunks, stdout_size=stdout.size, output_files=output_files
+        )
+        if self._interactor_result:
+            output = replace(
+                output,
+                stdout=lambda: (self._interactor_output,),
+                stdout_size=len(self._interactor_output),
+            )
+        return self._checker_runner.check(requested, output)
 
-    def _broken(self, error: Invalid) -> Ruling:
-        """Return the ruling on an output on which a check is at fault itself. Raises what that is."""
+    def _handle_checker_error(self, error: Invalid) -> CheckResult:
+        """Return the result to use when a check itself fails. By default, re-raise the error."""
         raise error
 
-    def _emptied(self, box: Box | None) -> str | None:
-        return super()._emptied(box) or self._stuck
+    def _clean_up(self, sandbox: Sandbox | None) -> str | None:
+        return super()._clean_up(sandbox) or self._cleanup_error
 
-    def _bytes_of(self, content: Content) -> Iterator[bytes]:
-        """Read a content, also one that the program has just left: that is not stored anywhere else yet."""
-        path = self._files.get(content.digest)
+    def _read_content(self, content: Content) -> Iterator[bytes]:
+        """Read a content, including a new output file that has not been uploaded yet."""
+        path = self._blob_paths.get(content.digest)
         if path is None:
-            yield from self._chunks(content)
+            yield from self._read_input(content)
             return
         with path.open("rb", buffering=0) as file:
-            yield from pieces(file.fileno())
+            yield from read_fd_chunks(file.fileno())
 
-    def _judge(self, judging: JudgeRequest) -> JudgeAnswer:
-        run = JudgeRun(self._tools, self._slot + FIRST_SLOT, self._job, self._assignment, judging)
-        if judging.spec.source is not None and self._saves_judges:
-            program = msgspec.json.encode((judging.spec.source, judging.spec.compile))
-            run.copy = self._folder / f"{JUDGES}{hashlib.sha256(program).hexdigest()}"
+    def _run_checker(self, request: CheckerRequest) -> CheckerOutput:
+        run = CheckerRun(
+            self._context, self._slot + FIRST_CHECKER_SLOT, self._job, self._assignment, request
+        )
+        if request.spec.source is not None and self._snapshot_checkers:
+            program = msgspec.json.encode((request.spec.source, request.spec.compile))
+            run.snapshot_path = (
+                self._spool_dir / f"{CHECKER_SNAPSHOT_PREFIX}{hashlib.sha256(program).hexdigest()}"
+            )
         try:
-            return run.judged()
+            return run.run_checker()
         finally:
-            self._stuck = self._stuck or run.stuck
+            self._cleanup_error = self._cleanup_error or run.cleanup_error
 
 
-class JudgeRun(ReplicaRun):
-    """The run of a judge, for a run whose output it looks at; ``judged`` is called once."""
+class CheckerRun(ReplicaRun):
+    """One run of a checker or interactor. Call ``run_checker`` once."""
 
     def __init__(
-        self, tools: Tools, slot: int, job: Job, assignment: Assignment, judging: JudgeRequest
+        self,
+        context: RunContext,
+        slot: int,
+        job: Job,
+        assignment: Assignment,
+        request: CheckerRequest,
     ) -> None:
-        task = replace(assignment.task, spec=judging.spec)
-        super().__init__(tools, slot, job, replace(assignment, task=task))
-        mounts = (*self._toolchain.mounts, *judging.mounts)
+        task = replace(assignment.task, spec=request.spec)
+        super().__init__(context, slot, job, replace(assignment, task=task))
+        mounts = (*self._toolchain.mounts, *request.mounts)
         self._toolchain = replace(self._toolchain, mounts=mounts)
-        self._judging = judging
+        self._request = request
         self._streams = {}
-        self.copy: Path | None = None
-        """The file by which the judge is prepared only once, though it judges several cases."""
-        self.stuck: str | None = None
-        """The reason why its box could not be emptied; None where it could."""
+        self.snapshot_path: Path | None = None
+        """Where the prepared checker is saved, so that it is prepared only once for all test cases."""
+        self.cleanup_error: str | None = None
+        """Why the sandbox could not be cleaned up, or None."""
 
-    def judged(self) -> JudgeAnswer:
-        """Run it. Raises what keeps it from running."""
+    def run_checker(self) -> CheckerOutput:
+        """Run the checker and clean up its sandbox. Raises if it cannot be run."""
         try:
-            if self.copy is not None and self.copy.exists():
-                self._saved = self.copy
-            self._box = self._open()
-            return self._judged(self._box)
+            if self.snapshot_path is not None and self.snapshot_path.exists():
+                self._restore_from = self.snapshot_path
+            self._sandbox = self._open_sandbox()
+            return self._prepare_and_execute(self._sandbox)
         finally:
-            self.stuck = self._emptied(self._box)
+            self.cleanup_error = self._clean_up(self._sandbox)
             for capture in self._streams.values():
                 capture.remove()
 
-    def _judged(self, box: Box) -> JudgeAnswer:
-        if self._saved is None:
-            verdict = self._prepare(box)[1]
+    def _prepare_and_execute(self, sandbox: Sandbox) -> CheckerOutput:
+        if self._restore_from is None:
+            verdict = self._prepare(sandbox)[1]
             if verdict is not Verdict.OK:
-                complained = self._head("compile_stderr")
-                return JudgeAnswer(verdict=verdict, step=None, said=b"", complained=complained)
-            if self.copy is not None:
-                save_directory(box, self.copy, self._disk)
-        for path, chunks in self._judging.files.items():
-            self._check_stop()
-            box.write(path, chunks())
-        self._judging.begins()
-        step, verdict = self._step(box, self._spec.execute, Phase.JUDGING, "")
-        return JudgeAnswer(
+                stderr = self._read_stream_start("compile_stderr")
+                return CheckerOutput(verdict=verdict, step=None, stdout=b"", stderr=stderr)
+            if self.snapshot_path is not None:
+                save_snapshot(sandbox, self.snapshot_path, self._disk_bytes)
+        for path, chunks in self._request.files.items():
+            self._raise_if_stopped()
+            sandbox.write(path, chunks())
+        self._request.on_start()
+        step, verdict = self._run_step(sandbox, self._spec.execute, Phase.JUDGING, "")
+        return CheckerOutput(
             verdict=verdict,
             step=step,
-            said=self._head("stdout"),
-            complained=self._head("stderr"),
-            left=self._left(box),
+            stdout=self._read_stream_start("stdout"),
+            stderr=self._read_stream_start("stderr"),
+            feedback_files=self._collect_feedback_files(sandbox),
         )
 
-    def _command(self, step: Step, stdin: int | None) -> Command:
-        command = super()._command(step, stdin)
+    def _build_command(self, step: Step, stdin: int | None) -> Command:
+        command = super()._build_command(step, stdin)
         return (
-            replace(command, pipes=self._judging.pipes) if step is self._spec.execute else command
+            replace(command, pipes=self._request.pipes) if step is self._spec.execute else command
         )
 
-    def _left(self, box: Box) -> dict[str, bytes]:
-        """Return the files that it was asked to leave, which are small."""
+    def _collect_feedback_files(self, sandbox: Sandbox) -> dict[str, bytes]:
+        """Return the checker's output files by path. Raises Invalid if the next input does not fit the
+        limit.
+        """
         if not self._spec.outputs:
             return {}
-        found: dict[str, bytes] = {}
-        for item in box.collect(self._spec.outputs, _FEEDBACK_FILES, MOST_FEEDBACK):
-            if isinstance(item, Kept):
-                found[item.path] = b"".join(item.chunks)
-            elif item == NEXT:  # without it the program would be right too early
+        files: dict[str, bytes] = {}
+        for item in sandbox.collect(
+            self._spec.outputs, _MAX_FEEDBACK_FILES, MAX_FEEDBACK_DIR_BYTES
+        ):
+            if isinstance(item, OutputFile):
+                files[item.path] = b"".join(item.chunks)
+            elif (
+                item == NEXT_PASS_INPUT_PATH
+            ):  # dropping it would accept the program before its last pass
                 raise Invalid(
-                    f"The files in {FEEDBACK} are larger than {MOST_FEEDBACK >> 20} MiB together. "
+                    f"The files in {FEEDBACK_DIR} are larger than "
+                    f"{MAX_FEEDBACK_DIR_BYTES >> 20} MiB together. "
                     "Write less.",
                     field="expected",
                 )
-        return found
+        return files
 
     @contextmanager
-    def _stdin(self, content: Content | None) -> Iterator[int | None]:
-        given = self._judging.stdin
-        if given is None:
-            with super()._stdin(content) as fd:
+    def _open_stdin(self, content: Content | None) -> Iterator[int | None]:
+        read_stdin = self._request.stdin
+        if read_stdin is None:
+            with super()._open_stdin(content) as fd:
                 yield fd
             return
-        fd = self._held(self._judging.size, given())
+        fd = self._create_anonymous_file(self._request.max_stdin_bytes, read_stdin())
         try:
             yield fd
         finally:
             os.close(fd)
 
-    def _head(self, name: str) -> bytes:
-        return self._streams[name].read(0, checks.SAID)
+    def _read_stream_start(self, name: str) -> bytes:
+        return self._streams[name].read(0, checks.MAX_CHECKER_OUTPUT_BYTES)
 
-    def _enter(self, phase: Phase) -> None:
-        """Whatever it is at, the task is being judged."""
+    def _enter_phase(self, phase: Phase) -> None:
+        """Do nothing: the checker's phases are not those of the task."""
 
-    def _is_recorded(self, step: Step) -> bool:  # noqa: ARG002 - of the class above
-        """Return False: users do not see what a judge does."""
+    def _should_record_exceptions(self, step: Step) -> bool:  # noqa: ARG002 - override
+        """Return False: a checker's exceptions are not shown to users."""
         return False
 
-    def _capture(self, name: str) -> Capture:
-        """Keep the judge's output apart from the program's: users do not see it."""
-        capture = self._streams[name] = Capture(
-            self._folder, f"judge_{self._slot}_{name}", unnoticed
+    def _open_capture(self, name: str) -> OutputCapture:
+        """Capture separately from the program's output, which users can see."""
+        capture = self._streams[name] = OutputCapture(
+            self._spool_dir, f"judge_{self._slot}_{name}", ignore_output
         )
         return capture
 
 
-def unnoticed() -> None:
-    """Do nothing when output comes, as nobody follows it."""
+def ignore_output() -> None:
+    """The output callback for streams that are not reported live."""
 
 
-def save_directory(box: Box, path: Path, disk: int) -> None:
-    """Save a work directory for other cases. Raises Invalid where it has too many files, or more bytes than
-    its ``disk`` holds: a file with holes can be of any length.
+def save_snapshot(sandbox: Sandbox, path: Path, max_bytes: int) -> None:
+    """Save a sandbox's work directory for other test cases.
+
+    Raises Invalid if it has too many files or more than ``max_bytes``: a sparse file can have any length.
     """
     path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-    fd, beside = tempfile.mkstemp(dir=path.parent)  # another case may do the same
+    fd, temp_path = tempfile.mkstemp(dir=path.parent)  # test cases may save concurrently
     with os.fdopen(fd, "wb") as file:
-        for piece in box.save(_MOST_FILES, disk):
-            file.write(piece)
-    Path(beside).rename(path)
+        for chunk in sandbox.save(_MAX_SNAPSHOT_FILES, max_bytes):
+            file.write(chunk)
+    Path(temp_path).rename(path)

@@ -1,8 +1,8 @@
-"""Judges whether a program's output has the form, and is the answer, that was asked for.
+"""Checks a program's output against the required format and the expected output.
 
-``core.grading.checks`` says what is asked and answered. Small texts are compared in this process; everything
-else is judged in a box (``accord.checker`` is the built-in judge). The run whose output is judged hands in
-how a box is run.
+``core.grading.checks`` defines the checks and their results. Small outputs are compared in this process.
+Everything else is checked in a sandbox, by the user's checker or the built-in ``accord.checker``. The
+caller supplies the function that runs a sandbox.
 """
 
 from __future__ import annotations
@@ -16,24 +16,23 @@ from pathlib import Path
 import msgspec
 
 from accord.core.grading import checker_protocols, checks
-from accord.core.grading.checker_protocols import JudgeAnswer
-from accord.core.grading.checks import Asked, Ruling
-from accord.core.grading.diff import ANSWERS, difference
+from accord.core.grading.checker_protocols import CheckerOutput
+from accord.core.grading.checks import Check, CheckResult
+from accord.core.grading.diff import DIFF_FUNCTIONS, first_difference
 from accord.core.model.errors import Invalid
-from accord.core.model.result import Content, Finding, StepResult, Verdict, content
-from accord.core.model.spec import Interactor, ProgramForm, Spec
-from accord.core.model.task import INLINE_STREAM
-from accord.core.scheduling.executor import MOST_SLOTS
-from accord.executor.run.interactor import Pipes, talked
+from accord.core.model.result import Content, Feedback, StepResult, Verdict, inline_content
+from accord.core.model.spec import CheckerProgram, Interactor, Spec
+from accord.core.model.task import MAX_INLINE_STREAM_BYTES
+from accord.core.scheduling.executor import MAX_SLOTS
+from accord.executor.run.interactor import Pipes, run_interaction
 from accord.ports.sandbox import Mount
 
-FIRST_SLOT = MOST_SLOTS
-"""Judges have boxes of their own, in slots from here on, where no program that is judged ever was."""
+FIRST_CHECKER_SLOT = MAX_SLOTS
+"""Checkers use slots from this number on, which submitted programs never use."""
 
-_SHOWN = "/accord"
-"""The folder of the built-in judge in its box."""
-_JUDGE = f"{_SHOWN}/accord/checker/main.py"
-_PARTS = (
+_CHECKER_MOUNT_POINT = "/accord"
+_BUILTIN_CHECKER_PATH = f"{_CHECKER_MOUNT_POINT}/accord/checker/main.py"
+_CHECKER_PACKAGES = (
     "accord",
     "jsonschema",
     "jsonschema_specifications",
@@ -43,15 +42,15 @@ _PARTS = (
     "typing_extensions",
 )
 
-Bytes = Callable[[], Iterable[bytes]]
-"""Some bytes, as often as they are asked for."""
+ChunkSource = Callable[[], Iterable[bytes]]
+"""Returns the same bytes, in chunks, on every call."""
 
 
-def _unnoticed() -> None:
+def _do_nothing() -> None:
     return
 
 
-def _once(data: bytes) -> tuple[bytes]:
+def _single_chunk(data: bytes) -> tuple[bytes]:
     return (data,)
 
 
@@ -59,206 +58,245 @@ class RunOutput(msgspec.Struct, frozen=True, kw_only=True):
     """The output of one run."""
 
     stdin: Content | None
-    stdout: Bytes
-    size: int
-    """Bytes of stdout."""
-    kept: Mapping[str, Content]
+    stdout: ChunkSource
+    stdout_size: int
+    """In bytes."""
+    output_files: Mapping[str, Content]
 
 
-class JudgeRequest(msgspec.Struct, frozen=True, kw_only=True):
-    """A run of a judge."""
+class CheckerRequest(msgspec.Struct, frozen=True, kw_only=True):
+    """What to run as a checker or interactor, and its inputs."""
 
     spec: Spec
-    files: Mapping[str, Bytes]
-    """The files that are judged, by their path in the work directory."""
-    stdin: Bytes | None = None
-    """Its standard input, of at most ``size`` bytes."""
-    size: int = 0
+    files: Mapping[str, ChunkSource]
+    """The files to check, by path in the work directory."""
+    stdin: ChunkSource | None = None
+    """Standard input, of at most ``max_stdin_bytes``."""
+    max_stdin_bytes: int = 0
     pipes: Pipes | None = None
-    """The pipes of an interactor, in the place of stdin and stdout."""
-    begins: Callable[[], None] = _unnoticed
-    """Called right before it begins."""
+    """An interactor's pipes, which replace stdin and stdout."""
+    on_start: Callable[[], None] = _do_nothing
+    """Called just before the checker starts."""
     mounts: tuple[Mount, ...] = ()
 
 
-class OutputJudge:
-    """Judges the outputs of one run. ``python`` is that of the boxes, ``read`` gives a content's bytes."""
+class CheckerRunner:
+    """Checks the outputs of one run.
+
+    Args:
+        python: the Python interpreter in sandboxes.
+        read: returns the bytes of a content.
+        run: runs a checker in a sandbox.
+        on_checker_error: returns the result to use when a check itself fails, or raises.
+    """
 
     def __init__(
         self,
         python: str,
         read: Callable[[Content], Iterable[bytes]],
-        run: Callable[[JudgeRequest], JudgeAnswer],
-        broken: Callable[[Invalid], Ruling],
+        run: Callable[[CheckerRequest], CheckerOutput],
+        on_checker_error: Callable[[Invalid], CheckResult],
     ) -> None:
         self._python = python
         self._read = read
         self._run = run
-        self._broken = broken
-        """Says what an output gets on which a check is at fault itself, or raises."""
-        self._feedback: dict[str, Bytes] = {}
-        """The files that an output validator has left for its next pass."""
+        self._on_checker_error = on_checker_error
+        self._feedback_files: dict[str, ChunkSource] = {}
+        """The files that the checker left for its next pass."""
         self._passes = 0
-        self.again: Content | None = None
-        """The input with which the program is to run once more, if all else is right."""
+        self.next_input: Content | None = None
+        """The input for the program's next pass, if the checker asked for one."""
 
-    def found(self, asked: Sequence[Asked], output: RunOutput) -> Ruling | None:
-        """Return the first thing that is wrong with an output; None where all is right.
+    def check(self, requested: Sequence[Check], output: RunOutput) -> CheckResult | None:
+        """Return the result of the first check that fails, or None.
 
-        Raises Invalid where a check is at fault itself, and what running a box raises.
+        If a check itself is faulty, ``on_checker_error`` decides; it may raise Invalid. Sandbox errors
+        propagate.
         """
         try:
-            found = (
-                self._lacking(group, output) or self._told(group, output)
-                for group in checks.together(asked)
+            results = (
+                self._check_files_exist(group, output) or self._check_group(group, output)
+                for group in checks.group_by_checker(requested)
             )
-            return next((one for one in found if one is not None), None)
+            return next((result for result in results if result is not None), None)
         except Invalid as error:
-            return self._broken(error)
+            return self._on_checker_error(error)
 
-    def talked(
+    def interact(
         self,
         interactor: Interactor,
         points: float,
         spec: Spec,
-        program: Callable[[Pipes], tuple[StepResult, Verdict]],
-    ) -> tuple[StepResult, Ruling, bytes]:
-        """Have a program and its interactor talk. Return the end of the program, the ruling, and the output
-        that the interactor has written for a checker. Raises what ``found`` does.
+        run_program: Callable[[Pipes], tuple[StepResult, Verdict]],
+    ) -> tuple[StepResult, CheckResult, bytes]:
+        """Run a program against its interactor. Raises the same errors as ``check``.
+
+        Return the program's step result, the check result, and what the interactor wrote for the checker.
         """
-        stdin, answer = spec.execute.stdin, spec.expected.text if spec.expected else None
-        checker = checker_protocols.checker_of(interactor, spec.execute.limits.wall)
-        one = Asked(check=checker, answers=True, talks=True, points=points)
+        stdin, expected = spec.execute.stdin, spec.expected.text if spec.expected else None
+        checker = checker_protocols.interactor_as_checker(interactor, spec.execute.limits.wall)
+        check = Check(config=checker, checks_correctness=True, is_interactor=True, points=points)
         files = {
-            checker_protocols.INPUT: self._reader(stdin),
-            checker_protocols.ANSWER: self._reader(answer),
+            checker_protocols.INPUT_PATH: self._chunk_source(stdin),
+            checker_protocols.EXPECTED_OUTPUT_PATH: self._chunk_source(expected),
         }
-        files |= checker_protocols.folder_of(checker) | self._feedback
-        size = sum(content.size for content in (stdin, answer) if content)
-        call = checker_protocols.call_of_interactor(checker, size)
+        files |= checker_protocols.feedback_dir_placeholder(checker) | self._feedback_files
+        size = sum(content.size for content in (stdin, expected) if content)
+        interactor_spec = checker_protocols.interactor_spec(checker, size)
 
-        def interact(pipes: Pipes, begins: Callable[[], None]) -> JudgeAnswer:
-            return self._run(JudgeRequest(spec=call, files=files, pipes=pipes, begins=begins))
-
-        talk = talked(program, interact)
-        written = talk.answer.left.get(checks.output_of(checker), b"")
-        try:
-            ruling = checker_protocols.ruling_of_talk(one, checker, talk)
-            if ruling.verdict is Verdict.OK:
-                self._passed(one, checker, talk.answer)
-        except Invalid as error:
-            ruling = self._broken(error)
-        return talk.step, ruling, written
-
-    def _lacking(self, group: Sequence[Asked], output: RunOutput) -> Ruling | None:
-        lacks = (one for one in group if one.check.file and one.check.file not in output.kept)
-        first = next(lacks, None)
-        return checks.missing(first) if first else None
-
-    def _told(self, group: Sequence[Asked], output: RunOutput) -> Ruling | None:
-        program = group[0].program
-        if program is not None:
-            return self._by_program(group[0], program, output)
-        if len(group) == 1 and _small(group[0], output):
-            return self._here(group[0], output)
-        return self._built_in(group, output)
-
-    def _here(self, one: Asked, output: RunOutput) -> Ruling | None:
-        answer = b"".join(self._read(one.answer)) if one.answer else b""
-        try:
-            found = difference(one.type, one.options, answer, self._whole(one, output))
-        except ValueError as error:
-            raise Invalid(
-                f"The check {one.type} cannot be made: {error}", field="expected"
-            ) from error
-        return Ruling(Verdict.WRONG_ANSWER, Finding(check=one.type, **found)) if found else None
-
-    def _whole(self, one: Asked, output: RunOutput) -> bytes:
-        kept = output.kept[one.check.file] if one.check.file else None
-        return b"".join(output.stdout() if kept is None else self._read(kept))
-
-    def _built_in(self, group: Sequence[Asked], output: RunOutput) -> Ruling | None:
-        files = self._files(group, output)
-        for number, one in enumerate(group):
-            if one.answer is not None:
-                files[checks.answer_at(number)] = self._reader(one.answer)
-        question = checks.asking(group)
-        files[checks.ASKED] = lambda: (question,)
-        spec = checks.built_in(self._python, _JUDGE, _size(group, output))
-        judged = self._run(JudgeRequest(spec=spec, files=files, mounts=_parts()))
-        return checks.heard(group, judged.step or StepResult(), judged.said, judged.complained)
-
-    def _by_program(self, one: Asked, program: ProgramForm, output: RunOutput) -> Ruling | None:
-        files = self._files((one,), output, whole=True)
-        files[checker_protocols.ANSWER] = self._reader(one.answer)
-        files |= checker_protocols.folder_of(program) | self._feedback
-        stdin = files[checks.output_of(program)] if program.protocol == "kattis" else None
-        size = _size((one,), output)
-        spec = checker_protocols.call_of(program, size)
-        judged = self._run(JudgeRequest(spec=spec, files=files, stdin=stdin, size=size))
-        found = checker_protocols.ruling_of(one, program, judged)
-        self._passed(one, program, judged)
-        return found
-
-    def _passed(self, one: Asked, program: ProgramForm, judged: JudgeAnswer) -> None:
-        """Take what a judge has left for the next pass. Raises Invalid where there may be none."""
-        left = dict(judged.left)
-        wanted = left.pop(checker_protocols.NEXT, None)
-        self._feedback = {path: partial(_once, data) for path, data in left.items()}
-        self._passes += 1
-        self.again = None if wanted is None else content(wanted)
-        if self.again and self._passes >= program.passes:
-            raise Invalid(
-                f"The program in {one.field} wants pass {self._passes + 1}. Set passes in {one.field}, or "
-                "correct the program.",
-                field=f"{one.field}.passes",
+        def run_interactor(pipes: Pipes, on_start: Callable[[], None]) -> CheckerOutput:
+            return self._run(
+                CheckerRequest(spec=interactor_spec, files=files, pipes=pipes, on_start=on_start)
             )
 
-    def _files(
-        self, group: Sequence[Asked], output: RunOutput, *, whole: bool = False
-    ) -> dict[str, Bytes]:
-        """Return the outputs that the checks look at; for a user's judge the ``whole`` of them, with the
-        input.
-        """
-        wanted = set(output.kept) if whole else {one.check.file for one in group if one.check.file}
+        interaction = run_interaction(run_program, run_interactor)
+        interactor_output = interaction.interactor_output.feedback_files.get(
+            checks.output_path(checker), b""
+        )
+        try:
+            result = checker_protocols.grade_interaction(check, checker, interaction)
+            if result.verdict is Verdict.OK:
+                self._prepare_next_pass(check, checker, interaction.interactor_output)
+        except Invalid as error:
+            result = self._on_checker_error(error)
+        return interaction.step, result, interactor_output
+
+    def _check_files_exist(self, group: Sequence[Check], output: RunOutput) -> CheckResult | None:
+        missing = (
+            check
+            for check in group
+            if check.config.file and check.config.file not in output.output_files
+        )
+        first = next(missing, None)
+        return checks.missing_file_result(first) if first else None
+
+    def _check_group(self, group: Sequence[Check], output: RunOutput) -> CheckResult | None:
+        program = group[0].program
+        if program is not None:
+            return self._run_custom_checker(group[0], program, output)
+        if len(group) == 1 and _can_compare_in_process(group[0], output):
+            return self._compare_in_process(group[0], output)
+        return self._run_builtin_checker(group, output)
+
+    def _compare_in_process(self, check: Check, output: RunOutput) -> CheckResult | None:
+        expected = b"".join(self._read(check.expected_output)) if check.expected_output else b""
+        try:
+            mismatch = first_difference(
+                check.type, check.options, expected, self._read_output(check, output)
+            )
+        except ValueError as error:
+            raise Invalid(
+                f"The check {check.type} cannot be made: {error}", field="expected"
+            ) from error
+        return (
+            CheckResult(Verdict.WRONG_ANSWER, Feedback(check=check.type, **mismatch))
+            if mismatch
+            else None
+        )
+
+    def _read_output(self, check: Check, output: RunOutput) -> bytes:
+        output_file = output.output_files[check.config.file] if check.config.file else None
+        return b"".join(output.stdout() if output_file is None else self._read(output_file))
+
+    def _run_builtin_checker(self, group: Sequence[Check], output: RunOutput) -> CheckResult | None:
+        files = self._checker_files(group, output)
+        for number, check in enumerate(group):
+            if check.expected_output is not None:
+                files[checks.expected_output_path(number)] = self._chunk_source(
+                    check.expected_output
+                )
+        checker_input = checks.encode_checker_input(group)
+        files[checks.CHECKER_INPUT_PATH] = lambda: (checker_input,)
+        spec = checks.builtin_checker_spec(
+            self._python, _BUILTIN_CHECKER_PATH, _checker_input_bytes(group, output)
+        )
+        run = self._run(CheckerRequest(spec=spec, files=files, mounts=_builtin_checker_mounts()))
+        return checks.parse_checker_output(group, run.step or StepResult(), run.stdout, run.stderr)
+
+    def _run_custom_checker(
+        self, check: Check, program: CheckerProgram, output: RunOutput
+    ) -> CheckResult | None:
+        files = self._checker_files((check,), output, everything=True)
+        files[checker_protocols.EXPECTED_OUTPUT_PATH] = self._chunk_source(check.expected_output)
+        files |= checker_protocols.feedback_dir_placeholder(program) | self._feedback_files
+        stdin = files[checks.output_path(program)] if program.protocol == "kattis" else None
+        size = _checker_input_bytes((check,), output)
+        spec = checker_protocols.checker_spec(program, size)
+        run = self._run(CheckerRequest(spec=spec, files=files, stdin=stdin, max_stdin_bytes=size))
+        result = checker_protocols.parse_custom_checker_output(check, program, run)
+        self._prepare_next_pass(check, program, run)
+        return result
+
+    def _prepare_next_pass(self, check: Check, program: CheckerProgram, run: CheckerOutput) -> None:
+        """Keep the checker's files for the next pass. Raises Invalid if it asks for too many passes."""
+        files = dict(run.feedback_files)
+        next_input = files.pop(checker_protocols.NEXT_PASS_INPUT_PATH, None)
+        self._feedback_files = {path: partial(_single_chunk, data) for path, data in files.items()}
+        self._passes += 1
+        self.next_input = None if next_input is None else inline_content(next_input)
+        if self.next_input and self._passes >= program.passes:
+            raise Invalid(
+                f"The program in {check.field} wants pass {self._passes + 1}. Set passes in "
+                f"{check.field}, or correct the program.",
+                field=f"{check.field}.passes",
+            )
+
+    def _checker_files(
+        self, group: Sequence[Check], output: RunOutput, *, everything: bool = False
+    ) -> dict[str, ChunkSource]:
+        """Return the outputs that the checks read. With ``everything``, return all outputs and the input."""
+        paths = (
+            set(output.output_files)
+            if everything
+            else {check.config.file for check in group if check.config.file}
+        )
         files = {
-            f"{checks.RESULTS}/outputs/{path}": self._reader(output.kept[path]) for path in wanted
+            f"{checks.RESULTS_DIR}/outputs/{path}": self._chunk_source(output.output_files[path])
+            for path in paths
         }
-        if whole or any(not one.check.file for one in group):
-            files[f"{checks.RESULTS}/stdout"] = output.stdout
-        if whole:
-            files[checker_protocols.INPUT] = self._reader(output.stdin)
+        if everything or any(not check.config.file for check in group):
+            files[f"{checks.RESULTS_DIR}/stdout"] = output.stdout
+        if everything:
+            files[checker_protocols.INPUT_PATH] = self._chunk_source(output.stdin)
         return files
 
-    def _reader(self, content: Content | None) -> Bytes:
+    def _chunk_source(self, content: Content | None) -> ChunkSource:
         return (lambda: self._read(content)) if content else tuple
 
 
-def _small(one: Asked, output: RunOutput) -> bool:
-    """Return whether the check only compares texts that are short enough to lie in a document."""
-    if one.type not in ANSWERS or not one.answers or one.answer is None:
+def _can_compare_in_process(check: Check, output: RunOutput) -> bool:
+    """Return whether the check only compares two outputs that are small enough to inline."""
+    if (
+        check.type not in DIFF_FUNCTIONS
+        or not check.checks_correctness
+        or check.expected_output is None
+    ):
         return False
-    size = output.kept[one.check.file].size if one.check.file else output.size
-    return max(size, one.answer.size) <= INLINE_STREAM
+    size = output.output_files[check.config.file].size if check.config.file else output.stdout_size
+    return max(size, check.expected_output.size) <= MAX_INLINE_STREAM_BYTES
 
 
-def _size(group: Sequence[Asked], output: RunOutput) -> int:
-    """Return how many bytes the judge may read."""
-    answers = sum(one.answer.size for one in group if one.answer)
-    stdin = output.stdin.size if output.stdin else 0
-    return output.size + answers + stdin + sum(content.size for content in output.kept.values())
+def _checker_input_bytes(group: Sequence[Check], output: RunOutput) -> int:
+    expected_bytes = sum(check.expected_output.size for check in group if check.expected_output)
+    stdin_bytes = output.stdin.size if output.stdin else 0
+    return (
+        output.stdout_size
+        + expected_bytes
+        + stdin_bytes
+        + sum(content.size for content in output.output_files.values())
+    )
 
 
 @functools.cache
-def _parts() -> tuple[Mount, ...]:
-    """Return the mounts of the built-in judge and its libraries, from where they are installed."""
-    places = (place for name in _PARTS for place in _places(name))
-    return tuple(Mount(source=str(p), target=f"{_SHOWN}/{p.name}") for p in places)
+def _builtin_checker_mounts() -> tuple[Mount, ...]:
+    """Return mounts for the installed built-in checker and its dependencies."""
+    paths = (path for name in _CHECKER_PACKAGES for path in _installed_paths(name))
+    return tuple(Mount(source=str(p), target=f"{_CHECKER_MOUNT_POINT}/{p.name}") for p in paths)
 
 
-def _places(name: str) -> Iterator[Path]:
-    found = importlib.util.find_spec(name)
-    if found is not None and found.submodule_search_locations:
-        yield Path(found.submodule_search_locations[0])
-    elif found is not None and found.origin:
-        yield Path(found.origin)
+def _installed_paths(name: str) -> Iterator[Path]:
+    module_spec = importlib.util.find_spec(name)
+    if module_spec is not None and module_spec.submodule_search_locations:
+        yield Path(module_spec.submodule_search_locations[0])
+    elif module_spec is not None and module_spec.origin:
+        yield Path(module_spec.origin)

@@ -1,8 +1,8 @@
-"""A program and an interactor that talk: each runs in a box of its own, and two pipes join them.
+"""Runs a program and an interactor in separate sandboxes, connected by two pipes.
 
-The pipes are the kernel's, and no byte of them goes through this process. But it holds their ends too, and
-lets one side see that the other is over only once it knows that itself. So it is certain who ended first: no
-program fails because its interactor was over, and no interactor misses an answer of a program that was not.
+No data passes through this process, but it holds the pipe ends open, and lets one side see EOF only after
+it has itself seen the other side exit. That makes it certain which side exited first, so neither is blamed
+for a failure that the other's exit caused.
 """
 
 from __future__ import annotations
@@ -15,24 +15,24 @@ from concurrent.futures import Future, ThreadPoolExecutor, wait
 from threading import Event
 from types import TracebackType
 
-from accord.core.grading.checker_protocols import JudgeAnswer, Talk
+from accord.core.grading.checker_protocols import CheckerOutput, InteractionResult
 from accord.core.model.result import StepResult, Verdict
 
-_GRACE = 0.2
-"""Seconds for an interactor to end by itself after a program that failed: what it said may be the reason."""
-_PIECE = 1 << 20
+_INTERACTOR_GRACE_SECONDS = 0.2
+"""Time for the interactor to exit after the program fails, because its verdict may explain the failure."""
+_CHUNK_BYTES = 1 << 20
 
 Pipes = tuple[int, int]
-"""What a program reads, and what it writes to."""
+"""The file descriptors that a program reads from and writes to."""
 
 
 class Pipe:
-    """One direction of a talk."""
+    """One direction of an interaction."""
 
     def __init__(self) -> None:
-        self.reads, self.writes = os.pipe()
-        # opened anew, as a program can change how the one that it has is read
-        self._rest = os.open(f"/proc/self/fd/{self.reads}", os.O_RDONLY | os.O_CLOEXEC)
+        self.read_fd, self.write_fd = os.pipe()
+        # A separate open file description: the program can change the flags of the one it inherits.
+        self._drain_fd = os.open(f"/proc/self/fd/{self.read_fd}", os.O_RDONLY | os.O_CLOEXEC)
 
     def __enter__(self) -> Pipe:
         return self
@@ -43,62 +43,67 @@ class Pipe:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        os.close(self.reads)
-        os.close(self._rest)
+        os.close(self.read_fd)
+        os.close(self._drain_fd)
 
-    def unread(self) -> int:
-        """Return how many bytes were written and not read."""
-        return int.from_bytes(fcntl.ioctl(self._rest, termios.FIONREAD, bytes(4)), "little")
+    def unread_bytes(self) -> int:
+        return int.from_bytes(fcntl.ioctl(self._drain_fd, termios.FIONREAD, bytes(4)), "little")
 
-    def end(self) -> None:
-        """Let the reader see the end, as the writer is over. To be called once."""
-        os.close(self.writes)
+    def close_write_end(self) -> None:
+        """Signal EOF to the reader after the writer has exited. Call once."""
+        os.close(self.write_fd)
 
-    def drop_rest(self) -> None:
-        """Throw away all that comes until the writer is over. The reader is, and that shall neither hold
-        up the writer nor end it.
-        """
-        nowhere = os.open(os.devnull, os.O_WRONLY | os.O_CLOEXEC)
+    def drain(self) -> None:
+        """Discard data until EOF, so that the reader's exit neither blocks nor kills the writer."""
+        devnull = os.open(os.devnull, os.O_WRONLY | os.O_CLOEXEC)
         try:
-            while os.splice(self._rest, nowhere, _PIECE):
+            while os.splice(self._drain_fd, devnull, _CHUNK_BYTES):
                 pass
         finally:
-            os.close(nowhere)
+            os.close(devnull)
 
 
-def talked(
+def run_interaction(
     program: Callable[[Pipes], tuple[StepResult, Verdict]],
-    interactor: Callable[[Pipes, Callable[[], None]], JudgeAnswer],
-) -> Talk:
-    """Run both at once, and return how they ended. The interactor also gets what it calls when it begins:
-    only then does the program. Raises what either raises.
+    interactor: Callable[[Pipes, Callable[[], None]], CheckerOutput],
+) -> InteractionResult:
+    """Run both sides concurrently and return their outcomes. Exceptions from either side propagate.
+
+    The program starts only when the interactor calls the callback that it is given.
     """
-    with Pipe() as asks, Pipe() as answers, ThreadPoolExecutor(2, "interactor") as pool:
-        begins = Event()
-        other = pool.submit(interactor, (answers.reads, asks.writes), begins.set)
-        other.add_done_callback(lambda _: begins.set())
+    with Pipe() as to_program, Pipe() as to_interactor, ThreadPoolExecutor(2, "interactor") as pool:
+        started = Event()
+        interactor_future = pool.submit(
+            interactor, (to_interactor.read_fd, to_program.write_fd), started.set
+        )
+        interactor_future.add_done_callback(lambda _: started.set())
 
-        def follow() -> None:
-            wait([other])
-            asks.end()
-            answers.drop_rest()
+        def drain_after_interactor() -> None:
+            wait([interactor_future])
+            to_program.close_write_end()
+            to_interactor.drain()
 
-        pool.submit(follow)
+        pool.submit(drain_after_interactor)
         step, verdict = StepResult(), Verdict.OK
         try:
-            begins.wait()
-            if not _is_broken(other):
-                step, verdict = program((asks.reads, answers.writes))
+            started.wait()
+            if not _failed_to_start(interactor_future):
+                step, verdict = program((to_program.read_fd, to_interactor.write_fd))
             if verdict is not Verdict.OK:
-                wait([other], _GRACE)
-            first, unread = not other.done(), answers.unread()
+                wait([interactor_future], _INTERACTOR_GRACE_SECONDS)
+            program_first, unread = not interactor_future.done(), to_interactor.unread_bytes()
         finally:
-            answers.end()
-            asks.drop_rest()
-        return Talk(step=step, verdict=verdict, first=first, unread=unread, answer=other.result())
+            to_interactor.close_write_end()
+            to_program.drain()
+        return InteractionResult(
+            step=step,
+            verdict=verdict,
+            program_exited_first=program_first,
+            unread_bytes=unread,
+            interactor_output=interactor_future.result(),
+        )
 
 
-def _is_broken(interactor: Future[JudgeAnswer]) -> bool:
-    """Return whether it has ended before it could begin."""
-    ended = interactor.done()
-    return ended and (interactor.exception() is not None or interactor.result().step is None)
+def _failed_to_start(interactor: Future[CheckerOutput]) -> bool:
+    done = interactor.done()
+    return done and (interactor.exception() is not None or interactor.result().step is None)

@@ -1,8 +1,8 @@
-"""One replica from its assignment to its end: fetch, compile, run, collect, empty the box.
+"""Runs one replica: fetch inputs, compile, execute, collect outputs and clean up the sandbox.
 
-Three outcomes are kept apart: the box ran the programs to a verdict (a Result, however they ended),
-the run could not be done (a Failure, tried again elsewhere save for bad input), or it was stopped
-from outside. The box is seen empty before any of them is told.
+There are three outcomes: a Result (the programs ran to a verdict, good or bad), a Failure (the run could
+not be carried out, and is retried elsewhere unless the input is bad), or an external stop. The sandbox is
+verified to be empty before any of them is reported.
 """
 
 from __future__ import annotations
@@ -22,15 +22,15 @@ import msgspec
 
 from accord import logs
 from accord.config import SandboxSettings
-from accord.core.lifecycle.admission import preset_used
+from accord.core.lifecycle.admission import active_preset
 from accord.core.model.errors import Corrupt, Invalid, JudgeBroke, NotFound, SandboxError
-from accord.core.model.failures import VERDICTS, read_record
+from accord.core.model.failures import VERDICT_BY_LIMIT, parse_exception_info
 from accord.core.model.ids import Digest
-from accord.core.model.languages import AIDS, PRESETS
-from accord.core.model.masking import Masker
-from accord.core.model.replica import Phase, is_judging
+from accord.core.model.languages import HELPER_DIR, PRESETS
+from accord.core.model.masking import SecretMasker
+from accord.core.model.replica import Phase, is_comparison_number
 from accord.core.model.result import (
-    EMPTY,
+    EMPTY_CONTENT,
     Content,
     ErrorClass,
     Failure,
@@ -39,436 +39,497 @@ from accord.core.model.result import (
     Verdict,
 )
 from accord.core.model.spec import Step, env_of, secrets_of
-from accord.core.model.task import INLINE_STREAM, quorum_of
-from accord.core.model.user import AUDITOR
-from accord.core.scheduling.executor import base_of
+from accord.core.model.task import MAX_INLINE_STREAM_BYTES, quorum_of
+from accord.core.model.user import AUDIT_USER
+from accord.core.scheduling.executor import toolchain_language
 from accord.executor.cache.compiled import CompileCache
 from accord.executor.cache.disk import SharedCall, Stopped
-from accord.executor.cache.environments import EnvironmentFolder, variables
-from accord.executor.cache.inputs import Inputs
-from accord.executor.cache.precompiled import Libraries, aid
-from accord.executor.job_table import Job, JobTable, StopReason, without_result
-from accord.executor.spool import Capture, Spool
-from accord.executor.toolchains import Toolchain, Toolchains, environment, fitted, go_limit
-from accord.ports.reports import Assignment, Finished
-from accord.ports.sandbox import Box, Command, Kept, Mount, ProgramFiles, Ran, Sandbox
-from accord.sandbox.command import SEALS
-from accord.sandbox.guest.unzip import LARGEST_TEXT, can_run, settled, write_all
-from accord.sandbox.launch.mounts import STDIN
+from accord.executor.cache.environments import EnvironmentCache, environment_variables
+from accord.executor.cache.inputs import InputFetcher
+from accord.executor.cache.precompiled import LibraryCache, read_support_file
+from accord.executor.job_table import Job, JobTable, StopReason, finished_without_running
+from accord.executor.spool import OutputCapture, Spool
+from accord.executor.toolchains import (
+    Toolchain,
+    Toolchains,
+    add_runtime_flags,
+    go_memory_env,
+    sandbox_env,
+)
+from accord.ports.reports import Assignment, FinishedReplica
+from accord.ports.sandbox import (
+    Command,
+    CommandResult,
+    Mount,
+    OutputFile,
+    ProgramFiles,
+    Sandbox,
+    SandboxProvider,
+)
+from accord.sandbox.command import IMMUTABLE_SEALS
+from accord.sandbox.guest.unzip import (
+    MAX_TEXT_BYTES,
+    looks_executable,
+    normalize_if_source,
+    write_all,
+)
+from accord.sandbox.launch.mounts import STDIN_MEMFD_NAME
 
-NAMES = 128 << 10
-"""Bytes of the names of output files, kept or passed over: they lie in the task's document. What
-comes after that is passed over, which ``…`` says.
+MAX_OUTPUT_NAME_BYTES = 128 << 10
+"""The total for all output file names, including dropped ones, because the task document stores them.
+Further files are dropped and listed as ``…``.
 """
 
-_SMALL_STDIN = 64 << 20
-"""Bytes of stdin that are kept in memory while the program runs, which can seek in them. More goes to a file,
-from which it gets a pipe."""
-_LIVE = {"PYTHONUNBUFFERED": "1", "PERL5OPT": "-M5;$|=1"}
-"""Variables by which interpreters print each line at once."""
-_LINES = {"_STDBUF_O": "L"}
-"""The same for the C library, if the library of ``stdbuf`` is loaded."""
+_MAX_MEMORY_STDIN_BYTES = 64 << 20
+"""Stdin up to this size is held in memory and is seekable. Larger input is piped from a file."""
+_UNBUFFERED_ENV = {"PYTHONUNBUFFERED": "1", "PERL5OPT": "-M5;$|=1"}
+"""Makes interpreters flush every line."""
+_STDBUF_ENV = {"_STDBUF_O": "L"}
+"""Makes libc flush every line, if the ``stdbuf`` library is preloaded."""
 
-_SHORT_OF = frozenset(
+_RESOURCE_ERRNOS = frozenset(
     {errno.ENOSPC, errno.EDQUOT, errno.ENOMEM, errno.EMFILE, errno.ENFILE, errno.EAGAIN}
 )
 
-_log = logs.get("executor.run")
+_log = logs.get_logger("executor.run")
 
 
-def verdict_of(ran: Ran, failed: Verdict) -> Verdict:
-    """Return the verdict of a step. ``failed`` is the verdict for an exit code or signal of its own.
+def verdict_of(result: CommandResult, failure_verdict: Verdict) -> Verdict:
+    """Return a step's verdict; ``failure_verdict`` if it exits nonzero or is killed by a signal.
 
-    A limit goes first: a program whose children were killed for memory may well exit 0. Limits on
-    processes and open files only explain how the program came to fail.
+    An exceeded limit takes precedence: a program whose children were OOM-killed may still exit 0. Limits
+    on processes and open files only explain a failure and have no verdict of their own.
     """
-    if ran.limit is not None and ran.limit in VERDICTS:
-        return VERDICTS[ran.limit]
-    return Verdict.OK if ran.exit_code == 0 else failed
+    if result.limit is not None and result.limit in VERDICT_BY_LIMIT:
+        return VERDICT_BY_LIMIT[result.limit]
+    return Verdict.OK if result.exit_code == 0 else failure_verdict
 
 
-class Tools(msgspec.Struct, frozen=True, kw_only=True):
-    """The parts of an executor that every run uses."""
+class RunContext(msgspec.Struct, frozen=True, kw_only=True):
+    """The executor components that every run uses."""
 
-    sandbox: Sandbox
-    inputs: Inputs
+    sandbox_provider: SandboxProvider
+    inputs: InputFetcher
     compile_cache: CompileCache
     spool: Spool
     toolchains: Toolchains
-    libraries: Libraries
-    environments: EnvironmentFolder
+    libraries: LibraryCache
+    environments: EnvironmentCache
     jobs: JobTable
     settings: SandboxSettings
 
 
-class RunEnd(msgspec.Struct, frozen=True, kw_only=True):
-    """The end of a run."""
+class RunOutcome(msgspec.Struct, frozen=True, kw_only=True):
+    """The outcome of a run, and whether its slot can be reused."""
 
-    finished: Finished
+    finished: FinishedReplica
     files: dict[Digest, Path] = {}
     """The files that hold the blobs of a result."""
     reusable: bool = True
-    """False where the box could not be emptied: the slot must not be used again."""
+    """False if the sandbox could not be cleaned up."""
 
 
 class ReplicaRun:
-    """The run of one job on one slot; ``end`` is called once, and never raises."""
+    """The run of one job on one slot. Call ``run`` once."""
 
-    def __init__(self, tools: Tools, slot: int, job: Job, assignment: Assignment) -> None:
-        self._tools = tools
+    def __init__(self, context: RunContext, slot: int, job: Job, assignment: Assignment) -> None:
+        self._context = context
         self._slot = slot
         self._job = job
         self._assignment = assignment
         self._task = assignment.task
         self._spec = assignment.task.spec
-        self._toolchain: Toolchain = tools.toolchains.for_task(self._spec)
+        self._toolchain: Toolchain = context.toolchains.for_task(self._spec)
         steps = [s for s in (self._spec.compile, self._spec.execute) if s]
-        self._disk = max(step.limits.disk for step in steps)
+        self._disk_bytes = max(step.limits.disk for step in steps)
         self._started = False
         self._fetch_time: float | None = None
-        self._folder = tools.spool.folder(job.key)
-        self._files: dict[Digest, Path] = {}
+        self._spool_dir = context.spool.replica_directory(job.key)
+        self._blob_paths: dict[Digest, Path] = {}
         self._streams = job.streams
-        self._box: Box | None = None
-        self._environment: Mount | None = None
-        """The mount of the task's environment, while a box shows it."""
-        self._compiler: tuple[str, ...] = ()
-        """The words before those of the compile step."""
-        self._saved: Path | None = None
-        """The file with all that another run has prepared in the work directory."""
-        self.preloads = ""
-        """The module that its Python may have before the program begins."""
+        self._sandbox: Sandbox | None = None
+        self._environment_mount: Mount | None = None
+        """Set while a sandbox has the task's environment mounted."""
+        self._compile_prefix: tuple[str, ...] = ()
+        """Arguments to prepend to the compile command."""
+        self._restore_from: Path | None = None
+        """A snapshot of the work directory that another run prepared."""
+        self.preload_module = ""
+        """A Python module that may be imported before the program starts."""
 
-    def end(self) -> RunEnd:
-        """Run it."""
-        end: Result | Failure
+    def run(self) -> RunOutcome:
+        """Run the replica and clean up. Never raises: errors become a Failure."""
+        outcome: Result | Failure
         try:
-            self._box = self._open()
-            end = self._steps(self._box)
-        except Exception as error:  # noqa: BLE001 - the one place where a run's faults become its end
-            end = self._failure(error)
-        emptied = self._emptied(self._box)
-        return self._ended(end, emptied)
+            self._sandbox = self._open_sandbox()
+            outcome = self._run_steps(self._sandbox)
+        except Exception as error:  # noqa: BLE001 - every error becomes the run's outcome
+            outcome = self._failure_from(error)
+        cleanup_error = self._clean_up(self._sandbox)
+        return self._build_outcome(outcome, cleanup_error)
 
-    # -- the stages ----------------------------------------------------------------------
+    # -- stages --------------------------------------------------------------------------
 
-    def _open(self) -> Box:
-        self._check_room()
+    def _open_sandbox(self) -> Sandbox:
+        self._check_source_fits_disk()
         network = self._spec.network
-        if network and not self._tools.settings.network:
+        if network and not self._context.settings.network:
             raise SandboxError(
                 "The task needs the network, but the network is off on this executor."
             )
         if self._spec.environment is not None:
-            self._environment = self._tools.environments.take(
+            self._environment_mount = self._context.environments.acquire(
                 self._spec.environment, self._slot, self._job
             )
-        own = (self._environment,) if self._environment else ()
-        sandbox, mounts = (
-            self._tools.sandbox,
-            (*self._toolchain.mounts, *self._tools.libraries.mounts, *own),
+        environment_mounts = (self._environment_mount,) if self._environment_mount else ()
+        provider, mounts = (
+            self._context.sandbox_provider,
+            (*self._toolchain.mounts, *self._context.libraries.mounts, *environment_mounts),
         )
-        # audits run anybody's programs, so their boxes are not for one another
-        user = "" if self._task.user == AUDITOR else self._task.user
-        with self._saved.open("rb") if self._saved else nullcontext() as file:
-            saved = file.fileno() if file else None
-            box = sandbox.open(
+        # Audits run programs of any user, so they must not reuse each other's sandboxes.
+        user = "" if self._task.user == AUDIT_USER else self._task.user
+        with self._restore_from.open("rb") if self._restore_from else nullcontext() as file:
+            snapshot_fd = file.fileno() if file else None
+            sandbox = provider.open(
                 self._slot,
-                self._disk,
+                self._disk_bytes,
                 mounts,
                 user,
                 network=network,
-                saved=saved,
-                preloads=self.preloads,
+                snapshot_fd=snapshot_fd,
+                preload_module=self.preload_module,
             )
-        self._tools.jobs.attach(self._job, box)
-        return box
+        self._context.jobs.attach_sandbox(self._job, sandbox)
+        return sandbox
 
-    def _check_room(self) -> None:
+    def _check_source_fits_disk(self) -> None:
         files = self._spec.source.files if self._spec.source else {}
-        if sum(content.size for content in files.values()) > self._disk:
+        if sum(content.size for content in files.values()) > self._disk_bytes:
             raise Invalid("The task's files are larger than its disk limit.", field="limits.disk")
 
-    def _steps(self, box: Box) -> Result:
-        compiled, verdict = self._prepare(box)
+    def _run_steps(self, sandbox: Sandbox) -> Result:
+        compiled, verdict = self._prepare(sandbox)
         if verdict is not Verdict.OK:
             return Result(verdict=verdict, compile=compiled)
-        phase = Phase.JUDGING if is_judging(self._assignment.number) else Phase.RUNNING
-        executed, verdict = self._step(box, self._spec.execute, phase, "")
-        kept, dropped = self._collect(box)
+        phase = Phase.JUDGING if is_comparison_number(self._assignment.number) else Phase.RUNNING
+        executed, verdict = self._run_step(sandbox, self._spec.execute, phase, "")
+        output_files, dropped = self._collect_output_files(sandbox)
         return Result(
             verdict=verdict,
             compile=compiled,
             execute=executed,
-            kept=kept,
+            kept=output_files,
             kept_dropped=dropped,
         )
 
-    def _prepare(self, box: Box) -> tuple[StepResult | None, Verdict]:
-        """Put everything into the box that the program needs, and return how the compile step ended."""
+    def _prepare(self, sandbox: Sandbox) -> tuple[StepResult | None, Verdict]:
+        """Write the source and data into the sandbox and compile. Return the compile result and verdict."""
         compiled, verdict = None, Verdict.OK
         if self._spec.compile is None:
-            self._place(box)
+            self._write_source(sandbox)
         else:
-            compiled, verdict = self._compile_once(box, self._spec.compile)
+            compiled, verdict = self._compile_with_cache(sandbox, self._spec.compile)
         if self._spec.data is not None and verdict is Verdict.OK:
-            box.unpack(self._chunks(self._spec.data), "data")
+            sandbox.unpack(self._read_input(self._spec.data), "data")
         return compiled, verdict
 
-    def _compile_once(self, box: Box, step: Step) -> tuple[StepResult, Verdict]:
-        """Compile, unless the same was compiled before or is being compiled now."""
-        compile_cache = self._tools.compile_cache
-        name = compile_cache.key(self._task, self._disk)
-        if name is None:
-            return self._compile(box, step)
-        if (found := self._from_cache(box, name, waited=False)) is not None:
-            return found
-        with compile_cache.join(name, self._job.stop) as call:
-            if call.first:
-                return self._compile_first(box, step, name, call)
-        found = self._from_cache(box, name, waited=True) if call.done else None
-        return found or self._compile(box, step)
+    def _compile_with_cache(self, sandbox: Sandbox, step: Step) -> tuple[StepResult, Verdict]:
+        """Compile, unless an identical compile step is cached or in progress."""
+        compile_cache = self._context.compile_cache
+        key = compile_cache.key(self._task, self._disk_bytes)
+        if key is None:
+            return self._compile(sandbox, step)
+        if (cached := self._restore_compile(sandbox, key, waited=False)) is not None:
+            return cached
+        with compile_cache.join(key, self._job.stop) as call:
+            if call.is_leader:
+                return self._compile_and_cache(sandbox, step, key, call)
+        cached = self._restore_compile(sandbox, key, waited=True) if call.has_result else None
+        return cached or self._compile(sandbox, step)
 
-    def _compile_first(
-        self, box: Box, step: Step, name: str, call: SharedCall
+    def _compile_and_cache(
+        self, sandbox: Sandbox, step: Step, key: str, call: SharedCall
     ) -> tuple[StepResult, Verdict]:
-        if (found := self._from_cache(box, name, waited=False)) is not None:
-            call.done = True  # it came between the two looks
-            return found
-        result, verdict = self._compile(box, step)
-        printed = (self._streams["compile_stdout"], self._streams["compile_stderr"])
-        call.done = self._tools.compile_cache.keep(name, box, verdict, result, printed)
+        if (cached := self._restore_compile(sandbox, key, waited=False)) is not None:
+            call.has_result = True  # another run cached it since the first lookup
+            return cached
+        result, verdict = self._compile(sandbox, step)
+        streams = (self._streams["compile_stdout"], self._streams["compile_stderr"])
+        call.has_result = self._context.compile_cache.store(key, sandbox, verdict, result, streams)
         return result, verdict
 
-    def _compile(self, box: Box, step: Step) -> tuple[StepResult, Verdict]:
-        self._place(box)
-        chosen = PRESETS.get(self._spec.language or "")
-        if chosen is not None and chosen.library is not None:
-            version = self._tools.toolchains.version_for(self._spec)
-            place = self._tools.libraries.of(
-                chosen, step.command, self._toolchain, version, self._job.stop
+    def _compile(self, sandbox: Sandbox, step: Step) -> tuple[StepResult, Verdict]:
+        self._write_source(sandbox)
+        preset = PRESETS.get(self._spec.language or "")
+        if preset is not None and preset.library is not None:
+            version = self._context.toolchains.version_for(self._spec)
+            library_path = self._context.libraries.get_or_build(
+                preset, step.command, self._toolchain, version, self._job.stop
             )
-            self._compiler = ("bash", "-c", chosen.library.use, place) if place else ()
-        return self._step(box, step, Phase.COMPILING, "compile_")
+            self._compile_prefix = (
+                ("bash", "-c", preset.library.wrapper_script, library_path) if library_path else ()
+            )
+        return self._run_step(sandbox, step, Phase.COMPILING, "compile_")
 
-    def _from_cache(
-        self, box: Box, name: str, *, waited: bool
+    def _restore_compile(
+        self, sandbox: Sandbox, name: str, *, waited: bool
     ) -> tuple[StepResult, Verdict] | None:
-        """Take over a cached compile step, with all that it left in the box; None where there is none."""
-        with self._tools.compile_cache.find(name, waited=waited) as cached:
+        """Restore a cached compile step and its files into the sandbox. Return None on a cache miss."""
+        with self._context.compile_cache.find(name, waited=waited) as cached:
             if cached is None:
                 return None
-            self._enter(Phase.COMPILING)
-            streams = [self._capture("compile_" + name) for name in ("stdout", "stderr")]
-            for capture, printed in zip(streams, cached.streams(), strict=True):
-                for piece in printed:
-                    capture.append(piece)
-            if cached.entry.verdict is Verdict.OK:  # else nothing of it was kept
-                cached.place(box)
-            stdout, stderr = (self._stored(capture) for capture in streams)
+            self._enter_phase(Phase.COMPILING)
+            streams = [self._open_capture("compile_" + name) for name in ("stdout", "stderr")]
+            for capture, chunks in zip(streams, cached.streams(), strict=True):
+                for chunk in chunks:
+                    capture.append(chunk)
+            if cached.entry.verdict is Verdict.OK:  # a failed compile caches no files
+                cached.restore_into(sandbox)
+            stdout, stderr = (self._finish_capture(capture) for capture in streams)
             step = msgspec.structs.replace(
                 cached.entry.step, stdout=stdout, stderr=stderr, cached=True
             )
             return step, cached.entry.verdict
 
-    def _place(self, box: Box) -> None:
+    def _write_source(self, sandbox: Sandbox) -> None:
         source = self._spec.source
         if source is None:
             return
-        chosen = preset_used(self._spec)
-        suffixes = chosen.suffixes if chosen else ()
+        preset = active_preset(self._spec)
+        suffixes = preset.suffixes if preset else ()
         if source.zip is not None:
-            within = chosen is None or bool(chosen.lacks(source.files))
-            file = chosen.file if chosen and not chosen.compile_all else ""
-            program = ProgramFiles(file=file, suffixes=suffixes) if within else None
-            box.unpack(self._chunks(source.zip), program=program)
+            program_in_zip = preset is None or bool(preset.missing_file(source.files))
+            file = preset.file if preset and not preset.compile_all else ""
+            program = ProgramFiles(file=file, suffixes=suffixes) if program_in_zip else None
+            sandbox.unpack(self._read_input(source.zip), program=program)
         for path, content in source.files.items():
-            self._check_stop()
-            self._write(box, path, content, tuple(map(str.encode, suffixes)))
-        if chosen and chosen.aid:
-            box.write(f"{AIDS}/{chosen.aid}", [aid(chosen.aid)])
+            self._raise_if_stopped()
+            self._write_source_file(sandbox, path, content, tuple(map(str.encode, suffixes)))
+        if preset and preset.helper_file:
+            sandbox.write(
+                f"{HELPER_DIR}/{preset.helper_file}", [read_support_file(preset.helper_file)]
+            )
 
-    def _write(self, box: Box, path: str, content: Content, suffixes: tuple[bytes, ...]) -> None:
-        """Write a file of the source. Files that came one by one have no mode."""
-        chunks = self._chunks(content)
-        if content.size <= LARGEST_TEXT:
-            chunks = iter([settled(b"".join(chunks), path.encode(), suffixes)])
-        first = next(chunks, b"")
-        box.write(path, itertools.chain([first], chunks), 0o755 if can_run(first) else 0o644)
+    def _write_source_file(
+        self, sandbox: Sandbox, path: str, content: Content, suffixes: tuple[bytes, ...]
+    ) -> None:
+        """Write one source file. Files sent individually have no mode, so it is inferred from the content."""
+        chunks = self._read_input(content)
+        if content.size <= MAX_TEXT_BYTES:
+            chunks = iter([normalize_if_source(b"".join(chunks), path.encode(), suffixes)])
+        first_chunk = next(chunks, b"")
+        sandbox.write(
+            path,
+            itertools.chain([first_chunk], chunks),
+            0o755 if looks_executable(first_chunk) else 0o644,
+        )
 
-    def _step(self, box: Box, step: Step, phase: Phase, prefix: str) -> tuple[StepResult, Verdict]:
-        streams = [self._capture(prefix + name) for name in ("stdout", "stderr")]
-        with self._input(step) as stdin:
-            self._check_stop()
-            self._enter(phase)
+    def _run_step(
+        self, sandbox: Sandbox, step: Step, phase: Phase, prefix: str
+    ) -> tuple[StepResult, Verdict]:
+        streams = [self._open_capture(prefix + name) for name in ("stdout", "stderr")]
+        with self._open_step_input(step) as stdin:
+            self._raise_if_stopped()
+            self._enter_phase(phase)
             self._started = True
-            command = self._command(step, stdin)
+            command = self._build_command(step, stdin)
             secrets = secrets_of(step, self._spec.compile)
-            ran = self._ran(box, command, streams, secrets)
-        if ran.killed:
-            self._check_stop()
+            command_result = self._run_command(sandbox, command, streams, secrets)
+        if command_result.killed:
+            self._raise_if_stopped()
             raise SandboxError("Another program on the machine killed the run.")
         compiling = phase is Phase.COMPILING
-        if compiling and ran.exit_code and not ran.limit and _hit_file_limit(streams[1]):
-            ran = msgspec.structs.replace(ran, limit="file")
-        verdict = verdict_of(ran, Verdict.COMPILE_ERROR if compiling else Verdict.RUNTIME_ERROR)
-        result = _step_result(ran, self._stored(streams[0]), self._stored(streams[1]))
-        if ran.record and ran.exit_code:
-            result = msgspec.structs.replace(result, raised=read_record(ran.record, secrets))
+        if (
+            compiling
+            and command_result.exit_code
+            and not command_result.limit
+            and _hit_file_limit(streams[1])
+        ):
+            command_result = msgspec.structs.replace(command_result, limit="file")
+        verdict = verdict_of(
+            command_result, Verdict.COMPILE_ERROR if compiling else Verdict.RUNTIME_ERROR
+        )
+        result = _step_result(
+            command_result, self._finish_capture(streams[0]), self._finish_capture(streams[1])
+        )
+        if command_result.crash_record and command_result.exit_code:
+            result = msgspec.structs.replace(
+                result, raised=parse_exception_info(command_result.crash_record, secrets)
+            )
         return result, verdict
 
-    def _input(self, step: Step) -> AbstractContextManager[int | None]:
+    def _open_step_input(self, step: Step) -> AbstractContextManager[int | None]:
         if self._spec.live_input and step is self._spec.execute:
-            return self._tools.inputs.live(self._task.id)
-        return self._stdin(step.stdin)
+            return self._context.inputs.open_live_input(self._task.id)
+        return self._open_stdin(step.stdin)
 
     @contextmanager
-    def _stdin(self, content: Content | None) -> Iterator[int | None]:
-        """Yield a descriptor that reads the content from its beginning. It belongs to no path, neither in
-        the box nor outside, and the program cannot change what is behind it.
+    def _open_stdin(self, content: Content | None) -> Iterator[int | None]:
+        """Yield a file descriptor for the content, or None if it is empty.
+
+        The file has no path, inside or outside the sandbox, and the program cannot modify it.
         """
         if content is None or not content.size:
             yield None
             return
-        fd = self._held(content.size, self._chunks(content))
+        fd = self._create_anonymous_file(content.size, self._read_input(content))
         try:
             yield fd
         finally:
             os.close(fd)
 
-    def _held(self, size: int, chunks: Iterable[bytes]) -> int:
-        small = size <= _SMALL_STDIN
-        if small:
-            fd = os.memfd_create(STDIN, os.MFD_CLOEXEC | os.MFD_ALLOW_SEALING)
+    def _create_anonymous_file(self, size: int, chunks: Iterable[bytes]) -> int:
+        """Write the chunks to a sealed memfd or an unlinked file, and return a read-only descriptor."""
+        in_memory = size <= _MAX_MEMORY_STDIN_BYTES
+        if in_memory:
+            fd = os.memfd_create(STDIN_MEMFD_NAME, os.MFD_CLOEXEC | os.MFD_ALLOW_SEALING)
         else:
-            fd, path = tempfile.mkstemp(prefix="stdin-", dir=self._folder.parent)
+            fd, path = tempfile.mkstemp(prefix="stdin-", dir=self._spool_dir.parent)
             Path(path).unlink()
         try:
-            for piece in chunks:
-                write_all(fd, piece)
-            if small:
-                fcntl.fcntl(fd, fcntl.F_ADD_SEALS, SEALS)
+            for chunk in chunks:
+                write_all(fd, chunk)
+            if in_memory:
+                fcntl.fcntl(fd, fcntl.F_ADD_SEALS, IMMUTABLE_SEALS)
             return os.open(f"/proc/self/fd/{fd}", os.O_RDONLY | os.O_CLOEXEC)
         finally:
             os.close(fd)
 
-    def _ran(
-        self, box: Box, command: Command, streams: Sequence[Capture], secrets: Sequence[str]
-    ) -> Ran:
+    def _run_command(
+        self,
+        sandbox: Sandbox,
+        command: Command,
+        streams: Sequence[OutputCapture],
+        secrets: Sequence[str],
+    ) -> CommandResult:
+        """Run a command, masking the secrets in its output."""
         stdout, stderr = (stream.append for stream in streams)
         if not secrets:
-            return box.run(command, stdout, stderr, self._job.stop)
-        masked = Masker(secrets, stdout), Masker(secrets, stderr)
-        ran = box.run(command, *masked, self._job.stop)
-        masked[0].end(cut=ran.stdout_truncated)
-        masked[1].end(cut=ran.stderr_truncated)
-        return ran
+            return sandbox.run(command, stdout, stderr, self._job.stop)
+        maskers = SecretMasker(secrets, stdout), SecretMasker(secrets, stderr)
+        result = sandbox.run(command, *maskers, self._job.stop)
+        maskers[0].end(truncated=result.stdout_truncated)
+        maskers[1].end(truncated=result.stderr_truncated)
+        return result
 
-    def _enter(self, phase: Phase) -> None:
-        self._tools.jobs.enter(self._job, phase)
+    def _enter_phase(self, phase: Phase) -> None:
+        self._context.jobs.enter_phase(self._job, phase)
         if self._fetch_time is None:
             self._fetch_time = self._job.phase_since - self._job.since
 
-    def _command(self, step: Step, stdin: int | None) -> Command:
+    def _build_command(self, step: Step, stdin: int | None) -> Command:
         if isinstance(step.command, str):
             argv = ("bash", "-c", step.command, "accord", *step.args)
         else:
-            argv = fitted((*step.command, *step.args), step.limits, self._tools.sandbox.recorder)
+            argv = add_runtime_flags(
+                (*step.command, *step.args),
+                step.limits,
+                self._context.sandbox_provider.recorder_dir,
+            )
         if step is self._spec.compile:
-            argv = (*self._compiler, *argv)
+            argv = (*self._compile_prefix, *argv)
         if step.umask is not None:
             mask = step.umask if isinstance(step.umask, str) else f"{step.umask:o}"
             argv = ("bash", "-c", 'umask "$0" && exec "$@"', mask, *argv)
-        own = {"ACCORD_TASK": self._task.id, "ACCORD_REPLICA": str(self._assignment.number)}
-        live = _live() if step.live or self._spec.live_input else {}
+        replica_env = {"ACCORD_TASK": self._task.id, "ACCORD_REPLICA": str(self._assignment.number)}
+        live_env = _live_output_env() if step.live or self._spec.live_input else {}
         path = self._toolchain.env["PATH"]
-        packages = variables(self._environment, path) if self._environment else {}
-        env = environment(
-            self._toolchain.env, go_limit(step.limits), live, own, packages, env_of(step)
+        packages_env = (
+            environment_variables(self._environment_mount, path) if self._environment_mount else {}
         )
-        last = step is self._spec.execute and not self._spec.outputs
-        recorded = self._is_recorded(step)
+        env = sandbox_env(
+            self._toolchain.env,
+            go_memory_env(step.limits),
+            live_env,
+            replica_env,
+            packages_env,
+            env_of(step),
+        )
+        is_last = step is self._spec.execute and not self._spec.outputs
+        recorded = self._should_record_exceptions(step)
         if recorded:
-            own_path = env.get("PYTHONPATH")
-            recorder = self._tools.sandbox.recorder
-            env["PYTHONPATH"] = f"{recorder}:{own_path}" if own_path else recorder
+            python_path = env.get("PYTHONPATH")
+            recorder = self._context.sandbox_provider.recorder_dir
+            env["PYTHONPATH"] = f"{recorder}:{python_path}" if python_path else recorder
         return Command(
             argv=argv,
             env=env,
             limits=step.limits,
             stdin=stdin,
-            processors=0 if step is self._spec.compile else self._tools.jobs.processors(self._job),
-            last=last,
-            recorded=recorded or argv[0] in ("perl", "ruby"),  # for the signal at a time limit
-            own_interpreter=max(self._spec.redundancy.min_quorum, quorum_of(self._task)) > 1,
+            processors=0
+            if step is self._spec.compile
+            else self._context.jobs.cpu_count_for(self._job),
+            is_last=is_last,
+            record_crash=recorded or argv[0] in ("perl", "ruby"),  # for the signal at a time limit
+            fresh_interpreter=max(self._spec.redundancy.min_quorum, quorum_of(self._task)) > 1,
         )
 
-    def _is_recorded(self, step: Step) -> bool:
-        """Return whether exceptions of this step are recorded: of a Python program, but not of a script
-        that may run several programs, nor of a judge.
-        """
-        python = base_of(self._spec.language or "") == "python"
+    def _should_record_exceptions(self, step: Step) -> bool:
+        """Return True for Python programs, but not for comparison runs or scripts, which may run several."""
+        is_python = toolchain_language(self._spec.language or "") == "python"
         return (
-            python
+            is_python
             and not isinstance(step.command, str)
-            and not is_judging(self._assignment.number)
-            and bool(self._tools.sandbox.recorder)
+            and not is_comparison_number(self._assignment.number)
+            and bool(self._context.sandbox_provider.recorder_dir)
         )
 
     # -- outputs -------------------------------------------------------------------------
 
-    def _capture(self, name: str) -> Capture:
-        capture = Capture(self._folder, name, lambda: self._tools.jobs.noticed(self._job))
+    def _open_capture(self, name: str) -> OutputCapture:
+        capture = OutputCapture(
+            self._spool_dir, name, lambda: self._context.jobs.notify_output(self._job)
+        )
         self._streams[name] = capture
         return capture
 
-    def _stored(self, capture: Capture) -> Content:
+    def _finish_capture(self, capture: OutputCapture) -> Content:
         content, path = capture.finish()
         if path is not None:
-            self._files[content.digest] = path
+            self._blob_paths[content.digest] = path
         return content
 
-    def _collect(self, box: Box) -> tuple[dict[str, Content], tuple[str, ...]]:
-        kept: dict[str, Content] = {}
+    def _collect_output_files(self, sandbox: Sandbox) -> tuple[dict[str, Content], tuple[str, ...]]:
+        output_files: dict[str, Content] = {}
         dropped: list[str] = []
         if not self._spec.outputs:
-            return kept, ()
-        names = NAMES
-        caps = self._tools.settings
-        found = box.collect(self._spec.outputs, caps.kept_files, caps.kept_bytes)
-        for number, item in enumerate(found):
-            self._check_stop()
-            path = item.path if isinstance(item, Kept) else item
-            names -= len(path.encode(errors="replace"))
-            if names < 0:
+            return output_files, ()
+        name_bytes_left = MAX_OUTPUT_NAME_BYTES
+        settings = self._context.settings
+        items = sandbox.collect(self._spec.outputs, settings.kept_files, settings.kept_bytes)
+        for number, item in enumerate(items):
+            self._raise_if_stopped()
+            path = item.path if isinstance(item, OutputFile) else item
+            name_bytes_left -= len(path.encode(errors="replace"))
+            if name_bytes_left < 0:
                 dropped.append("…")
                 break
-            if isinstance(item, Kept):
-                kept[path] = self._keep(item, number)
+            if isinstance(item, OutputFile):
+                output_files[path] = self._save_output_file(item, number)
             else:
                 dropped.append(path)
-        return kept, tuple(dropped)
+        return output_files, tuple(dropped)
 
-    def _keep(self, item: Kept, number: int) -> Content:
-        folder = self._folder
-        folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-        content = save(item.chunks, folder / f"kept-{number}")
+    def _save_output_file(self, item: OutputFile, number: int) -> Content:
+        directory = self._spool_dir
+        directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+        content = write_blob_file(item.chunks, directory / f"kept-{number}")
         if not content.size:
-            return EMPTY
-        self._files[content.digest] = folder / f"kept-{number}"
+            return EMPTY_CONTENT
+        self._blob_paths[content.digest] = directory / f"kept-{number}"
         return content
 
-    def _chunks(self, content: Content) -> Iterator[bytes]:
-        return self._tools.inputs.chunks(content, self._job)
+    def _read_input(self, content: Content) -> Iterator[bytes]:
+        return self._context.inputs.chunks(content, self._job)
 
-    # -- the end -------------------------------------------------------------------------
+    # -- cleanup -------------------------------------------------------------------------
 
-    def _check_stop(self) -> None:
+    def _raise_if_stopped(self) -> None:
         if self._job.stop.is_set():
             raise Stopped
 
-    def _failure(self, error: Exception) -> Failure:
-        error_class, message = _classified(error)
+    def _failure_from(self, error: Exception) -> Failure:
+        error_class, message = _classify_error(error)
         if error_class is ErrorClass.INTERNAL_FAIL and not self._job.stop.is_set():
             _log.error(
                 "A replica could not be run",
@@ -477,47 +538,47 @@ class ReplicaRun:
             )
         return Failure(error_class=error_class, message=message, started=self._started)
 
-    def _emptied(self, box: Box | None) -> str | None:
-        """Close the box. Return why it could not be emptied, None where it could."""
+    def _clean_up(self, sandbox: Sandbox | None) -> str | None:
+        """Close the sandbox and release the environment. Return an error message if cleanup fails."""
         try:
-            return self._closed(box)
+            return self._close_sandbox(sandbox)
         finally:
-            if self._environment is not None:
-                self._tools.environments.release(self._environment)
-                self._environment = None
+            if self._environment_mount is not None:
+                self._context.environments.release(self._environment_mount)
+                self._environment_mount = None
 
-    def _closed(self, box: Box | None) -> str | None:
-        if box is None:
+    def _close_sandbox(self, sandbox: Sandbox | None) -> str | None:
+        if sandbox is None:
             return None
-        self._tools.jobs.detach(self._job, box)
+        self._context.jobs.detach_sandbox(self._job, sandbox)
         try:
-            box.close()
-        except Exception as error:  # noqa: BLE001 - whatever it is, processes may be left in the box
+            sandbox.close()
+        except Exception as error:  # noqa: BLE001 - any error may leave processes running
             _log.exception(
-                "A box could not be emptied; its slot is out of service until a restart",
+                "A sandbox could not be cleaned up; its slot is out of service until a restart",
                 extra={"action": "slot_lost", "task": self._task.id, "slot": self._slot},
             )
-            return f"The box could not be emptied: {error}"
+            return f"The sandbox could not be cleaned up: {error}"
         return None
 
-    def _ended(self, end: Result | Failure, stuck: str | None) -> RunEnd:
-        if stuck is not None:
+    def _build_outcome(self, end: Result | Failure, cleanup_error: str | None) -> RunOutcome:
+        if cleanup_error is not None:
             failure = Failure(
-                error_class=ErrorClass.INTERNAL_FAIL, message=stuck, started=self._started
+                error_class=ErrorClass.INTERNAL_FAIL, message=cleanup_error, started=self._started
             )
-            return RunEnd(finished=self._finished(failure), reusable=False)
-        stopping = self._job.why is StopReason.STOPPING and not isinstance(end, Result)
+            return RunOutcome(finished=self._build_finished(failure), reusable=False)
+        stopping = self._job.stop_reason is StopReason.HANDED_BACK and not isinstance(end, Result)
         if stopping and not self._started:
-            return RunEnd(finished=without_result(self._job, killed=False))
-        if stopping or self._job.why is StopReason.CANCELLED:
-            return RunEnd(finished=self._finished(None))
+            return RunOutcome(finished=finished_without_running(self._job, killed=False))
+        if stopping or self._job.stop_reason is StopReason.CANCELLED:
+            return RunOutcome(finished=self._build_finished(None))
         if not isinstance(end, Result):
-            return RunEnd(finished=self._finished(end))
+            return RunOutcome(finished=self._build_finished(end))
         end = msgspec.structs.replace(end, fetch_time=self._fetch_time or 0.0)
-        return RunEnd(finished=self._finished(end), files=self._files)
+        return RunOutcome(finished=self._build_finished(end), files=self._blob_paths)
 
-    def _finished(self, end: Result | Failure | None) -> Finished:
-        return Finished(
+    def _build_finished(self, end: Result | Failure | None) -> FinishedReplica:
+        return FinishedReplica(
             task=self._task.id,
             number=self._assignment.number,
             registration=self._assignment.registration,
@@ -528,30 +589,40 @@ class ReplicaRun:
 
 
 @functools.cache
-def _live() -> dict[str, str]:
-    """Return the variables by which programs print each line at once, as far as this machine can do it."""
-    places = (f"/usr/{folder}/coreutils/libstdbuf.so" for folder in ("libexec", "lib"))
-    library = next((place for place in places if Path(place).exists()), None)
-    return _LIVE | ({"LD_PRELOAD": library, **_LINES} if library else {})
+def _live_output_env() -> dict[str, str]:
+    """Return the variables that make programs flush every line, as far as this host supports it."""
+    candidates = (f"/usr/{directory}/coreutils/libstdbuf.so" for directory in ("libexec", "lib"))
+    library = next((path for path in candidates if Path(path).exists()), None)
+    return _UNBUFFERED_ENV | ({"LD_PRELOAD": library, **_STDBUF_ENV} if library else {})
 
 
-def unforeseen(job: Job, error: Exception) -> Finished:
-    """Return the end of a replica of which our own code failed."""
+def finished_with_internal_error(job: Job, error: Exception) -> FinishedReplica:
+    """Return the outcome of a replica that hit a bug in the executor."""
     message = f"The executor failed unexpectedly: {type(error).__name__}: {error}"
     failure = Failure(error_class=ErrorClass.INTERNAL_FAIL, message=message, started=True)
-    return Finished(task=job.key[0], number=job.key[1], registration=job.registration, end=failure)
+    return FinishedReplica(
+        task=job.key[0], number=job.key[1], registration=job.registration, end=failure
+    )
 
 
-def _classified(error: Exception) -> tuple[ErrorClass, str]:
+def _classify_error(error: Exception) -> tuple[ErrorClass, str]:
     if isinstance(error, Invalid):
         return ErrorClass.BAD_INPUT, error.message
     if isinstance(error, MemoryError):
         return ErrorClass.RESOURCE_FAIL, "The executor has too little memory."
-    short = next(
-        (e for e in _causes(error) if isinstance(e, OSError) and e.errno in _SHORT_OF), None
+    resource_error = next(
+        (
+            e
+            for e in _exception_chain(error)
+            if isinstance(e, OSError) and e.errno in _RESOURCE_ERRNOS
+        ),
+        None,
     )
-    if short is not None:
-        return ErrorClass.RESOURCE_FAIL, f"The executor ran out of a resource: {short.strerror}."
+    if resource_error is not None:
+        return (
+            ErrorClass.RESOURCE_FAIL,
+            f"The executor ran out of a resource: {resource_error.strerror}.",
+        )
     if isinstance(error, NotFound):
         return ErrorClass.INTERNAL_FAIL, "An input file of the task no longer exists."
     if isinstance(error, Stopped):
@@ -563,39 +634,39 @@ def _classified(error: Exception) -> tuple[ErrorClass, str]:
     return ErrorClass.INTERNAL_FAIL, f"The run failed: {type(error).__name__}: {error}"
 
 
-def _causes(error: BaseException | None) -> Iterator[BaseException]:
+def _exception_chain(error: BaseException | None) -> Iterator[BaseException]:
     while error is not None:
         yield error
         error = error.__cause__ or error.__context__
 
 
-def _hit_file_limit(stderr: Capture) -> bool:
-    """Return whether a compiler says that a file became too large. It removes the file, and ends as if the
-    program were at fault.
+def _hit_file_limit(stderr: OutputCapture) -> bool:
+    """Return whether the compiler reported an oversized file. It deletes the file and exits as for a
+    compile error.
     """
-    said = stderr.read(0, INLINE_STREAM)
-    return b"File size limit exceeded" in said or b"File too large" in said
+    head = stderr.read(0, MAX_INLINE_STREAM_BYTES)
+    return b"File size limit exceeded" in head or b"File too large" in head
 
 
-def _step_result(ran: Ran, stdout: Content, stderr: Content) -> StepResult:
+def _step_result(result: CommandResult, stdout: Content, stderr: Content) -> StepResult:
     return StepResult(
-        exit_code=ran.exit_code,
-        signal=ran.signal,
-        wall_time=ran.wall_time,
-        cpu_time=ran.cpu_time,
-        peak_memory=ran.peak_memory,
-        processes=ran.processes,
-        written=ran.written,
-        limit=ran.limit,
+        exit_code=result.exit_code,
+        signal=result.signal,
+        wall_time=result.wall_time,
+        cpu_time=result.cpu_time,
+        peak_memory=result.peak_memory,
+        processes=result.processes,
+        written=result.written,
+        limit=result.limit,
         stdout=stdout,
         stderr=stderr,
-        stdout_truncated=ran.stdout_truncated,
-        stderr_truncated=ran.stderr_truncated,
+        stdout_truncated=result.stdout_truncated,
+        stderr_truncated=result.stderr_truncated,
     )
 
 
-def save(chunks: Iterable[bytes], path: Path) -> Content:
-    """Write a file of a result, and return it as content."""
+def write_blob_file(chunks: Iterable[bytes], path: Path) -> Content:
+    """Write and fsync a file, and return its digest and size as a Content."""
     digest, size = hashlib.sha256(), 0
     with path.open("wb") as file:
         for chunk in chunks:

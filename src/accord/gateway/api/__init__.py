@@ -1,1 +1,1 @@
-"""The gateway's HTTP API, ``/execute`` and the error documents."""
+"""The gateway's HTTP API: ``/api/v1``, ``/execute`` and ``/metrics``."""

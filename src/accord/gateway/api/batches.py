@@ -1,4 +1,4 @@
-"""The API of batches, with the streams of their results and changes."""
+"""The batch API, including the result and event streams."""
 
 from __future__ import annotations
 
@@ -11,8 +11,15 @@ from flask import Response, request
 from pydantic import BaseModel, Field
 
 from accord import logs
-from accord.core.lifecycle.batch import RETRIED, Batch, BatchQuery, BatchSource, BatchView, NewBatch
-from accord.core.lifecycle.status import Query
+from accord.core.lifecycle.batch import (
+    RETRYABLE_STATUSES,
+    Batch,
+    BatchQuery,
+    BatchSource,
+    BatchView,
+    NewBatch,
+)
+from accord.core.lifecycle.status import TaskQuery
 from accord.core.model.errors import (
     AccordError,
     AlreadyDone,
@@ -23,309 +30,357 @@ from accord.core.model.errors import (
     TooLarge,
     Unavailable,
 )
-from accord.core.model.ids import BatchId, successor, task_id
+from accord.core.model.ids import BatchId, next_attempt_id, parse_task_id
 from accord.core.model.task import NewTask
 from accord.core.model.user import Role
-from accord.gateway.api.dead_letters import TICK, ReplayOut, ReplayQuery
-from accord.gateway.api.events import BEAT, EVENTS, RECONNECT, described, event_stream
-from accord.gateway.api.intake.batch import (
-    BatchHead,
-    BatchIn,
-    BatchIntake,
-    TasksIn,
-    check_kind,
-    fingerprint_of,
-    given,
+from accord.gateway.api.dead_letters import TIME_RESOLUTION_SECONDS, ReplayOut, ReplayQuery
+from accord.gateway.api.events import (
+    EVENT_STREAM_TYPE,
+    KEEPALIVE_INTERVAL_SECONDS,
+    RETRY_DIRECTIVE,
+    event_stream,
+    stream_openapi,
 )
-from accord.gateway.api.intake.batch import read as read_head
-from accord.gateway.api.intake.batch_stream import Portions, Stream, add_list, add_stream
-from accord.gateway.api.intake.task import Intake
-from accord.gateway.api.intake.uploads import idempotency_key, key_parameter, pending_blobs
+from accord.gateway.api.intake.batch import (
+    BatchFields,
+    BatchIn,
+    BatchParser,
+    TasksIn,
+    check_list_or_template,
+    fingerprint_of,
+    task_defaults,
+)
+from accord.gateway.api.intake.batch import parse_batch_document as read_head
+from accord.gateway.api.intake.batch_stream import BatchWriter, TaskStream, add_list, add_stream
+from accord.gateway.api.intake.task import TaskParser
+from accord.gateway.api.intake.uploads import (
+    idempotency_key,
+    idempotency_key_openapi,
+    pending_blobs,
+)
 from accord.gateway.api.responses import (
-    API,
+    API_PREFIX,
     BatchOut,
     BatchPageOut,
     PageOut,
-    answer,
     batch_out,
     batch_page_out,
-    iso,
+    format_timestamp,
+    json_response,
 )
 from accord.gateway.api.tasks import (
-    EDIT,
-    IDS,
-    LONGEST_WAIT,
-    Filters,
+    EDIT_OPENAPI,
+    ID_DESCRIPTION,
+    MAX_WAIT_SECONDS,
+    ListFilters,
     TasksQuery,
-    changes_of,
-    edited,
-    known_id,
-    newest_batches,
-    tasks_query,
-    user_of,
+    apply_edits,
+    read_changes,
+    resolve_id,
+    resolve_user_filter,
+    search_batch_ids,
+    to_task_query_in_batch,
 )
-from accord.gateway.http.auth import Caller, Services, caller, gateway, recheck, seen
-from accord.gateway.http.errors import blueprint
-from accord.gateway.http.fairness import let_others
+from accord.gateway.http.auth import (
+    Caller,
+    Services,
+    current_caller,
+    current_services,
+    get_authorized,
+    make_token_check,
+)
+from accord.gateway.http.errors import api_blueprint
+from accord.gateway.http.fairness import yield_to_others
 from accord.gateway.http.parsing import (
-    LINES,
+    NDJSON_TYPE,
     NoQuery,
-    Parameters,
-    labels_of,
-    moment_of,
+    QueryModel,
     open_body,
-    parameter,
+    parse_json_parameter,
+    parse_labels,
+    parse_timestamp,
 )
 from accord.ports.clock import Clock
-from accord.ports.judicator import Results
+from accord.ports.judicator import ResultsPage
 
-PIECE = 100
-"""Tasks whose results are asked for at once."""
-PAUSE = 0.5
-"""Seconds between two events at least."""
-_PATIENCE = 20
-"""Times, a second apart, that results are asked for again where no judicator can be reached."""
+PAGE_SIZE = 100
+"""Tasks per judicator call, when reading results or replaying."""
+EVENT_INTERVAL_SECONDS = 0.5
+"""The minimum time between two events."""
+_MAX_RESULT_RETRIES = 20
+"""One per second, while no judicator can be reached."""
 
-_log = logs.get("gateway")
+_log = logs.get_logger("gateway")
 
-api = blueprint("batches", "Batches", f"{API}/batches")
+api = api_blueprint("batches", "Batches", f"{API_PREFIX}/batches")
 
 
 class BatchPath(BaseModel):
-    """The batch that is meant."""
+    """Identifies a batch."""
 
-    batch_id: str = Field(description=IDS)
+    batch_id: str = Field(description=ID_DESCRIPTION)
 
 
-class CreateQuery(Parameters):
-    """The fields of a batch that is submitted as a stream. With JSON they are in the body."""
+class CreateQuery(QueryModel):
+    """The fields of a batch that is submitted as NDJSON. With JSON they go in the body."""
 
     name: str = ""
     label: list[str] = Field(default=[], description="key:value; may be repeated.")
-    finish: str | None = Field(default=None, description="The finishing task, as JSON.")
+    finish: str | None = Field(default=None, description="The reduce task, as JSON.")
     open: bool = False
-    assimilate: str | None = Field(default=None, description="A handler, or JSON.")
+    assimilate: str | None = Field(default=None, description="An assimilator's name, or JSON.")
     after: str | None = Field(default=None, description="The id of a task or batch, or JSON.")
-    on_finish: str | None = Field(default=None, description="Called when the batch is done.")
+    on_finish: str | None = Field(
+        default=None, description="A webhook URL, called when the batch is done."
+    )
 
 
-class AddQuery(Parameters):
-    """The parameters of adding tasks."""
+class AddQuery(QueryModel):
+    """The parameters for adding tasks to a batch."""
 
-    close: bool = Field(default=False, description="Whether these are the last ones.")
+    close: bool = Field(default=False, description="Close the batch after these tasks.")
     at: int | None = Field(
         default=None,
         ge=0,
         le=1 << 40,
-        description="The place of the first, which makes a repeat safe; else at the end.",
+        description="The index of the first task, which makes retries safe. By default the tasks are "
+        "appended.",
     )
 
 
-class BatchReadQuery(Parameters):
-    """The parameters of reading a batch."""
+class BatchReadQuery(QueryModel):
+    """The parameters for reading a batch."""
 
     wait: float = Field(
-        default=0, ge=0, le=LONGEST_WAIT, description="Seconds to wait for the batch's end."
+        default=0, ge=0, le=MAX_WAIT_SECONDS, description="Seconds to wait for the batch to finish."
     )
 
 
-class BatchListQuery(Filters):
-    """The filters of a list of batches. All must match."""
+class BatchListQuery(ListFilters):
+    """Filters for listing batches. All must match."""
 
     live: bool | None = Field(default=None, description="true: not done yet; false: done.")
 
 
-_LINES: dict[str, Any] = {"schema": {"type": "string", "description": "One task a line."}}
+_NDJSON_OPENAPI: dict[str, Any] = {
+    "schema": {"type": "string", "description": "One task per line."}
+}
 
 
-def _body(model: str) -> dict[str, Any]:
+def _request_body_openapi(schema_name: str) -> dict[str, Any]:
     return {
         "required": True,
         "content": {
-            "application/json": {"schema": {"$ref": f"#/components/schemas/{model}"}},
-            LINES: _LINES,
+            "application/json": {"schema": {"$ref": f"#/components/schemas/{schema_name}"}},
+            NDJSON_TYPE: _NDJSON_OPENAPI,
         },
     }
 
 
-_CREATE: dict[str, Any] = {
-    "requestBody": _body("BatchIn"),
-    "parameters": [key_parameter("goes on with the same batch")],
+_CREATE_OPENAPI: dict[str, Any] = {
+    "requestBody": _request_body_openapi("BatchIn"),
+    "parameters": [idempotency_key_openapi("resumes the same batch")],
 }
-_ADD: dict[str, Any] = {"requestBody": _body("TasksIn")}
+_ADD_OPENAPI: dict[str, Any] = {"requestBody": _request_body_openapi("TasksIn")}
 
 
 # -- submitting ------------------------------------------------------------------------------
 
 
-@api.post("", responses={201: BatchOut}, openapi_extensions=_CREATE)
+@api.post("", responses={201: BatchOut}, openapi_extensions=_CREATE_OPENAPI)
 def create(query: CreateQuery) -> Response:
     """Submit a batch.
 
-    JSON: a list of tasks, or a template with its parameters. NDJSON: a task a line, as many as
-    you like; name, labels and the like stand in the query then.
+    With JSON, send a list of tasks or a template with its parameters. With NDJSON, send any number of
+    tasks, one per line, and put the name, labels and other batch fields in the query.
     """
-    by_stream = request.mimetype == LINES
-    batch = _create_by_stream(query) if by_stream else _create_by_document(query)
-    return created_batch(batch.id)
+    is_ndjson = request.mimetype == NDJSON_TYPE
+    batch = _create_from_ndjson(query) if is_ndjson else _create_from_json(query)
+    return batch_created_response(batch.id)
 
 
-def created_batch(id_: BatchId) -> Response:
-    """Return the answer about a new batch."""
-    response = answer(batch_out(gateway().judicator.batch(id_)), 201)
-    response.headers["Location"] = f"{API}/batches/{id_}"
+def batch_created_response(batch_id: BatchId) -> Response:
+    """Return the 201 response for a new batch."""
+    response = json_response(batch_out(current_services().judicator.batch(batch_id)), 201)
+    response.headers["Location"] = f"{API_PREFIX}/batches/{batch_id}"
     return response
 
 
-Maker = Callable[[Intake], Callable[[object], NewTask]]
-"""Returns what makes tasks of documents that are no ordinary ones."""
+TaskParserFactory = Callable[[TaskParser], Callable[[object], NewTask]]
+"""Given a task parser, returns a function that builds tasks from an app's own document format."""
 
 
-def create_for(name: str, tasks: list[object] | None, maker: Maker) -> Response:
-    """Submit a batch of that name with what the maker makes of a list. None: of the lines of the body."""
+def create_custom_batch(
+    name: str, tasks: list[object] | None, parser_factory: TaskParserFactory
+) -> Response:
+    """Submit a batch of documents in an app's own format: ``tasks``, or the NDJSON body if that is None."""
     if tasks is None:
-        return created_batch(_create_by_stream(CreateQuery(name=name), maker).id)
-    asked = read_head({"name": name, "tasks": tasks}, BatchIn)
-    check_kind(asked)
-    intake = _intake(_submitter(), asked, maker)
-    key, fingerprint = idempotency_key(request), fingerprint_of([name, tasks])
-    return created_batch(_create_list(intake, asked, key, fingerprint).id)
-
-
-def _create_by_document(query: CreateQuery) -> Batch:
-    for name in query.model_fields_set:
-        raise Invalid(
-            f"With a JSON body, {name} must be in the body, not in the address.", field=name
+        return batch_created_response(
+            _create_from_ndjson(CreateQuery(name=name), parser_factory).id
         )
-    who = _submitter()
+    batch_in = read_head({"name": name, "tasks": tasks}, BatchIn)
+    check_list_or_template(batch_in)
+    parser = _batch_parser(_require_submitter(), batch_in, parser_factory)
+    key, fingerprint = idempotency_key(request), fingerprint_of([name, tasks])
+    return batch_created_response(_create_from_list(parser, batch_in, key, fingerprint).id)
+
+
+def _create_from_json(query: CreateQuery) -> Batch:
+    for name in query.model_fields_set:
+        raise Invalid(f"With a JSON body, {name} must be in the body, not in the URL.", field=name)
+    caller = _require_submitter()
     document = request.get_json()
-    asked = read_head(document, BatchIn)
-    check_kind(asked)
-    intake = _intake(who, asked)
+    batch_in = read_head(document, BatchIn)
+    check_list_or_template(batch_in)
+    parser = _batch_parser(caller, batch_in)
     key, fingerprint = idempotency_key(request), fingerprint_of(document)
-    if asked.template is not None:
-        return gateway().judicator.create_batch(intake.sweep(asked, key, fingerprint))
-    return _create_list(intake, asked, key, fingerprint)
+    if batch_in.template is not None:
+        return current_services().judicator.create_batch(
+            parser.build_sweep(batch_in, key, fingerprint)
+        )
+    return _create_from_list(parser, batch_in, key, fingerprint)
 
 
-def _submitter() -> Caller:
-    who = caller()
-    who.need(Role.SUBMITTER)
-    return who
+def _require_submitter() -> Caller:
+    caller = current_caller()
+    caller.require_role(Role.SUBMITTER)
+    return caller
 
 
-def _intake(who: Caller, head: BatchHead, maker: Maker | None = None) -> BatchIntake:
-    settings, default = gateway().settings, given(head)
-    blobs = pending_blobs(who.user)
-    found = BatchIntake(settings, blobs, who.user, default, admin=who.admin)
-    if maker:
-        found.task = maker(Intake(settings, blobs, who.user, admin=who.admin))
-    return found
+def _batch_parser(
+    caller: Caller, head: BatchFields, parser_factory: TaskParserFactory | None = None
+) -> BatchParser:
+    settings, defaults = current_services().settings, task_defaults(head)
+    blobs = pending_blobs(caller.user)
+    parser = BatchParser(settings, blobs, caller.user, defaults, admin=caller.admin)
+    if parser_factory:
+        parser.parse_task = parser_factory(
+            TaskParser(settings, blobs, caller.user, admin=caller.admin)
+        )
+    return parser
 
 
-def _create_list(intake: BatchIntake, asked: BatchIn, key: str | None, fingerprint: str) -> Batch:
-    judicator = gateway().judicator
-    tasks = intake.tasks(asked.tasks or [])
-    batch = _begin(intake, intake.head(asked, BatchSource.LIST, key, fingerprint))
+def _create_from_list(
+    parser: BatchParser, batch_in: BatchIn, key: str | None, fingerprint: str
+) -> Batch:
+    judicator = current_services().judicator
+    tasks = parser.parse_tasks(batch_in.tasks or [])
+    batch = _create_empty_batch(
+        parser, parser.build_batch(batch_in, BatchSource.LIST, key, fingerprint)
+    )
     if batch.closed is not None:
-        return _complete(batch, len(tasks))
-    portions = Portions(judicator, intake.blobs, batch.total, lambda: batch, own=True)
+        return _require_complete(batch, len(tasks))
+    writer = BatchWriter(judicator, parser.blobs, batch.total, lambda: batch, owns_batch=True)
     try:
-        return add_list(portions, tasks, batch.total, close=not asked.open)
+        return add_list(writer, tasks, batch.total, close=not batch_in.open)
     except (Invalid, NotYet, StorageFull, TooLarge, NotFound):
-        if portions.batch is not None:
-            judicator.cancel_batch(batch.id)  # what is refused does not run in part
+        if writer.batch is not None:
+            judicator.cancel_batch(batch.id)  # a rejected list must not run in part
         raise
 
 
-def _begin(intake: BatchIntake, new: NewBatch) -> Batch:
-    if new.finish is not None:
-        intake.blobs.send([new.finish])
-    return gateway().judicator.create_batch(new)
+def _create_empty_batch(parser: BatchParser, new_batch: NewBatch) -> Batch:
+    if new_batch.finish is not None:
+        parser.blobs.send([new_batch.finish])
+    return current_services().judicator.create_batch(new_batch)
 
 
-def _complete(batch: Batch, wanted: int) -> Batch:
-    """Return the batch of an earlier request with the same key. AlreadyDone where it was cut short."""
-    if batch.total < wanted:
+def _require_complete(batch: Batch, task_count: int) -> Batch:
+    """Return the batch of an earlier request with the same key. Raises AlreadyDone if it lacks tasks."""
+    if batch.total < task_count:
         raise AlreadyDone(
             f"The batch {batch.id} with this key was closed or cancelled with {batch.total} of these "
-            f"{wanted} tasks. Submit the other tasks with another key.",
+            f"{task_count} tasks. Submit the other tasks with another key.",
             batch=batch.id,
             taken=batch.total,
         )
     return batch
 
 
-def _create_by_stream(query: CreateQuery, maker: Maker | None = None) -> Batch:
-    services = gateway()
+def _create_from_ndjson(
+    query: CreateQuery, parser_factory: TaskParserFactory | None = None
+) -> Batch:
+    services = current_services()
     with open_body(request, services.clock) as read:
-        who = _submitter()
-        document = _head_document(query)
-        head = read_head(document, BatchHead)
-        intake, key = _intake(who, head, maker), idempotency_key(request)
-        new = intake.head(head, BatchSource.STREAM, key, fingerprint_of(document))
-        portions = Portions(
-            services.judicator, intake.blobs, 0, lambda: _begin(intake, new), own=True
+        caller = _require_submitter()
+        document = _fields_from_query(query)
+        head = read_head(document, BatchFields)
+        parser, key = _batch_parser(caller, head, parser_factory), idempotency_key(request)
+        new_batch = parser.build_batch(head, BatchSource.STREAM, key, fingerprint_of(document))
+        writer = BatchWriter(
+            services.judicator,
+            parser.blobs,
+            0,
+            lambda: _create_empty_batch(parser, new_batch),
+            owns_batch=True,
         )
-        stream = Stream(
-            read=read, make=intake.task, needed=not head.open, close=not head.open, key=key
+        stream = TaskStream(
+            read=read,
+            parse_task=parser.parse_task,
+            require_tasks=not head.open,
+            close=not head.open,
+            key=key,
         )
-        return add_stream(portions, stream)
+        return add_stream(writer, stream)
 
 
-def _head_document(query: CreateQuery) -> dict[str, Any]:
-    found: dict[str, Any] = {"name": query.name, "open": query.open}
-    found["labels"] = labels_of(query.label)
+def _fields_from_query(query: CreateQuery) -> dict[str, Any]:
+    fields: dict[str, Any] = {"name": query.name, "open": query.open}
+    fields["labels"] = parse_labels(query.label)
     if query.finish is not None:
-        found["finish"] = parameter(query.finish, "finish")
+        fields["finish"] = parse_json_parameter(query.finish, "finish")
     if query.on_finish is not None:
-        found["on_finish"] = query.on_finish
+        fields["on_finish"] = query.on_finish
     for name in ("assimilate", "after"):
         if (text := getattr(query, name)) is not None:
-            found[name] = parameter(text, name) if text.startswith(("{", "[")) else text
-    return found
+            fields[name] = parse_json_parameter(text, name) if text.startswith(("{", "[")) else text
+    return fields
 
 
-@api.post("/<batch_id>/tasks", responses={200: BatchOut}, openapi_extensions=_ADD)
+@api.post("/<batch_id>/tasks", responses={200: BatchOut}, openapi_extensions=_ADD_OPENAPI)
 def add(path: BatchPath, query: AddQuery) -> Response:
-    """Add tasks to an open batch: JSON, or NDJSON with a task a line."""
+    """Add tasks to an open batch, as JSON or as NDJSON with one task per line."""
     batch = (
-        _add_by_stream(path, query) if request.mimetype == LINES else _add_by_document(path, query)
+        _add_from_ndjson(path, query)
+        if request.mimetype == NDJSON_TYPE
+        else _add_from_json(path, query)
     )
-    return _shown(gateway().judicator.batch(batch.id))
+    return _batch_response(current_services().judicator.batch(batch.id))
 
 
-def _add_by_document(path: BatchPath, query: AddQuery) -> Batch:
-    intake, portions = _extension(path, query)
-    asked = read_head(request.get_json(), TasksIn)
-    return add_list(portions, intake.tasks(asked.tasks), 0, close=query.close)
+def _add_from_json(path: BatchPath, query: AddQuery) -> Batch:
+    parser, writer = _prepare_add(path, query)
+    tasks_in = read_head(request.get_json(), TasksIn)
+    return add_list(writer, parser.parse_tasks(tasks_in.tasks), 0, close=query.close)
 
 
-def _add_by_stream(path: BatchPath, query: AddQuery) -> Batch:
-    with open_body(request, gateway().clock) as read:
-        intake, portions = _extension(path, query)
-        stream = Stream(read=read, make=intake.task, needed=False, close=query.close)
-        return add_stream(portions, stream)
+def _add_from_ndjson(path: BatchPath, query: AddQuery) -> Batch:
+    with open_body(request, current_services().clock) as read:
+        parser, writer = _prepare_add(path, query)
+        stream = TaskStream(
+            read=read, parse_task=parser.parse_task, require_tasks=False, close=query.close
+        )
+        return add_stream(writer, stream)
 
 
-def _extension(path: BatchPath, query: AddQuery) -> tuple[BatchIntake, Portions]:
-    """Return the intake and the portions of a request that adds tasks. The batch's owner owns them."""
-    batch = read_to_change(path.batch_id).batch
-    services = gateway()
-    intake = BatchIntake(
-        services.settings, pending_blobs(batch.user), batch.user, admin=caller().admin
+def _prepare_add(path: BatchPath, query: AddQuery) -> tuple[BatchParser, BatchWriter]:
+    """Return the parser and the writer for adding tasks. The new tasks belong to the batch's owner."""
+    batch = get_batch_for_update(path.batch_id).batch
+    services = current_services()
+    parser = BatchParser(
+        services.settings, pending_blobs(batch.user), batch.user, admin=current_caller().admin
     )
-    at = -1 if query.at is None else query.at
-    return intake, Portions(services.judicator, intake.blobs, at, lambda: batch)
+    index = -1 if query.at is None else query.at
+    return parser, BatchWriter(services.judicator, parser.blobs, index, lambda: batch)
 
 
 @api.post("/<batch_id>/close", responses={200: BatchOut})
 def close(path: BatchPath, query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
-    """Close a batch: no more tasks can be added, and it is done when all of them are."""
-    id_ = read_to_change(path.batch_id).batch.id
-    judicator = gateway().judicator
-    judicator.extend_batch(id_, -1, [], True)  # the port's
-    return _shown(judicator.batch(id_))
+    """Close a batch. No more tasks can be added, and it is done once all of its tasks are."""
+    batch_id = get_batch_for_update(path.batch_id).batch.id
+    judicator = current_services().judicator
+    judicator.extend_batch(batch_id, -1, [], True)  # no tasks, close=True
+    return _batch_response(judicator.batch(batch_id))
 
 
 # -- reading ---------------------------------------------------------------------------------
@@ -334,55 +389,60 @@ def close(path: BatchPath, query: NoQuery) -> Response:  # noqa: ARG001  # refus
 @api.get("", responses={200: BatchPageOut})
 def search(query: BatchListQuery) -> Response:
     """List batches, newest first."""
-    page = gateway().judicator.batches(batches_query(query, caller()))
-    return answer(batch_page_out(page))
+    page = current_services().judicator.batches(to_batch_query(query, current_caller()))
+    return json_response(batch_page_out(page))
 
 
-def batches_query(query: BatchListQuery, who: Caller) -> BatchQuery:
-    """Return the core's query of a list; others' batches only for an administrator. Raises Invalid,
-    Forbidden.
+def to_batch_query(query: BatchListQuery, caller: Caller) -> BatchQuery:
+    """Convert the parameters to a query. Only administrators see other users' batches.
+
+    Raises Invalid or Forbidden.
     """
     return BatchQuery(
-        user=user_of(query.user, who),
-        labels=labels_of(query.label),
+        user=resolve_user_filter(query.user, caller),
+        labels=parse_labels(query.label),
         live=query.live,
-        since=moment_of(query.since, "since"),
-        until=moment_of(query.until, "until"),
+        since=parse_timestamp(query.since, "since"),
+        until=parse_timestamp(query.until, "until"),
         text=query.text,
         limit=query.limit,
         cursor=query.cursor or None,
     )
 
 
-def read(text: str, wait: float = 0.0) -> BatchView:
-    """Return a batch that the caller may see, at its end or after 'wait' seconds. Raises NotFound."""
-    id_ = BatchId(known_id(text, newest_batches))
-    return seen(lambda held: gateway().judicator.batch(id_, held), wait)
+def get_batch(reference: str, wait: float = 0.0) -> BatchView:
+    """Return a batch that the caller may see, waiting up to ``wait`` seconds for its end. Raises NotFound."""
+    batch_id = BatchId(resolve_id(reference, search_batch_ids))
+    return get_authorized(
+        lambda timeout: current_services().judicator.batch(batch_id, timeout), wait
+    )
 
 
-def read_to_change(text: str) -> BatchView:
+def get_batch_for_update(reference: str) -> BatchView:
     """Return a batch that the caller may change. Raises NotFound, Forbidden."""
-    view = read(text)
-    caller().need(Role.SUBMITTER)
+    view = get_batch(reference)
+    current_caller().require_role(Role.SUBMITTER)
     return view
 
 
-def _shown(view: BatchView, status: int = 200) -> Response:
-    return answer(batch_out(view), status)
+def _batch_response(view: BatchView, status: int = 200) -> Response:
+    return json_response(batch_out(view), status)
 
 
 @api.get("/<batch_id>", responses={200: BatchOut})
 def get(path: BatchPath, query: BatchReadQuery) -> Response:
-    """Read a batch; with 'wait' at its end, or after that many seconds."""
-    return _shown(read(path.batch_id, query.wait))
+    """Get a batch. With 'wait', respond when it is done or after that many seconds."""
+    return _batch_response(get_batch(path.batch_id, query.wait))
 
 
 @api.get("/<batch_id>/tasks", responses={200: PageOut})
 def tasks(path: BatchPath, query: TasksQuery) -> Response:
-    """List the tasks of a batch, by their places downwards unless asked otherwise."""
-    id_ = read(path.batch_id).batch.id
-    page = gateway().judicator.search(tasks_query(query, caller(), id_))
-    return answer(PageOut.of(page))
+    """List the tasks of a batch, by default from the highest index down."""
+    batch_id = get_batch(path.batch_id).batch.id
+    page = current_services().judicator.search(
+        to_task_query_in_batch(query, current_caller(), batch_id)
+    )
+    return json_response(PageOut.from_sources(page))
 
 
 # -- changing --------------------------------------------------------------------------------
@@ -390,169 +450,189 @@ def tasks(path: BatchPath, query: TasksQuery) -> Response:
 
 @api.delete("/<batch_id>", responses={200: BatchOut, 202: BatchOut})
 def cancel(path: BatchPath, query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
-    """Cancel a batch with all of its tasks: 202 while that is under way, 200 once it is proved."""
-    view = gateway().judicator.cancel_batch(read_to_change(path.batch_id).batch.id)
-    return _shown(view, 200 if view.status.done else 202)
+    """Cancel a batch and all of its tasks. Returns 202 while that is in progress, 200 once it is
+    confirmed.
+    """
+    view = current_services().judicator.cancel_batch(get_batch_for_update(path.batch_id).batch.id)
+    return _batch_response(view, 200 if view.status.done else 202)
 
 
 @api.post("/<batch_id>/retry", responses={200: BatchOut})
 def retry(path: BatchPath, query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
-    """Submit again what ended otherwise than with success; a cancelled batch goes on."""
-    return _shown(gateway().judicator.retry_batch(authorize_change(path.batch_id, "retry")))
+    """Resubmit the tasks that did not succeed. A cancelled batch resumes."""
+    return _batch_response(
+        current_services().judicator.retry_batch(authorize_change(path.batch_id, "retry"))
+    )
 
 
-@api.post("/<batch_id>/replay", responses={200: ReplayOut}, openapi_extensions=EDIT)
+@api.post("/<batch_id>/replay", responses={200: ReplayOut}, openapi_extensions=EDIT_OPENAPI)
 def replay(path: BatchPath, query: ReplayQuery) -> Response:
-    """Run at most 100 tasks again that did not succeed, with changes, each in its place in the batch."""
-    batch = read_to_change(path.batch_id).batch
-    judicator = gateway().judicator
+    """Rerun up to 100 unsuccessful tasks, optionally with changes. Each keeps its index in the batch."""
+    batch = get_batch_for_update(path.batch_id).batch
+    judicator = current_services().judicator
     page = judicator.search(
-        Query(
+        TaskQuery(
             batch=batch.id,
-            status=tuple(RETRIED),
-            until=moment_of(query.until, "until"),
-            limit=PIECE,
+            status=tuple(RETRYABLE_STATUSES),
+            until=parse_timestamp(query.until, "until"),
+            limit=PAGE_SIZE,
             oldest_first=True,
         )
     )
-    former = [judicator.get(item.id).task for item in page.items]
-    tasks: list[str] = [successor(task.id) for task in former]
+    old_tasks = [judicator.get(item.id).task for item in page.items]
+    new_ids: list[str] = [next_attempt_id(task.id) for task in old_tasks]
     until = query.until
-    if former:
-        changed = judicator.replace_tasks(batch.id, edited(former, changes_of(request) or {})).batch
-        until = until or iso(changed.changed - TICK)
-    return answer(ReplayOut(tasks=tasks, left=page.total - len(tasks), until=until or ""))
+    if old_tasks:
+        updated_batch = judicator.replace_tasks(
+            batch.id, apply_edits(old_tasks, read_changes(request) or {})
+        ).batch
+        until = until or format_timestamp(updated_batch.changed - TIME_RESOLUTION_SECONDS)
+    return json_response(
+        ReplayOut(tasks=new_ids, left=page.total - len(new_ids), until=until or "")
+    )
 
 
 @api.post("/<batch_id>/purge", responses={204: None})
 def purge(path: BatchPath, query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
-    """Remove a done batch with all of its tasks and files for good."""
-    purge_whole(path.batch_id)
+    """Permanently delete a done batch with all of its tasks and files."""
+    purge_batch(path.batch_id)
     return Response(status=204)
 
 
-def purge_whole(text: str) -> None:
-    """Remove a batch. Raises Forbidden."""
-    gateway().judicator.purge_batch(authorize_change(text, "purge"))
+def purge_batch(reference: str) -> None:
+    """Permanently delete a batch. Raises NotFound or Forbidden."""
+    current_services().judicator.purge_batch(authorize_change(reference, "purge"))
 
 
-def authorize_change(text: str, verb: str) -> BatchId:
+def authorize_change(reference: str, verb: str) -> BatchId:
     """Return the id of a batch that the caller may retry or purge. Raises NotFound, Forbidden."""
-    batch = read_to_change(text).batch
-    for policy in gateway().task_policies:
-        policy.check_batch_change(caller(), batch, verb)
+    batch = get_batch_for_update(reference).batch
+    for policy in current_services().task_policies:
+        policy.check_batch_change(current_caller(), batch, verb)
     return batch.id
 
 
 # -- streams ---------------------------------------------------------------------------------
 
 
-class ResultsQuery(Parameters):
-    """The place where the stream begins."""
+class ResultsQuery(QueryModel):
+    """Where the result stream starts."""
 
-    after: str | None = Field(
-        default=None, description="The id in a line that came: go on behind it."
-    )
+    after: str | None = Field(default=None, description="Resume after the line with this task id.")
 
 
-_RESULTS = described("A JSON object a line for each task, in order of their places.", LINES)
+_RESULTS_OPENAPI = stream_openapi(
+    "One JSON object per line for each task, in index order.", NDJSON_TYPE
+)
 
 
-@api.get("/<batch_id>/results", responses=_RESULTS)
+@api.get("/<batch_id>/results", responses=_RESULTS_OPENAPI)
 def results(path: BatchPath, query: ResultsQuery) -> Response:
-    """Read the results of all tasks of a batch, in whatever state they are."""
-    after = task_id(query.after) if query.after else ""
+    """Stream the results of all tasks of a batch, whatever their status."""
+    after = parse_task_id(query.after) if query.after else ""
     if after is None:
         raise Invalid("after must be an id from the results.", field="after")
-    services = gateway()
-    id_ = read(path.batch_id).batch.id
-    first = services.judicator.results(id_, after, PIECE)
-    place = services.hold(caller().user)
-    response = Response(_lines(services, id_, first, recheck()), content_type=LINES)
-    response.call_on_close(place.close)
+    services = current_services()
+    batch_id = get_batch(path.batch_id).batch.id
+    first_page = services.judicator.results(batch_id, after, PAGE_SIZE)
+    slot = services.acquire_request_slot(current_caller().user)
+    response = Response(
+        _stream_results(services, batch_id, first_page, make_token_check()),
+        content_type=NDJSON_TYPE,
+    )
+    response.call_on_close(slot.close)
     return response
 
 
-def _lines(
-    services: Services, id_: BatchId, piece: Results, check: Callable[[], None]
+def _stream_results(
+    services: Services, batch_id: BatchId, page: ResultsPage, check_token: Callable[[], None]
 ) -> Iterator[bytes]:
     while True:
-        if piece.lines:
-            yield b"\n".join(piece.lines) + b"\n"
-        if piece.next is None:
+        if page.lines:
+            yield b"\n".join(page.lines) + b"\n"
+        if page.next is None:
             return
-        piece = _next(services, id_, piece.next, check)
+        page = _fetch_results_page(services, batch_id, page.next, check_token)
 
 
-def _next(services: Services, id_: BatchId, cursor: str, check: Callable[[], None]) -> Results:
+def _fetch_results_page(
+    services: Services, batch_id: BatchId, cursor: str, check_token: Callable[[], None]
+) -> ResultsPage:
     never = threading.Event()
-    for _ in range(_PATIENCE):
+    for _ in range(_MAX_RESULT_RETRIES):
         try:
-            check()
-            return services.judicator.results(id_, cursor, PIECE)
+            check_token()
+            return services.judicator.results(batch_id, cursor, PAGE_SIZE)
         except Unavailable:
             services.clock.wait_event(never, 1.0)
-    return services.judicator.results(id_, cursor, PIECE)
+    return services.judicator.results(batch_id, cursor, PAGE_SIZE)
 
 
-@api.get("/<batch_id>/events", responses=described("Events state and done.", EVENTS))
+@api.get(
+    "/<batch_id>/events", responses=stream_openapi("Events state and done.", EVENT_STREAM_TYPE)
+)
 def events(path: BatchPath, query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
-    """Follow a batch: 'state' (the batch, where it changed), 'done' (the last one)."""
-    view = read(path.batch_id)
-    return event_stream(_changes(gateway(), view, recheck()))
+    """Stream a batch's events: 'state' whenever the batch changes, and finally 'done'."""
+    view = get_batch(path.batch_id)
+    return event_stream(_stream_events(current_services(), view, make_token_check()))
 
 
-def _changes(services: Services, view: BatchView, check: Callable[[], None]) -> Iterator[str]:
-    yield RECONNECT
-    told, beat = None, _Beat(services.clock)
+def _stream_events(
+    services: Services, view: BatchView, check_token: Callable[[], None]
+) -> Iterator[str]:
+    yield RETRY_DIRECTIVE
+    last_sent, keepalive = None, _KeepaliveTimer(services.clock)
     try:
         while True:
-            let_others(view.batch.user)
+            yield_to_others(view.batch.user)
             state = batch_out(view).model_dump(mode="json")
-            news = news_of(told, state, beating=beat.due())
-            if news:
-                beat.reset()
-                yield news
-            if news and not news.startswith(":"):
-                told = state
+            message = next_event(last_sent, state, keepalive_due=keepalive.is_due())
+            if message:
+                keepalive.reset()
+                yield message
+            if message and not message.startswith(":"):
+                last_sent = state
             if view.status.done:
-                yield _event("done", {"id": view.batch.id})
+                yield _format_event("done", {"id": view.batch.id})
                 return
-            view = services.judicator.batch(view.batch.id, PAUSE)
-            check()
+            view = services.judicator.batch(view.batch.id, EVENT_INTERVAL_SECONDS)
+            check_token()
     except AccordError as error:
-        # The answer has begun, so its status cannot tell; the client comes back by itself.
-        _log.info("A stream broke off", extra={"action": "stream_broken", "code": error.code})
+        # The status code has already been sent. The client reconnects by itself.
+        _log.info(
+            "An event stream was interrupted", extra={"action": "stream_broken", "code": error.code}
+        )
 
 
-class _Beat:
-    """Decides when a stream needs a sign of life."""
+class _KeepaliveTimer:
+    """Tracks when an idle stream needs a keepalive."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
         self.reset()
 
     def reset(self) -> None:
-        """Start anew: something was sent just now."""
-        self._last = self._clock.monotonic()
+        """Record that something was just sent."""
+        self._last_sent = self._clock.monotonic()
 
-    def due(self) -> bool:
-        """Return whether nothing was sent for a while."""
-        return self._clock.monotonic() - self._last >= BEAT
-
-
-_PASSING = {"rate": 0, "eta": None}
-"""The fields that change while nothing happens. They are sent only with signs of life."""
+    def is_due(self) -> bool:
+        return self._clock.monotonic() - self._last_sent >= KEEPALIVE_INTERVAL_SECONDS
 
 
-def news_of(told: dict[str, object] | None, state: dict[str, object], *, beating: bool) -> str:
-    """Return the event that tells of the state where it is news, else a comment or nothing."""
-    if told is None or {**told, **_PASSING} != {**state, **_PASSING}:
-        return _event("state", state)
-    if not beating:
+_VOLATILE_FIELDS = {"rate": 0, "eta": None}
+"""These change even when nothing happens, so their changes are sent only as keepalives."""
+
+
+def next_event(
+    last_sent: dict[str, object] | None, state: dict[str, object], *, keepalive_due: bool
+) -> str:
+    """Return a state event if the state changed; otherwise a keepalive if one is due, or ""."""
+    if last_sent is None or {**last_sent, **_VOLATILE_FIELDS} != {**state, **_VOLATILE_FIELDS}:
+        return _format_event("state", state)
+    if not keepalive_due:
         return ""
-    return ": alive\n\n" if told == state else _event("state", state)
+    return ": alive\n\n" if last_sent == state else _format_event("state", state)
 
 
-def _event(name: str, data: dict[str, object]) -> str:
+def _format_event(name: str, data: dict[str, object]) -> str:
     return f"event: {name}\ndata: {json.dumps(data)}\n\n"

@@ -1,7 +1,7 @@
-"""Contents of any size by their SHA-256: uploaded ahead of the tasks that name them.
+"""The blob API: content of any size, addressed by SHA-256 and uploaded before the tasks that use it.
 
-Where a body breaks off, what came stays for an hour: ``HEAD`` tells how much, and a ``PUT`` with
-``Content-Range`` goes on. Nobody learns whether somebody else has the same bytes.
+An interrupted upload is kept for an hour. ``HEAD`` reports how much has arrived, and a ``PUT`` with
+``Content-Range`` resumes it. Responses never reveal whether another user has the same content.
 """
 
 from __future__ import annotations
@@ -17,27 +17,28 @@ from werkzeug.http import parse_content_range_header
 from accord.core.model.errors import Invalid, NotFound, Unavailable
 from accord.core.model.ids import Digest, UserName
 from accord.core.model.user import Role
-from accord.gateway.api.files import BINARY, Download, send
-from accord.gateway.api.responses import API, answer
-from accord.gateway.http.auth import caller, gateway, recheck
-from accord.gateway.http.errors import blueprint, error_response
+from accord.gateway.api.files import BINARY_RESPONSES, Download, download_response
+from accord.gateway.api.responses import API_PREFIX, json_response
+from accord.gateway.http.auth import current_caller, current_services, make_token_check
+from accord.gateway.http.errors import api_blueprint, error_response
 from accord.gateway.http.parsing import NoQuery, open_body
 from accord.ports.judicator import Judicator
 
-OFFSET = "Upload-Offset"
-"""The header that tells how many bytes of an unfinished upload are there."""
-_PIECE = 1 << 20
-_COMMITS = 10
-"""Times that a judicator is asked to store an upload, a minute each: it may be large."""
+UPLOAD_OFFSET_HEADER = "Upload-Offset"
+"""Reports how many bytes of an unfinished upload have arrived."""
+_CHUNK_BYTES = 1 << 20
+_MAX_COMMIT_ATTEMPTS = 10
+"""Each attempt lasts up to a minute, and a large blob may need longer."""
 
-api = blueprint("blobs", "Blobs", f"{API}/blobs")
+api = api_blueprint("blobs", "Blobs", f"{API_PREFIX}/blobs")
 
 
 class BlobPath(BaseModel):
-    """The blob that is meant."""
+    """Identifies a blob."""
 
     sha256: str = Field(
-        pattern="^[0-9a-f]{64}$", description="Of its bytes, in lower-case hexadecimal digits."
+        pattern="^[0-9a-f]{64}$",
+        description="The SHA-256 of the content, in lowercase hexadecimal.",
     )
 
 
@@ -45,10 +46,10 @@ class BlobOut(BaseModel):
     """A blob, or the part of it that has arrived."""
 
     sha256: str
-    size: int = Field(description="Bytes.")
+    size: int = Field(description="In bytes.")
 
 
-_PUT: dict[str, Any] = {
+_PUT_OPENAPI: dict[str, Any] = {
     "requestBody": {
         "required": True,
         "content": {"application/octet-stream": {"schema": {"type": "string", "format": "binary"}}},
@@ -65,124 +66,135 @@ _PUT: dict[str, Any] = {
 }
 
 
-@api.get("/<sha256>", responses=BINARY)
+@api.get("/<sha256>", responses=BINARY_RESPONSES)
 def get(path: BlobPath, query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
-    """Download a blob that you may name. HEAD tells its size, or what is there of an upload."""
-    digest, who, judicator = Digest(path.sha256), caller(), gateway().judicator
-    size = judicator.blob_size(digest, "" if who.admin else who.user)
+    """Download a blob that you have access to. HEAD returns its size, or the offset of an unfinished
+    upload.
+    """
+    digest, caller, judicator = Digest(path.sha256), current_caller(), current_services().judicator
+    size = judicator.blob_size(digest, "" if caller.admin else caller.user)
     if size is None:
         response = error_response(404, NotFound.code, "You have no such blob. Upload it by PUT.")
-        response.headers[OFFSET] = str(judicator.upload_size(_name(who.user, digest)))
+        response.headers[UPLOAD_OFFSET_HEADER] = str(
+            judicator.upload_size(_upload_name(caller.user, digest))
+        )
         return response
-    return send(
+    return download_response(
         Download(
             name=digest,
             size=size,
-            tag=digest,
+            etag=digest,
             read=lambda start, size: judicator.read_blob(digest, start, size),
         )
     )
 
 
-@api.put("/<sha256>", responses={201: BlobOut, 202: BlobOut}, openapi_extensions=_PUT)
+@api.put("/<sha256>", responses={201: BlobOut, 202: BlobOut}, openapi_extensions=_PUT_OPENAPI)
 def put(path: BlobPath, query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
-    """Upload a blob, or with Content-Range a part of it: 202 until all of it is there.
+    """Upload a blob, or a part of it with Content-Range. Returns 202 until the blob is complete.
 
-    Name it by {"sha256": …} in a task then. One that no task names is kept for a day.
+    Tasks can then refer to it as {"sha256": …}. A blob that no task uses is kept for a day.
     """
-    who, services = caller(), gateway()
-    who.need(Role.SUBMITTER)
+    caller, services = current_caller(), current_services()
+    caller.require_role(Role.SUBMITTER)
     digest = Digest(path.sha256)
-    start, stop, size = _range()
-    with services.hold(who.user), open_body(request, services.clock) as read:
-        upload = _BlobUpload(services.judicator, who.user, digest)
-        end = upload.write(read, start, recheck())
+    start, stop, size = _parse_content_range()
+    with services.acquire_request_slot(caller.user), open_body(request, services.clock) as read:
+        upload = _BlobUpload(services.judicator, caller.user, digest)
+        end = upload.write(read, start, make_token_check())
         if stop is not None and end != stop:
             raise Invalid(
                 f"The body has {end - start} bytes, and Content-Range says {stop - start}.",
                 field="Content-Range",
             )
         if size is not None and end < size:
-            response = answer(BlobOut(sha256=digest, size=end), 202)
-            response.headers[OFFSET] = str(end)
+            response = json_response(BlobOut(sha256=digest, size=end), 202)
+            response.headers[UPLOAD_OFFSET_HEADER] = str(end)
             return response
-        return answer(BlobOut(sha256=digest, size=upload.commit()), 201)
+        return json_response(BlobOut(sha256=digest, size=upload.commit()), 201)
 
 
-def _range() -> tuple[int, int | None, int | None]:
-    """Return where the body begins and ends in the blob, and the blob's size; None: unknown."""
-    given = request.headers.get("Content-Range")
-    if given is None:
+def _parse_content_range() -> tuple[int, int | None, int | None]:
+    """Return the body's start and end offsets in the blob, and the blob's size. None means unknown."""
+    header = request.headers.get("Content-Range")
+    if header is None:
         return 0, None, None
-    found = parse_content_range_header(given)
-    if found is None or found.start is None or found.length is None:
+    content_range = parse_content_range_header(header)
+    if content_range is None or content_range.start is None or content_range.length is None:
         raise Invalid(
             "Write Content-Range as bytes FIRST-LAST/SIZE, such as bytes 1000-4999/5000.",
             field="Content-Range",
         )
-    return found.start, found.stop, found.length
+    return content_range.start, content_range.stop, content_range.length
 
 
-def _name(user: UserName, digest: Digest) -> str:
-    """Under which the judicator has a user's upload; others' of the same blob are apart."""
+def _upload_name(user: UserName, digest: Digest) -> str:
+    """Return the judicator's name for an upload. It includes the user, so users never share an upload."""
     return f"user/{user}/{digest}"
 
 
 class _BlobUpload:
-    """One blob on its way to a judicator. Several requests may send the same at once: where one has
-    finished it, the others find it there.
+    """Uploads one blob to a judicator.
+
+    Several requests may upload the same blob at once. When one completes it, the others succeed too.
     """
 
     def __init__(self, judicator: Judicator, user: UserName, digest: Digest) -> None:
         self._judicator = judicator
         self._user = user
         self._digest = digest
-        self._name = _name(user, digest)
+        self._name = _upload_name(user, digest)
 
-    def write(self, read: Callable[[], bytes], start: int, check: Callable[[], None]) -> int:
-        """Write a body; returns where it ends in the blob. ``check`` is called at each piece."""
+    def write(self, read: Callable[[], bytes], start: int, check_token: Callable[[], None]) -> int:
+        """Write a body at offset ``start``, and return the end offset. Calls ``check_token`` for each
+        chunk.
+        """
         if start:
-            self._judicator.upload_size(self._name)  # which also finds the judicator that has it
-        at = start
-        for piece in _pieces(read):
-            check()
+            self._judicator.upload_size(self._name)  # also selects the judicator that has it
+        offset = start
+        for chunk in _iter_chunks(read):
+            check_token()
             try:
-                self._judicator.write_blob(self._name, at, piece)
+                self._judicator.write_blob(self._name, offset, chunk)
             except Invalid:
-                if self._size() is None:
+                # Not an error if a concurrent request has completed the blob.
+                if self._stored_size() is None:
                     raise
-            at += len(piece)
-        return at
+            offset += len(chunk)
+        return offset
 
     def commit(self) -> int:
-        """Make it a blob; returns its size. Raises Invalid where the bytes are others."""
-        for attempt in range(1, _COMMITS + 1):
+        """Store the upload as a blob and return its size. Raises Invalid if the digest does not match."""
+        for attempt in range(1, _MAX_COMMIT_ATTEMPTS + 1):
             try:
                 return self._judicator.commit_blob(self._name, self._user, self._digest)[1]
             except (NotFound, Unavailable) as error:
-                size = self._size()
+                size = self._stored_size()
                 if size is not None:
                     return size
-                if attempt == _COMMITS or isinstance(error, NotFound):
+                if attempt == _MAX_COMMIT_ATTEMPTS or isinstance(error, NotFound):
                     raise
         raise Unavailable
 
-    def _size(self) -> int | None:
+    def _stored_size(self) -> int | None:
         return self._judicator.blob_size(self._digest, self._user)
 
 
-def _pieces(read: Callable[[], bytes]) -> Iterator[bytes]:
-    """Yield a body in pieces of 1 MiB, an empty one as an empty piece. What came before it broke off is among
-    them; then BadRequest is raised.
+def _iter_chunks(read: Callable[[], bytes]) -> Iterator[bytes]:
+    """Yield a body in chunks of 1 MiB; an empty body gives one empty chunk.
+
+    If the connection breaks, yields what has arrived and then raises BadRequest.
     """
-    piece = bytearray()
+    buffer = bytearray()
     try:
-        while found := read():
-            piece += found
-            if len(piece) >= _PIECE:
-                yield bytes(piece[:_PIECE])
-                del piece[:_PIECE]
+        while data := read():
+            buffer += data
+            if len(buffer) >= _CHUNK_BYTES:
+                yield bytes(buffer[:_CHUNK_BYTES])
+                del buffer[:_CHUNK_BYTES]
     except (BadRequest, OSError) as error:
-        yield bytes(piece)
-        raise BadRequest("The body broke off. HEAD tells from where to go on.") from error
-    yield bytes(piece)
+        yield bytes(buffer)
+        raise BadRequest(
+            "The upload was interrupted. Send HEAD to get the offset from which to resume."
+        ) from error
+    yield bytes(buffer)

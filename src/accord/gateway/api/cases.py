@@ -1,4 +1,4 @@
-"""The API of the cases of a task, of which there may be thousands: a page at a time."""
+"""The API for a task's test case results. It is paginated because there may be thousands."""
 
 from __future__ import annotations
 
@@ -7,71 +7,72 @@ from flask_openapi3.blueprint import APIBlueprint
 from flask_openapi3.models.tag import Tag
 from pydantic import BaseModel, Field
 
-from accord.core.grading.cases import place_of
+from accord.core.grading.cases import spec_index_of
 from accord.core.lifecycle.status import result_of
-from accord.core.model.result import EMPTY, CaseResult, Result, Verdict
-from accord.core.model.serialization import Reader
-from accord.gateway.api.responses import API, CaseOut, answer, cases_out, read_content
-from accord.gateway.api.tasks import TaskPath, read
-from accord.gateway.http.auth import gateway
-from accord.gateway.http.errors import ERRORS
-from accord.gateway.http.parsing import Parameters
+from accord.core.model.result import EMPTY_CONTENT, CaseResult, Result, Verdict
+from accord.core.model.serialization import Decoder
+from accord.gateway.api.responses import API_PREFIX, CaseOut, cases_out, json_response, read_content
+from accord.gateway.api.tasks import TaskPath, get_task
+from accord.gateway.http.auth import current_services
+from accord.gateway.http.errors import ERROR_RESPONSES
+from accord.gateway.http.parsing import QueryModel
 
-_PAGE = 100
+_PAGE_SIZE = 100
 
 api = APIBlueprint(
     "cases",
     __name__,
-    url_prefix=f"{API}/tasks",
+    url_prefix=f"{API_PREFIX}/tasks",
     abp_tags=[Tag(name="Tasks")],
-    abp_responses=ERRORS,
+    abp_responses=ERROR_RESPONSES,
 )
 
-_read_results = Reader(tuple[CaseResult, ...])
+_decode_case_results = Decoder(tuple[CaseResult, ...])
 
 
-class CasesQuery(Parameters):
-    """Which cases."""
+class CasesQuery(QueryModel):
+    """Selects test cases."""
 
-    after: int = Field(default=0, ge=0, description="Only cases with a higher number than this.")
-    limit: int = Field(default=_PAGE, ge=1, le=_PAGE, description="The most cases of a page.")
-    failed: bool = Field(default=False, description="Only those that failed.")
+    after: int = Field(default=0, ge=0, description="Only test cases with a higher number.")
+    limit: int = Field(default=_PAGE_SIZE, ge=1, le=_PAGE_SIZE, description="The page size.")
+    failed: bool = Field(default=False, description="Only failed test cases.")
 
 
 class CasesOut(BaseModel):
-    """A page of cases."""
+    """A page of test case results."""
 
     items: list[CaseOut]
     next: int | None = Field(
-        description="Give this as after to get the next page. None: this is the last."
+        description="Pass this as 'after' to get the next page. Null on the last page."
     )
 
 
 @api.get("/<task_id>/cases", responses={200: CasesOut})
 def listing(path: TaskPath, query: CasesQuery) -> Response:
-    """List the cases of a task that were run."""
-    task = read(path.task_id).task
+    """List the test cases of a task that have run."""
+    task = get_task(path.task_id).task
     result = result_of(task)
     cases = case_results(result)
-    ran = {
-        place: case
-        for place, case in ((place_of(cases, n), case) for n, case in enumerate(cases))
-        if place >= query.after and not (query.failed and case.verdict is Verdict.OK)
+    matching = {
+        index: case
+        for index, case in ((spec_index_of(cases, n), case) for n, case in enumerate(cases))
+        if index >= query.after and not (query.failed and case.verdict is Verdict.OK)
     }
-    places = sorted(ran)[: query.limit]
-    shown = {place: ran[place] for place in places}
-    items = cases_out(task.spec, result, gateway().judicator, shown)
-    more = len(ran) > len(places)
-    return answer(CasesOut(items=items, next=places[-1] + 1 if more else None))
+    indexes = sorted(matching)[: query.limit]
+    page = {index: matching[index] for index in indexes}
+    items = cases_out(task.spec, result, current_services().judicator, page)
+    has_more = len(matching) > len(indexes)
+    return json_response(CasesOut(items=items, next=indexes[-1] + 1 if has_more else None))
 
 
 def case_results(result: Result | None) -> tuple[CaseResult, ...]:
-    """Return the results of all cases that were run, as far as the caller may see them. Raises NotFound where
-    their file was deleted.
+    """Return the results of the test cases that have run, as far as the caller may see them.
+
+    Raises NotFound if they were stored in a file that has been deleted.
     """
-    if result is None or result.many is None or result.many.file == EMPTY:
+    if result is None or result.many is None or result.many.file == EMPTY_CONTENT:
         return result.cases if result else ()
-    file, found = result.many.file, bytearray()
-    while len(found) < file.size:
-        found += read_content(gateway().judicator, file, len(found), file.size)
-    return _read_results(bytes(found))
+    file, data = result.many.file, bytearray()
+    while len(data) < file.size:
+        data += read_content(current_services().judicator, file, len(data), file.size)
+    return _decode_case_results(bytes(data))

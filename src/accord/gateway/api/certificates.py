@@ -9,15 +9,15 @@ from flask_openapi3.types import ResponseDict
 
 from accord.core.lifecycle.certificate import to_pem
 from accord.core.model.user import Role
-from accord.gateway.api.responses import API
-from accord.gateway.api.tasks import TaskPath, read
-from accord.gateway.http.auth import caller, gateway
-from accord.gateway.http.errors import blueprint
+from accord.gateway.api.responses import API_PREFIX
+from accord.gateway.api.tasks import TaskPath, get_task
+from accord.gateway.http.auth import current_caller, current_services
+from accord.gateway.http.errors import api_blueprint
 from accord.gateway.http.parsing import NoQuery
 
 PEM = "application/x-pem-file"
 
-api = blueprint("certificates", "Certificates", API)
+api = api_blueprint("certificates", "Certificates", API_PREFIX)
 
 _BASE64: dict[str, Any] = {"type": "string", "contentEncoding": "base64"}
 _CERTIFICATE: ResponseDict = {
@@ -49,16 +49,16 @@ _KEY: ResponseDict = {
 @api.get("/tasks/<task_id>/certificate", responses=_CERTIFICATE)
 def certificate(path: TaskPath, query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
     """Certify the result of a task: 409 while it is open, and where it ended without one."""
-    id_ = read(path.task_id).task.id
-    data = gateway().judicator.certificate(id_)
+    id_ = get_task(path.task_id).task.id
+    data = current_services().judicator.certificate(id_)
     return _download(data, "application/json", f"{id_}.certificate.json")
 
 
 @api.get("/key", responses=_KEY)
 def key(query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
     """Get the public key that certificates are checked by. It stays the same: fetch it once."""
-    caller().need(Role.READER)
-    text = to_pem(gateway().judicator.public_key())
+    current_caller().require_role(Role.READER)
+    text = to_pem(current_services().judicator.public_key())
     return _download(text.encode(), PEM, "cluster.pem")
 
 

@@ -1,4 +1,4 @@
-"""The API of the machines: health, executors, judicators, languages."""
+"""The cluster API: health, executors, judicators, languages, credit and storage."""
 
 from __future__ import annotations
 
@@ -15,26 +15,26 @@ from accord.core.model.ids import ExecutorName
 from accord.core.model.languages import PRESETS
 from accord.core.model.spec import ISOLATION_LEVELS
 from accord.core.model.user import Role
-from accord.core.scheduling.executor import Credit, Executor, ExecutorState, base_of
+from accord.core.scheduling.executor import Credit, Executor, ExecutorState, toolchain_language
 from accord.core.scheduling.matching import platform_of
-from accord.core.scheduling.reputation import ANY
+from accord.core.scheduling.reputation import ANY_TASK_CLASS
 from accord.gateway.api.responses import (
-    API,
+    API_PREFIX,
     CreditOut,
     ExecutorOut,
     JudicatorOut,
     ServerOut,
     StorageOut,
     UserStorageOut,
-    answer,
     executor_out,
+    json_response,
     judicator_out,
 )
-from accord.gateway.http.auth import caller, gateway
-from accord.gateway.http.errors import blueprint
+from accord.gateway.http.auth import current_caller, current_services
+from accord.gateway.http.errors import api_blueprint
 from accord.gateway.http.parsing import NoQuery
 
-api = blueprint("nodes", "Machines", API)
+api = api_blueprint("nodes", "Machines", API_PREFIX)
 
 
 class Health(BaseModel):
@@ -45,44 +45,44 @@ class Health(BaseModel):
     judicator: JudicatorOut | None = None
     stalled: int | None = Field(
         default=None,
-        description="Executors that are online and idle while work that they could do waits; 20 "
-        "stands for more too. More than 0 is an alarm.",
+        description="Online executors that are idle while work they could run is pending, counted up to 20. "
+        "Anything above 0 needs attention.",
     )
 
 
 class ExecutorsOut(BaseModel):
-    """All executors that are known."""
+    """All known executors."""
 
     items: list[ExecutorOut]
 
 
 class JudicatorsOut(BaseModel):
-    """All judicators that are registered."""
+    """All registered judicators."""
 
     items: list[JudicatorOut]
     servers: list[ServerOut] = Field(
-        description="The members of etcd and MongoDB below them; none on a platform of one machine."
+        description="The etcd and MongoDB members. Empty on a single-machine server."
     )
 
 
 class LanguageOut(BaseModel):
-    """A language, and who runs it."""
+    """A language and the executors that support it."""
 
     name: str
     title: str
-    file: str = Field(description="The name that a single source gets.")
+    file: str = Field(description="The file name given to a single-file source.")
     compiled: bool
-    executors: dict[str, str] = Field(description="Executors that take work, with its version.")
+    executors: dict[str, str] = Field(description="The language's version on each online executor.")
 
 
 class LanguagesOut(BaseModel):
-    """All languages that there are presets for."""
+    """All languages that have a preset."""
 
     items: list[LanguageOut]
 
 
 class ExecutorPath(BaseModel):
-    """The executor that is meant, and what to do with it."""
+    """Identifies an executor and the action to apply."""
 
     name: str
     verb: Literal["drain", "quarantine", "release", "forget"]
@@ -90,134 +90,143 @@ class ExecutorPath(BaseModel):
 
 @api.get("/health", responses={200: Health})
 def health(query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
-    """Say whether this gateway can reach a working judicator; 503 where it cannot."""
-    pong = gateway().judicator.ping()
+    """Check that this gateway can reach a working judicator. Returns 503 if it cannot."""
+    judicator_status = current_services().judicator.ping()
     try:
-        who = caller()
+        caller = current_caller()
     except Unauthenticated:
-        return answer(Health(status="ok"))
-    if not who.sees_machines:
-        return answer(Health(status="ok", version=__version__))
-    judicator = judicator_out(pong)
-    stalled = len(pong.stalled)
-    return answer(Health(status="ok", version=__version__, judicator=judicator, stalled=stalled))
+        return json_response(Health(status="ok"))
+    if not caller.sees_machines:
+        return json_response(Health(status="ok", version=__version__))
+    judicator = judicator_out(judicator_status)
+    stalled = len(judicator_status.stalled)
+    return json_response(
+        Health(status="ok", version=__version__, judicator=judicator, stalled=stalled)
+    )
 
 
 @api.get("/executors", responses={200: ExecutorsOut})
 def executors(query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
-    """List the executors. Their record with tasks of a label 'app' is shown to administrators only."""
-    return answer(ExecutorsOut(items=[executor_out(e) for e in executors_seen()]))
+    """List the executors. Only administrators see their reputation per 'app' label."""
+    return json_response(ExecutorsOut(items=[executor_out(e) for e in visible_executors()]))
 
 
-def executors_seen() -> list[Executor]:
-    """Return the executors as the caller may see them: others' labels are none of a user's business."""
-    who = caller()
-    who.need_machines()
-    found = gateway().judicator.executors()
-    return found if who.admin else [_without_labels(executor) for executor in found]
+def visible_executors() -> list[Executor]:
+    """Return the executors, without users' labels unless the caller is an administrator. Raises Forbidden."""
+    caller = current_caller()
+    caller.require_machine_access()
+    all_executors = current_services().judicator.executors()
+    return (
+        all_executors if caller.admin else [_without_labels(executor) for executor in all_executors]
+    )
 
 
 def _without_labels(executor: Executor) -> Executor:
-    known = {ANY, *PRESETS, *executor.info.languages}
-    shown = tuple(s for s in executor.standings if s.task_class in known)
-    return msgspec.structs.replace(executor, standings=shown)
+    public_classes = {ANY_TASK_CLASS, *PRESETS, *executor.info.languages}
+    standings = tuple(s for s in executor.standings if s.task_class in public_classes)
+    return msgspec.structs.replace(executor, standings=standings)
 
 
-def needs_seen(counts: Mapping[str, int]) -> dict[str, int]:
-    """Return numbers of tasks by what they need, as the caller may see them: a tag that no executor has
-    is a word of whoever submitted the task.
+def redact_requirements(counts: Mapping[str, int]) -> dict[str, int]:
+    """Redact task counts that are keyed by requirements.
+
+    A tag that no executor offers is text from a submitter, so only administrators see it.
     """
-    if caller().admin:
+    if current_caller().admin:
         return dict(counts)
     offered = {"network", "os", "os+cpu", *ISOLATION_LEVELS}
-    for info in (executor.info for executor in gateway().judicator.executors()):
+    for info in (executor.info for executor in current_services().judicator.executors()):
         offered |= {
             *info.tags,
             *(platform_of(info.os, info.cpu, kind) for kind in ("os", "os+cpu")),
         }
-    found: dict[str, int] = {}
-    for needs, number in counts.items():
-        size, *more = needs.split(" +")
-        shown = {word if word in offered else "unknown": None for word in more}
-        name = " +".join([size, *shown])
-        found[name] = found.get(name, 0) + number
-    return found
+    redacted: dict[str, int] = {}
+    for requirements, count in counts.items():
+        size, *extras = requirements.split(" +")
+        visible = {extra if extra in offered else "unknown": None for extra in extras}
+        name = " +".join([size, *visible])
+        redacted[name] = redacted.get(name, 0) + count
+    return redacted
 
 
 @api.post("/executors/<name>/<verb>", responses={200: ExecutorOut})
 def steer(path: ExecutorPath, query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
     """Drain, quarantine or release an executor, or forget a lost one."""
-    caller().need(Role.ADMIN)
-    return answer(executor_out(gateway().judicator.steer(ExecutorName(path.name), path.verb)))
+    current_caller().require_role(Role.ADMIN)
+    return json_response(
+        executor_out(current_services().judicator.steer(ExecutorName(path.name), path.verb))
+    )
 
 
 @api.get("/credit", responses={200: CreditOut})
 def credit(query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
-    """Say what users and owners were granted, as of a few seconds ago. Only administrators see others."""
-    return answer(CreditOut.of(credit_seen()))
+    """Get the credit of users and owners, as of a few seconds ago. Only administrators see other users."""
+    return json_response(CreditOut.from_sources(visible_credit()))
 
 
-def credit_seen() -> Credit:
+def visible_credit() -> Credit:
     """Return the credit as the caller may see it."""
-    who = caller()
-    who.need_machines()
-    found = gateway().judicator.credit()
-    if who.admin:
-        return found
+    caller = current_caller()
+    caller.require_machine_access()
+    all_credit = current_services().judicator.credit()
+    if caller.admin:
+        return all_credit
     users, owners = (
-        {name: had for name, had in all_.items() if name == who.user}
-        for all_ in (found.users, found.owners)
+        {name: amount for name, amount in by_name.items() if name == caller.user}
+        for by_name in (all_credit.users, all_credit.owners)
     )
     return Credit(users=users, owners=owners)
 
 
 @api.get("/storage", responses={200: StorageOut})
 def storage(query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
-    """Say what you have stored, as of a few seconds ago. Administrators see all users."""
-    return answer(storage_out())
+    """Get your storage usage, as of a few seconds ago. Administrators see all users."""
+    return json_response(storage_out())
 
 
 def storage_out() -> StorageOut:
-    """Return what the caller may see of the storage. Raises Forbidden."""
-    who, judicator = caller(), gateway().judicator
-    who.need(Role.READER)
-    own = judicator.storage(who.user)
-    shown = judicator.storage("") if who.admin else own
+    """Return the storage usage that the caller may see. Raises Forbidden."""
+    caller, judicator = current_caller(), current_services().judicator
+    caller.require_role(Role.READER)
+    own_usage = judicator.storage(caller.user)
+    visible_usage = judicator.storage("") if caller.admin else own_usage
     return StorageOut(
-        user=who.user,
-        warning=own.users[0].warning,
-        items=[UserStorageOut.of(one) for one in shown.users],
-        disk_free=own.space.free,
-        disk_size=own.space.size,
-        disk_reserve=own.reserve,
+        user=caller.user,
+        warning=own_usage.users[0].warning,
+        items=[UserStorageOut.from_sources(usage) for usage in visible_usage.users],
+        disk_free=own_usage.space.free,
+        disk_size=own_usage.space.size,
+        disk_reserve=own_usage.reserve,
     )
 
 
 @api.get("/judicators", responses={200: JudicatorsOut})
 def judicators(query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
-    """List the judicators, and the members of etcd and MongoDB below them."""
-    caller().need_machines()
-    judicator = gateway().judicator
+    """List the judicators and the etcd and MongoDB members."""
+    current_caller().require_machine_access()
+    judicator = current_services().judicator
     items = [judicator_out(j) for j in judicator.judicators()]
-    return answer(
-        JudicatorsOut(items=items, servers=[ServerOut.of(s) for s in judicator.servers()])
+    return json_response(
+        JudicatorsOut(items=items, servers=[ServerOut.from_sources(s) for s in judicator.servers()])
     )
 
 
 @api.get("/languages", responses={200: LanguagesOut})
 def languages(query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
     """List the languages, each with the executors that run it."""
-    caller().need(Role.READER)
-    return answer(LanguagesOut(items=languages_of(gateway().judicator.executors())))
+    current_caller().require_role(Role.READER)
+    return json_response(
+        LanguagesOut(items=languages_out(current_services().judicator.executors()))
+    )
 
 
-def announced(languages: Mapping[str, str], language: str) -> list[str]:
-    return [text for name, text in languages.items() if base_of(name) == language]
+def language_versions(languages: Mapping[str, str], language: str) -> list[str]:
+    return [version for name, version in languages.items() if toolchain_language(name) == language]
 
 
-def languages_of(found: list[Executor]) -> list[LanguageOut]:
-    """Return the presets, with the executors that take work and have what they need."""
-    working = [e for e in found if e.state is ExecutorState.ONLINE]
+def languages_out(all_executors: list[Executor]) -> list[LanguageOut]:
+    """Return each preset with the online executors that support it."""
+    online = [e for e in all_executors if e.state is ExecutorState.ONLINE]
     return [
         LanguageOut(
             name=preset.name,
@@ -226,8 +235,8 @@ def languages_of(found: list[Executor]) -> list[LanguageOut]:
             compiled=bool(preset.compile),
             executors={
                 e.name: ", ".join(versions)
-                for e in working
-                if (versions := announced(e.info.languages, preset.name))
+                for e in online
+                if (versions := language_versions(e.info.languages, preset.name))
             },
         )
         for preset in PRESETS.values()

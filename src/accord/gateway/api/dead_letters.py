@@ -1,124 +1,132 @@
-"""The API of dead letters: tasks for which nothing more will be tried, by what they failed by."""
+"""The API for dead letters: tasks that will not be retried any more, grouped by cause of failure."""
 
 from __future__ import annotations
 
 from flask import Response, request
 from pydantic import BaseModel, Field
 
-from accord.core.lifecycle.status import Group, Query
+from accord.core.lifecycle.status import DeadLetterGroup, TaskQuery
 from accord.core.model.errors import NotFound
 from accord.core.model.user import Role
-from accord.gateway.api.responses import API, ApiDocument, SummaryOut, answer, iso
-from accord.gateway.api.tasks import EDIT, changes_of, retried, user_of
-from accord.gateway.http.auth import Caller, caller, gateway
-from accord.gateway.http.errors import blueprint
-from accord.gateway.http.parsing import Parameters, moment_of
+from accord.gateway.api.responses import (
+    API_PREFIX,
+    ApiDocument,
+    SummaryOut,
+    format_timestamp,
+    json_response,
+)
+from accord.gateway.api.tasks import EDIT_OPENAPI, read_changes, resolve_user_filter, retry_task
+from accord.gateway.http.auth import Caller, current_caller, current_services
+from accord.gateway.http.errors import api_blueprint
+from accord.gateway.http.parsing import QueryModel, parse_timestamp
 
-PORTION = 100
-"""Tasks that one call replays."""
+MAX_TASKS_PER_REPLAY = 100
 
-api = blueprint("dead", "Dead letters", f"{API}/dead")
+api = api_blueprint("dead", "Dead letters", f"{API_PREFIX}/dead")
 
 
-class DeadQuery(Parameters):
-    """The owner of the dead letters."""
+class DeadQuery(QueryModel):
+    """Selects whose dead letters are listed."""
 
     user: str | None = Field(
-        default=None, description="Only an administrator may name somebody else."
+        default=None, description="Only an administrator may name another user."
     )
 
 
-TICK = 1e-6
-"""Seconds to which a time is rounded when it is told, up or down."""
+TIME_RESOLUTION_SECONDS = 1e-6
+"""The API rounds times to this, up or down."""
 
 
-class ReplayQuery(Parameters):
-    """The tasks of the group to submit again."""
+class ReplayQuery(QueryModel):
+    """Selects the tasks to replay."""
 
     until: str | None = Field(
-        default=None, description="Only those added before: as the answer to the first call has it."
+        default=None,
+        description="Only tasks added before this time. Pass the 'until' of the first response.",
     )
 
 
 class GroupPath(BaseModel):
-    """The group that is meant."""
+    """Identifies a group of dead letters."""
 
-    group: str = Field(description="Its name, as the list has it.")
+    group: str = Field(description="The group's name, as listed.")
 
 
 class DeadGroupOut(ApiDocument):
-    """Tasks that failed alike."""
+    """Dead letters with the same cause of failure."""
 
-    SOURCES = (Group,)
+    SOURCES = (DeadLetterGroup,)
     COMPUTED = frozenset({"error_class", "error_code", "why"})
 
     name: str
     error_class: str
     error_code: str
-    why: str = Field(description="What the latest failed by.")
+    why: str = Field(description="Why the latest task failed.")
     number: int
     latest: SummaryOut
 
 
 class GroupsOut(BaseModel):
-    """At most 200 groups, the largest first."""
+    """Up to 200 groups, largest first."""
 
     items: list[DeadGroupOut]
 
 
 class ReplayOut(BaseModel):
-    """The tasks that were submitted again."""
+    """The tasks that were resubmitted."""
 
     tasks: list[str]
-    left: int = Field(description="How many of the group are left for the next call.")
+    left: int = Field(description="How many tasks remain for the next call.")
     until: str = Field(
-        description="To be given to the next call, so that it replays none of those that it follows."
+        description="Pass this to the next call, so that it does not replay the new tasks."
     )
 
 
-def groups(user: str | None, who: Caller) -> list[DeadGroupOut]:
+def list_groups(user: str | None, caller: Caller) -> list[DeadGroupOut]:
     """Return the groups that a caller may see. Raises Forbidden."""
-    found = gateway().judicator.dead(user_of(user, who) or "")
-    return [group_out(group) for group in found.all]
+    dead_letters = current_services().judicator.dead_letters(
+        resolve_user_filter(user, caller) or ""
+    )
+    return [group_out(group) for group in dead_letters.all]
 
 
-def group_out(group: Group) -> DeadGroupOut:
+def group_out(group: DeadLetterGroup) -> DeadGroupOut:
     error_class, error_code, _ = group.name.split(":")
-    return DeadGroupOut.of(
+    return DeadGroupOut.from_sources(
         group, error_class=error_class, error_code=error_code, why=group.latest.why
     )
 
 
-def replay(group: str, changes: object, who: Caller, until: str | None = None) -> ReplayOut:
-    """Submit a portion of a group once more. Raises NotFound where there is none of it."""
-    who.need(Role.SUBMITTER)
-    services = gateway()
-    wanted = Query(
+def replay(group: str, changes: object, caller: Caller, until: str | None = None) -> ReplayOut:
+    """Resubmit the oldest tasks of a group. Raises NotFound if none match."""
+    caller.require_role(Role.SUBMITTER)
+    services = current_services()
+    query = TaskQuery(
         dead=group,
-        user=user_of(None, who),
-        until=moment_of(until, "until"),
-        limit=PORTION,
+        user=resolve_user_filter(None, caller),
+        until=parse_timestamp(until, "until"),
+        limit=MAX_TASKS_PER_REPLAY,
         oldest_first=True,
     )
-    page = services.judicator.search(wanted)
+    page = services.judicator.search(query)
     if not page.items:
         raise NotFound("There is no group of dead letters with this name. List the groups.")
-    fresh = [retried(services.judicator.get(item.id), changes) for item in page.items]
+    new_tasks = [retry_task(services.judicator.get(item.id), changes) for item in page.items]
     return ReplayOut(
-        tasks=[task.id for task in fresh],
-        left=page.total - len(fresh),
-        until=until or iso(fresh[0].add_time - TICK) or "",
+        tasks=[task.id for task in new_tasks],
+        left=page.total - len(new_tasks),
+        until=until or format_timestamp(new_tasks[0].add_time - TIME_RESOLUTION_SECONDS) or "",
     )
 
 
 @api.get("", responses={200: GroupsOut})
 def index(query: DeadQuery) -> Response:
-    """List dead letters by what they failed by."""
-    return answer(GroupsOut(items=groups(query.user, caller())))
+    """List dead letters, grouped by cause of failure."""
+    return json_response(GroupsOut(items=list_groups(query.user, current_caller())))
 
 
-@api.post("/<group>/replay", responses={200: ReplayOut}, openapi_extensions=EDIT)
+@api.post("/<group>/replay", responses={200: ReplayOut}, openapi_extensions=EDIT_OPENAPI)
 def replay_group(path: GroupPath, query: ReplayQuery) -> Response:
-    """Submit at most 100 tasks of a group once more, the oldest first; perhaps with changes."""
-    who = caller()  # before a body of any size is read
-    return answer(replay(path.group, changes_of(request), who, query.until))
+    """Resubmit up to 100 tasks of a group, oldest first, optionally with changes."""
+    caller = current_caller()  # authenticate before reading the body
+    return json_response(replay(path.group, read_changes(request), caller, query.until))

@@ -1,4 +1,4 @@
-"""The API of environments: Python packages that a user's programs find in ``/env``."""
+"""The API for environments: sets of Python packages that a user's programs find in ``/env``."""
 
 from __future__ import annotations
 
@@ -10,35 +10,36 @@ from pydantic import BaseModel, Field
 from accord.core.model.spec import Environment
 from accord.core.model.user import Role
 from accord.gateway.api.intake.uploads import pending_blobs
-from accord.gateway.api.responses import API, answer
-from accord.gateway.http.auth import caller, gateway
-from accord.gateway.http.errors import ERRORS
+from accord.gateway.api.responses import API_PREFIX, json_response
+from accord.gateway.http.auth import current_caller, current_services
+from accord.gateway.http.errors import ERROR_RESPONSES
 from accord.gateway.http.parsing import NoQuery
 
 api = APIBlueprint(
     "environments",
     __name__,
-    url_prefix=f"{API}/environments",
+    url_prefix=f"{API_PREFIX}/environments",
     abp_tags=[Tag(name="Environments")],
-    abp_responses=ERRORS,
+    abp_responses=ERROR_RESPONSES,
 )
 
 
 class EnvironmentPath(BaseModel):
-    """The environment that is meant."""
+    """Identifies an environment."""
 
-    name: str = Field(description="Its name.")
+    name: str = Field(description="The environment's name.")
 
 
 class EnvironmentIn(BaseModel):
-    """An environment as it is sent."""
+    """An environment to store."""
 
     sha256: str = Field(description="The digest of its archive, a tar that was uploaded as a blob.")
     python: str = Field(
-        default="", max_length=20, description="The version of Python that it is for, such as 3.11."
+        default="", max_length=20, description="The Python version it is built for, such as 3.11."
     )
     interpreter: bool = Field(
-        default=False, description="True if the archive has this Python, as .python/bin/python3."
+        default=False,
+        description="Whether the archive includes the interpreter, as .python/bin/python3.",
     )
 
 
@@ -49,7 +50,7 @@ class EnvironmentOut(BaseModel):
     python: str
     interpreter: bool
     sha256: str
-    size: int = Field(description="Bytes of its archive.")
+    size: int = Field(description="The size of the archive, in bytes.")
 
 
 class EnvironmentsOut(BaseModel):
@@ -58,39 +59,41 @@ class EnvironmentsOut(BaseModel):
     items: list[EnvironmentOut]
 
 
-def _out(one: Environment) -> EnvironmentOut:
+def _environment_out(environment: Environment) -> EnvironmentOut:
     return EnvironmentOut(
-        name=one.name,
-        python=one.python,
-        interpreter=one.interpreter,
-        sha256=one.archive.digest,
-        size=one.archive.size,
+        name=environment.name,
+        python=environment.python,
+        interpreter=environment.interpreter,
+        sha256=environment.archive.digest,
+        size=environment.archive.size,
     )
 
 
 @api.get("", responses={200: EnvironmentsOut})
 def index(query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
     """List your environments."""
-    found = gateway().judicator.environments(caller().user)
-    return answer(EnvironmentsOut(items=[_out(one) for one in found.all]))
+    environments = current_services().judicator.environments(current_caller().user)
+    return json_response(
+        EnvironmentsOut(items=[_environment_out(environment) for environment in environments.all])
+    )
 
 
 @api.put("/<name>", responses={200: EnvironmentOut})
 def put(path: EnvironmentPath, body: EnvironmentIn) -> Response:
-    """Keep an environment, in place of the one that has its name. Tasks that are there keep theirs."""
-    caller().need(Role.SUBMITTER)
-    user = caller().user
-    archive = pending_blobs(user).named(body.sha256, "sha256")
-    new = Environment(
+    """Create or replace an environment. Existing tasks keep the one they were submitted with."""
+    current_caller().require_role(Role.SUBMITTER)
+    user = current_caller().user
+    archive = pending_blobs(user).resolve_digest(body.sha256, "sha256")
+    environment = Environment(
         name=path.name, archive=archive, python=body.python, interpreter=body.interpreter
     )
-    gateway().judicator.put_environment(user, new)
-    return answer(_out(new))
+    current_services().judicator.put_environment(user, environment)
+    return json_response(_environment_out(environment))
 
 
 @api.delete("/<name>", responses={204: None})
 def delete(path: EnvironmentPath, query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
-    """Delete an environment. Tasks that are there keep theirs."""
-    caller().need(Role.SUBMITTER)
-    gateway().judicator.delete_environment(caller().user, path.name)
+    """Delete an environment. Existing tasks keep the one they were submitted with."""
+    current_caller().require_role(Role.SUBMITTER)
+    current_services().judicator.delete_environment(current_caller().user, path.name)
     return Response(status=204)

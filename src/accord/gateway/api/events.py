@@ -1,6 +1,6 @@
-"""Server-sent events of one task: its states and its live output.
+"""Server-sent events for a task: state changes and live output.
 
-Each event's id is a cursor, so a client that comes back with ``Last-Event-ID`` misses nothing.
+Event ids are cursors, so a client that reconnects with ``Last-Event-ID`` misses nothing.
 """
 
 from __future__ import annotations
@@ -17,103 +17,116 @@ from accord import logs
 from accord.core.lifecycle.status import summary_of
 from accord.core.model.errors import AccordError
 from accord.core.model.ids import TaskId
-from accord.gateway.api.responses import API, SummaryOut
-from accord.gateway.api.tasks import TaskPath, read
-from accord.gateway.http.auth import caller, gateway, recheck
-from accord.gateway.http.errors import blueprint
-from accord.gateway.http.parsing import Parameters
-from accord.ports.judicator import Judicator, News, TaskView
+from accord.gateway.api.responses import API_PREFIX, SummaryOut
+from accord.gateway.api.tasks import TaskPath, get_task
+from accord.gateway.http.auth import current_caller, current_services, make_token_check
+from accord.gateway.http.errors import api_blueprint
+from accord.gateway.http.parsing import QueryModel
+from accord.ports.judicator import Judicator, TaskUpdates, TaskView
 from accord.ports.store import Chunk
 
-EVENTS = "text/event-stream"
-BEAT = 8.0
-"""Seconds between signs of life: a client that has gone is noticed only by writing to it."""
-RECONNECT = "retry: 1000\n\n"
-"""Milliseconds after which a client whose stream broke comes back."""
+EVENT_STREAM_TYPE = "text/event-stream"
+KEEPALIVE_INTERVAL_SECONDS = 8.0
+"""Writing to a client is the only way to notice that it has disconnected."""
+RETRY_DIRECTIVE = "retry: 1000\n\n"
+"""Tells the client how many milliseconds to wait before it reconnects."""
 
-_log = logs.get("gateway")
+_log = logs.get_logger("gateway")
 
-api = blueprint("events", "Tasks", f"{API}/tasks")
+api = api_blueprint("events", "Tasks", f"{API_PREFIX}/tasks")
 
 
-class EventsQuery(Parameters):
-    """The place where the stream begins."""
+class EventsQuery(QueryModel):
+    """Where the event stream starts."""
 
     last_event_id: str = Field(
-        default="", description="As the header Last-Event-ID, for a first request."
+        default="", description="Like the Last-Event-ID header, for the first request."
     )
 
 
-def described(what: str, media: str) -> ResponseDict:
-    """Return the description of a stream, for the API's document."""
-    return {200: {"description": what, "content": {media: {"schema": {"type": "string"}}}}}
+def stream_openapi(description: str, media_type: str) -> ResponseDict:
+    """Return the OpenAPI responses of a streaming endpoint."""
+    return {
+        200: {"description": description, "content": {media_type: {"schema": {"type": "string"}}}}
+    }
 
 
-@api.get("/<task_id>/events", responses=described("Events state, output and done.", EVENTS))
+@api.get(
+    "/<task_id>/events",
+    responses=stream_openapi("Events state, output and done.", EVENT_STREAM_TYPE),
+)
 def events(path: TaskPath, query: EventsQuery) -> Response:
-    """Follow a task: 'state' (its summary), 'output' (a piece), 'done' (the last one)."""
-    id_ = read(path.task_id).task.id
-    judicator = gateway().judicator
+    """Stream a task's events: 'state' (its summary), 'output' (a chunk), and finally 'done'."""
+    task_id = get_task(path.task_id).task.id
+    judicator = current_services().judicator
     cursor = request.headers.get("Last-Event-ID") or query.last_event_id
-    first = judicator.follow(id_, cursor, 0)  # what is wrong is told before the stream begins
-    return event_stream(_stream(judicator, id_, cursor, first, recheck()))
+    first_updates = judicator.follow(task_id, cursor, 0)  # fail before the response starts
+    return event_stream(
+        _stream_events(judicator, task_id, cursor, first_updates, make_token_check())
+    )
 
 
 def event_stream(events: Iterator[str]) -> Response:
-    """Answer with events as they come. Raises TooManyRequests."""
-    place = gateway().hold(caller().user)
-    response = Response(events, content_type=EVENTS)
-    response.call_on_close(place.close)
+    """Return a response that streams ``events``, and holds a request slot. Raises TooManyRequests."""
+    slot = current_services().acquire_request_slot(current_caller().user)
+    response = Response(events, content_type=EVENT_STREAM_TYPE)
+    response.call_on_close(slot.close)
     response.headers["Cache-Control"] = "no-store"
     response.headers["X-Accel-Buffering"] = "no"
     return response
 
 
-def _stream(
-    judicator: Judicator, id_: TaskId, cursor: str, news: News, check: Callable[[], None]
+def _stream_events(
+    judicator: Judicator,
+    task_id: TaskId,
+    cursor: str,
+    updates: TaskUpdates,
+    check_token: Callable[[], None],
 ) -> Iterator[str]:
-    yield RECONNECT
+    yield RETRY_DIRECTIVE
     try:
         while True:
-            yield _event_lines(news)
-            cursor = news.cursor or cursor
-            if news.done:
+            yield _format_events(updates)
+            cursor = updates.cursor or cursor
+            if updates.done:
                 return
-            news = judicator.follow(id_, cursor, BEAT)
-            check()
+            updates = judicator.follow(task_id, cursor, KEEPALIVE_INTERVAL_SECONDS)
+            check_token()
     except AccordError as error:
-        # The answer has begun, so its status cannot tell; the client comes back by itself.
-        _log.info("A stream broke off", extra={"action": "stream_broken", "code": error.code})
+        # The status code has already been sent. The client reconnects by itself.
+        _log.info(
+            "An event stream was interrupted", extra={"action": "stream_broken", "code": error.code}
+        )
 
 
-def _event_lines(news: News) -> str:
-    """Return the events of some news; a comment where there is none."""
-    told = [("output", _chunk(chunk)) for chunk in news.chunks]
-    if news.view is not None:
-        told.append(("state", _state(news.view)))
-    if news.done:
-        told.append(("done", {"id": news.view.task.id if news.view else None}))
-    if not told:
+def _format_events(updates: TaskUpdates) -> str:
+    """Format the updates as events, or as a keepalive comment if there are none."""
+    named_events = [("output", _output_data(chunk)) for chunk in updates.chunks]
+    if updates.view is not None:
+        named_events.append(("state", _state_data(updates.view)))
+    if updates.done:
+        named_events.append(("done", {"id": updates.view.task.id if updates.view else None}))
+    if not named_events:
         return ": alive\n\n"
-    lines = [f"event: {name}\ndata: {json.dumps(data)}\n" for name, data in told]
-    # Only the last event carries the cursor: it stands for all of them.
-    return "\n".join(lines) + f"id: {news.cursor}\n\n"
+    lines = [f"event: {name}\ndata: {json.dumps(data)}\n" for name, data in named_events]
+    # Only the last event carries the cursor: it covers all of them.
+    return "\n".join(lines) + f"id: {updates.cursor}\n\n"
 
 
-def _state(view: TaskView) -> dict[str, object]:
-    summary = SummaryOut.of(summary_of(view.task, view.phases)).model_dump()
+def _state_data(view: TaskView) -> dict[str, object]:
+    summary = SummaryOut.from_sources(summary_of(view.task, view.phases)).model_dump()
     return {**summary, "status": view.status, "done": view.status.done}
 
 
-def _chunk(chunk: Chunk) -> dict[str, object]:
-    told: dict[str, object] = {
+def _output_data(chunk: Chunk) -> dict[str, object]:
+    data: dict[str, object] = {
         "replica": chunk.number,
         "stream": chunk.stream,
         "offset": chunk.offset,
         "size": len(chunk.data),
     }
     try:
-        told["text"] = chunk.data.decode("utf-8")
+        data["text"] = chunk.data.decode("utf-8")
     except UnicodeDecodeError:
-        told["base64"] = base64.b64encode(chunk.data).decode("ascii")
-    return told
+        data["base64"] = base64.b64encode(chunk.data).decode("ascii")
+    return data

@@ -1,4 +1,7 @@
-"""The exact bytes of a task, always as a download: a program's output must not run in this site's origin."""
+"""The API for a task's files.
+
+Files are always sent as attachments, so that a program's output cannot run in this site's origin.
+"""
 
 from __future__ import annotations
 
@@ -16,35 +19,42 @@ from pydantic import BaseModel, Field
 from werkzeug.datastructures import ContentRange
 from werkzeug.exceptions import RequestedRangeNotSatisfiable
 
-from accord.core.lifecycle.status import done
+from accord.core.lifecycle.status import is_done
 from accord.core.model.errors import NotDone, NotFound, TooLarge
 from accord.core.model.replica import Replica
 from accord.core.model.result import Content, StepResult
 from accord.core.model.task import Task
-from accord.gateway.api.responses import API, FileOut, answer, file_out, pack_of, read_content
-from accord.gateway.api.tasks import TaskPath, read
-from accord.gateway.http.auth import caller, gateway
-from accord.gateway.http.errors import blueprint
-from accord.gateway.http.fairness import apart
-from accord.gateway.http.parsing import Parameters
+from accord.gateway.api.responses import (
+    API_PREFIX,
+    FileOut,
+    file_out,
+    json_response,
+    load_case_pack,
+    read_content,
+)
+from accord.gateway.api.tasks import TaskPath, get_task
+from accord.gateway.http.auth import current_caller, current_services
+from accord.gateway.http.errors import api_blueprint
+from accord.gateway.http.fairness import run_in_thread
+from accord.gateway.http.parsing import QueryModel
 
-_PIECE = 256 * 1024
-_ZIP_TIME = (1980, 1, 1, 0, 0, 0)
-"""Archives made here carry no time, so that equal sources make equal archives."""
-_STREAMS = ("stdout", "stderr", "compile_stdout", "compile_stderr")
+_CHUNK_BYTES = 256 * 1024
+_ZIP_TIMESTAMP = (1980, 1, 1, 0, 0, 0)
+"""Fixed, so that equal sources produce identical archives."""
+_STREAM_NAMES = ("stdout", "stderr", "compile_stdout", "compile_stderr")
 
-api = blueprint("files", "Files", f"{API}/tasks")
+api = api_blueprint("files", "Files", f"{API_PREFIX}/tasks")
 
-BINARY: ResponseDict = {
+BINARY_RESPONSES: ResponseDict = {
     200: {
         "description": "The exact bytes.",
         "content": {"application/octet-stream": {"schema": {"type": "string", "format": "binary"}}},
     },
     206: {
-        "description": "The range that was asked for.",
+        "description": "The requested range.",
         "content": {"application/octet-stream": {"schema": {"type": "string", "format": "binary"}}},
     },
-    304: {"description": "As the caller has it."},
+    304: {"description": "Not modified."},
 }
 
 
@@ -57,11 +67,13 @@ class FilePath(TaskPath):
     )
 
 
-class FileQuery(Parameters):
-    """Of which run."""
+class FileQuery(QueryModel):
+    """Selects the replica whose files are read."""
 
     replica: int | None = Field(
-        default=None, ge=0, description="A replica's number; else that of the task's result."
+        default=None,
+        ge=0,
+        description="A replica's number. By default the replica that produced the task's result.",
     )
 
 
@@ -72,60 +84,60 @@ class FilesOut(BaseModel):
 
 
 class Download(msgspec.Struct, frozen=True, kw_only=True):
-    """Something to download."""
+    """A file to send in a response."""
 
     name: str
     size: int
-    tag: str
+    etag: str
     read: Callable[[int, int], bytes]
-    """At most so many bytes from there; empty at the end."""
-    media: str = "application/octet-stream"
+    """``read(offset, size)`` returns up to ``size`` bytes, and b"" at the end."""
+    media_type: str = "application/octet-stream"
     close: Callable[[], None] | None = None
-    """To be called when it is sent, or was not wanted."""
+    """Called after the file was sent, or if it will not be."""
 
 
 @api.get("/<task_id>/files", responses={200: FilesOut})
 def listing(path: TaskPath, query: FileQuery) -> Response:
     """List a task's files."""
-    task = read(path.task_id).task
-    found = files_of(task, query.replica)
-    return answer(FilesOut(items=[file_out(task, name, found[name]) for name in found]))
+    task = get_task(path.task_id).task
+    files = files_of(task, query.replica)
+    return json_response(FilesOut(items=[file_out(task, name, files[name]) for name in files]))
 
 
-@api.get("/<task_id>/files/<path:name>", responses=BINARY)
+@api.get("/<task_id>/files/<path:name>", responses=BINARY_RESPONSES)
 def download(path: FilePath, query: FileQuery) -> Response:
-    """Download a file, whole or a range of it."""
-    task = read(path.task_id).task
-    return send(_piece(task, path.name, query.replica))
+    """Download a file, or a byte range of it."""
+    task = get_task(path.task_id).task
+    return download_response(_find_download(task, path.name, query.replica))
 
 
-def files_of(task: Task, number: int | None) -> dict[str, Content]:
-    """Return the files of a task by name. Raises NotFound where there is no such replica."""
+def files_of(task: Task, replica_number: int | None) -> dict[str, Content]:
+    """Return a task's files by name. Raises NotFound if there is no such replica."""
     spec = task.spec
-    found: dict[str, Content] = {}
+    files: dict[str, Content] = {}
     if spec.source and spec.source.zip:
-        found["source"] = spec.source.zip
+        files["source"] = spec.source.zip
     if spec.source:
-        found.update({f"source/{path}": c for path, c in sorted(spec.source.files.items())})
+        files.update({f"source/{path}": c for path, c in sorted(spec.source.files.items())})
     if spec.data:
-        found["data"] = spec.data
+        files["data"] = spec.data
     if spec.execute.stdin:
-        found["stdin"] = spec.execute.stdin
+        files["stdin"] = spec.execute.stdin
     if spec.expected and spec.expected.text:
-        found["expected"] = spec.expected.text
-    for place, case in enumerate(spec.cases, start=1):
-        given = {"stdin": case.stdin, "expected": case.expected}
-        found.update({f"cases/{place}/{name}": c for name, c in given.items() if c})
-    replica = _replica(task, number)
+        files["expected"] = spec.expected.text
+    for case_number, case in enumerate(spec.cases, start=1):
+        case_files = {"stdin": case.stdin, "expected": case.expected}
+        files.update({f"cases/{case_number}/{name}": c for name, c in case_files.items() if c})
+    replica = _select_replica(task, replica_number)
     if replica and replica.result:
-        found.update(_step_contents("", replica.result.execute))
-        found.update(_step_contents("compile_", replica.result.compile))
-        kept = replica.result.kept
-        found.update({f"outputs/{path}": kept[path] for path in sorted(kept)})
-    return found
+        files.update(_step_contents("", replica.result.execute))
+        files.update(_step_contents("compile_", replica.result.compile))
+        output_files = replica.result.kept
+        files.update({f"outputs/{path}": output_files[path] for path in sorted(output_files)})
+    return files
 
 
-def _replica(task: Task, number: int | None) -> Replica | None:
+def _select_replica(task: Task, number: int | None) -> Replica | None:
     if number is None:
         number = task.canonical
     if number is None:
@@ -144,90 +156,93 @@ def _step_contents(prefix: str, step: StepResult | None) -> dict[str, Content]:
     return {f"{prefix}stdout": step.stdout, f"{prefix}stderr": step.stderr}
 
 
-def _piece(task: Task, name: str, number: int | None) -> Download:
-    found = files_of(task, number)
-    content = found.get(name)
+def _find_download(task: Task, name: str, replica_number: int | None) -> Download:
+    files = files_of(task, replica_number)
+    content = files.get(name)
     if content is not None:
-        return _stored(name, content, task)
-    if (given := _of_many_cases(task, name)) is not None:
-        return given
+        return _content_download(name, content, task)
+    if (case_file := _case_pack_download(task, name)) is not None:
+        return case_file
     if name == "source" and task.spec.source and task.spec.source.files:
-        return _packed({n: c for n, c in found.items() if n.startswith("source/")})
-    if name in _STREAMS and not done(task):
+        return _zip_download({n: c for n, c in files.items() if n.startswith("source/")})
+    if name in _STREAM_NAMES and not is_done(task):
         raise NotDone(f"{name} is available when the task is done. Follow its events until then.")
-    if name in _STREAMS and number is None and task.canonical is None:
+    if name in _STREAM_NAMES and replica_number is None and task.canonical is None:
         raise NotFound(
             "The task has no result. Add ?replica=NUMBER to get the output of a replica."
         )
     raise NotFound("The task has no such file. Its files are listed at …/files.")
 
 
-def _stored(name: str, content: Content, task: Task) -> Download:
-    judicator = gateway().judicator
+def _content_download(name: str, content: Content, task: Task) -> Download:
+    judicator = current_services().judicator
     source = task.spec.source
-    packed = name == "data" or (name == "source" and source is not None and source.zip)
+    is_zip = name == "data" or (name == "source" and source is not None and source.zip)
     return Download(
-        name=name.rpartition("/")[2] + (".zip" if packed else ""),
+        name=name.rpartition("/")[2] + (".zip" if is_zip else ""),
         size=content.size,
-        tag=content.digest,
+        etag=content.digest,
         read=lambda start, size: read_content(judicator, content, start, size),
-        media="application/zip" if packed else "application/octet-stream",
+        media_type="application/zip" if is_zip else "application/octet-stream",
     )
 
 
-def _of_many_cases(task: Task, name: str) -> Download | None:
-    """Return ``cases/N/stdin`` or ``cases/N/expected`` of cases that lie apart. There may be thousands, so no
-    list has them.
+def _case_pack_download(task: Task, name: str) -> Download | None:
+    """Return ``cases/N/stdin`` or ``cases/N/expected`` from a case pack, or None.
+
+    These files are not listed, because there may be thousands.
     """
     parts = name.split("/")
-    pack = pack_of(task.spec, gateway().judicator) if parts[0] == "cases" else None
+    pack = load_case_pack(task.spec, current_services().judicator) if parts[0] == "cases" else None
     if pack is None or len(parts) != 3 or not parts[1].isdecimal():
         return None
     case = next(iter(pack.tests.cases[int(parts[1]) - 1 : int(parts[1])]), None)
     content = {"stdin": case.stdin, "expected": case.expected}.get(parts[2]) if case else None
     if content is None:
         return None
-    found = pack
+    case_pack = pack
     return Download(
         name=parts[2],
         size=content.size,
-        tag=content.digest,
-        read=lambda start, size: found.part(content, start, size),
+        etag=content.digest,
+        read=lambda start, size: case_pack.read_range(content, start, size),
     )
 
 
-def _packed(files: dict[str, Content]) -> Download:
-    """Return the files of a source as a zip made on the fly, in a temporary file. Raises TooLarge: many names
-    may stand for the same large file.
+def _zip_download(files: dict[str, Content]) -> Download:
+    """Zip source files into a temporary file.
+
+    Raises TooLarge above the body size limit: many names can refer to the same large blob.
     """
-    most = gateway().settings.gateway.largest_body
-    if sum(content.size for content in files.values()) > most:
+    max_bytes = current_services().settings.gateway.largest_body
+    if sum(content.size for content in files.values()) > max_bytes:
         raise TooLarge(
-            f"The files have more than {most} bytes together. Download them one by one: …/files lists them."
+            f"The files have more than {max_bytes} bytes together. Download them one by "
+            "one: …/files lists them."
         )
-    judicator = gateway().judicator
-    with gateway().hold(caller().user) as place:
-        file = place.enter_context(tempfile.TemporaryFile())  # noqa: SIM115  # the place closes it
+    judicator = current_services().judicator
+    with current_services().acquire_request_slot(current_caller().user) as stack:
+        file = stack.enter_context(tempfile.TemporaryFile())  # noqa: SIM115  # the stack closes it
         with zipfile.ZipFile(file, "w", zipfile.ZIP_DEFLATED) as archive:
             for name, content in files.items():
-                entry = zipfile.ZipInfo(name.removeprefix("source/"), _ZIP_TIME)
+                entry = zipfile.ZipInfo(name.removeprefix("source/"), _ZIP_TIMESTAMP)
                 entry.compress_type = zipfile.ZIP_DEFLATED
                 entry.external_attr = 0o644 << 16
                 with archive.open(entry, "w") as target:
-                    for piece in pieces(lambda s, n, c=content: read_content(judicator, c, s, n)):  # type: ignore[misc]  # the default binds the loop's value
-                        apart(partial(target.write, piece))
-        tag = "-".join(sorted(c.digest[:12] for c in files.values()))[:200]
+                    for chunk in iter_chunks(partial(read_content, judicator, content)):
+                        run_in_thread(partial(target.write, chunk))
+        etag = "-".join(sorted(c.digest[:12] for c in files.values()))[:200]
         return Download(
             name="source.zip",
             size=file.seek(0, 2),
-            tag=tag,
-            read=_reader(file),
-            media="application/zip",
-            close=place.pop_all().close,  # the file, and the place of the request
+            etag=etag,
+            read=_make_read_at(file),
+            media_type="application/zip",
+            close=stack.pop_all().close,  # closes the file and releases the request slot
         )
 
 
-def _reader(file: IO[bytes]) -> Callable[[int, int], bytes]:
+def _make_read_at(file: IO[bytes]) -> Callable[[int, int], bytes]:
     def read_at(start: int, size: int) -> bytes:
         file.seek(start)
         return file.read(size)
@@ -235,64 +250,70 @@ def _reader(file: IO[bytes]) -> Callable[[int, int], bytes]:
     return read_at
 
 
-def pieces(
+def iter_chunks(
     read_at: Callable[[int, int], bytes], start: int = 0, size: int | None = None
 ) -> Iterator[bytes]:
-    """Yield the bytes of ``read_at`` from ``start``, at most ``size``, piece by piece."""
+    """Yield chunks from ``read_at``, beginning at ``start``, up to ``size`` bytes in total."""
     end = None if size is None else start + size
     while end is None or start < end:
-        piece = read_at(start, _PIECE if end is None else min(_PIECE, end - start))
-        if not piece:
+        chunk = read_at(start, _CHUNK_BYTES if end is None else min(_CHUNK_BYTES, end - start))
+        if not chunk:
             return
-        start += len(piece)
-        yield piece
+        start += len(chunk)
+        yield chunk
 
 
-def send(piece: Download) -> Response:
-    """Answer with a file: whole, a range of it, or "not modified"."""
+def download_response(file: Download) -> Response:
+    """Respond with the whole file, the requested range, or 304 Not Modified."""
     try:
-        response = _sent(piece)
+        response = _build_response(file)
     except (RequestedRangeNotSatisfiable, NotFound):
-        if piece.close:
-            piece.close()
+        if file.close:
+            file.close()
         raise
-    if piece.close:
-        response.call_on_close(piece.close)
+    if file.close:
+        response.call_on_close(file.close)
     return response
 
 
-def _sent(piece: Download) -> Response:
-    if request.if_none_match.contains(piece.tag):
-        return Response(status=304, headers={"ETag": f'"{piece.tag}"'})
-    bounds = _range(piece)
-    start, end = bounds or (0, piece.size)
+def _build_response(file: Download) -> Response:
+    if request.if_none_match.contains(file.etag):
+        return Response(status=304, headers={"ETag": f'"{file.etag}"'})
+    bounds = _requested_range(file)
+    start, end = bounds or (0, file.size)
     if start < end:
-        piece.read(start, 1)  # what is gone is told before the answer has begun
-    body = pieces(piece.read, start, end - start)
-    response = Response(body, 206 if bounds else 200, content_type=piece.media)
+        file.read(start, 1)  # a deleted blob must fail before the response starts
+    body = iter_chunks(file.read, start, end - start)
+    response = Response(body, 206 if bounds else 200, content_type=file.media_type)
     if bounds:
-        response.content_range = ContentRange("bytes", start, end, piece.size)
+        response.content_range = ContentRange("bytes", start, end, file.size)
     response.content_length = end - start
-    response.set_etag(piece.tag)
+    response.set_etag(file.etag)
     response.headers["Accept-Ranges"] = "bytes"
-    response.headers["Content-Disposition"] = f"attachment; filename*=UTF-8''{quote(piece.name)}"
+    response.headers["Content-Disposition"] = f"attachment; filename*=UTF-8''{quote(file.name)}"
     response.headers["Content-Security-Policy"] = "sandbox; default-src 'none'"
     return response
 
 
-def _range(piece: Download) -> tuple[int, int] | None:
-    """Return the one range that is asked for, as start and end; None for the whole file.
+def _requested_range(file: Download) -> tuple[int, int] | None:
+    """Return the requested range as ``(start, end)``, or None for the whole file.
 
-    Several ranges are answered with the whole, as RFC 9110 allows. Raises 416.
+    A request for several ranges gets the whole file, as RFC 9110 allows. Raises
+    RequestedRangeNotSatisfiable.
     """
-    wanted = request.range
-    fresh = request.if_range is None or request.if_range.etag in {None, piece.tag}
-    if wanted is None or wanted.units != "bytes" or len(wanted.ranges) != 1 or not fresh:
+    range_header = request.range
+    etag_matches = request.if_range is None or request.if_range.etag in {None, file.etag}
+    if (
+        range_header is None
+        or range_header.units != "bytes"
+        or len(range_header.ranges) != 1
+        or not etag_matches
+    ):
         return None
-    begin = wanted.ranges[0][0]
-    if piece.size and begin < -piece.size:
-        return 0, piece.size  # the last so many bytes are all that there are
-    found = wanted.range_for_length(piece.size)
-    if found is None:
-        raise RequestedRangeNotSatisfiable(piece.size)
-    return found
+    begin = range_header.ranges[0][0]
+    if file.size and begin < -file.size:
+        return 0, file.size  # the suffix is longer than the file
+    bounds = range_header.range_for_length(file.size)
+    if bounds is None:
+        raise RequestedRangeNotSatisfiable(file.size)
+    return bounds

@@ -1,6 +1,6 @@
-"""``GET /metrics``: the whole in numbers, as a judicator tells it, and what this gateway has answered.
+"""``GET /metrics``: cluster statistics from a judicator, and this gateway's request metrics.
 
-Each process of uWSGI counts in files under ``PROMETHEUS_MULTIPROC_DIR``, and any of them adds them up.
+Each uWSGI process counts in files under ``PROMETHEUS_MULTIPROC_DIR``, and any process can sum them.
 """
 
 from __future__ import annotations
@@ -13,83 +13,83 @@ from flask import Blueprint, Response, request
 from accord.core.lifecycle.status import Status
 from accord.core.model.errors import AccordError
 from accord.core.scheduling.executor import ExecutorState
-from accord.gateway.api.cluster import needs_seen
+from accord.gateway.api.cluster import redact_requirements
 from accord.gateway.extension import current_extensions
-from accord.gateway.http.auth import caller, gateway
-from accord.gateway.http.middleware import answered
+from accord.gateway.http.auth import current_caller, current_services
+from accord.gateway.http.middleware import request_metrics
 from accord.metrics import catalog
 from accord.metrics.catalog import Sample
 from accord.metrics.endpoint import Samples, Together, page
-from accord.ports.judicator import Figures, Judicator, Pong, Server
+from accord.ports.judicator import ClusterStats, Judicator, JudicatorStatus, ServerStatus
 
 blueprint = Blueprint("metrics", __name__)
 
 
 @blueprint.get("/metrics")
 def show() -> Response:
-    """Tell Prometheus."""
-    caller().need_machines()
-    judicator = gateway().judicator
-    found = Together(Samples(lambda: of_the_whole(judicator)), answered().all)
-    body, kind = page(found, request.headers.get("Accept", ""))
-    return Response(body, content_type=kind)
+    """Serve the metrics to Prometheus."""
+    current_caller().require_machine_access()
+    judicator = current_services().judicator
+    collector = Together(Samples(lambda: cluster_samples(judicator)), request_metrics().collector)
+    body, content_type = page(collector, request.headers.get("Accept", ""))
+    return Response(body, content_type=content_type)
 
 
-def of_the_whole(judicator: Judicator) -> list[Sample]:
-    """Return the figures of the platform. If no judicator answers, the only figure says so."""
+def cluster_samples(judicator: Judicator) -> list[Sample]:
+    """Return the cluster's samples. If no judicator responds, return only a sample that says so."""
     try:
-        figures, judicators = judicator.figures(), judicator.judicators()
+        stats, judicators = judicator.cluster_stats(), judicator.judicators()
         servers = judicator.servers()
-        of_apps = [sample for app in current_extensions() for sample in app.metrics()]
+        app_samples = [sample for app in current_extensions() for sample in app.metrics()]
     except AccordError:
         return [Sample(catalog.JUDICATOR_REACHABLE, 0)]
     return [
         Sample(catalog.JUDICATOR_REACHABLE, 1),
-        *_of_figures(figures),
-        *_of_judicators(judicators),
-        *(sample for server in servers for sample in _of_server(server)),
-        *of_apps,
+        *_stats_samples(stats),
+        *_judicator_samples(judicators),
+        *(sample for server in servers for sample in _server_samples(server)),
+        *app_samples,
     ]
 
 
-def _of_figures(figures: Figures) -> list[Sample]:
-    tasks, executors = figures.tasks, figures.executors
+def _stats_samples(stats: ClusterStats) -> list[Sample]:
+    tasks, executors = stats.tasks, stats.executors
     return [
         *(Sample(catalog.TASKS, tasks.get(s, 0), (s,)) for s in Status if s != Status.COMPILING),
         *(
-            Sample(catalog.QUEUE, number, (needs,))
-            for needs, number in needs_seen(figures.waiting).items()
+            Sample(catalog.QUEUE_TASKS, count, (needs,))
+            for needs, count in redact_requirements(stats.waiting).items()
         ),
         *(Sample(catalog.EXECUTORS, executors.get(s, 0), (s,)) for s in ExecutorState),
-        Sample(catalog.SLOTS, figures.slots),
-        Sample(catalog.STALLED, figures.stalled),
+        Sample(catalog.SLOTS, stats.slots),
+        Sample(catalog.STALLED_EXECUTORS, stats.stalled),
     ]
 
 
-def _of_judicators(judicators: Sequence[Pong]) -> list[Sample]:
-    states = Multiset("silent" if pong.trouble else "working" for pong in judicators)
-    leaders = [pong for pong in judicators if pong.leader and not pong.trouble]
-    terms = [pong.term for pong in leaders if pong.term is not None]
+def _judicator_samples(judicators: Sequence[JudicatorStatus]) -> list[Sample]:
+    states = Multiset("silent" if status.trouble else "working" for status in judicators)
+    leaders = [status for status in judicators if status.leader and not status.trouble]
+    terms = [status.term for status in leaders if status.term is not None]
     return [
         *(Sample(catalog.JUDICATORS, states[s], (s,)) for s in ("working", "silent")),
         Sample(catalog.LEADERS, len(leaders)),
-        *(Sample(catalog.TERM, max(terms)) for _ in terms[:1]),
+        *(Sample(catalog.LEADER_TERM, max(terms)) for _ in terms[:1]),
         *(
-            Sample(metric, size, (pong.name,))
-            for pong in judicators
+            Sample(metric, size, (status.name,))
+            for status in judicators
             for metric, size in (
-                (catalog.DISK_FREE, pong.disk_free),
-                (catalog.DISK_SIZE, pong.disk_size),
+                (catalog.JUDICATOR_DISK_FREE, status.disk_free),
+                (catalog.JUDICATOR_DISK_SIZE, status.disk_size),
             )
             if size is not None
         ),
     ]
 
 
-def _of_server(server: Server) -> list[Sample]:
+def _server_samples(server: ServerStatus) -> list[Sample]:
     member = server.name or server.address
-    found = [Sample(catalog.MEMBER_UP, server.works, (server.kind, member))]
+    samples = [Sample(catalog.MEMBER_UP, server.works, (server.kind, member))]
     if server.lag is not None:
-        lag = catalog.MONGODB_LAG if server.kind == "mongodb" else catalog.ETCD_LAG
-        found.append(Sample(lag, server.lag, (member,)))
-    return found
+        lag_metric = catalog.MONGODB_LAG if server.kind == "mongodb" else catalog.ETCD_LAG
+        samples.append(Sample(lag_metric, server.lag, (member,)))
+    return samples

@@ -1,8 +1,9 @@
-"""The documents that the API answers with: one model for each thing, filled from the core's values.
+"""The API's response models, and the functions that fill them from the core's structs.
 
-A field whose name the core's value has as well needs only its line in the model; ``ApiDocument.of`` fills
-it. Output is shown as text of at most 64 KiB a stream, with what is not UTF-8 replaced; the exact bytes
-are under ``files/``. Times are ISO 8601 in UTC, durations seconds, sizes bytes.
+A field with the same name in the core's struct needs only its line in the model;
+``ApiDocument.from_sources`` copies it. Output is inlined as text, up to 64 KiB per stream, with invalid
+UTF-8 replaced; the exact bytes are under ``files/``. Times are ISO 8601 in UTC, durations are seconds, and
+sizes are bytes.
 """
 
 from __future__ import annotations
@@ -17,45 +18,50 @@ from urllib.parse import quote
 from flask import Response
 from pydantic import BaseModel, BeforeValidator, ConfigDict, Field
 
-from accord.core.grading.case_pack import Pack
-from accord.core.grading.cases import number_of_cases, place_of, points_for, score_of
+from accord.core.grading.case_pack import PackReader
+from accord.core.grading.cases import case_points, number_of_cases, score_of, spec_index_of
 from accord.core.lifecycle.batch import Batch, BatchPage, BatchSource, BatchStatus, BatchView
-from accord.core.lifecycle.status import Page, Summary, reason_of, result_of, shown_replica
+from accord.core.lifecycle.status import (
+    TaskPage,
+    TaskSummary,
+    displayed_replica,
+    reason_of,
+    result_of,
+)
 from accord.core.model.errors import NotFound
-from accord.core.model.failures import failure_of
-from accord.core.model.ids import place
-from accord.core.model.parameters import Axis, Range, Rows
-from accord.core.model.replica import Judging, Replica, Validity
+from accord.core.model.failures import classify_replica
+from accord.core.model.ids import index_and_attempt
+from accord.core.model.parameters import Axis, RangeAxis, TableAxis
+from accord.core.model.replica import ComparisonRun, Replica, Validity
 from accord.core.model.result import (
     CaseResult,
     Content,
-    Finding,
-    Raised,
+    ExceptionInfo,
+    Feedback,
     Result,
     StackFrame,
     StepResult,
 )
-from accord.core.model.serialization import plain
-from accord.core.model.spec import MASK, Case, Secret, Spec, Tests
+from accord.core.model.serialization import to_builtins
+from accord.core.model.spec import SECRET_MASK, Case, CasePackRef, Secret, Spec
 from accord.core.model.task import NewTask, Scalar, Task, quorum_of
 from accord.core.model.user import UserStorage
 from accord.core.scheduling.executor import Credit, Executor, ExecutorInfo, Standing
-from accord.gateway.http.fairness import let_others
-from accord.metrics.catalog import is_low
-from accord.ports.judicator import Judicator, Pong, Server, TaskView
+from accord.gateway.http.fairness import yield_to_others
+from accord.metrics.catalog import is_disk_low
+from accord.ports.judicator import Judicator, JudicatorStatus, ServerStatus, TaskView
 
-SHOWN_TEXT = 64 * 1024
-"""Bytes of a stream that a document shows."""
-SHOWN_CASE = 1024
-"""Bytes of what one case printed."""
-API = "/api/v1"
-_DIFFERENT = (Validity.INVALID, Validity.INCONCLUSIVE)
+MAX_INLINE_OUTPUT_BYTES = 64 * 1024
+"""Per stream."""
+MAX_CASE_OUTPUT_BYTES = 1024
+API_PREFIX = "/api/v1"
+_MISMATCH_VALIDITIES = (Validity.INVALID, Validity.INCONCLUSIVE)
 
 
-def iso(time: float | None) -> str | None:
-    """Return a time as ISO 8601 in UTC; None for None and 0.
+def format_timestamp(time: float | None) -> str | None:
+    """Format epoch seconds as ISO 8601 in UTC. Returns None for None and 0.
 
-    >>> iso(1_700_000_000.25)
+    >>> format_timestamp(1_700_000_000.25)
     '2023-11-14T22:13:20.250000Z'
     """
     if not time:
@@ -64,8 +70,8 @@ def iso(time: float | None) -> str | None:
     return moment.isoformat(timespec="microseconds").replace("+00:00", "Z")
 
 
-OptionalTime = Annotated[str | None, BeforeValidator(iso)]
-Time = Annotated[str, BeforeValidator(lambda time: iso(time) or "")]
+OptionalTime = Annotated[str | None, BeforeValidator(format_timestamp)]
+Time = Annotated[str, BeforeValidator(lambda time: format_timestamp(time) or "")]
 
 
 class ApiDocument(BaseModel):
@@ -78,9 +84,9 @@ class ApiDocument(BaseModel):
     model_config = ConfigDict(from_attributes=True)
 
     SOURCES: ClassVar[tuple[type, ...]] = ()
-    """The types of the positional arguments of ``of``. A field comes from the first one that has it."""
+    """The types of the positional arguments of ``from_sources``. A field comes from the first that has it."""
     COMPUTED: ClassVar[frozenset[str]] = frozenset()
-    """The fields that ``of`` takes as keyword arguments."""
+    """The fields that ``from_sources`` takes as keyword arguments."""
     _source_index: ClassVar[Mapping[str, int]]
 
     @classmethod
@@ -99,13 +105,15 @@ class ApiDocument(BaseModel):
         raise TypeError(f"{cls.__name__}.{name} is in none of SOURCES, and not in COMPUTED.")
 
     @classmethod
-    def of(cls, *sources: object, **fields: Any) -> Self:
-        """Return the document about one value of each of ``SOURCES``. The fields of a source that is None
-        are None. Raises TypeError unless ``fields`` are exactly those in ``COMPUTED``.
+    def from_sources(cls, *sources: object, **fields: Any) -> Self:
+        """Build the response from one value of each type in ``SOURCES``.
+
+        The fields of a source that is None are None. Raises TypeError unless ``fields`` are exactly those
+        in ``COMPUTED``.
         """
         if fields.keys() != cls.COMPUTED:
             differing = ", ".join(sorted(fields.keys() ^ cls.COMPUTED))
-            raise TypeError(f"{cls.__name__}.of and COMPUTED differ in: {differing}")
+            raise TypeError(f"{cls.__name__}.from_sources and COMPUTED differ in: {differing}")
         for name, index in cls._source_index.items():
             source = sources[index]
             fields[name] = None if source is None else getattr(source, name)
@@ -155,14 +163,14 @@ class ReplicaOut(ApiDocument):
     killed_at: OptionalTime
     over_time: OptionalTime
     error: str | None
-    error_code: str | None = Field(description="More exactly what it failed by.")
+    error_code: str | None = Field(description="The specific cause of the failure.")
     message: str
 
 
 class JudgingOut(ApiDocument):
-    """The run of a program that compares results, for tasks that need one."""
+    """The comparison run: a program that compares the replicas' results, for tasks that need one."""
 
-    SOURCES = (Judging,)
+    SOURCES = (ComparisonRun,)
 
     state: str
     executor: str | None
@@ -172,9 +180,9 @@ class JudgingOut(ApiDocument):
 
 
 class FindingOut(ApiDocument):
-    """The first difference that a check found in an output."""
+    """Feedback: the first difference that a check found in the output."""
 
-    SOURCES = (Finding,)
+    SOURCES = (Feedback,)
 
     check: str
     message: str
@@ -184,7 +192,7 @@ class FindingOut(ApiDocument):
 
 
 class FrameOut(ApiDocument):
-    """A call that was under way when an exception was raised."""
+    """A stack frame of an exception's traceback."""
 
     SOURCES = (StackFrame,)
 
@@ -197,15 +205,15 @@ class FrameOut(ApiDocument):
 class ExceptionOut(ApiDocument):
     """An exception that a Python program did not catch."""
 
-    SOURCES = (Raised,)
+    SOURCES = (ExceptionInfo,)
 
     type: str
     message: str
-    frames: list[FrameOut] = Field(description="From the outermost to where it was raised.")
+    frames: list[FrameOut] = Field(description="The traceback, innermost frame last.")
 
 
 class CaseOut(ApiDocument):
-    """One run of several with the same program."""
+    """The result of one test case."""
 
     SOURCES = (CaseResult,)
     COMPUTED = frozenset(
@@ -214,8 +222,8 @@ class CaseOut(ApiDocument):
 
     number: int
     name: str
-    verdict: str | None = Field(description="None where it was not run.")
-    points: float | None = Field(description="None where the tests are those of a problem.")
+    verdict: str | None = Field(description="Null if the test case was not run.")
+    points: float | None = Field(description="Null if the test cases belong to a problem.")
     most_points: float | None
     exit_code: int | None
     signal: int | None
@@ -224,13 +232,15 @@ class CaseOut(ApiDocument):
     cpu_time: float | None
     peak_memory: int | None
     finding: FindingOut | None
-    stdout: str = Field(description="Its beginning.")
-    stdout_range: tuple[int, int] = Field(description="Where it lies in the file stdout.")
+    stdout: str = Field(description="The first 1 KiB of the output.")
+    stdout_range: tuple[int, int] = Field(
+        description="The byte range of the output in the task's stdout file."
+    )
     stderr_range: tuple[int, int]
 
 
 class TaskOut(ApiDocument):
-    """A task as it reads back."""
+    """A task with its result."""
 
     SOURCES = (Task, StepResult, Result)
     COMPUTED = frozenset(
@@ -280,7 +290,9 @@ class TaskOut(ApiDocument):
     stderr: str | None
     compile_stdout: str | None
     compile_stderr: str | None
-    compile_cached: bool = Field(description="Compiled before; its output is of that time.")
+    compile_cached: bool = Field(
+        description="Whether the build and its output came from the cache."
+    )
     truncated: bool
     stdout_truncated: bool
     stderr_truncated: bool
@@ -291,17 +303,21 @@ class TaskOut(ApiDocument):
     peak_memory: int | None
     written: int | None
     limit: str | None
-    error_class: str | None = Field(description="What kind of failure it was.")
-    error_code: str | None = Field(description="What it was more exactly; the reference lists all.")
+    error_class: str | None = Field(description="The category of the failure.")
+    error_code: str | None = Field(description="The specific cause. The reference lists all codes.")
     exception: ExceptionOut | None
     finding: FindingOut | None
-    score: float | None = Field(description="The points that its cases made.")
+    score: float | None = Field(description="The points earned over all test cases.")
     most_score: float | None
     problem: str | None = Field(description="The problem to which it was submitted.")
-    problem_version: int | None = Field(description="The version that judges it.")
-    unstable: bool = Field(description="Whether its runs came to different results.")
-    cases: list[CaseOut] = Field(description="Of more than 100 only some, the failed ones first.")
-    all_cases: int = Field(description="The number of all cases.")
+    problem_version: int | None = Field(
+        description="The version of the problem that it is graded against."
+    )
+    unstable: bool = Field(description="Whether its replicas produced different results.")
+    cases: list[CaseOut] = Field(
+        description="The test case results. Above 100, only a selection with failed ones first."
+    )
+    all_cases: int = Field(description="The total number of test cases.")
     quorum: int
     target_replicas: int
     hr_class: str
@@ -318,7 +334,7 @@ class TaskOut(ApiDocument):
     key: str | None
     retry_of: str | None
     retried_by: str | None
-    replayed_by: str | None = Field(description="The task that tries it once more.")
+    replayed_by: str | None = Field(description="The id of the task that replays this one.")
     batch: str | None
     index: int | None
     parameters: dict[str, Scalar]
@@ -332,13 +348,13 @@ class TaskOut(ApiDocument):
     links: dict[str, str]
 
 
-_LONG = frozenset({"spec", "replicas", "links"})
+_SHORT_FORM_EXCLUDED = frozenset({"spec", "replicas", "links"})
 
 
 def short_form(task: TaskOut) -> dict[str, Any]:
-    """Return what came out of a task, without what was submitted, its replicas, and what is empty."""
-    found = task.model_dump(mode="json", exclude=set(_LONG), exclude_none=True)
-    return {name: value for name, value in found.items() if name == "done" or not _is_empty(value)}
+    """Return a task's fields without the spec, replicas, links and empty values."""
+    fields = task.model_dump(mode="json", exclude=set(_SHORT_FORM_EXCLUDED), exclude_none=True)
+    return {name: value for name, value in fields.items() if name == "done" or not _is_empty(value)}
 
 
 def _is_empty(value: object) -> bool:
@@ -346,9 +362,9 @@ def _is_empty(value: object) -> bool:
 
 
 class SummaryOut(ApiDocument):
-    """A task as a list shows it."""
+    """A task as it appears in lists."""
 
-    SOURCES = (Summary,)
+    SOURCES = (TaskSummary,)
 
     id: str
     user: str
@@ -369,19 +385,21 @@ class SummaryOut(ApiDocument):
     executor: str | None
     batch: str | None
     parameters: dict[str, Scalar]
-    dead: str | None = Field(description="Of a dead letter: its group.")
-    why: str = Field(description="Of a dead letter: what it failed by.")
+    dead: str | None = Field(description="For a dead letter, its group.")
+    why: str = Field(description="For a dead letter, why it failed.")
     problem: str | None = Field(description="The problem to which it was submitted.")
-    problem_version: int | None = Field(description="The version that judges it.")
+    problem_version: int | None = Field(
+        description="The version of the problem that it is graded against."
+    )
     score: float | None = Field(
-        description="Of a task with cases, or a submission to a problem; null until it is judged."
+        description="For a task with test cases or a submission to a problem. Null until it is graded."
     )
 
 
 class PageOut(ApiDocument):
     """One page of a list of tasks."""
 
-    SOURCES = (Page,)
+    SOURCES = (TaskPage,)
 
     items: list[SummaryOut]
     total: int
@@ -390,55 +408,63 @@ class PageOut(ApiDocument):
 
 
 class StandingOut(ApiDocument):
-    """The record of an executor with one class of tasks: a label app, else a language, else any."""
+    """An executor's reputation for one task class: the 'app' label, otherwise the language, otherwise any."""
 
     SOURCES = (Standing,)
 
     task_class: str
-    consecutive_valid: int = Field(description="Since an invalid one, an error or a time-out.")
-    checked: int = Field(description="Results that others confirmed since it was last caught.")
-    caught: int = Field(description="How often a result of its own was found invalid.")
-    error_rate: float = Field(description="Of late; begins at 0.1.")
-    turnaround: float = Field(description="Mean seconds from sending to the report.")
-    quota: int = Field(description="Replicas that it may begin today.")
+    consecutive_valid: int = Field(
+        description="Valid results since the last invalid result, error or timeout."
+    )
+    checked: int = Field(
+        description="Results confirmed by other executors since its last invalid one."
+    )
+    caught: int = Field(description="How many of its results were found invalid.")
+    error_rate: float = Field(description="The recent error rate. Starts at 0.1.")
+    turnaround: float = Field(
+        description="Mean seconds from sending a replica to receiving its result."
+    )
+    quota: int = Field(description="Replicas that it may start today.")
     sent_today: int
     failures: int = Field(description="Infrastructure failures in a row.")
     quarantined_until: OptionalTime
     rests_until: OptionalTime
-    trusted: bool = Field(description="A result of its own may stand alone, in adaptive tasks.")
+    trusted: bool = Field(
+        description="Whether adaptive tasks may accept its result without a second replica."
+    )
     credit: float
-    note: str = Field(description="Why it gets no work of the class, or but one task.")
+    note: str = Field(description="Why it gets no work of this class, or only one task.")
 
 
 class CreditOut(ApiDocument):
-    """Credit in all, in seconds of a processor of benchmark 1."""
+    """Total credit, in CPU seconds on a machine with benchmark 1."""
 
     SOURCES = (Credit,)
 
-    users: dict[str, float] = Field(description="What users had computed for them.")
-    owners: dict[str, float] = Field(description="What the executors of owners earned.")
+    users: dict[str, float] = Field(description="The credit that each user's tasks consumed.")
+    owners: dict[str, float] = Field(description="The credit that each owner's executors earned.")
 
 
 class UserStorageOut(ApiDocument):
-    """The bytes that a user has stored."""
+    """A user's storage usage, in bytes."""
 
     SOURCES = (UserStorage,)
 
     user: str
-    used: int = Field(description="All of it.")
+    used: int = Field(description="The total.")
     limit: int
-    tasks: int = Field(description="Of tasks and batches, with short inputs and results.")
+    tasks: int = Field(description="Used by tasks and batches, including small inputs and results.")
     files: int = Field(
-        description="Of large inputs and results. Each counts once, however many tasks use it."
+        description="Used by large inputs and results. Each counts once, however many tasks use it."
     )
-    uploads: int = Field(description="Of uploads that are not finished.")
+    uploads: int = Field(description="Used by unfinished uploads.")
 
 
 class StorageOut(BaseModel):
-    """What users have stored, and the disk that holds it."""
+    """Storage usage per user, and the state of the disk."""
 
-    user: str = Field(description="You.")
-    warning: str = Field(description="What to do, if you have stored 80 % of your limit or more.")
+    user: str = Field(description="Your user name.")
+    warning: str = Field(description="A warning if you use 80% of your limit or more.")
     items: list[UserStorageOut]
     disk_free: int = Field(description="Bytes.")
     disk_size: int = Field(description="Bytes.")
@@ -466,7 +492,9 @@ class ExecutorOut(ApiDocument):
     isolation_why: str
     isolation_checks: dict[str, str]
     network: bool
-    public: bool = Field(description="It belongs to a stranger, and gets only public tasks.")
+    public: bool = Field(
+        description="Whether it is a volunteer's machine, which gets only public tasks."
+    )
     version: str
     benchmark: float
     credit: float
@@ -474,55 +502,56 @@ class ExecutorOut(ApiDocument):
     registered: OptionalTime
     last_report: OptionalTime
     stalled_since: OptionalTime = Field(
-        description="Since when it is known to be idle while work that it could do waits: an alarm."
+        description="Since when it has been idle while work it could run is pending. Needs attention if set."
     )
 
 
 class JudicatorOut(ApiDocument):
-    """A manager process."""
+    """A judicator (scheduler) process."""
 
-    SOURCES = (Pong,)
+    SOURCES = (JudicatorStatus,)
     COMPUTED = frozenset({"clock_offset", "disk_low"})
 
     name: str
     version: str
     leader: bool
     now: OptionalTime
-    address: str = Field(description="By which executors and gateways reach it.")
-    term: int | None = Field(description="Of the leader: the number of its term.")
+    address: str = Field(description="The address at which executors and gateways reach it.")
+    term: int | None = Field(description="For the leader, the number of its term.")
     clock_offset: float = Field(
         description="Seconds by which its machine's clock is ahead of the store's time."
     )
     disk_free: int | None = Field(
-        description="Bytes that are free on the disk that holds its data, and in a cluster those of MongoDB "
-        "and etcd."
+        description=(
+            "Free bytes on the disk that holds its data, and in a cluster also "
+            "that of MongoDB and etcd."
+        )
     )
-    disk_size: int | None = Field(description="Bytes of that disk.")
+    disk_size: int | None = Field(description="The size of that disk, in bytes.")
     disk_low: bool = Field(description="Whether less than a tenth of it is free.")
-    trouble: str = Field(description="Why it cannot be asked; empty where it answers.")
+    trouble: str = Field(description="Why it is unreachable. Empty if it responds.")
 
 
 class ServerOut(ApiDocument):
     """A member of etcd, or of MongoDB's replica set."""
 
-    SOURCES = (Server,)
+    SOURCES = (ServerStatus,)
 
     kind: Literal["etcd", "mongodb"]
-    name: str = Field(description="Its node's.")
+    name: str = Field(description="The name of its node.")
     address: str
     state: str
     works: bool
-    votes: bool = Field(description="Whether it counts for the majority.")
+    votes: bool = Field(description="Whether it is a voting member.")
     leads: bool
     version: str
     lag: float | None = Field(
-        description="How far it is behind the one that leads: of MongoDB in seconds, of etcd in "
-        "entries of its log."
+        description="How far it is behind the leader: seconds for MongoDB, log entries for etcd."
     )
 
 
 class BatchOut(ApiDocument):
-    """A batch as it reads back."""
+    """A batch with its progress."""
 
     SOURCES = (Batch, BatchView)
     COMPUTED = frozenset(
@@ -555,9 +584,9 @@ class BatchOut(ApiDocument):
     open: bool
     cushion: int
     parameters: dict[str, dict[str, Any]] = Field(
-        description="By name: the list, the range, or the number of rows of csv."
+        description="For each parameter: its list, its range, or the number of CSV rows."
     )
-    """Without the types of the values: checking thousands of them for each batch of a list takes long."""
+    """The values are typed Any because validating thousands of them for each listed batch is slow."""
     template: dict[str, Any] | None
     finish: dict[str, Any] | None
     finish_task: str | None
@@ -585,8 +614,8 @@ class BatchPageOut(BaseModel):
 
 
 def read_content(judicator: Judicator, content: Content, start: int, size: int) -> bytes:
-    """Return at most ``size`` bytes (and 1 MiB) of a content from ``start``. Raises NotFound for a deleted
-    file.
+    """Read up to ``size`` bytes (at most 1 MiB) at offset ``start``. Raises NotFound if the file was
+    deleted.
     """
     if content.inline is not None:
         return content.inline[start : start + size]
@@ -600,9 +629,9 @@ def read_content(judicator: Judicator, content: Content, start: int, size: int) 
         ) from error
 
 
-def beginning_of(judicator: Judicator, content: Content, size: int) -> bytes:
-    """Return the first ``size`` bytes (at most 1 MiB) of a content. A deleted file gives none, so that its
-    task can still be shown.
+def read_prefix(judicator: Judicator, content: Content, size: int) -> bytes:
+    """Read the first ``size`` bytes (at most 1 MiB). A deleted file gives b"", so its task can still be
+    shown.
     """
     try:
         return read_content(judicator, content, 0, size)
@@ -610,25 +639,25 @@ def beginning_of(judicator: Judicator, content: Content, size: int) -> bytes:
         return b""
 
 
-def text_of(judicator: Judicator, content: Content) -> tuple[str, bool]:
-    """Return the beginning of a content as text, and whether it was cut."""
-    data = beginning_of(judicator, content, SHOWN_TEXT)
-    cut = content.size > len(data)
-    return (_whole(data) if cut else data).decode("utf-8", "replace"), cut
+def read_text_preview(judicator: Judicator, content: Content) -> tuple[str, bool]:
+    """Return the start of the content as text, and whether it was truncated."""
+    data = read_prefix(judicator, content, MAX_INLINE_OUTPUT_BYTES)
+    truncated = content.size > len(data)
+    return (_trim_partial_utf8(data) if truncated else data).decode("utf-8", "replace"), truncated
 
 
-def _whole(data: bytes) -> bytes:
-    r"""Return ``data`` without the beginning of a character at its end.
+def _trim_partial_utf8(data: bytes) -> bytes:
+    r"""Remove an incomplete UTF-8 sequence from the end of ``data``.
 
-    >>> _whole("é".encode()[:1]), _whole("é".encode())
+    >>> _trim_partial_utf8("é".encode()[:1]), _trim_partial_utf8("é".encode())
     (b'', b'\xc3\xa9')
     """
-    for back in range(1, min(4, len(data)) + 1):
-        first = data[-back]
-        if first >= 0xC0:
-            needed = 2 if first < 0xE0 else 3 if first < 0xF0 else 4
-            return data[:-back] if back < needed else data
-        if first < 0x80:
+    for tail_length in range(1, min(4, len(data)) + 1):
+        byte = data[-tail_length]
+        if byte >= 0xC0:
+            char_length = 2 if byte < 0xE0 else 3 if byte < 0xF0 else 4
+            return data[:-tail_length] if tail_length < char_length else data
+        if byte < 0x80:
             break
     return data
 
@@ -637,14 +666,14 @@ def _whole(data: bytes) -> bytes:
 
 
 def task_out(view: TaskView, judicator: Judicator) -> TaskOut:
-    """Return a task with its result. Without a result, the outputs of its replicas are in their files."""
+    """Build the response for a task. If it has no result, its replicas' output is available only as files."""
     task = view.task
     result = result_of(task)
     step = _last_step(result)
-    replica = shown_replica(task)
-    known = failure_of(task.spec, replica) if replica else None
+    replica = displayed_replica(task)
+    failure = classify_replica(task.spec, replica) if replica else None
     score = score_of(task.spec, result)
-    return TaskOut.of(
+    return TaskOut.from_sources(
         task,
         step,
         result,
@@ -652,25 +681,25 @@ def task_out(view: TaskView, judicator: Judicator) -> TaskOut:
         done=view.status.done,
         reason=reason_of(task),
         compile_cached=bool(result and result.compile and result.compile.cached),
-        error_class=known.fails_as if known else None,
-        error_code=known.code if known else None,
+        error_class=failure.failure_class if failure else None,
+        error_code=failure.code if failure else None,
         exception=step.raised if step else None,
         score=score[0] if score and result else None,
         most_score=score[1] if score else None,
-        problem=(tests := task.spec.tests) and (tests.problem or None),
-        problem_version=tests and (tests.version or None),
-        unstable=any(r.validity in _DIFFERENT for r in task.replicas),
-        cases=cases_out(task.spec, result, judicator, _shown_cases(task.spec, result)),
+        problem=(pack_ref := task.spec.tests) and (pack_ref.problem or None),
+        problem_version=pack_ref and (pack_ref.version or None),
+        unstable=any(r.validity in _MISMATCH_VALIDITIES for r in task.replicas),
+        cases=cases_out(task.spec, result, judicator, _cases_to_inline(task.spec, result)),
         all_cases=number_of_cases(task.spec),
         quorum=quorum_of(task),
         replicas=[_replica_out(r, view) for r in task.replicas],
-        outputs=_outputs(task, result),
+        outputs=_output_files(task, result),
         outputs_dropped=result.kept_dropped if result else [],
-        index=place(task.id)[0] if task.batch else None,
+        index=index_and_attempt(task.id)[0] if task.batch else None,
         language=task.spec.language,
         spec=spec_out(task.spec),
-        links=_links(task),
-        **_streams(result, judicator),
+        links=_task_links(task),
+        **_stream_fields(result, judicator),
     )
 
 
@@ -679,152 +708,160 @@ def _last_step(result: Result | None) -> StepResult | None:
 
 
 def cases_out(
-    spec: Spec, result: Result | None, judicator: Judicator, ran: Mapping[int, CaseResult | None]
+    spec: Spec,
+    result: Result | None,
+    judicator: Judicator,
+    case_results: Mapping[int, CaseResult | None],
 ) -> list[CaseOut]:
-    """Return these results of cases, by place, with what the submitter said of them."""
+    """Combine test case results, keyed by zero-based index, with their names and points."""
     if result is None or result.execute is None:
         return []
-    printed = beginning_of(judicator, result.execute.stdout, SHOWN_TEXT)
-    given = cases_of(spec, judicator)
+    stdout = read_prefix(judicator, result.execute.stdout, MAX_INLINE_OUTPUT_BYTES)
+    cases = load_cases(spec, judicator)
     return [
-        _case_out(place, given[place] if place < len(given) else None, ran[place], printed)
-        for place in ran
+        _case_out(index, cases[index] if index < len(cases) else None, case_results[index], stdout)
+        for index in case_results
     ]
 
 
-def _case_out(place: int, case: Case | None, ran: CaseResult | None, printed: bytes) -> CaseOut:
-    begin, end = ran.stdout if ran else (0, 0)
-    shown = printed[begin : min(end, begin + SHOWN_CASE)]
-    return CaseOut.of(
-        ran,
-        number=place + 1,
+def _case_out(index: int, case: Case | None, result: CaseResult | None, stdout: bytes) -> CaseOut:
+    begin, end = result.stdout if result else (0, 0)
+    preview = stdout[begin : min(end, begin + MAX_CASE_OUTPUT_BYTES)]
+    return CaseOut.from_sources(
+        result,
+        number=index + 1,
         name=case.name if case else "",
-        points=(points_for(case, ran) if ran else 0.0) if case else None,
+        points=(case_points(case, result) if result else 0.0) if case else None,
         most_points=case.points if case else None,
-        stdout=_whole(shown).decode("utf-8", "replace"),
+        stdout=_trim_partial_utf8(preview).decode("utf-8", "replace"),
         stdout_range=(begin, end),
-        stderr_range=ran.stderr if ran else (0, 0),
+        stderr_range=result.stderr if result else (0, 0),
     )
 
 
-def _shown_cases(spec: Spec, result: Result | None) -> dict[int, CaseResult | None]:
-    """Return the results that a task's document has: all, also of cases that were not run, or, of many, some,
-    the failed ones first.
+def _cases_to_inline(spec: Spec, result: Result | None) -> dict[int, CaseResult | None]:
+    """Return the test case results for a task's response, by index, with None for those that did not run.
+
+    If there are many, the result holds only a selection, failed ones first.
     """
     if result is None:
         return {}
     cases = result.cases
-    ran = {place_of(cases, n): case for n, case in enumerate(cases)}
-    rest = range(len(ran), len(spec.cases))
-    return {**ran, **dict.fromkeys(rest)}
+    by_index = {spec_index_of(cases, n): case for n, case in enumerate(cases)}
+    not_run = range(len(by_index), len(spec.cases))
+    return {**by_index, **dict.fromkeys(not_run)}
 
 
-def cases_of(spec: Spec, judicator: Judicator) -> tuple[Case, ...]:
-    """Return the cases of a task, wherever they lie. Those of a problem are not the submitter's to see, and
-    those of deleted files are gone: then there are none.
+def load_cases(spec: Spec, judicator: Judicator) -> tuple[Case, ...]:
+    """Return a task's test cases, from its spec or its case pack.
+
+    Returns none if they belong to a problem, which hides them, or if the pack was deleted.
     """
-    pack = pack_of(spec, judicator)
+    pack = load_case_pack(spec, judicator)
     return pack.tests.cases if pack else spec.cases
 
 
-def pack_of(spec: Spec, judicator: Judicator) -> Pack | None:
-    """Return the submitter's own cases that lie apart, if there are some."""
+def load_case_pack(spec: Spec, judicator: Judicator) -> PackReader | None:
+    """Return the submitter's own case pack. None if there is none, it is a problem's, or it was deleted."""
     if spec.tests is None or spec.tests.problem:
         return None
     try:
-        return _opened(judicator, spec.tests.pack)  # type: ignore[arg-type]  # each has a hash
+        return _open_pack(judicator, spec.tests.pack)  # type: ignore[arg-type]  # both are hashable
     except NotFound:
         return None
 
 
-@functools.lru_cache(maxsize=8)  # a page of many cases asks for the same ones again
-def _opened(judicator: Judicator, pack: Content) -> Pack:
-    return Pack(lambda offset, size: read_content(judicator, pack, offset, size))
+@functools.lru_cache(maxsize=8)  # paging reads the same pack repeatedly
+def _open_pack(judicator: Judicator, pack: Content) -> PackReader:
+    return PackReader(lambda offset, size: read_content(judicator, pack, offset, size))
 
 
-def _streams(result: Result | None, judicator: Judicator) -> dict[str, Any]:
-    found: dict[str, Any] = {"truncated": False}
+def _stream_fields(result: Result | None, judicator: Judicator) -> dict[str, Any]:
+    fields: dict[str, Any] = {"truncated": False}
     steps = {"": result.execute if result else None, "compile_": result.compile if result else None}
     for prefix, step in steps.items():
         for stream in ("stdout", "stderr"):
-            text, cut = _stream(judicator, step, stream)
-            found[prefix + stream] = text
-            found[f"{prefix}{stream}_truncated"] = cut
-            found["truncated"] |= cut
-    return found
+            text, truncated = _stream_preview(judicator, step, stream)
+            fields[prefix + stream] = text
+            fields[f"{prefix}{stream}_truncated"] = truncated
+            fields["truncated"] |= truncated
+    return fields
 
 
-def _stream(judicator: Judicator, step: StepResult | None, name: str) -> tuple[str | None, bool]:
+def _stream_preview(
+    judicator: Judicator, step: StepResult | None, name: str
+) -> tuple[str | None, bool]:
     if step is None:
         return None, False
-    text, cut = text_of(judicator, getattr(step, name))
-    return text, cut or getattr(step, f"{name}_truncated")
+    text, truncated = read_text_preview(judicator, getattr(step, name))
+    return text, truncated or getattr(step, f"{name}_truncated")
 
 
 def _replica_out(replica: Replica, view: TaskView) -> ReplicaOut:
     result = replica.result
-    known = failure_of(view.task.spec, replica)
-    return ReplicaOut.of(
+    failure = classify_replica(view.task.spec, replica)
+    return ReplicaOut.from_sources(
         replica,
         _last_step(result),
         phase=view.phases.get(replica.number) if replica.outcome is None else None,
         canonical=replica.number == view.task.canonical,
         digest=result.execute.stdout.digest if result and result.execute else None,
-        kept={path: found.digest for path, found in result.kept.items()} if result else {},
+        kept={path: content.digest for path, content in result.kept.items()} if result else {},
         error=replica.error_class,
-        error_code=known.code if known else None,
+        error_code=failure.code if failure else None,
     )
 
 
 def file_out(task: Task, name: str, content: Content) -> FileOut:
-    href = f"{_links(task)['files']}/{quote(name)}"
-    return FileOut.of(content, name=name, sha256=content.digest, href=href)
+    href = f"{_task_links(task)['files']}/{quote(name)}"
+    return FileOut.from_sources(content, name=name, sha256=content.digest, href=href)
 
 
-def _outputs(task: Task, result: Result | None) -> list[FileOut]:
-    kept = result.kept if result else {}
-    return [file_out(task, f"outputs/{path}", kept[path]) for path in sorted(kept)]
+def _output_files(task: Task, result: Result | None) -> list[FileOut]:
+    contents = result.kept if result else {}
+    return [file_out(task, f"outputs/{path}", contents[path]) for path in sorted(contents)]
 
 
-def _links(task: Task) -> dict[str, str]:
-    home = f"{API}/tasks/{task.id}"
+def _task_links(task: Task) -> dict[str, str]:
+    task_url = f"{API_PREFIX}/tasks/{task.id}"
     return {
-        "self": home,
+        "self": task_url,
         "page": f"/tasks/{task.id}",
-        "explain": f"{home}/explain",
-        "events": f"{home}/events",
-        "files": f"{home}/files",
+        "explain": f"{task_url}/explain",
+        "events": f"{task_url}/events",
+        "files": f"{task_url}/files",
     }
 
 
 def spec_out(spec: Spec) -> dict[str, Any]:
-    found: dict[str, Any] = plain(spec, _leaf)
-    return found
+    document: dict[str, Any] = to_builtins(spec, _spec_value_json)
+    return document
 
 
-def _leaf(value: object) -> object:
+def _spec_value_json(value: object) -> object:
+    """Return the API's form of a content, a case pack or a secret, or None for any other value."""
     if isinstance(value, Content):
         return {"size": value.size, "sha256": value.digest}
-    if isinstance(value, Tests):  # nobody needs to know where they lie
+    if isinstance(value, CasePackRef):  # omits the pack's digest
         return {name: getattr(value, name) for name in ("problem", "version", "number", "points")}
-    return MASK if isinstance(value, Secret) else None
+    return SECRET_MASK if isinstance(value, Secret) else None
 
 
 # -- batches ---------------------------------------------------------------------------------
 
 
 def batch_out(view: BatchView) -> BatchOut:
-    """Return a batch with its counters; rate in tasks a second, eta in seconds."""
+    """Build the response for a batch. ``rate`` is in tasks per second, ``eta`` in seconds."""
     batch = view.batch
-    rate = view.counters.rate(view.now)
-    return BatchOut.of(
+    rate = view.counters.throughput(view.now)
+    return BatchOut.from_sources(
         batch,
         view,
         done=view.status.done,
         counts=dict(sorted(view.counters.counts.items())),
         to_generate=batch.total - batch.taken,
         open=batch.closed is None,
-        parameters=_parameters(batch.axes),
+        parameters=_parameters_out(batch.axes),
         template=_new_task_out(batch.template),
         finish=_new_task_out(batch.finish),
         rate=round(rate, 3),
@@ -838,7 +875,7 @@ def batch_out(view: BatchView) -> BatchOut:
 def batch_page_out(page: BatchPage) -> BatchPageOut:
     items = []
     for view in page.items:
-        let_others()
+        yield_to_others()
         items.append(batch_out(view))
     return BatchPageOut(items=items, next=page.next)
 
@@ -847,39 +884,39 @@ def _eta(view: BatchView, rate: float) -> float | None:
     """Return the seconds until all tasks are done, at the rate of the last minute."""
     if view.status.done or not rate:
         return None
-    left = view.counters.open + view.batch.total - view.batch.taken
-    return round(left / rate, 1)
+    remaining = view.counters.open + view.batch.total - view.batch.taken
+    return round(remaining / rate, 1)
 
 
-def _parameters(axes: tuple[Axis, ...]) -> dict[str, dict[str, int | list[Scalar]]]:
-    """Return the parameters as they were given; for each column of a table its number of rows."""
-    found: dict[str, dict[str, int | list[Scalar]]] = {}
+def _parameters_out(axes: tuple[Axis, ...]) -> dict[str, dict[str, int | list[Scalar]]]:
+    """Return the parameters as submitted, but for a CSV column only the number of rows."""
+    parameters: dict[str, dict[str, int | list[Scalar]]] = {}
     for axis in axes:
-        if isinstance(axis, Rows):
-            found.update({name: {"csv": axis.size} for name in axis.names})
-        elif isinstance(axis, Range):
+        if isinstance(axis, TableAxis):
+            parameters.update({name: {"csv": axis.size} for name in axis.names})
+        elif isinstance(axis, RangeAxis):
             step: list[Scalar] = [axis.step] if axis.step != 1 else []
-            found[axis.name] = {"range": [axis.start, axis.stop, *step]}
+            parameters[axis.name] = {"range": [axis.start, axis.stop, *step]}
         else:
-            found[axis.name] = {"list": list(axis.values)}
-    return found
+            parameters[axis.name] = {"list": list(axis.values)}
+    return parameters
 
 
 def _new_task_out(task: NewTask | None) -> dict[str, Any] | None:
     if task is None:
         return None
-    about = {"name": task.name, "labels": dict(task.labels), "priority": task.priority}
-    return {**spec_out(task.spec), **about}
+    metadata = {"name": task.name, "labels": dict(task.labels), "priority": task.priority}
+    return {**spec_out(task.spec), **metadata}
 
 
-def _batch_links(id_: str) -> dict[str, str]:
-    home = f"{API}/batches/{id_}"
+def _batch_links(batch_id: str) -> dict[str, str]:
+    batch_url = f"{API_PREFIX}/batches/{batch_id}"
     return {
-        "self": home,
-        "page": f"/batches/{id_}",
-        "tasks": f"{home}/tasks",
-        "results": f"{home}/results",
-        "events": f"{home}/events",
+        "self": batch_url,
+        "page": f"/batches/{batch_id}",
+        "tasks": f"{batch_url}/tasks",
+        "results": f"{batch_url}/results",
+        "events": f"{batch_url}/events",
     }
 
 
@@ -887,9 +924,8 @@ def _batch_links(id_: str) -> dict[str, str]:
 
 
 def executor_out(executor: Executor) -> ExecutorOut:
-    """Return an executor with its machine."""
     isolation = executor.info.isolation
-    return ExecutorOut.of(
+    return ExecutorOut.from_sources(
         executor,
         executor.info,
         isolation=isolation.level,
@@ -899,14 +935,17 @@ def executor_out(executor: Executor) -> ExecutorOut:
     )
 
 
-def judicator_out(pong: Pong) -> JudicatorOut:
-    low = is_low(pong.disk_free, pong.disk_size)
-    return JudicatorOut.of(pong, clock_offset=round(pong.offset, 3), disk_low=low)
+def judicator_out(status: JudicatorStatus) -> JudicatorOut:
+    disk_low = is_disk_low(status.disk_free, status.disk_size)
+    return JudicatorOut.from_sources(
+        status, clock_offset=round(status.offset, 3), disk_low=disk_low
+    )
 
 
-def json_answer(found: object, status: int = 200) -> Response:
-    return Response(json.dumps(found, ensure_ascii=False), status, content_type="application/json")
+def raw_json_response(value: object, status: int = 200) -> Response:
+    """Return a JSON response for plain Python data, as opposed to a model."""
+    return Response(json.dumps(value, ensure_ascii=False), status, content_type="application/json")
 
 
-def answer(body: BaseModel, status: int = 200) -> Response:
+def json_response(body: BaseModel, status: int = 200) -> Response:
     return Response(body.model_dump_json(), status, content_type="application/json")

@@ -1,4 +1,4 @@
-"""The API of tasks: submit, list, read, wait, cancel, retry, purge, explain."""
+"""The task API: submit, list, get, wait, cancel, retry, purge and explain."""
 
 from __future__ import annotations
 
@@ -12,53 +12,68 @@ from flask import Request, Response, request
 from pydantic import BaseModel, Field, StringConstraints
 from werkzeug.exceptions import TooManyRequests
 
-from accord.core.grading.redaction import is_secret, teaches
+from accord.core.grading.redaction import has_hidden_cases, is_problem_author
 from accord.core.lifecycle.batch import BatchQuery
-from accord.core.lifecycle.explain import plainly
-from accord.core.lifecycle.status import Query, Status, status_of
+from accord.core.lifecycle.explain import explain_for_student
+from accord.core.lifecycle.status import Status, TaskQuery, status_of
 from accord.core.model.errors import Forbidden, Invalid, NotFound, Unavailable
-from accord.core.model.ids import BatchId, TaskId, UserName, task_id
+from accord.core.model.ids import BatchId, TaskId, UserName, parse_task_id
 from accord.core.model.serialization import encode
 from accord.core.model.spec import secrets_of
 from accord.core.model.task import NewTask, Task
 from accord.core.model.user import Role
-from accord.gateway.api.intake.task import HARMLESS, Intake
+from accord.gateway.api.intake.task import SECRET_SAFE_FIELDS, TaskParser
 from accord.gateway.api.intake.uploads import (
     idempotency_key,
-    key_parameter,
+    idempotency_key_openapi,
     pending_blobs,
     read_submission,
 )
 from accord.gateway.api.responses import (
-    API,
+    API_PREFIX,
     PageOut,
     TaskOut,
-    answer,
-    json_answer,
+    json_response,
+    raw_json_response,
     short_form,
     task_out,
 )
-from accord.gateway.http.auth import Caller, caller, gateway, next_large, seen
-from accord.gateway.http.errors import blueprint
-from accord.gateway.http.parsing import NoQuery, Parameters, labels_of, moment_of, unwrapped
+from accord.gateway.http.auth import (
+    Caller,
+    current_caller,
+    current_services,
+    get_authorized,
+    release_upload_slot,
+)
+from accord.gateway.http.errors import api_blueprint
+from accord.gateway.http.parsing import (
+    NoQuery,
+    QueryModel,
+    parse_labels,
+    parse_timestamp,
+    unwrap_proxy,
+)
 from accord.ports.judicator import TaskView
 
-IDS = "The id, 26 letters and digits in any case; its beginning, 8 or more of them; or 'last', your newest."
-SHORTENED = re.compile(r"[0-9A-Za-z]{8,25}")
-LAST = "last"
-_ALIKE = 20
-"""Tasks that are looked at for a shortened id: some have the text in their names."""
-LONGEST_WAIT = 60.0
-"""Seconds for which one read is held at most."""
+ID_DESCRIPTION = (
+    "The id (26 letters and digits, case-insensitive), a prefix of at least 8 characters, or 'last' "
+    "for your newest."
+)
+ID_PREFIX_PATTERN = re.compile(r"[0-9A-Za-z]{8,25}")
+LATEST_ALIAS = "last"
+_MAX_PREFIX_CANDIDATES = 20
+"""The search for an id prefix also matches names, so it returns false candidates."""
+MAX_WAIT_SECONDS = 60.0
+"""For one long poll."""
 
-api = blueprint("tasks", "Tasks", f"{API}/tasks")
+api = api_blueprint("tasks", "Tasks", f"{API_PREFIX}/tasks")
 
 
-class Filters(Parameters):
-    """The filters that all lists have."""
+class ListFilters(QueryModel):
+    """The filters that all lists share."""
 
     user: str | None = Field(
-        default=None, description="Only an administrator may name somebody else."
+        default=None, description="Only an administrator may name another user."
     )
     label: list[str] = Field(default=[], description="key:value; may be repeated.")
     since: str | None = Field(
@@ -66,64 +81,63 @@ class Filters(Parameters):
     )
     until: str | None = Field(default=None, description="Added before.")
     text: Annotated[str, StringConstraints(max_length=200)] = Field(
-        default="", description="A part of the name, or the beginning of the id."
+        default="", description="A substring of the name, or a prefix of the id."
     )
     limit: int = Field(default=50, ge=1, le=1000)
-    cursor: str | None = Field(default=None, description="The 'next' of the page before.")
+    cursor: str | None = Field(default=None, description="The 'next' of the previous page.")
 
 
 class TaskPath(BaseModel):
-    """The task that is meant."""
+    """Identifies a task."""
 
-    task_id: str = Field(description=IDS)
+    task_id: str = Field(description=ID_DESCRIPTION)
 
 
-class ReadQuery(Parameters):
-    """The parameters of reading a task."""
+class ReadQuery(QueryModel):
+    """The parameters for reading a task."""
 
     wait: float = Field(
-        default=0, ge=0, le=LONGEST_WAIT, description="Seconds to wait for the task's end."
+        default=0, ge=0, le=MAX_WAIT_SECONDS, description="Seconds to wait for the task to finish."
     )
     short: bool = Field(
-        default=False, description="Only what came out, without what you sent and what is empty."
+        default=False, description="Omit the spec, replicas, links and empty fields."
     )
 
 
-class TasksQuery(Filters):
-    """The filters of a list of tasks. All must match."""
+class TasksQuery(ListFilters):
+    """Filters for listing tasks. All must match."""
 
-    status: list[str] = Field(
-        default=[], description="May be repeated, or hold several with commas."
-    )
+    status: list[str] = Field(default=[], description="May be repeated or comma-separated.")
     dead: str | None = Field(default=None, description="Only dead letters of that group.")
     order: Literal["newest", "oldest", "slowest"] = Field(
         default="newest",
-        description="slowest: by the wall time of the run; of one batch, on one page.",
+        description="'slowest' sorts by wall time. It needs a batch, and returns only one page.",
     )
 
 
 class ListQuery(TasksQuery):
-    """The filters of the list of all tasks."""
+    """Filters for listing tasks across batches."""
 
-    batch: str | None = Field(default=None, description="Only those of that batch.")
+    batch: str | None = Field(default=None, description="Only tasks of this batch.")
 
 
-class InputQuery(Parameters):
-    """The place of some input, and whether it is the last."""
+class InputQuery(QueryModel):
+    """Where the input goes in the stream, and whether it is the last."""
 
     offset: int | None = Field(
         default=None,
         ge=0,
         lt=1 << 53,
-        description="The place of the first byte, so that you can repeat the request. By default the end.",
+        description="The offset of the first byte, which makes retries safe. By default the input is "
+        "appended.",
     )
-    close: bool = Field(default=False, description="End the input after this.")
+    close: bool = Field(default=False, description="Close stdin after this input.")
 
 
 class InputOut(BaseModel):
-    """The input that a running program was sent."""
+    """How much input a running program has been sent."""
 
-    size: int = Field(description="Bytes in all: the offset of the next one.")
+    size: int = Field(description="The total in bytes, which is also the next offset.")
 
 
 class Explained(BaseModel):
@@ -134,7 +148,7 @@ class Explained(BaseModel):
     explanation: str
 
 
-_SUBMIT: dict[str, Any] = {
+_SUBMIT_OPENAPI: dict[str, Any] = {
     "requestBody": {
         "required": True,
         "content": {
@@ -152,111 +166,126 @@ _SUBMIT: dict[str, Any] = {
             },
         },
     },
-    "parameters": [key_parameter("answers with the same task")],
+    "parameters": [idempotency_key_openapi("returns the same task")],
 }
 
 
-@api.post("", responses={201: TaskOut}, openapi_extensions=_SUBMIT)
+@api.post("", responses={201: TaskOut}, openapi_extensions=_SUBMIT_OPENAPI)
 def submit(query: ReadQuery) -> Response:
-    """Submit a task; with 'wait', answer at its end, or after that many seconds.
+    """Submit a task. With 'wait', respond when it is done or after that many seconds.
 
-    JSON, short or long form; or multipart with the document as the part ``task`` (or as form
-    fields) and the files ``source`` (a zip, or one file), ``data`` (a zip) and ``stdin``.
+    Send JSON in the short or long form, or multipart with the task in the part ``task`` (or as form
+    fields) and the files ``source`` (a zip or a single file), ``data`` (a zip) and ``stdin``.
     """
-    asked = unwrapped(request)
-    who = caller()
-    who.need(Role.SUBMITTER)
-    document, lax = read_submission(asked)
-    return created(add(who, document, idempotency_key(asked), lax=lax), query)
+    current_request = unwrap_proxy(request)
+    caller = current_caller()
+    caller.require_role(Role.SUBMITTER)
+    document, lax = read_submission(current_request)
+    return task_created_response(
+        submit_task(caller, document, idempotency_key(current_request), lax=lax), query
+    )
 
 
-def add(who: Caller, document: object, key: str | None = None, *, lax: bool = False) -> Task:
-    """Submit a task for a user. The website and ``/execute`` use this too."""
-    intake = _intake(who.user)
-    return _added(intake, intake.task(document, key, lax=lax))
+def submit_task(
+    caller: Caller, document: object, key: str | None = None, *, lax: bool = False
+) -> Task:
+    """Validate and submit a task for the caller. ``key`` is the idempotency key."""
+    parser = _task_parser(caller.user)
+    return _store_task(parser, parser.parse(document, key, lax=lax))
 
 
-def add_once(who: Caller, document: object) -> Task:
-    """Submit a task, unless the user has one of the same content: then return that one."""
-    intake = _intake(who.user)
-    new = intake.task(document)
-    key = hashlib.sha256(encode(new)).hexdigest()
-    return _added(intake, msgspec.structs.replace(new, key=key))
+def submit_deduplicated(caller: Caller, document: object) -> Task:
+    """Submit a task, or return the caller's existing task with the same content."""
+    parser = _task_parser(caller.user)
+    new_task = parser.parse(document)
+    key = hashlib.sha256(encode(new_task)).hexdigest()
+    return _store_task(parser, msgspec.structs.replace(new_task, key=key))
 
 
-def _intake(user: UserName) -> Intake:
-    return Intake(gateway().settings, pending_blobs(user), user, admin=caller().admin)
+def _task_parser(user: UserName) -> TaskParser:
+    return TaskParser(
+        current_services().settings, pending_blobs(user), user, admin=current_caller().admin
+    )
 
 
-def _added(intake: Intake, new: NewTask) -> Task:
-    intake.blobs.send([new])
-    return gateway().judicator.add([new])[0]
+def _store_task(parser: TaskParser, new_task: NewTask) -> Task:
+    parser.blobs.send([new_task])
+    return current_services().judicator.add([new_task])[0]
 
 
-def created(task: Task, query: ReadQuery = ReadQuery()) -> Response:
+def task_created_response(task: Task, query: ReadQuery = ReadQuery()) -> Response:
     view = TaskView(task=task, status=status_of(task))
     if query.wait:
-        next_large()
-        view = at_end(view, query.wait)
-    response = shown(view, 201, short=query.short)
-    response.headers["Location"] = f"{API}/tasks/{task.id}"
+        release_upload_slot()
+        view = wait_until_done(view, query.wait)
+    response = task_response(view, 201, short=query.short)
+    response.headers["Location"] = f"{API_PREFIX}/tasks/{task.id}"
     return response
 
 
-def at_end(view: TaskView, wait: float) -> TaskView:
-    """Return the caller's new task at its end, or after ``wait`` seconds. At once where the user has too many
-    requests held, or no judicator can be asked: the task is safe, so the caller gets its address in any case.
+def wait_until_done(view: TaskView, wait: float) -> TaskView:
+    """Wait up to ``wait`` seconds for a newly submitted task to finish, and return its latest state.
+
+    Returns early if the user has no free request slot or no judicator is reachable. The task is already
+    stored, so the caller must get its URL in any case.
     """
-    services = gateway()
+    services = current_services()
     try:
-        place = services.hold(view.task.user)
+        slot = services.acquire_request_slot(view.task.user)
     except TooManyRequests:
         return view
-    deadline, left = services.clock.monotonic() + wait, wait
-    with place:
-        while left > 0 and not view.status.done:
+    deadline, remaining = services.clock.monotonic() + wait, wait
+    with slot:
+        while remaining > 0 and not view.status.done:
             try:
-                view = services.judicator.get(view.task.id, min(left, LONGEST_WAIT))
+                view = services.judicator.get(view.task.id, min(remaining, MAX_WAIT_SECONDS))
             except Unavailable:
                 break
-            left = deadline - services.clock.monotonic()
+            remaining = deadline - services.clock.monotonic()
     return view
 
 
-def shown(view: TaskView, status: int = 200, *, short: bool = False) -> Response:
-    """Return a task as JSON, as far as the caller may see it."""
-    body = task_out(caller().shown(view), gateway().judicator)
-    return json_answer(short_form(body), status) if short else answer(body, status)
+def task_response(view: TaskView, status: int = 200, *, short: bool = False) -> Response:
+    """Return a task as a JSON response, redacted for the caller."""
+    body = task_out(current_caller().redact(view), current_services().judicator)
+    return raw_json_response(short_form(body), status) if short else json_response(body, status)
 
 
 @api.get("", responses={200: PageOut})
 def search(query: ListQuery) -> Response:
-    """List tasks, newest first unless asked otherwise."""
-    page = gateway().judicator.search(query_of(query, caller()))
-    return answer(PageOut.of(page))
+    """List tasks, by default newest first."""
+    page = current_services().judicator.search(to_task_query(query, current_caller()))
+    return json_response(PageOut.from_sources(page))
 
 
-def query_of(query: ListQuery, who: Caller) -> Query:
-    """Return the core's query of a list; others' tasks only for an administrator. Raises Invalid."""
+def to_task_query(query: ListQuery, caller: Caller) -> TaskQuery:
+    """Convert the parameters to a query. Only administrators see other users' tasks.
+
+    Raises Invalid or Forbidden.
+    """
     try:
-        batch = known_id(query.batch, newest_batches) if query.batch else None
+        batch_id = resolve_id(query.batch, search_batch_ids) if query.batch else None
     except NotFound as error:
         raise Invalid(f"You have no batch {query.batch!r}.", field="batch") from error
-    return tasks_query(query, who, BatchId(batch) if batch else None)
+    return to_task_query_in_batch(query, caller, BatchId(batch_id) if batch_id else None)
 
 
-def tasks_query(query: TasksQuery, who: Caller, batch: BatchId | None) -> Query:
-    """Return the core's query of a list, perhaps within a batch. Raises Forbidden, Invalid."""
-    if query.order == "slowest" and batch is None:
+def to_task_query_in_batch(
+    query: TasksQuery, caller: Caller, batch_id: BatchId | None
+) -> TaskQuery:
+    """Convert the parameters to a query, limited to a batch unless that is None. Raises Invalid or
+    Forbidden.
+    """
+    if query.order == "slowest" and batch_id is None:
         raise Invalid("The order 'slowest' needs a batch. Add 'batch'.", field="order")
-    return Query(
-        user=user_of(query.user, who),
-        batch=batch,
-        status=_statuses(query.status),
-        labels=labels_of(query.label),
+    return TaskQuery(
+        user=resolve_user_filter(query.user, caller),
+        batch=batch_id,
+        status=_parse_statuses(query.status),
+        labels=parse_labels(query.label),
         dead=query.dead or None,
-        since=moment_of(query.since, "since"),
-        until=moment_of(query.until, "until"),
+        since=parse_timestamp(query.since, "since"),
+        until=parse_timestamp(query.until, "until"),
         text=query.text,
         limit=query.limit,
         cursor=query.cursor or None,
@@ -265,83 +294,98 @@ def tasks_query(query: TasksQuery, who: Caller, batch: BatchId | None) -> Query:
     )
 
 
-def user_of(asked: str | None, who: Caller) -> UserName | None:
-    """Return the user whose things are listed: the caller, unless an administrator asks. Raises Forbidden."""
-    user = asked or None
-    if not who.admin:
-        if user not in {None, who.user}:
-            raise Forbidden("You can list only your own. Remove 'user'.")
-        user = who.user
+def resolve_user_filter(requested: str | None, caller: Caller) -> UserName | None:
+    """Return the user whose items are listed, or None for all users.
+
+    Raises Forbidden if a caller who is not an administrator names another user.
+    """
+    user = requested or None
+    if not caller.admin:
+        if user not in {None, caller.user}:
+            raise Forbidden("You can list only your own items. Remove 'user'.")
+        user = caller.user
     return UserName(user) if user else None
 
 
-def _statuses(given: list[str]) -> tuple[Status, ...]:
-    names = [name for part in given for name in part.split(",") if name]
+def _parse_statuses(values: list[str]) -> tuple[Status, ...]:
+    names = [name for part in values for name in part.split(",") if name]
     try:
         return tuple(Status(name) for name in names)
     except ValueError as error:
-        known = ", ".join(Status)
-        raise Invalid(f"{error}. There are: {known}.", field="status") from error
+        choices = ", ".join(Status)
+        raise Invalid(f"{error}. There are: {choices}.", field="status") from error
 
 
-def known_id(text: str, newest: Callable[[str, int], Iterable[TaskId]]) -> TaskId:
-    """Return the id that a path names: whole, by its beginning, or as ``last``. ``newest`` lists ids of the
-    caller, by a text that they or their names contain. Raises NotFound, and Invalid where several begin so.
+def resolve_id(reference: str, search_ids: Callable[[str, int], Iterable[TaskId]]) -> TaskId:
+    """Resolve a full id, an id prefix, or ``last``.
+
+    ``search_ids(text, limit)`` returns the caller's newest ids whose id or name matches the text. Raises
+    NotFound, or Invalid if the prefix is ambiguous.
     """
-    found = task_id(text)
-    if found is not None:
-        return found
-    if text.lower() == LAST:
-        ids = list(newest("", 1))
-    elif SHORTENED.fullmatch(text):
-        ids = [id_ for id_ in newest(text, _ALIKE) if id_.startswith(text.upper())]
+    full_id = parse_task_id(reference)
+    if full_id is not None:
+        return full_id
+    if reference.lower() == LATEST_ALIAS:
+        ids = list(search_ids("", 1))
+    elif ID_PREFIX_PATTERN.fullmatch(reference):
+        ids = [
+            candidate
+            for candidate in search_ids(reference, _MAX_PREFIX_CANDIDATES)
+            if candidate.startswith(reference.upper())
+        ]
     else:
         raise NotFound
     if len(ids) > 1:
-        raise Invalid(f"Several ids begin with {text}. Give more of it: {ids[0]} or {ids[1]}?")
+        raise Invalid(f"Several ids begin with {reference}. Give more of it: {ids[0]} or {ids[1]}?")
     if not ids:
         raise NotFound
     return ids[0]
 
 
-def newest_batches(text: str, limit: int) -> list[TaskId]:
-    """List ids of the caller's batches, for ``known_id``."""
-    page = gateway().judicator.batches(BatchQuery(user=caller().user, text=text, limit=limit))
-    return [TaskId(one.batch.id) for one in page.items]
+def search_batch_ids(text: str, limit: int) -> list[TaskId]:
+    """Return the ids of the caller's newest batches that match ``text``."""
+    page = current_services().judicator.batches(
+        BatchQuery(user=current_caller().user, text=text, limit=limit)
+    )
+    return [TaskId(view.batch.id) for view in page.items]
 
 
-def _newest(text: str, limit: int) -> list[TaskId]:
-    page = gateway().judicator.search(Query(user=caller().user, text=text, limit=limit))
-    return [one.id for one in page.items]
+def _search_task_ids(text: str, limit: int) -> list[TaskId]:
+    page = current_services().judicator.search(
+        TaskQuery(user=current_caller().user, text=text, limit=limit)
+    )
+    return [summary.id for summary in page.items]
 
 
-def read(text: str, wait: float = 0.0) -> TaskView:
-    """Return a task that the caller may see, at its end or after 'wait' seconds. Raises NotFound."""
-    id_ = known_id(text, _newest)
-    return seen(lambda held: gateway().judicator.get(id_, held), wait)
+def get_task(reference: str, wait: float = 0.0) -> TaskView:
+    """Return a task that the caller may see, waiting up to ``wait`` seconds for its end. Raises NotFound."""
+    resolved_id = resolve_id(reference, _search_task_ids)
+    return get_authorized(
+        lambda timeout: current_services().judicator.get(resolved_id, timeout), wait
+    )
 
 
-def read_to_change(text: str) -> TaskView:
+def get_task_for_update(reference: str) -> TaskView:
     """Return a task that the caller may change. Raises NotFound, Forbidden."""
-    view = read(text)
-    caller().need(Role.SUBMITTER)
+    view = get_task(reference)
+    current_caller().require_role(Role.SUBMITTER)
     return view
 
 
 @api.get("/<task_id>", responses={200: TaskOut})
 def get(path: TaskPath, query: ReadQuery) -> Response:
-    """Read a task; with 'wait' at its end, or after that many seconds."""
-    return shown(read(path.task_id, query.wait), short=query.short)
+    """Get a task. With 'wait', respond when it is done or after that many seconds."""
+    return task_response(get_task(path.task_id, query.wait), short=query.short)
 
 
 @api.delete("/<task_id>", responses={200: TaskOut, 202: TaskOut})
 def cancel(path: TaskPath, query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
-    """Cancel a task: 202 while its runs are being killed, 200 once that is proved."""
-    view = gateway().judicator.cancel(read_to_change(path.task_id).task.id)
-    return shown(view, 200 if view.status.done else 202)
+    """Cancel a task. Returns 202 while its replicas are being killed, 200 once that is confirmed."""
+    view = current_services().judicator.cancel(get_task_for_update(path.task_id).task.id)
+    return task_response(view, 200 if view.status.done else 202)
 
 
-_INPUT: dict[str, Any] = {
+_STDIN_OPENAPI: dict[str, Any] = {
     "requestBody": {
         "required": False,
         "content": {"application/octet-stream": {"schema": {"type": "string", "format": "binary"}}},
@@ -349,23 +393,27 @@ _INPUT: dict[str, Any] = {
 }
 
 
-@api.post("/<task_id>/stdin", responses={200: InputOut}, openapi_extensions=_INPUT)
+@api.post("/<task_id>/stdin", responses={200: InputOut}, openapi_extensions=_STDIN_OPENAPI)
 def write_input(path: TaskPath, query: InputQuery) -> Response:
-    """Send the body as input to a running program, which was submitted with 'live_input'."""
+    """Send the body to the stdin of a running program that was submitted with 'live_input'."""
     offset = -1 if query.offset is None else query.offset
     size = send_input(path.task_id, request.get_data(), offset, close=query.close)
-    return answer(InputOut(size=size))
+    return json_response(InputOut(size=size))
 
 
-def send_input(text: str, data: bytes, offset: int = -1, *, close: bool) -> int:
-    """Send input to a running program of the caller; how many bytes it was sent in all. Raises Forbidden."""
-    task = read_to_change(text).task
-    if task.user != caller().user:
+def send_input(reference: str, data: bytes, offset: int = -1, *, close: bool) -> int:
+    """Send input to the caller's running program, and return the total bytes sent so far.
+
+    An ``offset`` of -1 appends. Raises Forbidden unless the caller owns the task, even for an
+    administrator.
+    """
+    task = get_task_for_update(reference).task
+    if task.user != current_caller().user:
         raise Forbidden(f"Only {task.user} can send input to this program.")
-    return gateway().judicator.write_input(task.id, offset, data, close)
+    return current_services().judicator.write_input(task.id, offset, data, close)
 
 
-EDIT: dict[str, Any] = {
+EDIT_OPENAPI: dict[str, Any] = {
     "requestBody": {
         "required": False,
         "content": {"application/json": {"schema": {"$ref": "#/components/schemas/Edit"}}},
@@ -373,86 +421,101 @@ EDIT: dict[str, Any] = {
 }
 
 
-@api.post("/<task_id>/retry", responses={201: TaskOut}, openapi_extensions=EDIT)
+@api.post("/<task_id>/retry", responses={201: TaskOut}, openapi_extensions=EDIT_OPENAPI)
 def retry(path: TaskPath, query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
-    """Make a new task of the same content, but for what the body says."""
-    return created(retried(read_to_change(path.task_id), changes_of(request)))
+    """Submit a copy of a task, with any changes given in the body."""
+    return task_created_response(
+        retry_task(get_task_for_update(path.task_id), read_changes(request))
+    )
 
 
-def retried(view: TaskView, changes: object) -> Task:
-    """Submit a done task again, perhaps with changes. Raises NotDone, Invalid, Forbidden."""
-    secret = is_secret(view.task)
-    if view.status.done and secret:
-        _check_submission(view.task, changes)
-    same = secret or (changes is None and (caller().admin or view.task.priority <= 0))
-    if same or not view.status.done:  # of which the judicator tells
-        return gateway().judicator.retry_task(view.task.id)
-    return gateway().judicator.add(edited([view.task], changes or {}))[0]
+def retry_task(view: TaskView, changes: object) -> Task:
+    """Resubmit a done task, optionally with changes. Raises NotDone, Invalid or Forbidden."""
+    has_hidden = has_hidden_cases(view.task)
+    if view.status.done and has_hidden:
+        _check_problem_retry(view.task, changes)
+    is_unchanged = has_hidden or (
+        changes is None and (current_caller().admin or view.task.priority <= 0)
+    )
+    if is_unchanged or not view.status.done:  # the judicator raises NotDone
+        return current_services().judicator.retry_task(view.task.id)
+    return current_services().judicator.add(apply_edits([view.task], changes or {}))[0]
 
 
-def edited(tasks: Sequence[Task], changes: object) -> list[NewTask]:
-    """Return what tasks of one user are with changes; their files are stored. Raises Invalid, Forbidden."""
-    for task in tasks:
-        _check_submission(task, changes)
-        _check_secrets(task, changes)
-    intake = _intake(tasks[0].user)
-    found = [intake.edited(task, changes) for task in tasks]
-    intake.blobs.send(found)
-    return found
+def apply_edits(tasks: Sequence[Task], changes: object) -> list[NewTask]:
+    """Return copies of one user's tasks with ``changes`` applied, and upload their files.
 
-
-def _check_submission(task: Task, changes: object) -> None:
-    """Check that a submission to a problem is tried again as it is, and by submitters only where the
-    platform failed: else it would be one attempt more. Raises Forbidden.
+    Raises Invalid or Forbidden.
     """
-    tests, who = task.spec.tests, caller()
-    teacher = who.admin or teaches(who.user, task)
-    if tests and is_secret(task) and (changes or not (teacher or status_of(task) is Status.FAILED)):
+    for task in tasks:
+        _check_problem_retry(task, changes)
+        _check_secrets(task, changes)
+    parser = _task_parser(tasks[0].user)
+    new_tasks = [parser.parse_retry(task, changes) for task in tasks]
+    parser.blobs.send(new_tasks)
+    return new_tasks
+
+
+def _check_problem_retry(task: Task, changes: object) -> None:
+    """Raise Forbidden if a retry would be an extra attempt at a problem.
+
+    A submission can only be retried unchanged, and by its submitter only if its status is ``failed``.
+    """
+    pack_ref, caller = task.spec.tests, current_caller()
+    is_teacher = caller.admin or is_problem_author(caller.user, task)
+    if (
+        pack_ref
+        and has_hidden_cases(task)
+        and (changes or not (is_teacher or status_of(task) is Status.FAILED))
+    ):
         raise Forbidden(
-            f"This task was submitted to the problem {tests.problem}. Submit your program there again: "
-            f"POST {API}/problems/{tests.problem}/submissions"
+            f"This task was submitted to the problem {pack_ref.problem}. Submit your program there again: "
+            f"POST {API_PREFIX}/problems/{pack_ref.problem}/submissions"
         )
 
 
 def _check_secrets(task: Task, changes: object) -> None:
-    """Raise Forbidden where somebody else's program would get the secrets of a task's owner."""
-    others = sorted(set(changes) - HARMLESS) if isinstance(changes, dict) else ()
+    """Raise Forbidden if another user's changes could expose the secrets of the task's owner."""
+    unsafe_fields = sorted(set(changes) - SECRET_SAFE_FIELDS) if isinstance(changes, dict) else ()
     secrets = secrets_of(task.spec.compile, task.spec.execute)
-    if others and secrets and task.user != caller().user:
+    if unsafe_fields and secrets and task.user != current_caller().user:
         raise Forbidden(
             f"The task has secrets of {task.user}, and a changed program could print them. So only "
-            f"{task.user} can change {', '.join(others)[:100]}. You can change {', '.join(sorted(HARMLESS))}."
+            f"{task.user} can change {', '.join(unsafe_fields)[:100]}. You can change "
+            f"{', '.join(sorted(SECRET_SAFE_FIELDS))}."
         )
 
 
-def changes_of(request: Request) -> object:
+def read_changes(request: Request) -> object:
     """Return the changes in a request's body, or None without a body. Raises BadRequest."""
     return request.get_json() if request.get_data(cache=True) else None
 
 
 @api.post("/<task_id>/purge", responses={204: None})
 def purge(path: TaskPath, query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
-    """Remove a done task and its files for good."""
-    purge_one(read_to_change(path.task_id).task)
+    """Permanently delete a done task and its files."""
+    purge_task(get_task_for_update(path.task_id).task)
     return Response(status=204)
 
 
-def purge_one(task: Task) -> None:
-    """Remove a done task and its files for good. Raises Forbidden if an app's policy objects."""
-    for policy in gateway().task_policies:
-        policy.check_purge(caller(), task)
-    gateway().judicator.purge(task.id)
+def purge_task(task: Task) -> None:
+    """Permanently delete a done task and its files. Raises Forbidden if an app's policy objects."""
+    for policy in current_services().task_policies:
+        policy.check_purge(current_caller(), task)
+    current_services().judicator.purge(task.id)
 
 
 @api.get("/<task_id>/explain", responses={200: Explained})
 def explain(path: TaskPath, query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
-    """Say why the task is in its state, and what happens next."""
-    view = read(path.task_id)
-    return answer(Explained(id=view.task.id, status=view.status, explanation=explained(view)))
+    """Explain why the task is in its current state, and what happens next."""
+    view = get_task(path.task_id)
+    return json_response(
+        Explained(id=view.task.id, status=view.status, explanation=explain_task(view))
+    )
 
 
-def explained(view: TaskView) -> str:
-    """Return why a task is in its state. What was submitted to a problem is explained without machines."""
-    if is_secret(view.task) and not caller().admin:
-        return plainly(view.task, view.status)
-    return gateway().judicator.explain(view.task.id)
+def explain_task(view: TaskView) -> str:
+    """Explain a task's state. With hidden test cases, only administrators get details about machines."""
+    if has_hidden_cases(view.task) and not current_caller().admin:
+        return explain_for_student(view.task, view.status)
+    return current_services().judicator.explain(view.task.id)

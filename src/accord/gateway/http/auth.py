@@ -1,6 +1,6 @@
-"""Who makes a request, what they may see, and the services that views use.
+"""Authentication, authorization, and the services that views use.
 
-A request carries a token, or the cookie of the sign-in page. Without tokens, whoever reaches the port is the
+A request carries a token or the sign-in cookie. With tokens off, anyone who can reach the port is an
 administrator.
 """
 
@@ -18,82 +18,84 @@ from flask import Request, current_app, g, has_request_context, request
 from werkzeug.exceptions import TooManyRequests
 
 from accord.config import GatewaySettings, Settings, is_loopback
-from accord.core.grading.redaction import disclosed, is_secret, teaches
+from accord.core.grading.redaction import has_hidden_cases, is_problem_author, redact_hidden_cases
 from accord.core.lifecycle.batch import Batch, BatchView
-from accord.core.lifecycle.explain import unplaced
+from accord.core.lifecycle.explain import redact_executors
 from accord.core.model.errors import AccordError, Forbidden, NotFound, Unauthenticated, Unavailable
 from accord.core.model.ids import UserName
 from accord.core.model.task import Task
-from accord.core.model.user import LOCAL_USER, Role, Token, hash_of
+from accord.core.model.user import LOCAL_USER, Role, Token, hash_token
 from accord.core.scheduling.activity import Backlog
-from accord.gateway.http.overview import Glance
-from accord.gateway.http.parsing import unwrapped
-from accord.gateway.http.restricted_view import plain
-from accord.gateway.http.slow_clients import GREET
-from accord.ports.clock import Clock, Ids
+from accord.gateway.http.overview import ClusterOverview
+from accord.gateway.http.parsing import unwrap_proxy
+from accord.gateway.http.restricted_view import restrict_judicator
+from accord.gateway.http.slow_clients import MARK_AUTHENTICATED_KEY
+from accord.ports.clock import Clock, IdGenerator
 from accord.ports.judicator import Judicator, TaskView
 
 View = TypeVar("View", TaskView, BatchView)
 T = TypeVar("T")
-COOKIE = "accord_token"
-_CACHED = 2.0
-"""Seconds for which a token's state is cached: a revoked token works no longer than this."""
-_CACHE_SIZE = 1024
-_LARGE = 4
-"""Large documents of one user that are in memory at once; the others wait unread."""
-_SHARE = 5
-"""One user holds at most one of so many places."""
-_RETRY_AFTER = 2
-"""Seconds after which a place may be free again."""
+TOKEN_COOKIE = "accord_token"
+_TOKEN_TTL_SECONDS = 2.0
+"""A revoked token keeps working for at most this long."""
+_MAX_CACHE_ENTRIES = 1024
+_UPLOAD_SLOTS_PER_USER = 4
+"""Large request bodies that one user may have in memory at once. The others wait unread."""
+_USER_SHARE_DIVISOR = 5
+"""One user may hold open at most one in this many of a process's concurrent requests."""
+_RETRY_AFTER_SECONDS = 2
 
-# -- the gateway that answers ---------------------------------------------------------------
+# -- services -------------------------------------------------------------------------------
 
 
 class Services(msgspec.Struct, frozen=True, kw_only=True):
-    """Everything that the gateway's views use. ``make_app`` hands it over once."""
+    """The dependencies of the gateway's views, set once by ``make_app``."""
 
     judicator: Judicator
     settings: Settings
     clock: Clock
-    ids: Ids
-    token_of: Callable[[str], Token | None]
-    """The live token with that SHA-256; a judicator's answer, perhaps two seconds old."""
-    warning_of: Callable[[str], str]
-    """The warning for a user who has nearly no room left (``core.model.user``); else an empty text."""
-    hold: Callable[[UserName], ExitStack]
-    """Takes a place for a request that is held open. Raises TooManyRequests."""
-    glance: Callable[[str], Glance]
-    """Returns the whole at a moment, perhaps a second old. The name is empty."""
+    ids: IdGenerator
+    lookup_token: Callable[[str], Token | None]
+    """Returns the valid token with this SHA-256, if any. Cached for two seconds."""
+    storage_warning: Callable[[str], str]
+    """Returns the warning for a user who is close to the storage limit, otherwise ""."""
+    acquire_request_slot: Callable[[UserName], ExitStack]
+    """Takes one of the user's slots for long-lived requests. Raises TooManyRequests."""
+    overview: Callable[[str], ClusterOverview]
+    """Returns the cluster overview, cached for a second. Call it with "" as the cache key."""
     backlog: Callable[[str], Backlog]
-    """Returns what waits and why, perhaps a second old. The name is empty."""
-    large: Mapping[UserName, threading.Semaphore]
-    """For each user the turns of their large documents."""
+    """Returns what is pending and why, cached for a second. Call it with "" as the cache key."""
+    upload_slots: Mapping[UserName, threading.Semaphore]
+    """Limits how many large request bodies each user has in memory."""
     task_policies: Sequence[TaskPolicy]
 
 
-def gateway() -> Services:
-    """Return the services of the application that handles the current request. Teachers and the people of a
-    course get a judicator that says nothing of the machines.
+def current_services() -> Services:
+    """Return the services for the current request.
+
+    Teachers and course members get a restricted judicator that reveals nothing about machines.
     """
-    notes = vars(unwrapped(g))
-    known: Services = notes.get("services") or notes.setdefault("services", _services_seen())
-    return known
+    request_state = vars(unwrap_proxy(g))
+    services: Services = request_state.get("services") or request_state.setdefault(
+        "services", _services_for_caller()
+    )
+    return services
 
 
-def _services_seen() -> Services:
-    services: Services = unwrapped(current_app).extensions["accord"]
+def _services_for_caller() -> Services:
+    services: Services = unwrap_proxy(current_app).extensions["accord"]
     if not needs_tokens(services.settings.gateway) or not has_request_context():
         return services
     try:
-        token = _token(services)
-    except AccordError:  # whoever needs to know who calls asks again, and tells of it
+        token = _request_token(services)
+    except AccordError:  # raised again if the view needs the caller
         return services
-    if token is None or token.sees_machines:
+    if token is None or token.can_see_machines:
         return services
-    return msgspec.structs.replace(services, judicator=plain(services.judicator))
+    return msgspec.structs.replace(services, judicator=restrict_judicator(services.judicator))
 
 
-# -- who calls ------------------------------------------------------------------------------
+# -- the caller -----------------------------------------------------------------------------
 
 
 class Caller(msgspec.Struct, frozen=True, kw_only=True):
@@ -102,11 +104,11 @@ class Caller(msgspec.Struct, frozen=True, kw_only=True):
     user: UserName
     role: Role
     sees_machines: bool = True
-    """False for teachers and the people of a course."""
+    """False for teachers and course members."""
 
     @property
     def admin(self) -> bool:
-        """True where everything may be seen and done."""
+        """Whether the caller has the administrator role."""
         return self.role is Role.ADMIN
 
     @property
@@ -114,99 +116,101 @@ class Caller(msgspec.Struct, frozen=True, kw_only=True):
         """True for administrators who may also see the machines."""
         return self.admin and self.sees_machines
 
-    def need(self, role: Role) -> None:
-        """Raise Forbidden unless the role includes ``role``."""
-        if not self.role.may(role):
+    def require_role(self, role: Role) -> None:
+        """Raise Forbidden unless the caller's role includes ``role``."""
+        if not self.role.includes(role):
             raise Forbidden(
                 f"This needs the role {role}, but your token has the role {self.role}. Ask an "
                 "administrator for another token."
             )
 
-    def need_machines(self) -> None:
-        """Raise Forbidden unless the caller may know of the machines that run the programs."""
-        self.need(Role.READER)
+    def require_machine_access(self) -> None:
+        """Raise Forbidden unless the caller may see the cluster's machines."""
+        self.require_role(Role.READER)
         if not self.sees_machines:
             raise Forbidden("This is for administrators only.")
 
-    def check_owner(self, thing: Task | Batch) -> None:
-        """Raise NotFound for somebody else's thing: nobody learns whether it exists. Who may see the
-        hidden test cases of a task may also see the task.
+    def check_owner(self, resource: Task | Batch) -> None:
+        """Raise NotFound for another user's task or batch, so that its existence is not revealed.
+
+        Administrators pass, and so does anyone who may see the task's hidden test cases.
         """
-        if self.admin or thing.user == self.user:
+        if self.admin or resource.user == self.user:
             return
-        if not isinstance(thing, Task) or not self.may_see_hidden_cases(thing):
+        if not isinstance(resource, Task) or not self.may_see_hidden_cases(resource):
             raise NotFound
 
     def may_see_hidden_cases(self, task: Task) -> bool:
         """Return whether the caller is an administrator, owns the task's hidden test cases, or is granted
         access to them by an app.
         """
-        if self.admin or teaches(self.user, task):
+        if self.admin or is_problem_author(self.user, task):
             return True
-        return is_secret(task) and any(
-            policy.may_see_hidden_cases(self, task) for policy in gateway().task_policies
+        return has_hidden_cases(task) and any(
+            policy.may_see_hidden_cases(self, task) for policy in current_services().task_policies
         )
 
-    def shown(self, view: TaskView) -> TaskView:
-        """Return a task as the caller may see it."""
-        if not is_secret(view.task) or self.may_see_hidden_cases(view.task):
+    def redact(self, view: TaskView) -> TaskView:
+        """Return the task without the hidden test cases and executors that the caller may not see."""
+        if not has_hidden_cases(view.task) or self.may_see_hidden_cases(view.task):
             return view
-        return msgspec.structs.replace(view, task=unplaced(disclosed(view.task)))
+        return msgspec.structs.replace(view, task=redact_executors(redact_hidden_cases(view.task)))
 
 
 class TaskPolicy(Protocol):
     """An app's rules for tasks with hidden test cases. They are called during a request."""
 
-    def may_see_hidden_cases(self, who: Caller, task: Task) -> bool:
+    def may_see_hidden_cases(self, caller: Caller, task: Task) -> bool:
         """Return whether someone who does not own the test cases may see the task unredacted."""
 
-    def check_purge(self, who: Caller, task: Task) -> None:
+    def check_purge(self, caller: Caller, task: Task) -> None:
         """Raise Forbidden if the task must not be purged, even by its owner."""
 
-    def check_batch_change(self, who: Caller, batch: Batch, verb: str) -> None:
+    def check_batch_change(self, caller: Caller, batch: Batch, verb: str) -> None:
         """Raise Forbidden if ``verb`` ("retry" or "purge") is not allowed, even to the batch's owner."""
 
 
-def caller() -> Caller:
-    notes = vars(unwrapped(g))
-    found: Caller | None = notes.get("caller")
-    if found is None:
-        services = gateway()
-        many = needs_tokens(services.settings.gateway)
-        found = notes["caller"] = _caller(services) if many else _LOCAL
-        if greet := unwrapped(request).environ.get(GREET):
-            greet(found.user if many else "")
-    return found
+def current_caller() -> Caller:
+    """Return the caller of the current request. Raises Unauthenticated without a valid token."""
+    request_state = vars(unwrap_proxy(g))
+    caller: Caller | None = request_state.get("caller")
+    if caller is None:
+        services = current_services()
+        uses_tokens = needs_tokens(services.settings.gateway)
+        caller = request_state["caller"] = _authenticate(services) if uses_tokens else _LOCAL_ADMIN
+        if mark_authenticated := unwrap_proxy(request).environ.get(MARK_AUTHENTICATED_KEY):
+            mark_authenticated(caller.user if uses_tokens else "")
+    return caller
 
 
-_LOCAL = Caller(user=LOCAL_USER, role=Role.ADMIN)
+_LOCAL_ADMIN = Caller(user=LOCAL_USER, role=Role.ADMIN)
 
 
-def _caller(services: Services) -> Caller:
-    token = _token(services)
+def _authenticate(services: Services) -> Caller:
+    token = _request_token(services)
     if token is None:
         raise Unauthenticated
-    return Caller(user=token.user, role=token.allows, sees_machines=token.sees_machines)
+    return Caller(user=token.user, role=token.effective_role, sees_machines=token.can_see_machines)
 
 
-def _token(services: Services) -> Token | None:
-    secret = _secret()
-    return services.token_of(hash_of(secret)) if secret else None
+def _request_token(services: Services) -> Token | None:
+    secret = _request_secret()
+    return services.lookup_token(hash_token(secret)) if secret else None
 
 
-def _secret() -> str | None:
-    return bearer_token(request) or request.cookies.get(COOKIE) or _of_other_clients(request)
+def _request_secret() -> str | None:
+    return bearer_token(request) or request.cookies.get(TOKEN_COOKIE) or _compat_api_secret(request)
 
 
-def _of_other_clients(request: Request) -> str | None:
-    """Return the token as clients of other services send it: as the password in an address, alone in the
-    header Authorization, or in X-Auth-Token.
+def _compat_api_secret(request: Request) -> str | None:
+    """Return the token as other services' clients send it: by Basic auth, in X-Auth-Token, or in
+    Authorization without a scheme.
     """
-    given = request.authorization
-    if given is not None and given.type == "basic":
-        return given.password or given.username
-    alone = request.headers.get("Authorization", "")
-    return request.headers.get("X-Auth-Token") or (alone if alone and " " not in alone else None)
+    credentials = request.authorization
+    if credentials is not None and credentials.type == "basic":
+        return credentials.password or credentials.username
+    header = request.headers.get("Authorization", "")
+    return request.headers.get("X-Auth-Token") or (header if header and " " not in header else None)
 
 
 def bearer_token(request: Request) -> str | None:
@@ -214,15 +218,15 @@ def bearer_token(request: Request) -> str | None:
     return value.strip() if scheme.lower() == "bearer" and value.strip() else None
 
 
-def recheck() -> Callable[[], None]:
-    """Return a function by which a stream finds out that the token expired. It raises Unauthenticated."""
-    services, secret = gateway(), _secret()
+def make_token_check() -> Callable[[], None]:
+    """Return a function that raises Unauthenticated once the request's token is invalid. For streams."""
+    services, secret = current_services(), _request_secret()
     if not needs_tokens(services.settings.gateway) or not secret:
         return lambda: None
-    hash_ = hash_of(secret)
+    token_hash = hash_token(secret)
 
     def check() -> None:
-        if services.token_of(hash_) is None:
+        if services.lookup_token(token_hash) is None:
             raise Unauthenticated
 
     return check
@@ -233,132 +237,137 @@ def needs_tokens(settings: GatewaySettings) -> bool:
     return settings.tokens or not is_loopback(settings.host)
 
 
-class Cache(Generic[T]):
-    """Asks a judicator about each name at most once in so many seconds, also where many requests come."""
+class TtlCache(Generic[T]):
+    """Caches ``load(key)`` for ``ttl`` seconds. Concurrent requests for a key share one call."""
 
-    def __init__(self, ask: Callable[[str], T], clock: Clock, seconds: float) -> None:
-        self._ask = ask
+    def __init__(self, load: Callable[[str], T], clock: Clock, ttl: float) -> None:
+        self._load = load
         self._clock = clock
-        self._seconds = seconds
+        self._ttl = ttl
         self._lock = threading.Lock()
-        self._known: dict[str, tuple[float, Future[T]]] = {}
+        self._entries: dict[str, tuple[float, Future[T]]] = {}
 
-    def __call__(self, name: str) -> T:
-        """Return the answer about that name. Raises what asking raises."""
+    def __call__(self, key: str) -> T:
+        """Return the value for ``key``. Exceptions from ``load`` propagate and are not cached."""
         now = self._clock.monotonic()
         with self._lock:
-            if is_first := name not in self._known or now - self._known[name][0] > self._seconds:
-                if len(self._known) >= _CACHE_SIZE:
-                    self._known.clear()
-                self._known[name] = (now, Future())
-            answer = self._known[name][1]
-        if is_first:
-            self._answer(name, answer)
-        return answer.result()
+            if is_miss := key not in self._entries or now - self._entries[key][0] > self._ttl:
+                if len(self._entries) >= _MAX_CACHE_ENTRIES:
+                    self._entries.clear()
+                self._entries[key] = (now, Future())
+            future = self._entries[key][1]
+        if is_miss:
+            self._fill(key, future)
+        return future.result()
 
-    def _answer(self, name: str, answer: Future[T]) -> None:
+    def _fill(self, key: str, future: Future[T]) -> None:
         try:
-            answer.set_result(self._ask(name))
-        except BaseException as error:  # also the end of a request that was cut off: others wait
-            cut_off = Unavailable("The judicator did not answer. Try again.")
-            answer.set_exception(error if isinstance(error, Exception) else cut_off)
+            future.set_result(self._load(key))
+        except BaseException as error:  # even if this request is killed: others are waiting
+            interrupted = Unavailable("The judicator did not respond. Try again.")
+            future.set_exception(error if isinstance(error, Exception) else interrupted)
             with self._lock:
-                self._known.pop(name, None)
+                self._entries.pop(key, None)
             raise
 
 
 class TokenCache:
-    """Asks a judicator about tokens, about each at most every two seconds."""
+    """Caches token lookups for two seconds. Expiry is checked on every call."""
 
-    def __init__(self, ask: Callable[[str], Token | None], clock: Clock) -> None:
+    def __init__(self, load: Callable[[str], Token | None], clock: Clock) -> None:
         self._clock = clock
-        self._known = Cache(ask, clock, _CACHED)
+        self._cache = TtlCache(load, clock, _TOKEN_TTL_SECONDS)
 
-    def __call__(self, hash_: str) -> Token | None:
-        token = self._known(hash_)
-        return token if token and token.alive(self._clock.now()) else None
+    def __call__(self, token_hash: str) -> Token | None:
+        token = self._cache(token_hash)
+        return token if token and token.is_valid(self._clock.now()) else None
 
 
-def seen(ask: Callable[[float], View], wait: float) -> View:
-    """Return the caller's own task or batch, at its end or after ``wait`` seconds. Raises NotFound."""
-    who = caller()
-    with gateway().hold(who.user) if wait else nullcontext():
-        if who.admin:
-            return ask(wait)
+def get_authorized(fetch: Callable[[float], View], wait: float) -> View:
+    """Fetch a task or batch, waiting up to ``wait`` seconds for it to finish, and redact it for the
+    caller.
+
+    Raises NotFound if the caller may not see it, or TooManyRequests if no request slot is free for
+    waiting.
+    """
+    caller = current_caller()
+    with current_services().acquire_request_slot(caller.user) if wait else nullcontext():
+        if caller.admin:
+            return fetch(wait)
         try:
-            view = ask(0.0)
+            # Check ownership before waiting. Both failures raise the same bare NotFound.
+            view = fetch(0.0)
         except NotFound as error:
             raise NotFound from error
-        who.check_owner(view.task if isinstance(view, TaskView) else view.batch)
-        view = ask(wait) if wait and not view.status.done else view
-        return who.shown(view) if isinstance(view, TaskView) else view
+        caller.check_owner(view.task if isinstance(view, TaskView) else view.batch)
+        view = fetch(wait) if wait and not view.status.done else view
+        return caller.redact(view) if isinstance(view, TaskView) else view
 
 
-def take_turn() -> None:
-    """Wait until the request may have something large in memory, if it has nothing yet."""
+def acquire_upload_slot() -> None:
+    """Block until the request may read a large body into memory. Does nothing if it already may."""
     if "large" not in g:
-        large = gateway().large[caller().user]
-        large.acquire()
-        g.large = large
+        slots = current_services().upload_slots[current_caller().user]
+        slots.acquire()
+        g.upload_slots = slots
 
 
-def next_large(error: BaseException | None = None) -> None:  # noqa: ARG001  # the signature is Flask's
-    """Let the user's next large document in; requests that go on to wait call it sooner."""
-    if large := unwrapped(g).pop("large", None):
-        large.release()
+def release_upload_slot(error: BaseException | None = None) -> None:  # noqa: ARG001  # the signature is Flask's
+    """Release the request's upload slot, if any. Runs at teardown; call it earlier before a long wait."""
+    if slots := unwrap_proxy(g).pop("large", None):
+        slots.release()
 
 
-def signed_in() -> bool:
-    """Return whether the current request has no other token than the cookie of the sign-in page."""
-    tokens = needs_tokens(gateway().settings.gateway)
-    return tokens and bearer_token(request) is None and COOKIE in request.cookies
+def uses_cookie_auth() -> bool:
+    """Return whether the current request has the sign-in cookie and no bearer token."""
+    tokens = needs_tokens(current_services().settings.gateway)
+    return tokens and bearer_token(request) is None and TOKEN_COOKIE in request.cookies
 
 
-# -- requests that are held open ------------------------------------------------------------
+# -- per-user limits ------------------------------------------------------------------------
 
 
-def turns() -> Mapping[UserName, threading.Semaphore]:
-    """Return ``Services.large``."""
-    return defaultdict(lambda: threading.Semaphore(_LARGE))
+def make_upload_slots() -> Mapping[UserName, threading.Semaphore]:
+    return defaultdict(lambda: threading.Semaphore(_UPLOAD_SLOTS_PER_USER))
 
 
-def holder(settings: GatewaySettings) -> Callable[[UserName], ExitStack]:
-    """Return ``Services.hold``. Without tokens there is one user alone, who may hold all requests."""
+def make_request_limiter(settings: GatewaySettings) -> Callable[[UserName], ExitStack]:
+    """Return the function that takes a request slot. Without tokens there is one user, and no limit."""
     if needs_tokens(settings):
-        return ConcurrencyLimit(settings.concurrency).take
+        return ConcurrencyLimit(settings.concurrency).acquire
     return lambda _: ExitStack()
 
 
 class ConcurrencyLimit:
-    """Limits how many requests one user holds open: waits, streams, and runs that are waited for.
+    """Limits the long-lived requests (long polls and streams) that one user may have open.
 
-    Without it one user could take all requests that a process handles, and nobody else would be answered.
+    Otherwise one user could occupy all of a process's requests and starve everyone else.
 
     Args:
-        all_: requests that the process handles at once.
+        concurrency: how many requests the process handles at once.
     """
 
-    def __init__(self, all_: int) -> None:
-        self._most = max(1, all_ // _SHARE)
+    def __init__(self, concurrency: int) -> None:
+        self._max_per_user = max(1, concurrency // _USER_SHARE_DIVISOR)
         self._lock = threading.Lock()
-        self._taken: Counter[UserName] = Counter()
+        self._open_requests: Counter[UserName] = Counter()
 
-    def take(self, user: UserName) -> ExitStack:
-        """Take a place, which is free again once what this returns is closed. Raises TooManyRequests."""
+    def acquire(self, user: UserName) -> ExitStack:
+        """Take a slot; closing the returned stack releases it. Raises TooManyRequests."""
         with self._lock:
-            if self._taken[user] >= self._most:
+            if self._open_requests[user] >= self._max_per_user:
                 raise TooManyRequests(
-                    f"{self._most} of your requests are already waiting. Wait for fewer tasks at "
+                    f"{self._max_per_user} of your requests are already waiting. Wait for fewer tasks at "
                     "the same time, or use a batch.",
-                    retry_after=_RETRY_AFTER,
+                    retry_after=_RETRY_AFTER_SECONDS,
                 )
-            self._taken[user] += 1
-        place = ExitStack()
-        place.callback(self._leave, user)
-        return place
+            self._open_requests[user] += 1
+        slot = ExitStack()
+        slot.callback(self._release, user)
+        return slot
 
-    def _leave(self, user: UserName) -> None:
+    def _release(self, user: UserName) -> None:
         with self._lock:
-            self._taken[user] -= 1
-            if not self._taken[user]:
-                del self._taken[user]
+            self._open_requests[user] -= 1
+            if not self._open_requests[user]:
+                del self._open_requests[user]

@@ -1,8 +1,8 @@
-"""Refuses requests that pages of other websites make a browser send.
+"""Protection against cross-site request forgery and DNS rebinding.
 
-Browsers send the sign-in cookie from pages of other ports too, so it changes something only together with a
-header that names a page of ours. Without tokens the Host must be a loopback name (DNS rebinding), and
-Sec-Fetch-Site, Origin and Referer must not be foreign (cross-site requests).
+Browsers also send the sign-in cookie from pages on other ports, so a cookie authorizes a change only
+together with a header that names one of our pages. Without tokens, Host must be a loopback name (DNS
+rebinding), and Sec-Fetch-Site, Origin and Referer must not indicate another site.
 """
 
 from __future__ import annotations
@@ -15,73 +15,75 @@ from flask import Request
 
 from accord.config import GatewaySettings, is_loopback
 from accord.core.model.errors import Forbidden
-from accord.gateway.http.auth import bearer_token, needs_tokens, signed_in
+from accord.gateway.http.auth import bearer_token, needs_tokens, uses_cookie_auth
 
 SAFE_METHODS = frozenset({"GET", "HEAD", "OPTIONS"})
-_ORIGINS = ("HTTP_ORIGIN", "HTTP_REFERER")
-"""The headers by which browsers name the page that a request comes from."""
+_ORIGIN_HEADERS = ("HTTP_ORIGIN", "HTTP_REFERER")
+"""The WSGI keys of the headers in which browsers name the requesting page."""
 
 
-def check_site(request: Request, settings: GatewaySettings) -> None:
+def check_csrf(request: Request, settings: GatewaySettings) -> None:
     """Raise Forbidden if the request may have been forged by another website."""
     if not needs_tokens(settings):
         _check_host(request, settings.port)
         _check_same_origin(request)
-    elif signed_in() and request.method in SAFE_METHODS:
+    elif uses_cookie_auth() and request.method in SAFE_METHODS:
         _check_same_origin(request, "HTTP_ORIGIN")  # a link on another page may lead here
-    elif signed_in():
+    elif uses_cookie_auth():
         _check_same_origin(request)
-        _check_says_origin(request)
+        _require_origin_header(request)
     elif bearer_token(request) is None and request.method not in SAFE_METHODS:
         _check_same_origin(request)
 
 
 def _check_host(request: Request, port: int) -> None:
-    if _local_port(request.environ.get("HTTP_HOST", "")) != port:
+    if _loopback_port(request.environ.get("HTTP_HOST", "")) != port:
         raise Forbidden(
-            f"Without tokens this gateway answers only as localhost:{port} or 127.0.0.1:{port}. "
-            "Use that address, or turn tokens on (gateway.tokens)."
+            f"Without tokens this gateway accepts only localhost:{port} or 127.0.0.1:{port}. Use that "
+            "address, or turn tokens on (gateway.tokens)."
         )
 
 
 @functools.lru_cache(maxsize=16)
-def _local_port(host: str) -> int | None:
-    """Return the port of a header Host that names this machine, else None."""
+def _loopback_port(host: str) -> int | None:
+    """Return the port in a Host header if it names a loopback host, otherwise None."""
     try:
         parts = urlsplit(f"//{host}")
         return parts.port or 80 if is_loopback(parts.hostname or "") else None
-    except ValueError:  # an unclosed bracket, or a port that is no number
+    except ValueError:  # an unclosed bracket, or a non-numeric port
         return None
 
 
 def _check_same_origin(request: Request, *headers: str) -> None:
-    """Refuse what a page of another site sends. ``headers`` are the ones that count; all if none is given."""
-    said = request.environ.get
-    foreign = said("HTTP_SEC_FETCH_SITE", "none") not in {"same-origin", "none"}
-    for name in headers or _ORIGINS:
-        page = said(name)
-        foreign = foreign or (page is not None and _host_of(page) != said("HTTP_HOST"))
-    if foreign:
+    """Raise Forbidden for a cross-site request. Checks Sec-Fetch-Site and ``headers`` (default: both)."""
+    get_header = request.environ.get
+    is_cross_site = get_header("HTTP_SEC_FETCH_SITE", "none") not in {"same-origin", "none"}
+    for name in headers or _ORIGIN_HEADERS:
+        url = get_header(name)
+        is_cross_site = is_cross_site or (
+            url is not None and _host_of(url) != get_header("HTTP_HOST")
+        )
+    if is_cross_site:
         raise Forbidden(
             "This request comes from another website, so it is not allowed. "
             "Open the page itself, or call the API with a token."
         )
 
 
-def _host_of(page: str) -> str:
-    """Return the host of an address, with its port.
+def _host_of(url: str) -> str:
+    """Return the host and port of a URL.
 
     >>> _host_of("http://lab:7000/tasks?text=a"), _host_of("null")
     ('lab:7000', '')
     """
-    return re.split("[/?#]", page.partition("://")[2], maxsplit=1)[0]
+    return re.split("[/?#]", url.partition("://")[2], maxsplit=1)[0]
 
 
-def _check_says_origin(request: Request) -> None:
+def _require_origin_header(request: Request) -> None:
     if request.headers.get("Sec-Fetch-Site") != "same-origin" and not any(
-        name in request.environ for name in _ORIGINS
+        name in request.environ for name in _ORIGIN_HEADERS
     ):
         raise Forbidden(
-            "With a cookie, a request must say from which page it comes, as browsers do. Use the "
-            "website, or send the token as 'Authorization: Bearer TOKEN'."
+            "A request that authenticates with a cookie must have an Origin or Referer header. Use "
+            "the website, or send the token as 'Authorization: Bearer TOKEN'."
         )

@@ -1,4 +1,4 @@
-"""Errors as documents (RFC 9457) for programs, and as a page for people."""
+"""Error responses: problem details (RFC 9457) for API clients, an HTML page for browsers."""
 
 from __future__ import annotations
 
@@ -20,10 +20,10 @@ from werkzeug.exceptions import (
 )
 
 from accord import logs
-from accord.core.model.errors import AccordError, Invalid, NotYet, all_errors
-from accord.gateway.http.auth import gateway
+from accord.core.model.errors import AccordError, Invalid, NotYet, errors_by_code
+from accord.gateway.http.auth import current_services
 
-_log = logs.get("gateway")
+_log = logs.get_logger("gateway")
 T = TypeVar("T")
 
 STATUS_BY_CODE = {
@@ -41,7 +41,7 @@ STATUS_BY_CODE = {
     "unavailable": 503,
     "storage_full": 507,
 }
-"""Every other code of the tree is the platform's own fault: 500."""
+"""Any other error code is a server error: 500."""
 
 _CODE_BY_STATUS = {
     400: "invalid",
@@ -56,21 +56,21 @@ _CODE_BY_STATUS = {
     507: "storage_full",
 }
 
-_TITLES = {405: "The method is not allowed here", 429: "Too many requests at once"}
+_TITLE_BY_STATUS = {405: "The method is not allowed here", 429: "Too many requests at once"}
 
-RETRY_AFTER = 2
-"""Seconds after which a caller may ask again when no judicator can be reached."""
+RETRY_AFTER_SECONDS = 2
+"""Sent with 503, when no judicator can be reached."""
 
-_SHOWN_ERRORS = 20
+_MAX_FIELD_ERRORS = 20
 
-_HINTS = {
+_HINT_BY_ERROR_TYPE = {
     "extra_forbidden": "This field does not exist. Remove it, or check its spelling.",
     "missing": "This field is missing. Add it.",
 }
 
 
 class ErrorDocument(BaseModel):
-    """The error and its remedy (RFC 9457)."""
+    """An error and how to fix it, as problem details (RFC 9457)."""
 
     model_config = ConfigDict(extra="allow")
 
@@ -81,36 +81,40 @@ class ErrorDocument(BaseModel):
     code: str
 
 
-_ANSWER: dict[str, Any] = {
+_ERROR_RESPONSE_SPEC: dict[str, Any] = {
     "description": "An error document that says what to change.",
     "content": {
         "application/problem+json": {"schema": {"$ref": "#/components/schemas/ErrorDocument"}}
     },
 }
-ERRORS: ResponseDict = {"422": _ANSWER, "default": _ANSWER}
-"""The answers that every call may give as well, for the API's description."""
+ERROR_RESPONSES: ResponseDict = {"422": _ERROR_RESPONSE_SPEC, "default": _ERROR_RESPONSE_SPEC}
+"""The OpenAPI responses that every operation can also return."""
 
 
-def blueprint(name: str, title: str, prefix: str) -> APIBlueprint:
-    """Return a part of the API, which its description has under that title."""
+def api_blueprint(name: str, tag: str, url_prefix: str) -> APIBlueprint:
+    """Create an API blueprint whose operations the OpenAPI document lists under ``tag``."""
     return APIBlueprint(
-        name, __name__, url_prefix=prefix, abp_tags=[Tag(name=title)], abp_responses=ERRORS
+        name,
+        __name__,
+        url_prefix=url_prefix,
+        abp_tags=[Tag(name=tag)],
+        abp_responses=ERROR_RESPONSES,
     )
 
 
 def error_response(
-    status: int, code: str, detail: str, facts: Mapping[str, object] | None = None
+    status: int, code: str, detail: str, fields: Mapping[str, object] | None = None
 ) -> Response:
-    """Return the answer that reports an error: a page for people, a document for programs."""
-    title = _title(status, code)
-    if wants_page():
+    """Build an error page for a browser, or otherwise problem details with ``fields`` as extra members."""
+    title = _error_title(status, code)
+    if wants_html():
         page = render_template("error.html", status=status, title=title, detail=detail, code=code)
         response = make_response(page, status)
         if status == 503 and request.method == "GET":
-            response.headers["Refresh"] = "3"  # seconds; a page that was left open comes back
+            response.headers["Refresh"] = "3"  # seconds; an open tab recovers by itself
     else:
         body = {
-            **(facts or {}),
+            **(fields or {}),
             "type": f"urn:accord:error:{code}",
             "title": title,
             "status": status,
@@ -121,45 +125,45 @@ def error_response(
     if status == 401:
         response.headers["WWW-Authenticate"] = 'Bearer realm="accord"'
     if status == 503:
-        response.headers["Retry-After"] = str(RETRY_AFTER)
+        response.headers["Retry-After"] = str(RETRY_AFTER_SECONDS)
     return response
 
 
-def wants_page() -> bool:
-    """Return whether the caller is a person who reads pages."""
-    if _is_api() or not has_pages():
+def wants_html() -> bool:
+    """Return whether the request is for the website and prefers HTML to JSON."""
+    if _is_api_request() or not has_website():
         return False
     accepted = request.accept_mimetypes
     return accepted["text/html"] > accepted["application/json"]
 
 
-def _is_api() -> bool:
+def _is_api_request() -> bool:
     return request.path.startswith("/api/") or request.path == "/execute"
 
 
-def has_pages() -> bool:
+def has_website() -> bool:
     """Return whether this application has the website, not only the API."""
     return "web" in current_app.blueprints
 
 
-def _title(status: int, code: str) -> str:
-    if status in _TITLES:
-        return _TITLES[status]
-    error = all_errors().get(code)
-    if error is not None:
-        return (error.__doc__ or "").split(". ")[0].strip().rstrip(".")
+def _error_title(status: int, code: str) -> str:
+    if status in _TITLE_BY_STATUS:
+        return _TITLE_BY_STATUS[status]
+    error_class = errors_by_code().get(code)
+    if error_class is not None:
+        return (error_class.__doc__ or "").split(". ")[0].strip().rstrip(".")
     return code.replace("_", " ").capitalize()
 
 
 def install(app: Flask) -> None:
-    """Answer every error of this application with a document or a page."""
-    app.register_error_handler(AccordError, _accord_error)
-    app.register_error_handler(ValidationError, _validation_error)
-    app.register_error_handler(HTTPException, _http_error)
-    app.register_error_handler(Exception, _unexpected)
+    """Register the error handlers on ``app``."""
+    app.register_error_handler(AccordError, _handle_accord_error)
+    app.register_error_handler(ValidationError, _handle_validation_error)
+    app.register_error_handler(HTTPException, _handle_http_error)
+    app.register_error_handler(Exception, _handle_unexpected_error)
 
 
-def _accord_error(error: AccordError) -> Response:
+def _handle_accord_error(error: AccordError) -> Response:
     status = STATUS_BY_CODE.get(error.code, 500)
     if status == 500:
         _log.error(
@@ -168,82 +172,85 @@ def _accord_error(error: AccordError) -> Response:
     return error_response(status, error.code, error.message, error.fields)
 
 
-def _validation_error(error: ValidationError) -> Response:
-    found = _field_errors(error)
+def _handle_validation_error(error: ValidationError) -> Response:
+    field_errors = _field_errors(error)
     return error_response(
         422,
         "invalid",
-        _sentence(found[0]),
-        {"field": found[0]["field"], "errors": found[:_SHOWN_ERRORS]},
+        _format_field_error(field_errors[0]),
+        {"field": field_errors[0]["field"], "errors": field_errors[:_MAX_FIELD_ERRORS]},
     )
 
 
-def within(place: str, make: Callable[[], T]) -> T:
-    """Call ``make`` and return its value. Its errors name the field below ``place``."""
+def call_with_field_prefix(prefix: str, function: Callable[[], T]) -> T:
+    """Return ``function()``. If it raises Invalid or NotYet, prepend ``prefix`` to the error's field path."""
     try:
-        return make()
+        return function()
     except (Invalid, NotYet) as error:
-        raise placed(error, place) from error
+        raise with_field_prefix(error, prefix) from error
 
 
-def placed(error: AccordError, place: str) -> AccordError:
+def with_field_prefix(error: AccordError, prefix: str) -> AccordError:
+    """Return a copy of ``error`` with ``prefix`` prepended to its field path and message."""
     field = error.fields.get("field")
-    fields = {**error.fields, "field": f"{place}.{field}" if field else place}
-    return type(error)(f"{place}: {error.message}", **fields)
+    fields = {**error.fields, "field": f"{prefix}.{field}" if field else prefix}
+    return type(error)(f"{prefix}: {error.message}", **fields)
 
 
 def _field_errors(error: ValidationError) -> list[dict[str, str]]:
     return [_field_error(e) for e in error.errors(include_url=False, include_context=False)]
 
 
-def _sentence(error: dict[str, str]) -> str:
+def _format_field_error(error: dict[str, str]) -> str:
     return f"{error['field']}: {error['detail']}" if error["field"] else error["detail"]
 
 
 def _field_error(error: ErrorDetails) -> dict[str, str]:
-    hint = _HINTS.get(error["type"], error["msg"].removeprefix("Value error, ") + ".")
-    return {"field": ".".join(_visible(part) for part in error["loc"]), "detail": hint}
+    hint = _HINT_BY_ERROR_TYPE.get(error["type"], error["msg"].removeprefix("Value error, ") + ".")
+    return {"field": ".".join(_printable(part) for part in error["loc"]), "detail": hint}
 
 
-def _visible(part: str | int) -> str:
+def _printable(part: str | int) -> str:
     return str(part).encode("utf-8", "backslashreplace").decode()[:100]
 
 
-def _http_error(error: HTTPException) -> Response:
+def _handle_http_error(error: HTTPException) -> Response:
     status = error.code or 500
     code = _CODE_BY_STATUS.get(status, error.name.lower().replace(" ", "_"))
-    response = error_response(status, code, _advice(error))
+    response = error_response(status, code, _http_error_detail(error))
     for name, value in error.get_headers():
         if name.lower() not in {"content-type", "content-length"}:
             response.headers[name] = value
     return response
 
 
-def _advice(error: HTTPException) -> str:
-    """The framework's own descriptions do not always say what to change."""
+def _http_error_detail(error: HTTPException) -> str:
+    """Return an actionable message; Werkzeug's descriptions do not always say what to change."""
     if isinstance(error, RequestEntityTooLarge):
-        largest = gateway().settings.gateway.largest_body
-        largest = min(largest, request.max_content_length or largest)
-        other = " Upload large files first: PUT /api/v1/blobs/SHA256." if _is_api() else ""
-        return f"The request is too large. At most {largest} bytes are allowed.{other}"
+        max_bytes = current_services().settings.gateway.largest_body
+        max_bytes = min(max_bytes, request.max_content_length or max_bytes)
+        upload_hint = (
+            " Upload large files first: PUT /api/v1/blobs/SHA256." if _is_api_request() else ""
+        )
+        return f"The request is too large. At most {max_bytes} bytes are allowed.{upload_hint}"
     if isinstance(error, NotFound) and request.routing_exception is error:
-        return "There is nothing at this address. /api/openapi.json lists all addresses."
+        return "There is nothing at this URL. /api/openapi.json lists all endpoints."
     if isinstance(error, MethodNotAllowed):
         allowed = ", ".join(sorted(error.valid_methods or ()))
         return f"{request.method} does not work here. Use {allowed}."
     return error.description or error.name
 
 
-def _unexpected(error: Exception) -> Response:
-    # The message of an unforeseen error may hold what a user sent, so only its kind and place
+def _handle_unexpected_error(error: Exception) -> Response:
+    # The message of an unexpected error may contain user data, so only its type and location
     # are logged.
-    frames = error.__traceback__
-    places = []
-    while frames is not None:
-        places.append(f"{frames.tb_frame.f_code.co_filename}:{frames.tb_lineno}")
-        frames = frames.tb_next
+    frame = error.__traceback__
+    locations = []
+    while frame is not None:
+        locations.append(f"{frame.tb_frame.f_code.co_filename}:{frame.tb_lineno}")
+        frame = frame.tb_next
     _log.error(
         "A request failed unexpectedly",
-        extra={"action": "request_failed", "kind": type(error).__name__, "trace": places[-12:]},
+        extra={"action": "request_failed", "kind": type(error).__name__, "trace": locations[-12:]},
     )
     return error_response(500, "internal", "The request failed. The log of the gateway says where.")

@@ -1,4 +1,4 @@
-"""Work that takes long must not keep others waiting: one thread answers all requests of a gateway."""
+"""Fair scheduling between users. One thread serves all requests, so long work must yield or move off it."""
 
 from __future__ import annotations
 
@@ -14,135 +14,140 @@ from gevent import monkey, threadpool
 
 T = TypeVar("T")
 
-_TURN = 2
-"""libev's highest priority: the loop looks for new connections and data once, whatever else there is."""
-_QUIET = 3
-"""Turns of the loop without anybody new until all are in: one to accept, one to read, one to begin."""
-_MOST_KNOWN = 10_000
-_LANES = 1000
-"""Those whose secrets have the same hash here take turns."""
-_THREADS = 3
-"""Users whose work goes on at once. Each more of them delays whoever answers by a switch of threads."""
+_IDLE_PRIORITY = 2
+"""libev's highest priority: the event loop polls for I/O exactly once, however busy it is."""
+_QUIET_ITERATIONS = 3
+"""Loop iterations without an arrival before all count as admitted: one each to accept, read and start."""
+_MAX_KNOWN_SECRETS = 10_000
+_LOCK_STRIPES = 1000
+"""Clients whose keys hash to the same stripe share one turn."""
+_WORKER_THREADS = 3
+"""Users whose work runs at once. Each extra thread delays the serving thread by one more thread switch."""
 
 
-def let_others(user: str | None = None) -> None:
-    """Let other requests go on. Loops over what users send call this about every millisecond.
+def yield_to_others(user: str | None = None) -> None:
+    """Let other requests run. Loops over user input should call this about every millisecond.
 
-    In each round one request of each user goes on, so that it does not matter how many somebody makes.
-    Streams name the user: they outlast their requests.
+    Each round resumes one request per user, so sending more requests gains nothing. Streams pass ``user``
+    because they outlive their request context.
     """
-    if _is_shared():
-        entrance.pause()
-        with _rounds[_user() if user is None else user]:
-            gevent.idle(_TURN)  # after sleep(0), the loop looks for new data only every 50th time
+    if _uses_gevent():
+        admission.admit_queued()
+        with _yield_locks[_current_user() if user is None else user]:
+            gevent.idle(_IDLE_PRIORITY)  # sleep(0) would poll for I/O only every 50th time
 
 
-class Entrance:
-    """Lets all who stand at the door come in before anybody is answered.
+class FairAdmission:
+    """Accepts all queued connections before any request is handled.
 
-    uWSGI accepts one connection in each turn of the loop. If a turn had the work of a request too, whoever
-    comes after 700 requests of another user would wait for all of them.
+    uWSGI accepts one connection per event loop iteration. If each iteration also handled a request, a
+    client that connects after another user's 700 requests would wait for all of them.
     """
 
     def __init__(self) -> None:
-        self.waiting: Callable[[], int] = lambda: 0
-        """Returns how many connections are not accepted yet."""
-        self._came = 0
-        self._all_in: threading.Event | None = None
-        self._known: set[str] = set()
-        self._rounds: defaultdict[int, threading.Lock] = defaultdict(threading.Lock)
+        self.accept_queue_length: Callable[[], int] = lambda: 0
+        """Returns the number of connections that have not been accepted yet."""
+        self._arrivals = 0
+        self._queue_drained: threading.Event | None = None
+        self._valid_secrets: set[str] = set()
+        self._turn_locks: defaultdict[int, threading.Lock] = defaultdict(threading.Lock)
 
-    def enter(self, secret: str, host: str) -> None:
-        """Return when it is this request's turn. Requests of one host that nobody knows take turns too."""
-        self._came += 1
-        self._let_in()
-        who = secret if secret in self._known else f"{host} {bool(secret)}"
-        with self._rounds[hash(who) % _LANES]:
-            gevent.idle(_TURN)
+    def wait_for_turn(self, secret: str, host: str) -> None:
+        """Block until it is this request's turn. Requests without a known token share one turn per host."""
+        self._arrivals += 1
+        self._drain_accept_queue()
+        client_key = secret if secret in self._valid_secrets else f"{host} {bool(secret)}"
+        with self._turn_locks[hash(client_key) % _LOCK_STRIPES]:
+            gevent.idle(_IDLE_PRIORITY)
 
-    def pause(self) -> None:
-        """Let those in who wait at the door, if there are any."""
-        if self._all_in or self.waiting():
-            self._let_in()
+    def admit_queued(self) -> None:
+        """Let queued connections be accepted, if there are any."""
+        if self._queue_drained or self.accept_queue_length():
+            self._drain_accept_queue()
 
-    def _let_in(self) -> None:
-        if self._all_in:
-            self._all_in.wait()
+    def _drain_accept_queue(self) -> None:
+        if self._queue_drained:
+            self._queue_drained.wait()
             return
-        self._all_in = threading.Event()
-        quiet = 0
+        self._queue_drained = threading.Event()
+        quiet_iterations = 0
         try:
-            while quiet < _QUIET:
-                before = self._came, self.waiting()
-                gevent.idle(_TURN)
-                quiet = quiet + 1 if before == (self._came, self.waiting()) else 0
+            while quiet_iterations < _QUIET_ITERATIONS:
+                before = self._arrivals, self.accept_queue_length()
+                gevent.idle(_IDLE_PRIORITY)
+                quiet_iterations = (
+                    quiet_iterations + 1
+                    if before == (self._arrivals, self.accept_queue_length())
+                    else 0
+                )
         finally:
-            self._all_in.set()
-            self._all_in = None
+            self._queue_drained.set()
+            self._queue_drained = None
 
-    def know(self, secret: str) -> None:
-        """Note that the secret is a user's."""
-        if len(self._known) >= _MOST_KNOWN:
-            self._known.clear()
-        self._known.add(secret)
-
-
-entrance = Entrance()
+    def mark_valid(self, secret: str) -> None:
+        """Record that a secret has authenticated, so that it gets its own turn."""
+        if len(self._valid_secrets) >= _MAX_KNOWN_SECRETS:
+            self._valid_secrets.clear()
+        self._valid_secrets.add(secret)
 
 
-def apart(work: Callable[[], T]) -> T:
-    """Return the value of ``work``, which another thread calls. Raises what it raises.
+admission = FairAdmission()
 
-    It must use neither the request nor a connection. Of each user one work goes on at a time, however many
-    requests ask for some.
+
+def run_in_thread(work: Callable[[], T]) -> T:
+    """Call ``work`` in a worker thread and return its value. Exceptions propagate.
+
+    ``work`` must not use the request context or a connection. Each user runs one such call at a time.
     """
-    if not _is_shared():
+    if not _uses_gevent():
         return work()
-    with _turns[_user()]:
-        value, error = _threads().apply(_tried, (work,))
+    with _thread_locks[_current_user()]:
+        value, error = _thread_pool().apply(_call_catching, (work,))
     if error is not None:
         raise error
-    return value  # type: ignore[no-any-return]  # the library has no types
+    return value  # type: ignore[no-any-return]  # gevent is untyped
 
 
-def _user() -> str:
+def _current_user() -> str:
     return g.caller.user if has_app_context() and "caller" in g else ""
 
 
-def _tried(work: Callable[[], T]) -> tuple[T | None, Exception | None]:
-    """Return the value or the error: the library would print each error that its threads raise."""
+def _call_catching(work: Callable[[], T]) -> tuple[T | None, Exception | None]:
+    """Return ``(value, error)``, because gevent prints every exception that its threads raise."""
     try:
         return work(), None
-    except Exception as error:  # noqa: BLE001  # whoever waits for the value raises it
+    except Exception as error:  # noqa: BLE001  # re-raised by the caller
         return None, error
 
 
 @functools.cache
-def _is_shared() -> bool:
-    """Return whether gevent has all requests share one thread; not so in tests."""
+def _uses_gevent() -> bool:
+    """Return whether gevent runs all requests on one thread. False in tests."""
     return bool(monkey.is_module_patched("threading"))
 
 
 @functools.cache
-def _threads() -> Any:
-    return threadpool.ThreadPool(_THREADS)
+def _thread_pool() -> Any:
+    return threadpool.ThreadPool(_WORKER_THREADS)
 
 
-_rounds: defaultdict[str, threading.Lock] = defaultdict(threading.Lock)
-_turns: defaultdict[str, threading.Lock] = defaultdict(threading.Lock)
-"""Both by user: for ``let_others`` and for ``apart``."""
+_yield_locks: defaultdict[str, threading.Lock] = defaultdict(threading.Lock)
+_thread_locks: defaultdict[str, threading.Lock] = defaultdict(threading.Lock)
+"""One lock per user, like ``_yield_locks``."""
 
 
-_PIECES = 500
-"""Pieces of a page that are made within a few milliseconds."""
+_FRAGMENTS_PER_YIELD = 500
+"""This many template fragments render within a few milliseconds."""
 
 
-def rendered(name: str, **values: Any) -> str:
-    """Return a page that may be long. Others go on while it is made."""
-    current_app.update_template_context(values)
-    pieces = []
-    for number, piece in enumerate(current_app.jinja_env.get_template(name).generate(values)):
-        pieces.append(piece)
-        if not number % _PIECES:
-            let_others()
-    return "".join(pieces)
+def render_cooperatively(template_name: str, **context: Any) -> str:
+    """Render a template that may be long, yielding to other requests along the way."""
+    current_app.update_template_context(context)
+    fragments = []
+    for number, fragment in enumerate(
+        current_app.jinja_env.get_template(template_name).generate(context)
+    ):
+        fragments.append(fragment)
+        if not number % _FRAGMENTS_PER_YIELD:
+            yield_to_others()
+    return "".join(fragments)

@@ -1,4 +1,4 @@
-"""Every request passes here: it finds its caller, may be refused, and is logged and counted."""
+"""Hooks that run on every request: access checks, response headers, the access log and metrics."""
 
 from __future__ import annotations
 
@@ -16,105 +16,123 @@ from prometheus_client.registry import Collector
 from accord import logs
 from accord.config import GatewaySettings
 from accord.core.model.user import Role
-from accord.gateway.http.auth import caller, gateway, next_large, take_turn
-from accord.gateway.http.csrf import SAFE_METHODS, check_site
-from accord.gateway.http.parsing import check_length, check_query, is_large, unwrapped
+from accord.gateway.http.auth import (
+    acquire_upload_slot,
+    current_caller,
+    current_services,
+    release_upload_slot,
+)
+from accord.gateway.http.csrf import SAFE_METHODS, check_csrf
+from accord.gateway.http.parsing import (
+    check_query,
+    limit_body_size,
+    needs_upload_slot,
+    unwrap_proxy,
+)
 from accord.metrics import catalog
 
-WARNING = "Accord-Warning"
-"""The header that warns who submits and has nearly no room left."""
-FILES = "PROMETHEUS_MULTIPROC_DIR"
-"""Names the folder in which the processes of uWSGI count for each other."""
-_COUNTS = 1 << 20
-"""Bytes of a file there: enough for all routes."""
-_FOR_ALL = frozenset({None, "web.signed_in", "web.sign_out"})
-"""The endpoints that people without a role may use to change something; None: there is nothing."""
-_POLICY = (
+WARNING_HEADER = "Accord-Warning"
+"""Warns a submitter who is close to the storage limit."""
+METRICS_DIR_VARIABLE = "PROMETHEUS_MULTIPROC_DIR"
+"""The environment variable that names the directory where the uWSGI processes share their metrics."""
+_METRICS_FILE_BYTES = 1 << 20
+"""Enough for all routes."""
+_PUBLIC_ENDPOINTS = frozenset({None, "web.signed_in", "web.sign_out"})
+"""Endpoints that accept unsafe methods without a role. None stands for a URL that matched no route."""
+_CONTENT_SECURITY_POLICY = (
     "default-src 'none'; script-src 'self'; style-src 'self'{style}; img-src 'self' data:; "
     "font-src 'self'; connect-src 'self'; form-action 'self'; base-uri 'none'; "
     "frame-ancestors 'none'"
 )
-_METHODS = frozenset({"GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS"})
-_SENT = (
+_HTTP_METHODS = frozenset({"GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS"})
+_CORS_ALLOW_HEADERS = (
     "Authorization, Content-Type, Idempotency-Key, Last-Event-ID, Range, "
     "X-Auth-Token, MCP-Protocol-Version, Mcp-Method, Mcp-Name"
 )
-_READ = "Location, Retry-After, Content-Range, Accord-Warning, X-Accord-Task, X-Accord-Status"
-"""Headers that pages of other sites may send, and read."""
-_log = logs.get("access")
+_CORS_EXPOSE_HEADERS = (
+    "Location, Retry-After, Content-Range, Accord-Warning, X-Accord-Task, X-Accord-Status"
+)
+_log = logs.get_logger("access")
 
 
 # -- every request --------------------------------------------------------------------------
 
 
 def install(app: Flask) -> None:
-    """Have every request of this application pass here."""
-    app.before_request(_admit)
-    app.after_request(_finish)
-    app.teardown_request(next_large)
+    """Register the hooks on ``app``."""
+    app.before_request(_before_request)
+    app.after_request(_after_request)
+    app.teardown_request(release_upload_slot)
 
 
-def _admit() -> None:
-    asked, services = unwrapped(request), gateway()
-    unwrapped(g).started = services.clock.monotonic()
-    check_site(asked, services.settings.gateway)
-    check_length(asked)
-    check_query(asked)
-    if asked.method not in SAFE_METHODS and asked.endpoint not in _FOR_ALL:
-        caller().need(Role.SUBMITTER)  # before anything reads the body
-        if is_large(asked):
-            take_turn()
+def _before_request() -> None:
+    current_request, services = unwrap_proxy(request), current_services()
+    unwrap_proxy(g).started = services.clock.monotonic()
+    check_csrf(current_request, services.settings.gateway)
+    limit_body_size(current_request)
+    check_query(current_request)
+    if (
+        current_request.method not in SAFE_METHODS
+        and current_request.endpoint not in _PUBLIC_ENDPOINTS
+    ):
+        current_caller().require_role(Role.SUBMITTER)  # before anything reads the body
+        if needs_upload_slot(current_request):
+            acquire_upload_slot()
 
 
-def _finish(response: Response) -> Response:
-    asked, services, notes = unwrapped(request), gateway(), vars(unwrapped(g))
-    user = notes["caller"].user if "caller" in notes else None
+def _after_request(response: Response) -> Response:
+    current_request, services, request_state = (
+        unwrap_proxy(request),
+        current_services(),
+        vars(unwrap_proxy(g)),
+    )
+    user = request_state["caller"].user if "caller" in request_state else None
     status = response.status_code
-    # whoever has submitted something is told before there is no room for more
-    if status == 201 and user and (warning := services.warning_of(user)):
-        response.headers[WARNING] = warning
-    _share(asked, response, services.settings.gateway)
-    _secure(asked, response)
-    seconds = services.clock.monotonic() - notes["started"]
-    _write(asked, status, user, seconds)
-    if "metrics" in unwrapped(current_app).blueprints:
-        _count(asked, status, seconds)
+    # Warn submitters before they reach their storage limit.
+    if status == 201 and user and (warning := services.storage_warning(user)):
+        response.headers[WARNING_HEADER] = warning
+    _add_cors_headers(current_request, response, services.settings.gateway)
+    _add_security_headers(current_request, response)
+    seconds = services.clock.monotonic() - request_state["started"]
+    _log_request(current_request, status, user, seconds)
+    if "metrics" in unwrap_proxy(current_app).blueprints:
+        _record_metrics(current_request, status, seconds)
     return response
 
 
-def _secure(request: Request, response: Response) -> None:
+def _add_security_headers(request: Request, response: Response) -> None:
     # Swagger's page styles its elements inline; it shows nothing that a user has written.
     style = " 'unsafe-inline'" if request.blueprint == "swagger" else ""
-    own = {name.lower() for name, _ in response.headers}
-    if "content-security-policy" not in own:
-        response.headers.add("Content-Security-Policy", _POLICY.format(style=style))
-    if "cache-control" not in own and not (request.endpoint or "").endswith("static"):
+    header_names = {name.lower() for name, _ in response.headers}
+    if "content-security-policy" not in header_names:
+        response.headers.add(
+            "Content-Security-Policy", _CONTENT_SECURITY_POLICY.format(style=style)
+        )
+    if "cache-control" not in header_names and not (request.endpoint or "").endswith("static"):
         response.headers.add("Cache-Control", "no-store")
 
 
-# -- requests of other websites -------------------------------------------------------------
+# -- CORS -----------------------------------------------------------------------------------
 
 
-def _share(request: Request, response: Response, settings: GatewaySettings) -> None:
-    """Let pages of the sites that the administrator named read the answer (CORS). They must send a token:
-    browsers keep back the cookie.
-    """
+def _add_cors_headers(request: Request, response: Response, settings: GatewaySettings) -> None:
+    """Let the origins in the settings read the response. They must send a token: browsers omit the cookie."""
     origin = request.environ.get("HTTP_ORIGIN")
     if origin in settings.origins:
         response.headers["Access-Control-Allow-Origin"] = str(origin)
-        response.headers["Access-Control-Allow-Methods"] = ", ".join(sorted(_METHODS))
-        response.headers["Access-Control-Allow-Headers"] = _SENT
-        response.headers["Access-Control-Expose-Headers"] = _READ
+        response.headers["Access-Control-Allow-Methods"] = ", ".join(sorted(_HTTP_METHODS))
+        response.headers["Access-Control-Allow-Headers"] = _CORS_ALLOW_HEADERS
+        response.headers["Access-Control-Expose-Headers"] = _CORS_EXPOSE_HEADERS
         response.headers["Access-Control-Max-Age"] = "600"
         response.headers["Vary"] = "Origin"
 
 
 # -- the access log -------------------------------------------------------------------------
-# A line holds the route's pattern and ids. It never holds the query, the body or a path that matched no
+# An entry has the route's pattern and ids. It never has the query, the body or a path that matched no
 # route: these may contain a user's program.
 
 
-def _write(request: Request, status: int, user: str | None, seconds: float) -> None:
+def _log_request(request: Request, status: int, user: str | None, seconds: float) -> None:
     rule = request.url_rule
     _log.info(
         "A request was answered",
@@ -133,50 +151,59 @@ def _write(request: Request, status: int, user: str | None, seconds: float) -> N
 # -- counters -------------------------------------------------------------------------------
 
 
-class Answered(NamedTuple):
-    """The counters of requests."""
+class RequestMetrics(NamedTuple):
+    """The Prometheus metrics of HTTP requests."""
 
     requests: Count
     seconds: Histogram
-    all: Collector
-    """As all processes have counted it."""
+    collector: Collector
+    """Collects the totals over all processes."""
 
 
 @functools.cache
-def answered() -> Answered:
-    """Return the counters of this process, however many applications it has."""
-    disable_created_metrics()  # type: ignore[no-untyped-call]  # theirs
-    in_files = bool(os.environ.get(FILES)) and _make_files(Path(os.environ[FILES]))
-    if not in_files:
+def request_metrics() -> RequestMetrics:
+    """Return this process's metrics, which all of its applications share."""
+    disable_created_metrics()  # type: ignore[no-untyped-call]  # untyped
+    multiprocess = bool(os.environ.get(METRICS_DIR_VARIABLE)) and _preallocate_metrics_files(
+        Path(os.environ[METRICS_DIR_VARIABLE])
+    )
+    if not multiprocess:
         values.ValueClass = values.MutexValue
     registry = CollectorRegistry()
-    requested, time = catalog.HTTP_REQUESTS, catalog.HTTP_SECONDS
-    requests = Count(requested.name, requested.help, requested.labels, registry=registry)
-    seconds = Histogram(time.name, time.help, time.labels, registry=registry, buckets=time.bounds)
-    shared = MultiProcessCollector(None) if in_files else registry  # type: ignore[no-untyped-call]  # theirs
-    return Answered(requests, seconds, shared)
+    count_spec, duration_spec = catalog.HTTP_REQUESTS, catalog.HTTP_SECONDS
+    requests = Count(count_spec.name, count_spec.help, count_spec.labels, registry=registry)
+    seconds = Histogram(
+        duration_spec.name,
+        duration_spec.help,
+        duration_spec.labels,
+        registry=registry,
+        buckets=duration_spec.bounds,
+    )
+    collector = MultiProcessCollector(None) if multiprocess else registry  # type: ignore[no-untyped-call]  # untyped
+    return RequestMetrics(requests, seconds, collector)
 
 
-def _make_files(folder: Path) -> bool:
-    """Make the files in which this process counts, and return whether there was room for them.
+def _preallocate_metrics_files(directory: Path) -> bool:
+    """Write out this process's metrics files. Returns False if that fails, for example on a full disk.
 
-    The library would map files with holes. On a full disk, the kernel kills whoever writes into a hole.
+    prometheus-client would mmap sparse files, and on a full disk a write to a hole kills the process.
     """
     for kind in ("counter", "histogram"):
-        path = folder / f"{kind}_{os.getpid()}.db"
-        new = path.with_suffix(".new")
+        path = directory / f"{kind}_{os.getpid()}.db"
+        temporary = path.with_suffix(".new")
         try:
-            new.write_bytes(bytes(_COUNTS))
-            new.replace(path)
+            temporary.write_bytes(bytes(_METRICS_FILE_BYTES))
+            temporary.replace(path)
         except OSError:
-            new.unlink(missing_ok=True)
+            temporary.unlink(missing_ok=True)
             return False
     return True
 
 
-def _count(request: Request, status: int, seconds: float) -> None:
-    counters = answered()
-    method = request.method if request.method in _METHODS else catalog.OTHER
-    counters.requests.labels(method, str(status)).inc()
+def _record_metrics(request: Request, status: int, seconds: float) -> None:
+    metrics = request_metrics()
+    method = request.method if request.method in _HTTP_METHODS else catalog.OVERFLOW_LABEL
+    metrics.requests.labels(method, str(status)).inc()
+    # Long polls would distort the latency histogram.
     if request.url_rule is not None and not request.args.get("wait"):
-        counters.seconds.labels(request.url_rule.rule).observe(seconds)
+        metrics.seconds.labels(request.url_rule.rule).observe(seconds)

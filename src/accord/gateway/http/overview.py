@@ -1,4 +1,4 @@
-"""The whole cluster at one moment, for the first page of the website."""
+"""A snapshot of the cluster for the website's home page."""
 
 from __future__ import annotations
 
@@ -6,27 +6,27 @@ from collections.abc import Sequence
 
 import msgspec
 
-from accord.core.lifecycle.status import Query, Status
+from accord.core.lifecycle.status import Status, TaskQuery
 from accord.core.scheduling.activity import Activity
 from accord.core.scheduling.executor import Executor
-from accord.ports.judicator import Judicator, Pong
+from accord.ports.judicator import Judicator, JudicatorStatus
 
 
-class Glance(msgspec.Struct, frozen=True, kw_only=True):
-    """The whole at one moment."""
+class ClusterOverview(msgspec.Struct, frozen=True, kw_only=True):
+    """Activity, nodes and queue length at one moment."""
 
     activity: Activity
     executors: Sequence[Executor]
-    judicators: Sequence[Pong]
-    all_waiting: int
+    judicators: Sequence[JudicatorStatus]
+    pending_count: int
+    """Tasks that are pending or retrying."""
 
 
-def glance(judicator: Judicator) -> Glance:
-    """Ask a judicator for the whole."""
-    queue = judicator.search(Query(status=(Status.PENDING, Status.RETRYING), limit=1))
-    return Glance(
+def fetch_overview(judicator: Judicator) -> ClusterOverview:
+    queue = judicator.search(TaskQuery(status=(Status.PENDING, Status.RETRYING), limit=1))
+    return ClusterOverview(
         activity=judicator.activity(True),
         executors=judicator.executors(),
         judicators=judicator.judicators(),
-        all_waiting=queue.total,
+        pending_count=queue.total,
     )

@@ -1,6 +1,6 @@
-"""Reading requests strictly: what is not exactly what it claims to be is refused, never guessed.
+"""Strict request parsing: malformed input is rejected, never repaired.
 
-The libraries beneath repair bad UTF-8, drop the second of two equal keys and take NaN for a number.
+The underlying libraries would replace invalid UTF-8, drop duplicate keys and accept NaN.
 """
 
 from __future__ import annotations
@@ -31,41 +31,41 @@ from werkzeug.http import parse_accept_header
 from werkzeug.wsgi import ClosingIterator, LimitedStream, get_content_length
 
 from accord.core.model.errors import Invalid
-from accord.gateway.http.fairness import apart, let_others
+from accord.gateway.http.fairness import run_in_thread, yield_to_others
 from accord.ports.clock import Clock
 
 T = TypeVar("T")
-Parsed = tuple[IO[bytes], MultiDict[str, str], MultiDict[str, FileStorage]]
+ParsedForm = tuple[IO[bytes], MultiDict[str, str], MultiDict[str, FileStorage]]
 
-_CHUNKED = "accord.chunked"
-"""In the environment of a request with a chunked body: readable or unreadable."""
-LINES = "application/x-ndjson"
-"""The type of a body of any length that is read as it comes."""
-BLOBS = "/api/v1/blobs/"
-"""The path for uploads of any length."""
-LONGEST_LINE = 1 << 20
-"""Bytes of one line of such a body."""
-_LINGER = 10.0
-"""Seconds for which the rest of a body that nobody wants is read before it is answered."""
-_PIECE = 64 * 1024
-_AT_ONCE = 1000
-"""Blank lines that are read within a millisecond."""
-_REPEATABLE = frozenset({"status", "label"})
-LARGEST_DOCUMENT = 4 << 20
-"""Bytes of a JSON document or a form. Files beside it and blobs may be larger."""
-_SMALL = 64 * 1024
-"""Bytes that are read within a few milliseconds, whatever they are."""
-_MOST_VALUES = 250_000
-"""Of a JSON document: each takes up to a microsecond."""
-_MOST_KEYS = 10_000
-"""Of one JSON object: each that is unknown makes an error of its own."""
-_MOST_FIELDS = 1000
-"""Of an urlencoded form or query, which anybody may send."""
-_LONGEST_ACCEPT = 1000
-"""Characters; browsers send fewer than 200."""
-_ESCAPED = re.compile(rb".{1,30000}[^%]{0,2}", re.DOTALL)
-"""A piece of a field that does not end within an escape."""
-_HEADERS = [
+_CHUNKED_KEY = "accord.chunked"
+"""The WSGI environ key that marks a chunked body as "readable" or "unreadable"."""
+NDJSON_TYPE = "application/x-ndjson"
+"""Bodies of this type are streamed, and have no size limit."""
+BLOBS_PATH = "/api/v1/blobs/"
+"""Uploads below this path are streamed, and have no size limit."""
+MAX_LINE_BYTES = 1 << 20
+"""For one line of an NDJSON body."""
+_DRAIN_TIMEOUT_SECONDS = 10.0
+"""How long the unread rest of a body is read and discarded."""
+_CHUNK_BYTES = 64 * 1024
+_LINES_PER_YIELD = 1000
+"""This many blank lines take about a millisecond to read."""
+_REPEATABLE_PARAMETERS = frozenset({"status", "label"})
+MAX_DOCUMENT_BYTES = 4 << 20
+"""For a JSON body or a form. File parts and blobs may be larger."""
+_SMALL_BODY_BYTES = 64 * 1024
+"""Any body of this size parses within a few milliseconds."""
+_MAX_JSON_VALUES = 250_000
+"""Each value takes up to a microsecond to parse."""
+_MAX_OBJECT_KEYS = 10_000
+"""Each unknown key produces its own validation error."""
+_MAX_FORM_FIELDS = 1000
+"""For a URL-encoded form or query, which anonymous clients can send."""
+_MAX_ACCEPT_HEADER_CHARS = 1000
+"""Browsers send fewer than 200."""
+_UNQUOTE_CHUNK_PATTERN = re.compile(rb".{1,30000}[^%]{0,2}", re.DOTALL)
+"""Splits a field into chunks that do not end inside a percent escape."""
+_SECURITY_HEADERS = [
     ("X-Content-Type-Options", "nosniff"),
     # Not "no-referrer": with it browsers send our own forms with "Origin: null".
     ("Referrer-Policy", "same-origin"),
@@ -73,34 +73,41 @@ _HEADERS = [
     ("Cross-Origin-Opener-Policy", "same-origin"),
     ("Cross-Origin-Resource-Policy", "same-origin"),
 ]
-"""Of every answer. They are added behind Flask, which would check and copy each of them twice."""
-_SURROGATE = re.compile(rb"\\u[dD]")
+"""Added to every response at the WSGI level, because Flask would check and copy each one twice."""
+_SURROGATE_ESCAPE_PATTERN = re.compile(rb"\\u[dD]")
 
 
-def unwrapped(proxy: T) -> T:
-    """Return what a proxy of Flask stands for now. An attribute of the proxy takes ten times as long."""
-    return proxy._get_current_object()  # type: ignore[attr-defined,no-any-return]  # Flask's own way
+def unwrap_proxy(proxy: T) -> T:
+    """Return the object behind a Flask context proxy. Attribute access through the proxy is ten times
+    slower.
+    """
+    return proxy._get_current_object()  # type: ignore[attr-defined,no-any-return]  # documented
 
 
 def parse_json(body: bytes) -> object:
-    """Return the value that ``body`` spells. Raises BadRequest for anything doubtful.
+    """Parse JSON strictly. Raises BadRequest if it is invalid, ambiguous or has too many values.
 
     >>> parse_json(b'{"a": 1}')
     {'a': 1}
     """
-    return apart(partial(_parse, body)) if len(body) > _SMALL else _parse(body)
+    return (
+        run_in_thread(partial(_parse_json_inline, body))
+        if len(body) > _SMALL_BODY_BYTES
+        else _parse_json_inline(body)
+    )
 
 
-def _parse(body: bytes) -> object:
-    if len(body) > _MOST_VALUES and _has_too_many(body):
+def _parse_json_inline(body: bytes) -> object:
+    if len(body) > _MAX_JSON_VALUES and _has_too_many_values(body):
         raise BadRequest(
-            f"The JSON has more than {_MOST_VALUES:,} values. Send many tasks as a stream, one task a line."
+            f"The JSON has more than {_MAX_JSON_VALUES:,} values. Send many tasks as NDJSON, one "
+            "task per line."
         )
     try:
         text = body.decode("utf-8")
         value = _decoder.decode(text)
-        if _SURROGATE.search(body):
-            json.dumps(value, ensure_ascii=False).encode("utf-8")  # half a pair fails here
+        if _SURROGATE_ESCAPE_PATTERN.search(body):
+            json.dumps(value, ensure_ascii=False).encode("utf-8")  # fails on a lone surrogate
     except UnicodeError as error:
         raise BadRequest("The JSON is not valid UTF-8. Encode it as UTF-8.") from error
     except RecursionError as error:
@@ -110,80 +117,90 @@ def _parse(body: bytes) -> object:
     return value
 
 
-def _has_too_many(body: bytes) -> bool:
-    """Return whether the JSON has too many values, without reading it. Texts may hold anything."""
-    if _marks_in(body) <= _MOST_VALUES:
+def _has_too_many_values(body: bytes) -> bool:
+    """Estimate the number of values without parsing. Punctuation inside strings does not count."""
+    if _count_separators(body) <= _MAX_JSON_VALUES:
         return False
-    plain = body.replace(rb"\\", b"").replace(rb"\"", b"")
-    texts = plain.count(b'"') // 2
-    return texts > _MOST_VALUES or _marks_in(b"".join(plain.split(b'"')[::2])) > _MOST_VALUES
+    without_escapes = body.replace(rb"\\", b"").replace(rb"\"", b"")
+    string_count = without_escapes.count(b'"') // 2
+    return (
+        string_count > _MAX_JSON_VALUES
+        or _count_separators(b"".join(without_escapes.split(b'"')[::2])) > _MAX_JSON_VALUES
+    )
 
 
-def _marks_in(text: bytes) -> int:
+def _count_separators(text: bytes) -> int:
     return sum(map(text.count, (b",", b"[", b"{")))
 
 
-def _no_twins(pairs: list[tuple[str, object]]) -> dict[str, object]:
-    if len(pairs) > _MOST_KEYS:
-        raise ValueError(f"an object has more than {_MOST_KEYS} keys")
-    found = dict(pairs)
-    if len(found) < len(pairs):
-        raise ValueError("a key stands twice in one object")
-    return found
+def _reject_duplicate_keys(pairs: list[tuple[str, object]]) -> dict[str, object]:
+    if len(pairs) > _MAX_OBJECT_KEYS:
+        raise ValueError(f"an object has more than {_MAX_OBJECT_KEYS} keys")
+    members = dict(pairs)
+    if len(members) < len(pairs):
+        raise ValueError("an object has a duplicate key")
+    return members
 
 
-def _no_constant(name: str) -> NoReturn:
+def _reject_non_finite(name: str) -> NoReturn:
     raise ValueError(f"{name} is not a number in JSON")
 
 
-_decoder = json.JSONDecoder(object_pairs_hook=_no_twins, parse_constant=_no_constant)
+_decoder = json.JSONDecoder(
+    object_pairs_hook=_reject_duplicate_keys, parse_constant=_reject_non_finite
+)
 
 
-def parameter(text: str, name: str) -> object:
-    """Return the value of a parameter that is written in JSON. Raises Invalid."""
+def parse_json_parameter(text: str, name: str) -> object:
+    """Parse the JSON value of the parameter ``name``. Raises Invalid."""
     try:
         return parse_json(text.encode())
     except BadRequest as error:
         raise Invalid(f"{name}: {error.description}", field=name) from error
 
 
-def parse_fields(body: bytes) -> MultiDict[str, str]:
-    """Return the fields of an urlencoded form or query. Raises BadRequest."""
-    return apart(partial(_fields_of, body)) if len(body) > _SMALL else _fields_of(body)
+def parse_urlencoded(body: bytes) -> MultiDict[str, str]:
+    """Parse a URL-encoded form or query. Raises BadRequest."""
+    return (
+        run_in_thread(partial(_parse_urlencoded_inline, body))
+        if len(body) > _SMALL_BODY_BYTES
+        else _parse_urlencoded_inline(body)
+    )
 
 
-def _fields_of(body: bytes) -> MultiDict[str, str]:
-    if body.count(b"&") >= _MOST_FIELDS:
-        raise BadRequest(f"There are more than {_MOST_FIELDS} fields. Send fewer.")
+def _parse_urlencoded_inline(body: bytes) -> MultiDict[str, str]:
+    if body.count(b"&") >= _MAX_FORM_FIELDS:
+        raise BadRequest(f"There are more than {_MAX_FORM_FIELDS} fields. Send fewer.")
     fields = (field.partition(b"=") for field in body.split(b"&") if field)
     try:
-        return MultiDict([(_unquoted(name), _unquoted(value)) for name, _, value in fields])
+        return MultiDict([(_unquote(name), _unquote(value)) for name, _, value in fields])
     except UnicodeError as error:
         raise BadRequest(
             "The fields are not valid UTF-8. Encode them as quote_plus does."
         ) from error
 
 
-def _unquoted(text: bytes) -> str:
-    """Return the text of a field. It goes piece by piece: while the library splits and joins a million
-    escapes, no other thread runs.
+def _unquote(text: bytes) -> str:
+    """Percent-decode a field in chunks: urllib would hold the GIL while it splits and joins a million
+    escapes.
 
-    >>> _unquoted(b"%C3%A4+" * 20_000) == "ä " * 20_000
+    >>> _unquote(b"%C3%A4+" * 20_000) == "ä " * 20_000
     True
     """
-    return b"".join(map(unquote_to_bytes, _ESCAPED.findall(text.replace(b"+", b" ")))).decode()
+    return b"".join(
+        map(unquote_to_bytes, _UNQUOTE_CHUNK_PATTERN.findall(text.replace(b"+", b" ")))
+    ).decode()
 
 
-class _BytewiseParser(MultiPartParser):
-    """Decodes fields as bytes, so that the caller can tell what is no UTF-8."""
+class _Latin1MultiPartParser(MultiPartParser):
+    """Decodes fields as Latin-1, which preserves every byte, so that the caller can detect invalid UTF-8."""
 
     def get_part_charset(self, headers: Headers) -> str:  # noqa: ARG002  # the signature is the library's
-        """Return a charset that keeps every byte."""
         return "latin-1"
 
 
-class StrictForms(FormDataParser):
-    """Form data of which nothing is repaired on the way."""
+class StrictFormParser(FormDataParser):
+    """A form parser that rejects malformed input instead of repairing it."""
 
     def parse(
         self,
@@ -191,18 +208,18 @@ class StrictForms(FormDataParser):
         mimetype: str,
         content_length: int | None,
         options: dict[str, str] | None = None,
-    ) -> Parsed:
-        """Stream, fields and files. Raises BadRequest."""
+    ) -> ParsedForm:
+        """Return the stream, the fields and the files. Raises BadRequest."""
         if mimetype == "application/x-www-form-urlencoded":
-            return stream, parse_fields(stream.read()), MultiDict()
+            return stream, parse_urlencoded(stream.read()), MultiDict()
         if mimetype == "multipart/form-data":
-            return self._parts(stream, content_length, options or {})
+            return self._parse_multipart_strictly(stream, content_length, options or {})
         return stream, MultiDict(), MultiDict()
 
-    def _parts(
+    def _parse_multipart_strictly(
         self, stream: IO[bytes], content_length: int | None, options: dict[str, str]
-    ) -> Parsed:
-        parser = _BytewiseParser(
+    ) -> ParsedForm:
+        parser = _Latin1MultiPartParser(
             stream_factory=self.stream_factory,
             max_form_memory_size=self.max_form_memory_size,
             max_form_parts=self.max_form_parts,
@@ -210,119 +227,126 @@ class StrictForms(FormDataParser):
         try:
             boundary = options["boundary"].encode("ascii")
             fields, files = parser.parse(stream, boundary, content_length)
-            exact = [(k, v.encode("latin-1").decode("utf-8")) for k, v in fields.items(multi=True)]
+            decoded = [
+                (k, v.encode("latin-1").decode("utf-8")) for k, v in fields.items(multi=True)
+            ]
         except UnicodeError as error:
             raise BadRequest("A form field is not valid UTF-8. Send it as a file part.") from error
         except (KeyError, ValueError) as error:
             raise BadRequest("The multipart body cannot be read. Check its boundaries.") from error
-        return stream, MultiDict(exact), files
+        return stream, MultiDict(decoded), files
 
 
 class UploadedFile(SpooledTemporaryFile[bytes]):
-    """A file of a form. Others are answered while it is written, which takes long where the disk is busy."""
+    """A file part of a form. Disk writes run in a thread, so that a busy disk does not block other
+    requests.
+    """
 
     def write(self, data: Any) -> int:
         write = partial(super().write, data)
-        return apart(write) if self._rolled else write()  # type: ignore[attr-defined]  # typeshed lacks it
+        return run_in_thread(write) if self._rolled else write()  # type: ignore[attr-defined]  # typeshed lacks it
 
 
 class Request(flask.Request):
-    """A request whose JSON and forms are read strictly, and whose query is UTF-8."""
+    """A request that parses JSON and forms strictly."""
 
-    form_data_parser_class = StrictForms
+    form_data_parser_class = StrictFormParser
 
-    def _get_file_stream(self, *_args: object, **_named: object) -> IO[bytes]:
-        """Return a file for a part of a form; the library's way to choose one."""
-        return UploadedFile(_SMALL)
+    def _get_file_stream(self, *_args: object, **_kwargs: object) -> IO[bytes]:
+        """Werkzeug's hook for choosing where a file part is stored."""
+        return UploadedFile(_SMALL_BODY_BYTES)
 
     @cached_property
     def accept_mimetypes(self) -> MIMEAccept:
-        """The types that the caller accepts; bounded, since the library's time is quadratic."""
-        return parse_accept_header(self.headers.get("Accept", "")[:_LONGEST_ACCEPT], MIMEAccept)
+        """The parsed Accept header, truncated first because Werkzeug takes quadratic time."""
+        return parse_accept_header(
+            self.headers.get("Accept", "")[:_MAX_ACCEPT_HEADER_CHARS], MIMEAccept
+        )
 
-    def get_data(self, *args: Any, **options: Any) -> Any:
-        """Return the whole body. Raises UnsupportedMediaType for a long stream, or a long form
-        with files: their bounds are not for what lies in memory.
+    def get_data(self, *args: Any, **kwargs: Any) -> Any:
+        """Return the whole body.
+
+        Raises UnsupportedMediaType for a long NDJSON or multipart body, whose size limits are too high for
+        buffering in memory.
         """
-        if self.mimetype in {LINES, "multipart/form-data"} and _is_long(self):
+        if self.mimetype in {NDJSON_TYPE, "multipart/form-data"} and _has_long_body(self):
             raise UnsupportedMediaType(f"{self.mimetype} does not work here. Send another type.")
-        return super().get_data(*args, **options)
+        return super().get_data(*args, **kwargs)
 
     def get_json(self, force: bool = False, silent: bool = False, cache: bool = True) -> Any:  # noqa: ARG002, FBT001, FBT002  # the signature is the library's
-        """Return the body as JSON. Raises BadRequest or UnsupportedMediaType, also where ``silent``."""
+        """Return the parsed body. Raises BadRequest or UnsupportedMediaType, even if ``silent`` is true."""
         if not (self.is_json or force):
             raise UnsupportedMediaType("Send the body as application/json.")
         return parse_json(self.get_data(cache=cache))
 
 
 def check_query(request: flask.Request) -> None:
-    """Refuse a query that is no UTF-8, or says one thing twice. Raises BadRequest, Invalid."""
+    """Raise BadRequest if the query is not UTF-8, or Invalid if it repeats a parameter."""
     try:
         unquote_to_bytes(request.query_string).decode("utf-8")
     except UnicodeError as error:
         raise BadRequest("The query is not valid UTF-8. Encode it as quote_plus does.") from error
     for name, values in request.args.lists():
-        if len(values) > 1 and name not in _REPEATABLE:
+        if len(values) > 1 and name not in _REPEATABLE_PARAMETERS:
             raise Invalid("This parameter appears twice. Send it once.", field=name[:100])
 
 
 class _SizedBody:
-    """A body of known length. Others go on while a fast client sends it."""
+    """A body with a Content-Length. Each read yields, so that a fast client cannot starve others."""
 
     def __init__(self, stream: IO[bytes], length: int) -> None:
         self._stream = stream
-        self._left = length
+        self._remaining = length
 
     @property
-    def ended(self) -> bool:
-        return not self._left
+    def at_eof(self) -> bool:
+        return not self._remaining
 
     def read(self, size: int = -1) -> bytes:
-        """Return so many bytes, or fewer at the end. Raises OSError where it breaks off."""
-        let_others()
-        piece = self._stream.read(min(size, self._left) if size >= 0 else self._left)
-        self._left -= len(piece)
-        return piece
+        """Read up to ``size`` bytes. Raises OSError if the connection breaks."""
+        yield_to_others()
+        chunk = self._stream.read(min(size, self._remaining) if size >= 0 else self._remaining)
+        self._remaining -= len(chunk)
+        return chunk
 
-    def next(self) -> bytes:
-        """Return the next piece; empty at the end."""
-        return self.read(_PIECE)
+    def next_chunk(self) -> bytes:
+        """Return the next chunk, or b"" at the end."""
+        return self.read(_CHUNK_BYTES)
 
 
 class _ChunkedBody(io.RawIOBase):
-    """A body of unknown length as a file. Beyond the bound it raises; the library would cut it there."""
+    """A chunked body as a file. It raises past the size limit, where Werkzeug would silently truncate."""
 
-    def __init__(self, read_chunk: Callable[[], bytes], largest: float) -> None:
+    def __init__(self, read_chunk: Callable[[], bytes], max_bytes: float) -> None:
         self._read_chunk = read_chunk
-        self._left = largest
-        self._rest = b""
-        self.ended = False
-        """True if all of it was read."""
+        self._remaining = max_bytes
+        self._unread = b""
+        self.at_eof = False
 
     def readable(self) -> bool:
         return True
 
     def readinto(self, buffer: Any) -> int:
-        """Fill ``buffer`` as far as a chunk goes. Raises BadRequest, RequestEntityTooLarge."""
-        if not self._rest:
-            self._rest = self.next()
-            self._left -= len(self._rest)
-        if self._left < 0:
+        """Read from at most one chunk. Raises BadRequest or RequestEntityTooLarge."""
+        if not self._unread:
+            self._unread = self.next_chunk()
+            self._remaining -= len(self._unread)
+        if self._remaining < 0:
             raise RequestEntityTooLarge
-        size = min(len(buffer), len(self._rest))
-        buffer[:size], self._rest = self._rest[:size], self._rest[size:]
+        size = min(len(buffer), len(self._unread))
+        buffer[:size], self._unread = self._unread[:size], self._unread[size:]
         return size
 
-    def next(self) -> bytes:
-        """Return the next chunk; empty at the end. Raises BadRequest where it breaks off."""
-        if self.ended:
+    def next_chunk(self) -> bytes:
+        """Return the next chunk, or b"" at the end. Raises BadRequest if the connection breaks."""
+        if self.at_eof:
             return b""
-        let_others()
+        yield_to_others()
         try:
             chunk = self._read_chunk()
         except OSError as error:
             raise BadRequest("The request ended too early. Send it again.") from error
-        self.ended = not chunk
+        self.at_eof = not chunk
         return chunk
 
 
@@ -331,188 +355,203 @@ StartResponse = Callable[..., Any]
 
 
 def restore_query(environ: Environ) -> None:
-    """Give a request its query again, which uWSGI leaves out beyond some 32 KiB."""
+    """Restore QUERY_STRING, which uWSGI omits above about 32 KiB."""
     if not environ.get("QUERY_STRING"):
         environ["QUERY_STRING"] = environ.get("REQUEST_URI", "").partition("?")[2]
 
 
-def _largest_of(environ: Environ, largest: float) -> float:
-    """Return the bytes that a body may have; any number if it is read as it comes."""
-    kind = environ.get("CONTENT_TYPE", "").partition(";")[0].strip().lower()
-    if kind == LINES or environ.get("PATH_INFO", "").startswith(BLOBS):
+def _max_body_bytes(environ: Environ, configured_max: float) -> float:
+    """Return the size limit for this request's body: infinity if the body is streamed."""
+    media_type = environ.get("CONTENT_TYPE", "").partition(";")[0].strip().lower()
+    if media_type == NDJSON_TYPE or environ.get("PATH_INFO", "").startswith(BLOBS_PATH):
         return math.inf
-    return largest if kind == "multipart/form-data" else min(largest, LARGEST_DOCUMENT)
+    return (
+        configured_max
+        if media_type == "multipart/form-data"
+        else min(configured_max, MAX_DOCUMENT_BYTES)
+    )
 
 
 class RequestMiddleware:
-    """WSGI middleware: makes chunked bodies readable, lets a client that still sends read its refusal, and
-    adds the headers that all answers have.
+    """WSGI middleware that makes chunked bodies readable and adds the security headers.
+
+    It also drains unread bodies, so that a client that is still sending can read its error response.
     """
 
     def __init__(
         self,
         app: Callable[[Environ, StartResponse], Iterable[bytes]],
         read_chunk: Callable[[], bytes] | None,
-        largest: int,
+        max_body_bytes: int,
         clock: Clock,
     ) -> None:
         self._app = app
         self._read_chunk = read_chunk
-        self._largest = largest
+        self._max_body_bytes = max_body_bytes
         self._clock = clock
 
     def __call__(self, environ: Environ, start_response: StartResponse) -> Iterable[bytes]:
         restore_query(environ)
         chunked = "chunked" in environ.get("HTTP_TRANSFER_ENCODING", "").lower()
-        body = self._chunked(environ) if chunked else _sized(environ)
-        answer = self._app(environ, lambda status, own: start_response(status, own + _HEADERS))
-        if body is None or body.ended:
-            return answer
-        return ClosingIterator(answer, [partial(_drop, body.next, self._clock)])
+        body = self._wrap_chunked_body(environ) if chunked else _wrap_sized_body(environ)
+        response = self._app(
+            environ, lambda status, headers: start_response(status, headers + _SECURITY_HEADERS)
+        )
+        if body is None or body.at_eof:
+            return response
+        return ClosingIterator(response, [partial(_drain, body.next_chunk, self._clock)])
 
-    def _chunked(self, environ: Environ) -> _ChunkedBody | None:
+    def _wrap_chunked_body(self, environ: Environ) -> _ChunkedBody | None:
         read = self._read_chunk
         if environ.get("wsgi.input_terminated"):
             stream = environ["wsgi.input"]
-            read = partial(stream.read, _PIECE)
-        environ[_CHUNKED] = "readable" if read else "unreadable"
+            read = partial(stream.read, _CHUNK_BYTES)
+        environ[_CHUNKED_KEY] = "readable" if read else "unreadable"
         if read is None:
             return None
-        body = _ChunkedBody(read, _largest_of(environ, self._largest))
+        body = _ChunkedBody(read, _max_body_bytes(environ, self._max_body_bytes))
         environ["wsgi.input"] = io.BufferedReader(body)
         environ["wsgi.input_terminated"] = True
         return body
 
 
-def _sized(environ: Environ) -> _SizedBody | None:
-    """Return a body that takes long, put into its place; None for a short one."""
+def _wrap_sized_body(environ: Environ) -> _SizedBody | None:
+    """Replace ``wsgi.input`` with a reader that yields, and return it. Returns None for a small body."""
     length = get_content_length(environ) or 0
-    if length <= _SMALL:
+    if length <= _SMALL_BODY_BYTES:
         return None
     body = environ["wsgi.input"] = _SizedBody(environ["wsgi.input"], length)
     return body
 
 
-def is_large(request: flask.Request) -> bool:
-    """Return whether the body takes much memory: a document, or a form, whose fields do beside its files."""
-    return _is_long(request) and math.isfinite(_largest_of(request.environ, 0))
+def needs_upload_slot(request: flask.Request) -> bool:
+    """Return whether the body is long and will be parsed in memory: JSON, or a form's fields."""
+    return _has_long_body(request) and math.isfinite(_max_body_bytes(request.environ, 0))
 
 
-def _is_long(request: flask.Request) -> bool:
-    return _CHUNKED in request.environ or (request.content_length or 0) > _SMALL
+def _has_long_body(request: flask.Request) -> bool:
+    return _CHUNKED_KEY in request.environ or (request.content_length or 0) > _SMALL_BODY_BYTES
 
 
-def check_length(request: flask.Request) -> None:
-    """Bound a body before it is read, and refuse one whose length cannot be known. Raises LengthRequired."""
-    chunked = request.environ.get(_CHUNKED)
+def limit_body_size(request: flask.Request) -> None:
+    """Set the request's size limit. Raises LengthRequired if a chunked body cannot be read."""
+    chunked = request.environ.get(_CHUNKED_KEY)
     if chunked == "unreadable":
         raise LengthRequired("Send the body with a Content-Length instead of chunked.")
-    most = request.max_content_length
-    if most is not None and math.isfinite(largest := _largest_of(request.environ, most)):
-        # Ours raises beyond the limit; the library's bound would cut the body just there.
-        request.max_content_length = int(largest) + bool(chunked)
+    configured_max = request.max_content_length
+    if configured_max is not None and math.isfinite(
+        max_bytes := _max_body_bytes(request.environ, configured_max)
+    ):
+        # One byte more if chunked, so that our reader raises before Werkzeug truncates.
+        request.max_content_length = int(max_bytes) + bool(chunked)
 
 
 @contextmanager
 def open_body(request: flask.Request, clock: Clock) -> Iterator[Callable[[], bytes]]:
-    """Return a function that reads a body piece by piece; empty at its end. It raises BadRequest."""
+    """Yield a function that returns the body's next chunk, or b"" at the end, and may raise BadRequest.
+
+    The rest of the body is drained on exit.
+    """
     body = request.environ["wsgi.input"]
-    if request.environ.get(_CHUNKED):
-        read = partial(body.read1, _PIECE)
+    if request.environ.get(_CHUNKED_KEY):
+        read = partial(body.read1, _CHUNK_BYTES)
     else:
-        read = partial(LimitedStream(body, request.content_length or 0).read, _PIECE)
+        read = partial(LimitedStream(body, request.content_length or 0).read, _CHUNK_BYTES)
     try:
         yield read
     finally:
-        _drop(read, clock)
+        _drain(read, clock)
 
 
-def _drop(read: Callable[[], bytes], clock: Clock) -> None:
-    """Read the rest of a body for a while, so that a client that still sends can read the answer."""
-    end = clock.monotonic() + _LINGER
-    with suppress(BadRequest, OSError):  # it has gone, or has sent enough
-        while read() and clock.monotonic() < end:
+def _drain(read: Callable[[], bytes], clock: Clock) -> None:
+    """Discard the rest of a body for a while, so that a client that is still sending can read the
+    response.
+    """
+    deadline = clock.monotonic() + _DRAIN_TIMEOUT_SECONDS
+    with suppress(BadRequest, OSError):  # the client disconnected
+        while read() and clock.monotonic() < deadline:
             pass
 
 
-def lines_of(read: Callable[[], bytes]) -> Iterator[tuple[int, bytes]]:
-    """Yield the lines of a body that are not blank, with their numbers from 1. Raises Invalid."""
-    number, begun = 1, bytearray()
-    while piece := read():
-        *ends, rest = piece.split(b"\n")
+def iter_lines(read: Callable[[], bytes]) -> Iterator[tuple[int, bytes]]:
+    """Yield the non-blank lines of a body with their 1-based numbers. Raises Invalid if one is too long."""
+    number, pending = 1, bytearray()
+    while chunk := read():
+        *ends, rest = chunk.split(b"\n")
         for end in ends:
-            begun += end
-            yield from _line(number, bytes(begun))
-            begun.clear()
+            pending += end
+            yield from _yield_unless_blank(number, bytes(pending))
+            pending.clear()
             number += 1
-            if not number % _AT_ONCE:
-                let_others()
-        begun += rest  # not copied at each piece: a line may come byte by byte
-        _check_line(number, begun)
-    yield from _line(number, bytes(begun))
+            if not number % _LINES_PER_YIELD:
+                yield_to_others()
+        pending += rest  # in place: a line may arrive byte by byte
+        _check_line_length(number, pending)
+    yield from _yield_unless_blank(number, bytes(pending))
 
 
-def _line(number: int, line: bytes) -> Iterator[tuple[int, bytes]]:
-    _check_line(number, line)
+def _yield_unless_blank(number: int, line: bytes) -> Iterator[tuple[int, bytes]]:
+    _check_line_length(number, line)
     if line.strip():
         yield number, line
 
 
-def _check_line(number: int, line: bytes | bytearray) -> None:
-    if len(line) > LONGEST_LINE:
+def _check_line_length(number: int, line: bytes | bytearray) -> None:
+    if len(line) > MAX_LINE_BYTES:
         raise Invalid(
-            f"It is longer than {LONGEST_LINE} bytes. Send large content as a single task, or as a "
-            "zip file.",
+            f"The line is longer than {MAX_LINE_BYTES} bytes. Send large content as a single task, or "
+            "as a zip file.",
             line=number,
         )
 
 
-_SPACE_FOR_PLUS = re.compile(r" (\d\d:?\d\d)$")
-_schemas: dict[Any, dict[str, Any]] = {}
+_UNESCAPED_OFFSET_PATTERN = re.compile(r" (\d\d:?\d\d)$")
+"""An unescaped "+" before a UTC offset arrives as a space."""
+_schema_cache: dict[Any, dict[str, Any]] = {}
 
 
-class Parameters(BaseModel):
-    """Parameters in the query; unknown ones are refused."""
+class QueryModel(BaseModel):
+    """The base of query parameter models. Unknown parameters are rejected."""
 
     model_config = ConfigDict(extra="forbid")
 
     @classmethod
-    def model_json_schema(cls, *args: Any, **options: Any) -> dict[str, Any]:
-        """Return the schema; made once, since the library asks for it at every request."""
-        key = (cls, args, tuple(sorted(options.items())))
-        if key not in _schemas:
-            _schemas[key] = super().model_json_schema(*args, **options)
-        return _schemas[key]
+    def model_json_schema(cls, *args: Any, **kwargs: Any) -> dict[str, Any]:
+        """Return the schema, cached because flask-openapi3 asks for it on every request."""
+        key = (cls, args, tuple(sorted(kwargs.items())))
+        if key not in _schema_cache:
+            _schema_cache[key] = super().model_json_schema(*args, **kwargs)
+        return _schema_cache[key]
 
 
-class NoQuery(Parameters):
-    """A call without parameters."""
+class NoQuery(QueryModel):
+    """Rejects every query parameter."""
 
 
-def labels_of(given: list[str]) -> dict[str, str]:
-    """Labels as parameters spell them, key:value. Raises Invalid."""
-    split = [part.partition(":") for part in given if part]
-    if not all(key and colon for key, colon, _ in split):
+def parse_labels(values: list[str]) -> dict[str, str]:
+    """Parse ``key:value`` parameters into labels. Raises Invalid."""
+    pairs = [part.partition(":") for part in values if part]
+    if not all(key and colon for key, colon, _ in pairs):
         raise Invalid("Write label as key:value.", field="label")
-    return {key: value for key, _, value in split}
+    return {key: value for key, _, value in pairs}
 
 
-def moment_of(text: str | None, field: str) -> float | None:
-    """Return seconds since the epoch of an ISO 8601 time or a number. Raises Invalid."""
+def parse_timestamp(text: str | None, field: str) -> float | None:
+    """Parse an ISO 8601 time or a number into epoch seconds; None if empty. Raises Invalid."""
     if not text:
         return None
     try:
         seconds = float(text)
     except ValueError:
-        return _iso(text, field)
+        return _parse_iso_timestamp(text, field)
     if not math.isfinite(seconds):
         raise Invalid(f"{field} must be a time.", field=field)
     return seconds
 
 
-def _iso(text: str, field: str) -> float:
+def _parse_iso_timestamp(text: str, field: str) -> float:
     try:
-        moment = datetime.datetime.fromisoformat(_SPACE_FOR_PLUS.sub(r"+\1", text))
+        moment = datetime.datetime.fromisoformat(_UNESCAPED_OFFSET_PATTERN.sub(r"+\1", text))
         if moment.tzinfo is None:
             moment = moment.replace(tzinfo=datetime.UTC)
         return moment.timestamp()

@@ -1,7 +1,6 @@
-"""The judicator as teachers and the people of a course see it: without the machines.
+"""The judicator as teachers and course members see it, with machine details removed.
 
-Every view gets it from ``auth.gateway``, so that no page, document or stream can forget to leave something
-out.
+Views get it from ``auth.current_services``, so no page, response or stream can forget to redact.
 """
 
 from __future__ import annotations
@@ -11,20 +10,26 @@ from typing import Any
 
 import msgspec
 
-from accord.core.lifecycle.explain import plainly, unplaced
-from accord.core.lifecycle.status import Group, Groups, Page, Query, Summary
+from accord.core.lifecycle.explain import explain_for_student, redact_executors
+from accord.core.lifecycle.status import (
+    DeadLetterGroup,
+    DeadLetterGroups,
+    TaskPage,
+    TaskQuery,
+    TaskSummary,
+)
 from accord.core.model.errors import Forbidden
 from accord.core.model.ids import BatchId, ExecutorName, TaskId
 from accord.core.scheduling.executor import Executor
-from accord.ports.calls import REDACTED, VISIBLE, Channel, RemoteCall, call_of
-from accord.ports.judicator import Judicator, News, Results, TaskView
+from accord.ports.calls import REDACTED, VISIBLE, Channel, RemoteCall, remote_call_of
+from accord.ports.judicator import Judicator, ResultsPage, TaskUpdates, TaskView
 from accord.ports.stub import JudicatorStub
 
 _replace = msgspec.structs.replace
 
 
-def plain(judicator: Judicator) -> Judicator:
-    """Return the judicator without what it tells of the machines. The same holds for its channel."""
+def restrict_judicator(judicator: Judicator) -> Judicator:
+    """Wrap a judicator so that neither it nor its channel reveals machines."""
     return JudicatorStub(RestrictedChannel(judicator.channel))
 
 
@@ -42,40 +47,40 @@ class RestrictedChannel(Channel):
         raise Forbidden("This is for administrators only.")
 
 
-def _get(judicator: Judicator, id_: TaskId, wait: float) -> TaskView:
-    return _seen(judicator.get(id_, wait))
+def _get(judicator: Judicator, task_id: TaskId, wait: float) -> TaskView:
+    return _redact_view(judicator.get(task_id, wait))
 
 
-def _cancel(judicator: Judicator, id_: TaskId) -> TaskView:
-    return _seen(judicator.cancel(id_))
+def _cancel(judicator: Judicator, task_id: TaskId) -> TaskView:
+    return _redact_view(judicator.cancel(task_id))
 
 
-def _follow(judicator: Judicator, id_: TaskId, cursor: str, wait: float) -> News:
-    news = judicator.follow(id_, cursor, wait)
-    return _replace(news, view=news.view and _seen(news.view))
+def _follow(judicator: Judicator, task_id: TaskId, cursor: str, wait: float) -> TaskUpdates:
+    updates = judicator.follow(task_id, cursor, wait)
+    return _replace(updates, view=updates.view and _redact_view(updates.view))
 
 
-def _explain(judicator: Judicator, id_: TaskId) -> str:
-    view = judicator.get(id_)
-    return plainly(view.task, view.status)
+def _explain(judicator: Judicator, task_id: TaskId) -> str:
+    view = judicator.get(task_id)
+    return explain_for_student(view.task, view.status)
 
 
-def _search(judicator: Judicator, query: Query) -> Page:
+def _search(judicator: Judicator, query: TaskQuery) -> TaskPage:
     page = judicator.search(query)
-    return _replace(page, items=tuple(map(_summary, page.items)))
+    return _replace(page, items=tuple(map(_redact_summary, page.items)))
 
 
-def _dead(judicator: Judicator, user: str) -> Groups:
-    return Groups(all=tuple(map(_group, judicator.dead(user).all)))
+def _dead_letters(judicator: Judicator, user: str) -> DeadLetterGroups:
+    return DeadLetterGroups(all=tuple(map(_redact_group, judicator.dead_letters(user).all)))
 
 
-def _results(judicator: Judicator, id_: BatchId, cursor: str, limit: int) -> Results:
-    results = judicator.results(id_, cursor, limit)
-    return _replace(results, lines=tuple(map(_line, results.lines)))
+def _results(judicator: Judicator, batch_id: BatchId, cursor: str, limit: int) -> ResultsPage:
+    results = judicator.results(batch_id, cursor, limit)
+    return _replace(results, lines=tuple(map(_redact_result_line, results.lines)))
 
 
 def _executors(judicator: Judicator) -> list[Executor]:
-    """Return the executors without their names. Their languages are all that anybody needs."""
+    """Return the executors with numbers instead of names. Callers need only their languages."""
     return [
         _replace(executor, info=_replace(executor.info, name=ExecutorName(str(number))))
         for number, executor in enumerate(judicator.executors(), 1)
@@ -83,29 +88,29 @@ def _executors(judicator: Judicator) -> list[Executor]:
 
 
 REDACTORS: Mapping[RemoteCall, Callable[..., Any]] = {
-    call_of(Judicator.get): _get,
-    call_of(Judicator.cancel): _cancel,
-    call_of(Judicator.follow): _follow,
-    call_of(Judicator.explain): _explain,
-    call_of(Judicator.search): _search,
-    call_of(Judicator.dead): _dead,
-    call_of(Judicator.results): _results,
-    call_of(Judicator.executors): _executors,
+    remote_call_of(Judicator.get): _get,
+    remote_call_of(Judicator.cancel): _cancel,
+    remote_call_of(Judicator.follow): _follow,
+    remote_call_of(Judicator.explain): _explain,
+    remote_call_of(Judicator.search): _search,
+    remote_call_of(Judicator.dead_letters): _dead_letters,
+    remote_call_of(Judicator.results): _results,
+    remote_call_of(Judicator.executors): _executors,
 }
 """Each takes the unrestricted judicator and the call's arguments, and returns the redacted result."""
 
 
-def _seen(view: TaskView) -> TaskView:
-    return _replace(view, task=unplaced(view.task))
+def _redact_view(view: TaskView) -> TaskView:
+    return _replace(view, task=redact_executors(view.task))
 
 
-def _summary(item: Summary) -> Summary:
-    return _replace(item, executor=None, why="")
+def _redact_summary(summary: TaskSummary) -> TaskSummary:
+    return _replace(summary, executor=None, why="")
 
 
-def _group(group: Group) -> Group:
-    return _replace(group, latest=_summary(group.latest))
+def _redact_group(group: DeadLetterGroup) -> DeadLetterGroup:
+    return _replace(group, latest=_redact_summary(group.latest))
 
 
-def _line(line: bytes) -> bytes:
+def _redact_result_line(line: bytes) -> bytes:
     return msgspec.json.encode({**msgspec.json.decode(line), "executor": None})

@@ -1,7 +1,7 @@
-"""End connections that take places from others: half a request, or an answer that nobody reads.
+"""Closes connections that tie up request slots, such as unfinished requests and unread responses.
 
-uWSGI gives each connection a place from its first byte on. Where there are more than
-``gateway.concurrency``, whoever has the most loses the oldest.
+uWSGI gives each connection a slot from its first byte. When there are more than ``gateway.concurrency``,
+the client with the most connections loses its oldest.
 """
 
 from __future__ import annotations
@@ -19,146 +19,168 @@ from typing import NamedTuple
 
 from accord import logs
 from accord.ports.clock import Clock
-from accord.tls.credentials import MARK
+from accord.tls.credentials import PROXY_PEER_PREFIX
 
-GREET = "accord.greet"
-"""In the environment of a request: a function to call with the user once that is known."""
-PATIENCE = 15.0
-"""Seconds after which a connection ends that has not said who it is."""
-_PAUSE = 0.4
-_HURRY = 0.02
-"""Seconds between two looks while others wait at the door."""
-_log = logs.get("gateway")
+MARK_AUTHENTICATED_KEY = "accord.greet"
+"""The WSGI environ key of a function to call with the user name after authentication."""
+AUTH_TIMEOUT_SECONDS = 15.0
+"""A connection that has not authenticated by then is closed."""
+_POLL_SECONDS = 0.4
+_BUSY_POLL_SECONDS = 0.02
+"""Used after connections were closed, because others may be waiting for a slot."""
+_log = logs.get_logger("gateway")
 
 
-def is_over(fd: int) -> bool:
-    """Return whether the client has hung up, or its connection was ended here."""
+def is_disconnected(fd: int) -> bool:
+    """Return whether the client has disconnected, or this process has shut the connection down."""
     try:
-        with socket.socket(fileno=os.dup(fd)) as one:
-            one.setblocking(False)
-            return one.recv(1, socket.MSG_PEEK) == b""
+        with socket.socket(fileno=os.dup(fd)) as sock:
+            sock.setblocking(False)
+            return sock.recv(1, socket.MSG_PEEK) == b""
     except BlockingIOError:
         return False
     except OSError:
         return True
 
 
-def client_of(fd: int) -> str:
-    """Return the address of a client whose connection ``gateway.proxy`` has; empty of others."""
-    with suppress(OSError), socket.socket(fileno=os.dup(fd)) as one:
-        return _marked(one.getpeername())
+def proxied_client_host(fd: int) -> str:
+    """Return the client's address if the connection comes through ``gateway.proxy``, otherwise ""."""
+    with suppress(OSError), socket.socket(fileno=os.dup(fd)) as sock:
+        return _host_from_peer_name(sock.getpeername())
     return ""
 
 
-def _marked(peer: object) -> str:
-    marked = isinstance(peer, bytes) and peer.startswith(MARK)
-    return peer.removeprefix(MARK).split(b"/")[0].decode() if marked else ""  # type: ignore[attr-defined]  # see above
+def _host_from_peer_name(peer: object) -> str:
+    is_proxied = isinstance(peer, bytes) and peer.startswith(PROXY_PEER_PREFIX)
+    return peer.removeprefix(PROXY_PEER_PREFIX).split(b"/")[0].decode() if is_proxied else ""  # type: ignore[attr-defined]  # see above
 
 
-def listening() -> list[socket.socket]:
-    """Return the sockets at which this process accepts connections of the network."""
-    found = []
-    for fd in _sockets().values():
-        one = socket.socket(fileno=os.dup(fd))
-        accepts = one.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN)
-        if accepts and one.family != socket.AF_UNIX:
-            found.append(one)
+def listening_sockets() -> list[socket.socket]:
+    """Return duplicates of this process's listening TCP sockets."""
+    listeners = []
+    for fd in _socket_fds_by_inode().values():
+        sock = socket.socket(fileno=os.dup(fd))
+        is_listening = sock.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN)
+        if is_listening and sock.family != socket.AF_UNIX:
+            listeners.append(sock)
         else:
-            one.close()
-    return found
+            sock.close()
+    return listeners
 
 
-def waiting(at: Collection[socket.socket]) -> int:
-    """Return how many connections were not accepted yet."""
-    told = [one.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 32) for one in at]
-    return sum(int.from_bytes(info[24:28], sys.byteorder) for info in told)
+def accept_queue_length(listeners: Collection[socket.socket]) -> int:
+    """Return the number of connections that have not been accepted yet."""
+    tcp_infos = [sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 32) for sock in listeners]
+    # Bytes 24 to 27 are tcpi_unacked, which for a listening socket is the accept queue's length.
+    return sum(int.from_bytes(info[24:28], sys.byteorder) for info in tcp_infos)
 
 
 class _Connection(NamedTuple):
     fd: int
     host: str
-    since: float
+    first_seen: float
 
 
-class Doorman:
-    """Ends connections that take places from others.
+class SlowClientReaper:
+    """Closes connections that do not authenticate in time, or that exceed the limit.
 
     Args:
-        ports: on which this process answers.
-        most: connections that it keeps. It must have places for more, so that others can come in.
+        ports: the ports that this process serves.
+        max_connections: how many to keep. uWSGI must have more slots, so that new clients can connect.
     """
 
-    def __init__(self, ports: Collection[int], most: int, clock: Clock) -> None:
+    def __init__(self, ports: Collection[int], max_connections: int, clock: Clock) -> None:
         self._ports = ports
-        self._most = most
+        self._max_connections = max_connections
         self._clock = clock
-        self._here: dict[int, _Connection | None] = {}
-        """By inode; None for what is no connection of a client."""
+        self._connections: dict[int, _Connection | None] = {}
+        """By inode. None for sockets that are not client connections."""
         self._users: dict[int, str] = {}
 
-    def greet(self, fd: int, user: str) -> None:
-        """Note that the connection is this user's; empty: of somebody who may take all places."""
+    def mark_authenticated(self, fd: int, user: str) -> None:
+        """Record the connection's user. An empty name exempts the connection from the limit."""
         self._users[os.fstat(fd).st_ino] = user
 
     def run(self) -> None:
-        never, ended = threading.Event(), 0
-        while not self._clock.wait_event(never, _HURRY if ended else _PAUSE):
-            ended = self.step()
+        never, closed_count = threading.Event(), 0
+        while not self._clock.wait_event(
+            never, _BUSY_POLL_SECONDS if closed_count else _POLL_SECONDS
+        ):
+            closed_count = self.reap()
 
-    def step(self) -> int:
-        """Look once, and end what has been silent for too long or takes too many places; returns how many."""
-        sockets = _sockets()
-        self._here = {
-            inode: self._here[inode] if inode in self._here else self._look(fd)
+    def reap(self) -> int:
+        """Close expired and excess connections, and return how many were closed."""
+        sockets = _socket_fds_by_inode()
+        self._connections = {
+            inode: self._connections[inode]
+            if inode in self._connections
+            else self._inspect_socket(fd)
             for inode, fd in sockets.items()
         }
         self._users = {inode: user for inode, user in self._users.items() if inode in sockets}
-        found = {inode: one for inode, one in self._here.items() if one}
-        begun = self._clock.monotonic() - PATIENCE
-        late = {n: one for n, one in found.items() if one.since < begun and n not in self._users}
-        rest = {n: one for n, one in found.items() if n not in late and self._users.get(n) != ""}
-        ending = [*late.values(), *self._oldest(rest, len(found) - len(late) - self._most)]
-        for one in ending:
-            _end(one.fd)
-        if ending:
+        connections = {inode: conn for inode, conn in self._connections.items() if conn}
+        cutoff = self._clock.monotonic() - AUTH_TIMEOUT_SECONDS
+        expired = {
+            inode: conn
+            for inode, conn in connections.items()
+            if conn.first_seen < cutoff and inode not in self._users
+        }
+        evictable = {
+            inode: conn
+            for inode, conn in connections.items()
+            if inode not in expired and self._users.get(inode) != ""
+        }
+        to_close = [
+            *expired.values(),
+            *self._choose_victims(
+                evictable, len(connections) - len(expired) - self._max_connections
+            ),
+        ]
+        for conn in to_close:
+            _shut_down(conn.fd)
+        if to_close:
             _log.warning(
-                "Connections that took places from others were ended",
-                extra={"action": "connections_ended", "number": len(ending)},
+                "Closed slow or excess connections",
+                extra={"action": "connections_ended", "number": len(to_close)},
             )
-        return len(ending)
+        return len(to_close)
 
-    def _look(self, fd: int) -> _Connection | None:
+    def _inspect_socket(self, fd: int) -> _Connection | None:
         try:
-            with socket.socket(fileno=os.dup(fd)) as one:
-                peer = one.getpeername()
-                if host := _marked(peer):
+            with socket.socket(fileno=os.dup(fd)) as sock:
+                peer = sock.getpeername()
+                if host := _host_from_peer_name(peer):
                     return _Connection(fd, host, self._clock.monotonic())
-                if one.getsockname()[1] in self._ports:
+                if sock.getsockname()[1] in self._ports:
                     return _Connection(fd, peer[0], self._clock.monotonic())
-        except (OSError, IndexError):  # it listens, is none of the network, or has gone
+        except (OSError, IndexError):  # listening, not TCP, or already closed
             pass
         return None
 
-    def _oldest(self, found: Mapping[int, _Connection], number: int) -> list[_Connection]:
-        """Return so many connections, or all: each time the oldest of whoever has the most left."""
-        owned = defaultdict(list)
-        for inode, one in sorted(found.items(), key=lambda item: item[1].since, reverse=True):
-            owned[self._users.get(inode, f"from {one.host}")].append(one)
-        number = min(number, len(found))
-        return [max(owned.values(), key=len).pop() for _ in range(number)]
+    def _choose_victims(
+        self, connections: Mapping[int, _Connection], count: int
+    ) -> list[_Connection]:
+        """Return up to ``count`` connections, each the oldest of the client that has the most left."""
+        by_client = defaultdict(list)
+        for inode, conn in sorted(
+            connections.items(), key=lambda item: item[1].first_seen, reverse=True
+        ):
+            by_client[self._users.get(inode, f"from {conn.host}")].append(conn)
+        count = min(count, len(connections))
+        return [max(by_client.values(), key=len).pop() for _ in range(count)]
 
 
-def _sockets() -> dict[int, int]:
-    """Return the descriptors of this process's sockets by their inodes, which no other socket gets soon."""
-    found = {}
+def _socket_fds_by_inode() -> dict[int, int]:
+    """List this process's sockets. Unlike descriptors, inodes are not reused soon."""
+    fds = {}
     for entry in Path("/proc/self/fd").iterdir():
         with suppress(OSError):  # it was closed just now
             status = os.fstat(int(entry.name))
             if stat.S_ISSOCK(status.st_mode):
-                found[status.st_ino] = int(entry.name)
-    return found
+                fds[status.st_ino] = int(entry.name)
+    return fds
 
 
-def _end(fd: int) -> None:
-    with suppress(OSError), socket.socket(fileno=os.dup(fd)) as one:
-        one.shutdown(socket.SHUT_RDWR)
+def _shut_down(fd: int) -> None:
+    with suppress(OSError), socket.socket(fileno=os.dup(fd)) as sock:
+        sock.shutdown(socket.SHUT_RDWR)

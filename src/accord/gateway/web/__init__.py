@@ -1,9 +1,9 @@
-"""The website: pages rendered on the server, readable without JavaScript.
+"""The website: server-rendered pages that work without JavaScript.
 
-They stand on the same functions as the API, so a page can do nothing that a token may not.
+Pages call the same functions as the API, so they grant no more access than the user's token.
 """
 
-API_HOME = "{% include 'api_start.html' %}"
-"""The page at ``/api/``, in place of the OpenAPI library's own with inline scripts."""
-API_BROWSER = "{% include 'api_browser.html' %}"
+API_HOME_TEMPLATE = "{% include 'api_start.html' %}"
+"""The page at ``/api/``. Replaces the OpenAPI library's page, which uses inline scripts."""
+API_BROWSER_TEMPLATE = "{% include 'api_browser.html' %}"
 """The page at ``/api/swagger``."""

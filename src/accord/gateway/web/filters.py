@@ -1,4 +1,4 @@
-"""Texts of the pages: statuses, sizes, durations."""
+"""Jinja filters that format statuses, sizes and durations."""
 
 from __future__ import annotations
 
@@ -9,11 +9,11 @@ from typing import Any
 from markupsafe import Markup
 
 from accord.clock import format_timestamp
-from accord.core.grading.cases import points_text as points
-from accord.core.model.parameters import spelled
+from accord.core.grading.cases import format_points as points
+from accord.core.model.parameters import format_value
 from accord.core.model.units import format_age, format_duration, format_seconds, format_size
 
-_COLOURS = {
+_COLOR_BY_STATUS = {
     "success": "success",
     "compile_failed": "danger",
     "run_failed": "danger",
@@ -30,66 +30,65 @@ _COLOURS = {
     "done": "success",
 }
 
-_NONE = "\N{EN DASH}"
-"""Stands where there is nothing to tell."""
+_PLACEHOLDER = "\N{EN DASH}"
+"""Shown for a missing value."""
 
 
-def _or_dash(format_: Callable[[float | None], str]) -> Callable[[float | None], str]:
-    return lambda value: format_(value) or _NONE
+def _with_placeholder(formatter: Callable[[float | None], str]) -> Callable[[float | None], str]:
+    return lambda value: formatter(value) or _PLACEHOLDER
 
 
-def words(name: str) -> str:
-    """Return a code as words.
+def humanize(name: str) -> str:
+    """Replace underscores with spaces.
 
-    >>> words("compile_failed")
+    >>> humanize("compile_failed")
     'compile failed'
     """
     return name.replace("_", " ")
 
 
-def many(number: int, noun: str) -> str:
-    """Return a number of things.
+def pluralize(count: int, noun: str) -> str:
+    """Format a count with its noun.
 
-    >>> many(1, "task"), many(2000, "task")
+    >>> pluralize(1, "task"), pluralize(2000, "task")
     ('1 task', '2,000 tasks')
     """
-    return f"{number:,} {noun}{'' if number == 1 else 's'}"
+    return f"{count:,} {noun}{'' if count == 1 else 's'}"
 
 
-def colour(status: str) -> str:
-    """Return the name of the colour that goes with a status; the word always stands beside it."""
-    return _COLOURS.get(status, "primary")
+def status_color(status: str) -> str:
+    """Return the CSS color name for a status. Pages always show the status as text too."""
+    return _COLOR_BY_STATUS.get(status, "primary")
 
 
-def rate(per_second: float) -> str:
-    """Return a throughput for people.
+def format_rate(per_second: float) -> str:
+    """Format a throughput given in tasks per second.
 
-    >>> rate(12.345), rate(0.05), rate(0)
+    >>> format_rate(12.345), format_rate(0.05), format_rate(0)
     ('12.3 tasks/s', '3 tasks/min', '0 tasks/s')
     """
-    slow = 0 < per_second < 0.1
-    number = per_second * 60 if slow else per_second
-    shown = f"{number:,.0f}" if number >= 100 else f"{number:.3g}"
-    return f"{shown} tasks/{'min' if slow else 's'}"
+    per_minute = 0 < per_second < 0.1
+    number = per_second * 60 if per_minute else per_second
+    digits = f"{number:,.0f}" if number >= 100 else f"{number:.3g}"
+    return f"{digits} tasks/{'min' if per_minute else 's'}"
 
 
-def moment(iso: str | float | None) -> str:
-    """Return a time for people, UTC; given as text or in seconds since the epoch. A script shows it in the
-    reader's zone.
+def time_element(timestamp: str | float | None) -> str:
+    """Render an ISO 8601 string or Unix time as a ``<time>`` element in UTC. JavaScript localizes it.
 
-    >>> moment("2023-11-14T22:13:20.250000Z")
+    >>> time_element("2023-11-14T22:13:20.250000Z")
     Markup('<time datetime="2023-11-14T22:13:20Z">2023-11-14 22:13:20 UTC</time>')
     """
-    if isinstance(iso, int | float):
-        iso = format_timestamp(iso)
-    if not iso:
-        return _NONE
-    day, time = iso[:10], iso[11:19]
+    if isinstance(timestamp, int | float):
+        timestamp = format_timestamp(timestamp)
+    if not timestamp:
+        return _PLACEHOLDER
+    day, time = timestamp[:10], timestamp[11:19]
     return Markup('<time datetime="{0}T{1}Z">{0} {1} UTC</time>').format(day, time)
 
 
 def signal_name(number: int) -> str:
-    """Return a signal for people.
+    """Format a signal number with its name.
 
     >>> signal_name(9), signal_name(200)
     ('SIGKILL (9)', 'signal 200')
@@ -100,7 +99,7 @@ def signal_name(number: int) -> str:
         return f"signal {number}"
 
 
-_VALIDITIES = {
+_VALIDITY_LABELS = {
     "init": "not compared yet",
     "valid": "agrees",
     "invalid": "differs",
@@ -110,38 +109,38 @@ _VALIDITIES = {
 }
 
 
-def agreement(replica: Any) -> str:
-    """Return whether a replica's result agrees with the others.
+def describe_agreement(replica: Any) -> str:
+    """Describe whether a replica's result agrees with the others.
 
     >>> from types import SimpleNamespace
-    >>> agreement(SimpleNamespace(outcome="success", validity="no_check"))
+    >>> describe_agreement(SimpleNamespace(outcome="success", validity="no_check"))
     'not checked'
-    >>> agreement(SimpleNamespace(outcome=None, validity="init")) == _NONE
+    >>> describe_agreement(SimpleNamespace(outcome=None, validity="init")) == _PLACEHOLDER
     True
     """
     if replica.outcome == "validate_error":
         return "unreadable"
-    return _VALIDITIES[replica.validity] if replica.outcome == "success" else _NONE
+    return _VALIDITY_LABELS[replica.validity] if replica.outcome == "success" else _PLACEHOLDER
 
 
-def compared(comparator: Mapping[str, Any]) -> str:
-    """Return the rule by which results are compared, for people.
+def describe_comparator(comparator: Mapping[str, Any]) -> str:
+    """Describe how replicas' results are compared.
 
-    >>> compared({"type": "lines"})
+    >>> describe_comparator({"type": "lines"})
     'lines of output'
-    >>> compared({"type": "numbers", "abs": 0.0, "rel": 1e-09})
+    >>> describe_comparator({"type": "numbers", "abs": 0.0, "rel": 1e-09})
     'words of output, numbers within 1e-09 of the larger number'
     """
     kind = comparator["type"]
     if kind == "numbers":
-        return f"words of output, numbers {_tolerance(comparator)}"
+        return f"words of output, numbers {_describe_tolerance(comparator)}"
     if kind == "files":
-        return f"kept files {', '.join(comparator['paths'])}, byte for byte"
-    return _COMPARED[kind]
+        return f"output files {', '.join(comparator['paths'])}, byte for byte"
+    return _COMPARATOR_DESCRIPTIONS[kind]
 
 
-_COMPARED = {
-    "default": "output and kept files, byte for byte",
+_COMPARATOR_DESCRIPTIONS = {
+    "default": "stdout and output files, byte for byte",
     "exact": "output, byte for byte",
     "lines": "lines of output",
     "tokens": "words of output",
@@ -150,17 +149,17 @@ _COMPARED = {
 }
 
 
-def _tolerance(comparator: Mapping[str, Any]) -> str:
-    bounds = [f"{comparator['abs']:g}"] if comparator["abs"] else []
-    bounds += [f"{comparator['rel']:g} of the larger number"] if comparator["rel"] else []
-    return f"within {' or '.join(bounds)}" if bounds else "by value"
+def _describe_tolerance(comparator: Mapping[str, Any]) -> str:
+    tolerances = [f"{comparator['abs']:g}"] if comparator["abs"] else []
+    tolerances += [f"{comparator['rel']:g} of the larger number"] if comparator["rel"] else []
+    return f"within {' or '.join(tolerances)}" if tolerances else "by value"
 
 
-def quorum(task: Any) -> str:
-    """Return how many results must agree, for people.
+def describe_quorum(task: Any) -> str:
+    """Describe how many results must agree.
 
     >>> from types import SimpleNamespace
-    >>> quorum(SimpleNamespace(quorum=3)), quorum(SimpleNamespace(quorum=1))
+    >>> describe_quorum(SimpleNamespace(quorum=3)), describe_quorum(SimpleNamespace(quorum=1))
     ('2 of 3 must agree', 'one result is enough')
     """
     return (
@@ -170,10 +169,10 @@ def quorum(task: Any) -> str:
     )
 
 
-def share(used: float | None, limit: float) -> int:
-    """Return the used part of a limit, in percent from 0 to 100.
+def percent_of(used: float | None, limit: float) -> int:
+    """Return ``used`` as a percentage of ``limit``, from 0 to 100.
 
-    >>> share(5, 10), share(None, 10), share(11, 10)
+    >>> percent_of(5, 10), percent_of(None, 10), percent_of(11, 10)
     (50, 0, 100)
     """
     if not used or limit <= 0:
@@ -182,21 +181,21 @@ def share(used: float | None, limit: float) -> int:
 
 
 FILTERS: Mapping[str, Callable[..., Any]] = {
-    "words": words,
-    "many": many,
-    "colour": colour,
-    "size": _or_dash(format_size),
-    "seconds": _or_dash(format_seconds),
+    "humanize": humanize,
+    "pluralize": pluralize,
+    "status_color": status_color,
+    "size": _with_placeholder(format_size),
+    "seconds": _with_placeholder(format_seconds),
     "ago": format_age,
-    "span": _or_dash(format_duration),
-    "rate": rate,
-    "moment": moment,
+    "duration": _with_placeholder(format_duration),
+    "rate": format_rate,
+    "time_element": time_element,
     "signal_name": signal_name,
-    "share": share,
-    "agreement": agreement,
-    "compared": compared,
-    "quorum": quorum,
-    "spelled": spelled,
+    "percent_of": percent_of,
+    "agreement": describe_agreement,
+    "describe_comparator": describe_comparator,
+    "quorum": describe_quorum,
+    "format_parameter": format_value,
     "points": points,
 }
-"""By the names that the templates use."""
+"""Keyed by the name used in templates."""

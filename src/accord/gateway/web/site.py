@@ -1,6 +1,6 @@
-"""The pages: home, submit, one task, the machines, and signing in; the others have modules of their own.
+"""The home, submit, task, cluster and sign-in pages. Other pages have their own modules.
 
-Forms are posted only from this site: ``csrf`` refuses what comes from another one.
+Cross-site form posts are rejected by ``csrf``.
 """
 
 from __future__ import annotations
@@ -24,51 +24,55 @@ from werkzeug.datastructures import MultiDict
 from werkzeug.exceptions import BadRequest
 from werkzeug.wrappers import Response as BaseResponse
 
-from accord.core.lifecycle.status import Query
+from accord.core.lifecycle.status import TaskQuery
 from accord.core.model.errors import AccordError, AlreadyDone, Invalid, Unauthenticated
 from accord.core.model.ids import ExecutorName
-from accord.core.model.limits import EXECUTE_DEFAULTS
-from accord.core.model.spec import Answer, Comparator, plain_types
-from accord.core.model.user import Role, hash_of
+from accord.core.model.limits import DEFAULT_EXECUTE_LIMITS
+from accord.core.model.spec import Comparator, ExpectedOutput, shorthand_types
+from accord.core.model.user import Role, hash_token
 from accord.core.scheduling.executor import Executor, ExecutorState
-from accord.core.scheduling.matching import takes_work
+from accord.core.scheduling.matching import accepts_work
 from accord.gateway.api import dead_letters
-from accord.gateway.api.cluster import credit_seen, executors_seen, languages_of, storage_out
+from accord.gateway.api.cluster import languages_out, storage_out, visible_credit, visible_executors
 from accord.gateway.api.responses import ServerOut, SummaryOut, executor_out, judicator_out
-from accord.gateway.api.tasks import add, read, read_to_change, send_input
+from accord.gateway.api.tasks import get_task, get_task_for_update, send_input, submit_task
 from accord.gateway.extension import MenuItem, current_extensions
-from accord.gateway.http.auth import COOKIE, Caller, caller, gateway, needs_tokens
+from accord.gateway.http.auth import (
+    TOKEN_COOKIE,
+    Caller,
+    current_caller,
+    current_services,
+    needs_tokens,
+)
 from accord.gateway.http.errors import STATUS_BY_CODE
-from accord.gateway.http.fairness import rendered
+from accord.gateway.http.fairness import render_cooperatively
 from accord.gateway.http.parsing import parse_json
 from accord.gateway.web.filters import FILTERS
 from accord.gateway.web.pages import batches, forms, task_list, users
-from accord.gateway.web.pages.task import values as task_values
+from accord.gateway.web.pages.task import template_context as task_values
 from accord.gateway.web.widgets import images, slot_chart
-from accord.gateway.web.widgets.progress_bar import DONE, PROGRESS
+from accord.gateway.web.widgets.progress_bar import DONE_STATUSES, PROGRESS_FILTERS
 
 blueprint = Blueprint("web", __name__)
-for _name, _filter in {**FILTERS, **PROGRESS}.items():
+for _name, _filter in {**FILTERS, **PROGRESS_FILTERS}.items():
     blueprint.add_app_template_filter(_filter, _name)
 for _part in (batches, forms, images, task_list, users):
     blueprint.register_blueprint(_part.blueprint)
 
-Page = str | BaseResponse | tuple[str, int]
+PageResponse = str | BaseResponse | tuple[str, int]
 
-_LATEST = 8
-"""Tasks on the first page."""
-_LARGEST_SIGN_IN = 64 * 1024
-"""Bytes of the one form that is read from people who are not known yet."""
+_RECENT_TASK_COUNT = 8
+_MAX_SIGN_IN_BYTES = 64 * 1024
+"""Small, because this is the only form accepted from unauthenticated clients."""
 
-_STEERING = {
+_ACTIONS_BY_EXECUTOR_STATE = {
     ExecutorState.ONLINE: ("drain", "quarantine"),
     ExecutorState.DRAINING: ("release", "quarantine"),
     ExecutorState.QUARANTINED: ("release",),
     ExecutorState.LOST: ("forget",),
 }
-"""The actions for an executor in each state."""
 
-_LABELS = {
+_COMPARISON_LABELS = {
     "default": "output and files",
     "exact": "exact output",
     "lines": "output by lines",
@@ -76,61 +80,60 @@ _LABELS = {
     "numbers": "numbers with tolerance",
     "json": "output as JSON",
 }
-"""The words of the form for the ways to compare."""
 
 
-def _ways(union: Any) -> list[tuple[str, str]]:
-    return [(name, _LABELS.get(name, name)) for name in plain_types(union)]
+def _comparison_choices(union: Any) -> list[tuple[str, str]]:
+    return [(name, _COMPARISON_LABELS.get(name, name)) for name in shorthand_types(union)]
 
 
 class Viewer(msgspec.Struct, frozen=True):
-    """The reader of a page, as the frame of every page shows them."""
+    """The current user, as the base template needs it."""
 
     user: str
     admin: bool
     can_submit: bool
     signed_in: bool
-    warning: str
-    """Tells who has nearly no room left what to do."""
+    quota_warning: str
+    """Advice for a user who is close to the storage quota."""
     menu: Sequence[MenuItem]
-    machines: bool
-    """True if the reader may know of the machines that run the programs."""
-    teaches: bool
-    """True if the reader has the role teacher, or a higher one."""
+    can_see_machines: bool
+    """True if the user may see the machines that run programs."""
+    can_teach: bool
+    """True if the user has the teacher role or a higher one."""
 
 
 @blueprint.app_context_processor
-def _frame() -> dict[str, Any]:
-    return {"viewer": _viewer()}
+def _base_context() -> dict[str, Any]:
+    return {"viewer": _current_viewer()}
 
 
 @blueprint.app_template_global()
 def app_includes(template: str) -> list[str]:
-    """Return the apps' templates that this template of the kernel includes."""
+    """Return the app templates that a core template includes."""
     return [app.includes[template] for app in current_extensions() if template in app.includes]
 
 
-def _viewer() -> Viewer | None:
+def _current_viewer() -> Viewer | None:
     try:
-        who = caller()
-        warning = gateway().warning_of(who.user)
-    except AccordError:  # the error page must come out also where nobody can be asked
+        principal = current_caller()
+        warning = current_services().storage_warning(principal.user)
+    except AccordError:  # the error page must render even if no judicator is reachable
         return None
-    signed_in = needs_tokens(gateway().settings.gateway)
+    signed_in = needs_tokens(current_services().settings.gateway)
     return Viewer(
-        user=who.user,
-        admin=who.admin,
-        can_submit=who.role.may(Role.SUBMITTER),
+        user=principal.user,
+        admin=principal.admin,
+        can_submit=principal.role.includes(Role.SUBMITTER),
         signed_in=signed_in,
-        warning=warning,
-        menu=_menu(who),
-        machines=who.sees_machines,
-        teaches=who.role.may(Role.TEACHER),
+        quota_warning=warning,
+        menu=_menu_for(principal),
+        can_see_machines=principal.sees_machines,
+        can_teach=principal.role.includes(Role.TEACHER),
     )
 
 
 _MENU = (
-    MenuItem(10, "web.submit", "Run", lambda who: who.role.may(Role.SUBMITTER)),
+    MenuItem(10, "web.submit", "Run", lambda who: who.role.includes(Role.SUBMITTER)),
     MenuItem(20, "web.tasks.index", "Tasks", lambda _: True),
     MenuItem(30, "web.batches.index", "Batches", lambda who: who.sees_machines),
     MenuItem(40, "web.dead", "Dead letters", lambda who: who.sees_machines),
@@ -142,33 +145,42 @@ _MENU = (
 )
 
 
-def _menu(who: Caller) -> list[MenuItem]:
-    """Return the kernel's and the apps' pages that are for the caller, in order."""
+def _menu_for(principal: Caller) -> list[MenuItem]:
+    """Return the core and app menu items that the caller may see, in order."""
     items = [*_MENU, *(item for app in current_extensions() for item in app.menu)]
-    return sorted((item for item in items if item.is_for(who)), key=lambda item: item.position)
+    return sorted(
+        (item for item in items if item.is_visible_to(principal)), key=lambda item: item.position
+    )
 
 
 @blueprint.errorhandler(Unauthenticated)
-def _to_sign_in(error: Unauthenticated) -> BaseResponse:  # noqa: ARG001  # the signature is Flask's
-    there = request.full_path.rstrip("?") if request.method == "GET" else "/"
-    return redirect(url_for("web.sign_in", next=there), 303)
+def _redirect_to_sign_in(error: Unauthenticated) -> BaseResponse:  # noqa: ARG001  # required by Flask
+    next_url = request.full_path.rstrip("?") if request.method == "GET" else "/"
+    return redirect(url_for("web.sign_in", next=next_url), 303)
 
 
 @blueprint.get("/")
-def home() -> Page:
-    """Show the cluster at work; to those who may not see it, the first page of their menu."""
-    who = caller()
-    if not who.sees_machines:
-        return redirect(url_for(_menu(who)[0].endpoint), 302)
-    seen = gateway().glance("")
-    mine = Query(user=None if who.admin else who.user, status=DONE, limit=_LATEST)
-    latest = [SummaryOut.of(one) for one in gateway().judicator.search(mine).items]
-    return rendered(
+def home() -> PageResponse:
+    """Show the cluster overview. Redirect users who may not see it to their first menu item."""
+    principal = current_caller()
+    if not principal.sees_machines:
+        return redirect(url_for(_menu_for(principal)[0].endpoint), 302)
+    overview = current_services().overview("")
+    recent_query = TaskQuery(
+        user=None if principal.admin else principal.user,
+        status=DONE_STATUSES,
+        limit=_RECENT_TASK_COUNT,
+    )
+    latest = [
+        SummaryOut.from_sources(summary)
+        for summary in current_services().judicator.search(recent_query).items
+    ]
+    return render_cooperatively(
         "home.html",
-        seen=seen,
-        chart=slot_chart.chart(seen, who.user, admin=who.admin),
+        seen=overview,
+        chart=slot_chart.build_slot_chart(overview, principal.user, admin=principal.admin),
         latest=latest,
-        waiting=gateway().backlog("").of(mine.user),
+        waiting=current_services().backlog("").for_user(recent_query.user),
     )
 
 
@@ -176,129 +188,136 @@ def home() -> Page:
 
 
 @blueprint.get("/submit")
-def submit() -> Page:
+def submit() -> PageResponse:
     """Show the form for a new task."""
-    caller()
-    return _submit_page(MultiDict(), None)
+    current_caller()
+    return _render_submit_form(MultiDict(), None)
 
 
 @blueprint.post("/submit")
-def submitted() -> Page:
-    """Take the form in, and show the task; or the form again with what to change."""
-    who = caller()
-    who.need(Role.SUBMITTER)
+def create_task() -> PageResponse:
+    """Create a task and redirect to it, or show the form again with the error."""
+    principal = current_caller()
+    principal.require_role(Role.SUBMITTER)
     try:
-        task = add(who, _document(request.form) | forms.program_of(request), lax=True)
+        task = submit_task(
+            principal, _parse_submission(request.form) | forms.parse_program(request), lax=True
+        )
     except AccordError as error:
-        return _submit_page(request.form, error.message), STATUS_BY_CODE.get(error.code, 500)
+        return _render_submit_form(request.form, error.message), STATUS_BY_CODE.get(error.code, 500)
     return redirect(url_for("web.task", task_id=task.id), 303)
 
 
-def _submit_page(values: MultiDict[str, str], error: str | None) -> str:
-    services = gateway()
+def _render_submit_form(values: MultiDict[str, str], error: str | None) -> str:
+    services = current_services()
     return render_template(
         "submit.html",
-        languages=languages_of(services.judicator.executors()),
+        languages=languages_out(services.judicator.executors()),
         values=values,
         error=error,
-        defaults=EXECUTE_DEFAULTS,
+        defaults=DEFAULT_EXECUTE_LIMITS,
         caps=services.settings.caps,
-        samples=forms.samples(),
-        comparators=_ways(Comparator),
-        answers=_ways(Answer),
+        samples=forms.sample_programs(),
+        comparators=_comparison_choices(Comparator),
+        answers=_comparison_choices(ExpectedOutput),
     )
 
 
-def _document(form: MultiDict[str, str]) -> dict[str, Any]:
-    """Return the form as a submission; fields left empty are left out."""
-    found: dict[str, Any] = {name: form[name] for name in ("name", "umask") if form.get(name)}
+def _parse_submission(form: MultiDict[str, str]) -> dict[str, Any]:
+    """Convert the form to a submission, omitting empty fields."""
+    submission: dict[str, Any] = {name: form[name] for name in ("name", "umask") if form.get(name)}
     if form.get("live_input"):
-        found["live_input"] = True
+        submission["live_input"] = True
     elif form.get("stdin"):
-        found["stdin"] = forms.text_area(form["stdin"])
-    found["args"] = forms.arguments_of(form)
+        submission["stdin"] = forms.normalize_newlines(form["stdin"])
+    submission["args"] = forms.parse_arguments(form)
     for step in ("compile", "execute"):
         if form.get(step, "").strip():
-            found[step] = {"command": forms.text_area(form[step])}
-    return found | {"limits": forms.limits_of(form)} | _redundancy(form) | _checks(form)
+            submission[step] = {"command": forms.normalize_newlines(form[step])}
+    return (
+        submission
+        | {"limits": forms.parse_limits(form)}
+        | _parse_redundancy(form)
+        | _parse_checks(form)
+    )
 
 
-def _checks(form: MultiDict[str, str]) -> dict[str, Any]:
-    """Return the checks of the output that the form asks for."""
-    found: dict[str, Any] = {}
+def _parse_checks(form: MultiDict[str, str]) -> dict[str, Any]:
+    """Return the form's output checks."""
+    checks: dict[str, Any] = {}
     if form.get("expected"):
-        found["expected"] = {
+        checks["expected"] = {
             "type": form.get("compare") or "lines",
-            "text": forms.text_area(form["expected"]),
+            "text": forms.normalize_newlines(form["expected"]),
         }
     if form.get("schema", "").strip():
-        found["check"] = {"type": "json", "schema": _json(form, "schema")}
+        checks["check"] = {"type": "json", "schema": _parse_json_field(form, "schema")}
     if form.get("cases", "").strip():
-        found["cases"] = _json(form, "cases")
-    return found
+        checks["cases"] = _parse_json_field(form, "cases")
+    return checks
 
 
-def _json(form: MultiDict[str, str], field: str) -> object:
+def _parse_json_field(form: MultiDict[str, str], field: str) -> object:
     try:
         return parse_json(form[field].encode())
     except BadRequest as error:
         raise Invalid(f"{field}: {error.description}", field=field) from error
 
 
-def _redundancy(form: MultiDict[str, str]) -> dict[str, Any]:
-    """Return the redundancy that the form asks for."""
+def _parse_redundancy(form: MultiDict[str, str]) -> dict[str, Any]:
+    """Return the form's redundancy policy."""
     if not form.get("quorum"):
         return {}
-    found: dict[str, Any] = {"min_quorum": forms.whole_number(form["quorum"], "quorum")}
+    policy: dict[str, Any] = {"min_quorum": forms.parse_integer(form["quorum"], "quorum")}
     if form.get("distinct"):
-        found["distinct"] = form["distinct"]
+        policy["distinct"] = form["distinct"]
     if form.get("comparator"):
-        found["comparator"] = {"type": form["comparator"]}
+        policy["comparator"] = {"type": form["comparator"]}
     if form.get("comparator") == "numbers" and form.get("tolerance"):
-        found["comparator"]["rel"] = forms.number(form["tolerance"], "tolerance")
-    return {"redundancy": found}
+        policy["comparator"]["rel"] = forms.parse_number(form["tolerance"], "tolerance")
+    return {"redundancy": policy}
 
 
 # -- tasks -----------------------------------------------------------------------------------
 
 
 @blueprint.get("/tasks/<task_id>")
-def task(task_id: str) -> Page:
+def task(task_id: str) -> PageResponse:
     """Show one task, live while it runs."""
-    return render_template("task.html", **task_values(read(task_id)))
+    return render_template("task.html", **task_values(get_task(task_id)))
 
 
 @blueprint.post("/tasks/<task_id>/cancel")
-def cancel(task_id: str) -> Page:
-    """Cancel, and show the task."""
-    id_ = read_to_change(task_id).task.id
-    with suppress(AlreadyDone):  # it ended while the reader reached for the button: show that
-        gateway().judicator.cancel(id_)
-    return redirect(url_for("web.task", task_id=id_), 303)
+def cancel(task_id: str) -> PageResponse:
+    """Cancel a task and redirect to it."""
+    authorized_id = get_task_for_update(task_id).task.id
+    with suppress(AlreadyDone):  # it finished after the page was rendered
+        current_services().judicator.cancel(authorized_id)
+    return redirect(url_for("web.task", task_id=authorized_id), 303)
 
 
 @blueprint.post("/tasks/<task_id>/stdin")
-def send_line(task_id: str) -> Page:
-    """Send a line to the running program, or the end of its input, and show the task."""
+def send_line(task_id: str) -> PageResponse:
+    """Send a line or EOF to the running program's stdin, and redirect to the task."""
     line, close = request.form.get("line", ""), "close" in request.form
     data = f"{line}\n".encode() if line or not close else b""
-    with suppress(AlreadyDone):  # it ended while the reader was typing: show that
+    with suppress(AlreadyDone):  # it finished while the user was typing
         send_input(task_id, data, close=close)
     return redirect(url_for("web.task", task_id=task_id), 303)
 
 
 @blueprint.get("/dead")
-def dead() -> Page:
-    """Show tasks that will not be tried again, grouped by their failure."""
-    return render_template("dead.html", groups=dead_letters.groups(None, caller()))
+def dead() -> PageResponse:
+    """Show the dead letters, grouped by failure."""
+    return render_template("dead.html", groups=dead_letters.list_groups(None, current_caller()))
 
 
 @blueprint.post("/dead/<group>/replay")
-def replay(group: str) -> Page:
-    """Submit a portion of a group once more, with more of what the form names."""
-    limits = forms.limits_of(request.form)
+def replay(group: str) -> PageResponse:
+    """Replay one page of a dead letter group, with the limits given in the form."""
+    limits = forms.parse_limits(request.form)
     edit = {"limits": limits} if limits else None
-    dead_letters.replay(group, edit, caller())
+    dead_letters.replay(group, edit, current_caller())
     return redirect(url_for("web.dead"), 303)
 
 
@@ -306,36 +325,41 @@ def replay(group: str) -> Page:
 
 
 @blueprint.get("/executors")
-def executors() -> Page:
-    """Show the machines that run programs."""
-    seen, credit = executors_seen(), credit_seen().owners
-    found = [(executor_out(e), e.last_report, _verbs(e)) for e in seen]
-    machines = Counter(e.info.owner for e in seen if takes_work(e) and e.info.owner)
+def executors() -> PageResponse:
+    """Show the executors and their owners' credit."""
+    visible, credit = visible_executors(), visible_credit().owners
+    rows = [(executor_out(e), e.last_report, _available_actions(e)) for e in visible]
+    count_by_owner = Counter(e.info.owner for e in visible if accepts_work(e) and e.info.owner)
     owners = sorted(
-        ((name, machines[name], credit.get(name, 0.0)) for name in {*credit, *machines}),
-        key=lambda one: (-one[2], one[0]),
+        (
+            (name, count_by_owner[name], credit.get(name, 0.0))
+            for name in {*credit, *count_by_owner}
+        ),
+        key=lambda row: (-row[2], row[0]),
     )
-    judicator = gateway().judicator
+    judicator = current_services().judicator
     return render_template(
         "executors.html",
-        executors=found,
+        executors=rows,
         owners=owners,
         now=judicator.ping().now,
-        busy=slot_chart.busy(judicator.activity(True), seen),
+        busy=slot_chart.utilization_by_executor(judicator.activity(True), visible),
     )
 
 
-def _verbs(executor: Executor) -> tuple[str, ...]:
-    verbs = _STEERING[executor.state]
-    kept = executor.state is ExecutorState.ONLINE and any(s.note for s in executor.standings)
-    return ("release", *verbs) if kept else verbs
+def _available_actions(executor: Executor) -> tuple[str, ...]:
+    actions = _ACTIONS_BY_EXECUTOR_STATE[executor.state]
+    is_restricted = executor.state is ExecutorState.ONLINE and any(
+        s.note for s in executor.standings
+    )
+    return ("release", *actions) if is_restricted else actions
 
 
 @blueprint.post("/executors/<name>/<verb>")
-def steer(name: str, verb: str) -> Page:
+def apply_executor_action(name: str, verb: str) -> PageResponse:
     """Drain, quarantine, release or forget an executor."""
-    caller().need(Role.ADMIN)
-    gateway().judicator.steer(ExecutorName(name), verb)
+    current_caller().require_role(Role.ADMIN)
+    current_services().judicator.steer(ExecutorName(name), verb)
     return redirect(url_for("web.executors"), 303)
 
 
@@ -343,27 +367,27 @@ def steer(name: str, verb: str) -> Page:
 
 
 @blueprint.get("/judicators")
-def judicators() -> Page:
+def judicators() -> PageResponse:
     """Show the judicators, and in a cluster the members of MongoDB and etcd."""
-    caller().need_machines()
-    judicator = gateway().judicator
-    servers = [ServerOut.of(one) for one in judicator.servers()]
-    listed = judicator.judicators()
+    current_caller().require_machine_access()
+    judicator = current_services().judicator
+    servers = [ServerOut.from_sources(node) for node in judicator.servers()]
+    statuses = judicator.judicators()
     return render_template(
         "judicators.html",
-        judicators=[judicator_out(one) for one in listed],
-        stalled=sorted({name for one in listed for name in one.stalled}),
+        judicators=[judicator_out(node) for node in statuses],
+        stalled=sorted({name for node in statuses for name in node.stalled}),
         servers=[
-            ("MongoDB", "s", [one for one in servers if one.kind == "mongodb"]),
-            ("etcd", "entries", [one for one in servers if one.kind == "etcd"]),
+            ("MongoDB", "s", [node for node in servers if node.kind == "mongodb"]),
+            ("etcd", "entries", [node for node in servers if node.kind == "etcd"]),
         ],
     )
 
 
 @blueprint.get("/api/start")
-def api_start() -> Page:
-    """Show how programs use the API, by examples that run as they stand."""
-    caller()
+def api_start() -> PageResponse:
+    """Show runnable examples of API use."""
+    current_caller()
     return render_template("api_start.html")
 
 
@@ -371,38 +395,42 @@ def api_start() -> Page:
 
 
 @blueprint.get("/sign-in")
-def sign_in() -> Page:
-    """Show the form for a token."""
-    return render_template("sign_in.html", next=_local(request.args.get("next")), error=None)
+def sign_in() -> PageResponse:
+    """Show the sign-in form."""
+    return render_template(
+        "sign_in.html", next=_safe_redirect_target(request.args.get("next")), error=None
+    )
 
 
 @blueprint.post("/sign-in")
-def signed_in() -> Page:
-    """Keep the token in a cookie that scripts and other sites cannot use."""
-    request.max_content_length = _LARGEST_SIGN_IN
+def submit_sign_in() -> PageResponse:
+    """Validate the token and store it in an HttpOnly, SameSite cookie."""
+    request.max_content_length = _MAX_SIGN_IN_BYTES
     secret = request.form.get("token", "").strip()
-    there = _local(request.form.get("next"))
-    if not secret or gateway().token_of(hash_of(secret)) is None:
+    next_url = _safe_redirect_target(request.form.get("next"))
+    if not secret or current_services().lookup_token(hash_token(secret)) is None:
         message = "This token is not valid. It may have expired. Ask whoever gave it to you for a new one."
-        return render_template("sign_in.html", next=there, error=message), 401
-    response = redirect(there, 303)
-    secure = request.is_secure or gateway().settings.gateway.secure
-    response.set_cookie(COOKIE, secret, httponly=True, samesite="Strict", secure=secure, path="/")
+        return render_template("sign_in.html", next=next_url, error=message), 401
+    response = redirect(next_url, 303)
+    secure = request.is_secure or current_services().settings.gateway.uses_https
+    response.set_cookie(
+        TOKEN_COOKIE, secret, httponly=True, samesite="Strict", secure=secure, path="/"
+    )
     return response
 
 
 @blueprint.post("/sign-out")
-def sign_out() -> Page:
-    """Forget the token."""
+def sign_out() -> PageResponse:
+    """Delete the token cookie."""
     response: Response = make_response(redirect(url_for("web.sign_in"), 303))
-    response.delete_cookie(COOKIE, httponly=True, samesite="Strict", path="/")
+    response.delete_cookie(TOKEN_COOKIE, httponly=True, samesite="Strict", path="/")
     return response
 
 
-def _local(target: str | None) -> str:
-    """Return ``target`` where it is a path of this site, else the first page.
+def _safe_redirect_target(target: str | None) -> str:
+    """Return ``target`` if it is a path on this site, otherwise ``/``. Prevents open redirects.
 
-    >>> _local("/tasks"), _local("//evil.example"), _local("https://evil.example")
+    >>> _safe_redirect_target("/tasks"), _safe_redirect_target("//evil.example"), _safe_redirect_target("https://evil.example")
     ('/tasks', '/', '/')
     """
     safe = target and target.startswith("/") and target[1:2] not in {"/", "\\"}
@@ -410,6 +438,6 @@ def _local(target: str | None) -> str:
 
 
 @blueprint.get("/storage")
-def storage() -> Page:
-    """Show what users have stored, and the disk."""
+def storage() -> PageResponse:
+    """Show storage use by user, and disk space."""
     return render_template("storage.html", storage=storage_out())

@@ -1,5 +1,5 @@
-"""The jobs of the leader. Each does what is due, so it also ends what a crash left."""
+"""Periodic jobs, mostly the leader's. Each does whatever is due, so it also finishes what a crash left."""
 
-from accord.judicator.daemons.periodic import Duties, Duty
+from accord.judicator.daemons.periodic import JobRunner, PeriodicJob
 
-__all__ = ["Duties", "Duty"]
+__all__ = ["JobRunner", "PeriodicJob"]

@@ -1,4 +1,4 @@
-"""The assimilator: hands each finished task to its handler, a built-in one or one from another package."""
+"""The assimilator: passes each finished task to its handler, which is built in or comes from a plugin."""
 
 from __future__ import annotations
 
@@ -15,40 +15,40 @@ from typing import IO
 import msgspec
 
 from accord import logs
-from accord.core.grading.redaction import disclosed
+from accord.core.grading.redaction import redact_hidden_cases
 from accord.core.lifecycle.events import Assimilated, Tick
 from accord.core.model import ids
 from accord.core.model.errors import Invalid
 from accord.core.model.ids import TaskId
 from accord.core.model.task import Task
-from accord.core.model.user import LEAST_FILE
-from accord.judicator.daemons.periodic import Patience
-from accord.judicator.handlers.result_export import line_of, read
-from accord.judicator.state.task_updater import Changes
-from accord.ports.assimilator import KEEP, Assimilator, Ending
-from accord.ports.blobs import Blobs
+from accord.core.model.user import MIN_CHARGED_FILE_BYTES
+from accord.judicator.daemons.periodic import FailureBackoff
+from accord.judicator.handlers.result_export import read_content, result_record
+from accord.judicator.state.task_updater import TaskUpdater
+from accord.ports.assimilator import DEFAULT_ASSIMILATOR, Assimilator, TaskCompletion
+from accord.ports.blobs import BlobStore
 from accord.ports.store import QueueStore
 
-GROUP = "accord.assimilators"
+ENTRY_POINT_GROUP = "accord.assimilators"
 
-_log = logs.get("judicator")
-_job_log = logs.get("duties")
+_log = logs.get_logger("judicator")
+_job_log = logs.get_logger("duties")
 
 
-class Append:
-    """Appends the line of results of each task to a file of JSON lines of its user.
+class AppendAssimilator:
+    """Appends each task's result to a JSON Lines file in its user's directory.
 
-    The option ``file`` names it; without it there is one file for each batch, and one for all
-    tasks without. A line carries the ``token`` of its task's end: of two lines with the same token,
-    which a crash can leave, one is to be passed over. Likewise one that is no JSON, being torn.
+    The option ``file`` names the file. By default there is one per batch, and one for all other tasks.
+    Each line has a ``token``. A crash can leave two lines with the same token, or a partial line that is
+    not valid JSON; readers should skip those.
     """
 
-    def __init__(self, folder: Path) -> None:
-        self._folder = folder
+    def __init__(self, directory: Path) -> None:
+        self._directory = directory
         self._lock = threading.Lock()
 
     def check(self, options: Mapping[str, str]) -> None:
-        """Raise Invalid for another option, or a name that could lead elsewhere."""
+        """Raise Invalid for an unknown option, or for a file name that could escape the directory."""
         for option in options:
             if option != "file":
                 raise Invalid(
@@ -56,125 +56,134 @@ class Append:
                     field="assimilate.options",
                 )
         if "file" in options:
-            ids.name(options["file"], "assimilate.options.file")
+            ids.validate_name(options["file"], "assimilate.options.file")
 
-    def assimilate(self, ending: Ending) -> None:
-        """Append the line; durable on return."""
-        line = msgspec.json.encode({"token": ending.token, **ending.result}) + b"\n"
-        path = self._path(ending)
+    def assimilate(self, completion: TaskCompletion) -> None:
+        """Append the task's line and sync it to disk."""
+        line = msgspec.json.encode({"token": completion.token, **completion.result}) + b"\n"
+        path = self._file_path(completion)
         with self._lock:
-            self._folder.mkdir(parents=True, exist_ok=True, mode=0o700)
+            self._directory.mkdir(parents=True, exist_ok=True, mode=0o700)
             path.parent.mkdir(exist_ok=True)
             with path.open("a+b") as file:
-                file.write(b"\n" + line if _is_torn(file) else line)
+                file.write(b"\n" + line if _ends_with_partial_line(file) else line)
                 file.flush()
                 os.fsync(file.fileno())
 
-    def stored(self) -> Counter[ids.UserName]:
+    def storage_usage(self) -> Counter[ids.UserName]:
         """Return the bytes of the files, by user."""
-        found: Counter[ids.UserName] = Counter()
-        for path in self._folder.glob("*/*.jsonl"):
-            with suppress(FileNotFoundError):  # an administrator has just taken it away
-                found[ids.UserName(path.parent.name)] += max(path.stat().st_size, LEAST_FILE)
-        return found
+        usage: Counter[ids.UserName] = Counter()
+        for path in self._directory.glob("*/*.jsonl"):
+            with suppress(FileNotFoundError):  # an administrator has just removed it
+                usage[ids.UserName(path.parent.name)] += max(
+                    path.stat().st_size, MIN_CHARGED_FILE_BYTES
+                )
+        return usage
 
-    def _path(self, ending: Ending) -> Path:
+    def _file_path(self, ending: TaskCompletion) -> Path:
         task = ending.task
         name = ending.options.get("file") or task.batch or task.finishes or "tasks"
-        return self._folder / task.user / f"{name}.jsonl"
+        return self._directory / task.user / f"{name}.jsonl"
 
 
-def _is_torn(file: IO[bytes]) -> bool:
-    """Return whether the last line has no end, as when the disk was full or the machine died."""
+def _ends_with_partial_line(file: IO[bytes]) -> bool:
+    """Return whether the last line lacks its newline, as after a full disk or a crash."""
     if not file.seek(0, os.SEEK_END):
         return False
     file.seek(-1, os.SEEK_END)
     return file.read(1) != b"\n"
 
 
-def assimilators(folder: Path) -> dict[str, Assimilator]:
-    """Return all, by name; ``folder`` is where ours write. One that cannot be loaded is left out."""
-    found: dict[str, Assimilator] = {"append": Append(folder)}
-    for entry in entry_points(group=GROUP):
+def load_assimilators(directory: Path) -> dict[str, Assimilator]:
+    """Return all assimilators by name, skipping those that fail to load. ``append`` writes to
+    ``directory``.
+    """
+    by_name: dict[str, Assimilator] = {"append": AppendAssimilator(directory)}
+    for entry in entry_points(group=ENTRY_POINT_GROUP):
         try:
-            found[entry.name] = entry.load()()
-        except Exception:  # noqa: BLE001  # a stranger's package may fail in any way
+            by_name[entry.name] = entry.load()()
+        except Exception:  # noqa: BLE001  # a third-party package may fail in any way
             extra = {"action": "assimilator_missing", "name_": entry.name, "from": entry.value}
             _log.exception("An assimilator could not be loaded", extra=extra)
-    return found
+    return by_name
 
 
-READY = 500
-"""Tasks that the store is asked for at once of those whose handler is to be called."""
-PAGES = 20
-"""So often one pass asks for more, where the handlers of all that it got have a pause."""
+READY_PAGE_SIZE = 500
+MAX_PAGES_PER_PASS = 20
+"""A pass reads another page only if every task on the last one is backing off."""
 
 
-class Assimilate:
-    """Assimilation: calls the handler of a task that has come to its end, at least once (rule A1)."""
+class AssimilateTasks:
+    """Calls the handler of each finished task at least once (rule A1)."""
 
     name = "assimilate"
-    every = 0.0
+    interval_seconds = 0.0
 
     def __init__(
-        self, store: QueueStore, blobs: Blobs, changes: Changes, handlers: Mapping[str, Assimilator]
+        self,
+        store: QueueStore,
+        blobs: BlobStore,
+        task_updater: TaskUpdater,
+        assimilators: Mapping[str, Assimilator],
     ) -> None:
         self._store = store
-        self._changes = changes
-        self._handlers = handlers
+        self._task_updater = task_updater
+        self._assimilators = assimilators
         self._blobs = blobs
-        self._patience: Patience[TaskId] = Patience()
-        """Of tasks whose handler raised."""
-        self._after: TaskId | None = None
-        """The last task of the present round, so that failing handlers keep no others waiting."""
+        self._backoff: FailureBackoff[TaskId] = FailureBackoff()
+        """For tasks whose handler raised."""
+        self._cursor: TaskId | None = None
+        """The last task read in this scan, so that tasks with failing handlers do not block the others."""
 
     def run(self, now: float) -> int:
-        """Assimilate a batch of tasks that are ready for it; how many."""
-        for _ in range(PAGES):
-            ready = self._store.to_assimilate(READY, self._after)
-            self._after = ready[-1].id if len(ready) == READY else None
-            due = [task for task in ready if not self._patience.rests(task.id, now)]
+        """Assimilate one page of ready tasks, and return their number."""
+        for _ in range(MAX_PAGES_PER_PASS):
+            ready = self._store.tasks_to_assimilate(READY_PAGE_SIZE, self._cursor)
+            self._cursor = ready[-1].id if len(ready) == READY_PAGE_SIZE else None
+            due = [task for task in ready if not self._backoff.is_backing_off(task.id, now)]
             if due:
                 return self._assimilate(due, now)
-            if self._after is None:
+            if self._cursor is None:
                 break
         return 0
 
     def _assimilate(self, due: Sequence[Task], now: float) -> int:
-        called = [task for task in due if self._handled(task, now)]
-        # Every decision of Changes ends by assimilating what is kept; a Tick adds nothing else.
-        events = {t.id: (Tick() if _kept(t) else Assimilated(),) for t in called}
-        changed = self._changes.many_of(called, events)
-        return sum(c.task is not None for c in changed.values())
+        handled = [task for task in due if self._try_handler(task, now)]
+        # TaskUpdater assimilates a task with the built-in handler on any event, so a Tick is enough.
+        events = {t.id: (Tick() if _uses_builtin_handler(t) else Assimilated(),) for t in handled}
+        results = self._task_updater.apply_events_to(handled, events)
+        return sum(c.task is not None for c in results.values())
 
-    def _handled(self, task: Task, now: float) -> bool:
-        """Call the handler; whether it returned."""
-        if _kept(task):
+    def _try_handler(self, task: Task, now: float) -> bool:
+        """Call the task's handler unless it is backing off, and return whether it succeeded."""
+        if _uses_builtin_handler(task):
             return True
-        call = partial(self._call, task)
-        return self._patience.attempt(task.id, now, call, partial(_complain, task)) > 0
+        call = partial(self._call_handler, task)
+        return self._backoff.attempt(task.id, now, call, partial(_log_failure, task)) > 0
 
-    def _call(self, task: Task) -> int:
-        wish = task.spec.assimilate
-        handler = self._handlers.get(wish.handler)
+    def _call_handler(self, task: Task) -> int:
+        assimilation = task.spec.assimilate
+        handler = self._assimilators.get(assimilation.handler)
         if handler is None:
-            raise LookupError(f"There is no assimilator {wish.handler!r} in this judicator.")
+            raise LookupError(
+                f"There is no assimilator {assimilation.handler!r} in this judicator."
+            )
         handler.assimilate(
-            Ending(
+            TaskCompletion(
                 token=task.id,
-                task=disclosed(task),
-                options=wish.options,
-                result=line_of(task, self._blobs),
-                read=partial(read, blobs=self._blobs),
+                task=redact_hidden_cases(task),
+                options=assimilation.options,
+                result=result_record(task, self._blobs),
+                read=partial(read_content, blobs=self._blobs),
             )
         )
         return 1
 
 
-def _complain(task: Task, error: Exception, pause: float) -> None:
-    extra = {"action": "assimilation_failed", "task": task.id, "pause": pause}
-    _job_log.warning("An assimilator raised and is called again", extra=extra, exc_info=error)
+def _log_failure(task: Task, error: Exception, delay: float) -> None:
+    extra = {"action": "assimilation_failed", "task": task.id, "pause": delay}
+    _job_log.warning("An assimilator failed and will be retried", extra=extra, exc_info=error)
 
 
-def _kept(task: Task) -> bool:
-    return task.spec.assimilate.handler == KEEP
+def _uses_builtin_handler(task: Task) -> bool:
+    return task.spec.assimilate.handler == DEFAULT_ASSIMILATOR

@@ -1,8 +1,9 @@
-"""Audits: finding those who err together, by the task on which one of them was caught.
+"""Audits: find colluding executors by rerunning a task on which one executor was caught.
 
-An *audit* is a task of a user of its own that gives the same program to others; its end comes here.
-``core.scheduling.reputation`` tells what the answers say, ``reputation`` learns of it. After a first round of
-some, all are asked if two gave the same wrong answer. A crash may lose an audit, until another is caught.
+An *audit* is a task of a system user that runs the same program on other executors; this module is its
+assimilator. ``core.scheduling.reputation`` evaluates the results, and ``state.reputation`` records the
+outcome. The first round asks a sample. If two executors gave the same wrong result, all are asked. A crash
+may lose an audit until another executor is caught.
 """
 
 from __future__ import annotations
@@ -15,189 +16,214 @@ import msgspec
 from accord import logs
 from accord.core.lifecycle import validator
 from accord.core.lifecycle.events import Disputed
-from accord.core.lifecycle.state_machine import submitted
+from accord.core.lifecycle.state_machine import create_task
 from accord.core.lifecycle.transitioner import delay_bound
-from accord.core.model.dependencies import whole_spec
+from accord.core.model.dependencies import spec_with_dependency_files
 from accord.core.model.errors import Invalid
 from accord.core.model.ids import ExecutorName, TaskId
 from accord.core.model.replica import Stage, Validity
 from accord.core.model.result import Result
 from accord.core.model.spec import Assimilation, Comparator, Redundancy
 from accord.core.model.task import NewTask, Task
-from accord.core.model.user import AUDITOR
+from accord.core.model.user import AUDIT_USER
 from accord.core.scheduling import reputation
 from accord.core.scheduling.executor import Executor
-from accord.core.scheduling.matching import requirement_class, satisfies, takes_work
+from accord.core.scheduling.matching import accepts_work, requirement_class, satisfies
 from accord.core.scheduling.reputation import AuditPolicy, task_class
-from accord.judicator.context import Shared
-from accord.judicator.state.reputation import Caught
-from accord.ports.assimilator import AUDIT, Ending
-from accord.ports.clock import Ids
+from accord.judicator.context import JudicatorContext
+from accord.judicator.state.reputation import AuditTrigger
+from accord.ports.assimilator import AUDIT_ASSIMILATOR, TaskCompletion
+from accord.ports.clock import IdGenerator
 
-PRIORITY = 100
-"""An audit goes before whatever waits: until it is over, wrong results may be accepted."""
-QUEUE = 300.0
-"""Seconds that an audit may wait for slots, beside twice what one run of it may take."""
-PAUSE = 3600.0
-"""Seconds before the next audit of a class of tasks of which one was not deterministic."""
+AUDIT_PRIORITY = 100
+"""Audits go first, because wrong results may be accepted until they end."""
+QUEUE_ALLOWANCE_SECONDS = 300.0
+"""The time that an audit may wait for slots, on top of twice the time limit of one run."""
+NONDETERMINISM_COOLDOWN_SECONDS = 3600.0
+"""A task class is not audited for this long after one of its tasks proved nondeterministic."""
 
-_log = logs.get("audits")
+_log = logs.get_logger("audits")
 
 
-class Audits:
-    """See the module's docstring. A duty of every judicator, and an assimilator."""
+class Auditor:
+    """Opens audits as a periodic job of every judicator, and evaluates them as an assimilator."""
 
     name = "audits"
-    every = 0.0
+    interval_seconds = 0.0
 
-    def __init__(self, shared: Shared, ids: Ids, audits: AuditPolicy) -> None:
-        self._store = shared.store
-        self._changes = shared.changes
-        self._executors = shared.executors
-        self._reputation = shared.reputation
+    def __init__(
+        self, context: JudicatorContext, ids: IdGenerator, audit_policy: AuditPolicy
+    ) -> None:
+        self._store = context.store
+        self._task_updater = context.task_updater
+        self._executors = context.executors
+        self._reputation = context.reputation
         self._ids = ids
-        self._policy = shared.policy
-        self._audits = audits
-        self._weakest = shared.settings.weakest_isolation
+        self._policy = context.policy
+        self._audit_policy = audit_policy
+        self._min_isolation = context.settings.weakest_isolation
         self._lock = threading.Lock()
-        self._not_before: dict[str, float] = {}
-        """Of classes of tasks that turned out not to be deterministic."""
+        self._cooldown_until: dict[str, float] = {}
+        """By task class."""
 
     def run(self, now: float) -> int:
-        """Open an audit for each executor that was caught; how many."""
-        caught = self._reputation.caught()
-        if not caught or not self._audits.sample:
+        """Open an audit for each executor that was caught, and return how many were opened."""
+        triggers = self._reputation.take_audit_triggers()
+        if not triggers or not self._audit_policy.sample:
             return 0
-        found = self._store.get([one.task for one in caught])
-        opened = 0
-        for one in caught:
-            task = found.get(one.task)
-            if task is not None and self._worth_it(task, now):
-                opened += self._open(task, task, _options(one, task.id, 1), now)
-        return opened
+        tasks = self._store.get([trigger.task for trigger in triggers])
+        opened_count = 0
+        for trigger in triggers:
+            task = tasks.get(trigger.task)
+            if task is not None and self._should_audit(task, now):
+                opened_count += self._open_round(
+                    task, task, _audit_options(trigger, task.id, 1), now
+                )
+        return opened_count
 
-    def _worth_it(self, task: Task, now: float) -> bool:
-        """Return whether an audit can say something: the files are there, and core can compare them."""
+    def _should_audit(self, task: Task, now: float) -> bool:
+        """Return whether the task's files exist, its results can be compared here, and no cooldown
+        applies.
+        """
         with self._lock:
-            waits = now < self._not_before.get(task_class(task), 0.0)
+            in_cooldown = now < self._cooldown_until.get(task_class(task), 0.0)
         try:
-            _answers(task)
-        except _Untold:
+            _group_results(task)
+        except _ComparisonRunRequired:
             return False
-        return task.file_delete_state is Stage.INIT and not waits
+        return task.file_delete_state is Stage.INIT and not in_cooldown
 
-    def _open(self, task: Task, last: Task, options: Mapping[str, str], now: float) -> bool:
-        """Ask the next round: those who have neither answered ``last`` nor been barred from it."""
-        answered = (r.executor for r in last.replicas if r.executor and r.result)
-        barred = tuple(sorted({*last.barred, *answered}))
-        others = self._able(msgspec.structs.replace(task, barred=barred))
-        if not others:
+    def _open_round(
+        self, task: Task, previous_round: Task, options: Mapping[str, str], now: float
+    ) -> bool:
+        """Submit a round for the executors that neither ran the previous round nor were barred from it."""
+        responders = (r.executor for r in previous_round.replicas if r.executor and r.result)
+        barred = tuple(sorted({*previous_round.barred, *responders}))
+        candidates = self._capable_executors(msgspec.structs.replace(task, barred=barred))
+        if not candidates:
             return False
-        deadline = 2 * delay_bound(task, self._policy) + QUEUE
-        new = _new(task, min(len(others), self._audits.sample), deadline, options)
-        opened = submitted(new, self._ids.task(now), now, self._policy)
-        opened = msgspec.structs.replace(opened, barred=barred, hr_class=task.hr_class)
-        (stored,) = self._store.add([opened])
-        if stored.id == opened.id:
-            extra = {"action": "audit_opened", "task": task.id, "audit": opened.id, **options}
+        deadline = 2 * delay_bound(task, self._policy) + QUEUE_ALLOWANCE_SECONDS
+        new_task = _make_audit_task(
+            task, min(len(candidates), self._audit_policy.sample), deadline, options
+        )
+        audit = create_task(new_task, self._ids.new_task_id(now), now, self._policy)
+        audit = msgspec.structs.replace(audit, barred=barred, hr_class=task.hr_class)
+        (stored,) = self._store.add([audit])
+        if stored.id == audit.id:
+            extra = {"action": "audit_opened", "task": task.id, "audit": audit.id, **options}
             _log.info(
-                "A task is given to others, since an executor was caught with it", extra=extra
+                "An audit was opened, because an executor returned an invalid result", extra=extra
             )
-        return stored.id == opened.id
+        return stored.id == audit.id
 
-    def _able(self, task: Task) -> list[Executor]:
-        needs = requirement_class(task)
+    def _capable_executors(self, task: Task) -> list[Executor]:
+        requirements = requirement_class(task)
         return [
-            e for e in self._executors.all() if takes_work(e) and satisfies(e, needs, self._weakest)
+            e
+            for e in self._executors.all()
+            if accepts_work(e) and satisfies(e, requirements, self._min_isolation)
         ]
 
-    def check(self, options: Mapping[str, str]) -> None:  # noqa: ARG002  # of no task's own
-        """Refuse: audits are not submitted."""
-        raise Invalid(f"The assimilator {AUDIT!r} is Accord's own.", field="assimilate.handler")
+    def check(self, options: Mapping[str, str]) -> None:  # noqa: ARG002  # no options are valid
+        """Raise Invalid: users cannot submit audits."""
+        raise Invalid(
+            f"The assimilator {AUDIT_ASSIMILATOR!r} is reserved for internal use.",
+            field="assimilate.handler",
+        )
 
-    def assimilate(self, ending: Ending) -> None:
-        """Take what a round has found: who passes, who is caught, and whether to ask on."""
-        round_, now = ending.task, self._store.now()
-        task = self._store.get([TaskId(ending.options["of"])]).get(TaskId(ending.options["of"]))
+    def assimilate(self, completion: TaskCompletion) -> None:
+        """Evaluate a finished round: acquit or penalize executors, and open another round if needed."""
+        audit, now = completion.task, self._store.now()
+        task = self._store.get([TaskId(completion.options["of"])]).get(
+            TaskId(completion.options["of"])
+        )
         if task is None:
-            return  # purged meanwhile: there is nothing to hold the answers against
+            return  # purged meanwhile: there is nothing to compare the results with
         try:
-            answers = _answers(task, round_)
-        except _Untold:
-            extra = {"action": "audit_untold", "task": task.id, "audit": round_.id}
-            _log.warning("An audit ended with answers that cannot be compared", extra=extra)
+            result_groups = _group_results(task, audit)
+        except _ComparisonRunRequired:
+            extra = {"action": "audit_untold", "task": task.id, "audit": audit.id}
+            _log.warning("An audit ended with results that cannot be compared", extra=extra)
             return
-        found = reputation.findings(answers, self._audits)
-        class_ = task_class(task)
-        caught = ExecutorName(ending.options["caught"])
-        if found.truth is None:
+        findings = reputation.evaluate_audit(result_groups, self._audit_policy)
+        class_name = task_class(task)
+        caught = ExecutorName(completion.options["caught"])
+        if findings.majority_result is None:
             with self._lock:
-                self._not_before[class_] = now + PAUSE
-        many = len(answers) >= self._audits.many  # of few it is not known whether they are right
-        if caught in found.right or (found.truth is None and many):
-            self._reputation.acquit(caught, class_, int(ending.options["checked"]))
-        self._judge(task, found, class_, caught)
-        self._tell(task, round_, found)
-        together = reputation.erred_together(answers, self._audits)
-        if found.truth is not None:
-            self._go_on(task, round_, ending.options, now, together=together)
+                self._cooldown_until[class_name] = now + NONDETERMINISM_COOLDOWN_SECONDS
+        has_enough_results = (
+            len(result_groups) >= self._audit_policy.many
+        )  # a few results prove nothing
+        if caught in findings.right or (findings.majority_result is None and has_enough_results):
+            self._reputation.acquit(caught, class_name, int(completion.options["checked"]))
+        self._penalize_wrong(task, findings, class_name, caught)
+        self._report_findings(task, audit, findings)
+        collusion_found = reputation.colluded(result_groups, self._audit_policy)
+        if findings.majority_result is not None:
+            self._open_next_round(
+                task, audit, completion.options, now, collusion_found=collusion_found
+            )
 
-    def _judge(
+    def _penalize_wrong(
         self,
         task: Task,
-        found: reputation.Findings,
-        class_: str,
+        findings: reputation.AuditOutcome,
+        class_name: str,
         caught: ExecutorName,
     ) -> None:
-        """Mark those who were wrong as caught, also if they had outvoted an honest one."""
-        known = {r.executor for r in task.replicas if r.validity is Validity.INVALID} | {caught}
-        for name in sorted(found.wrong - known):
-            self._reputation.failed(name, class_)
+        """Penalize the executors with wrong results, even if they had outvoted an honest one."""
+        already_penalized = {
+            r.executor for r in task.replicas if r.validity is Validity.INVALID
+        } | {caught}
+        for name in sorted(findings.wrong - already_penalized):
+            self._reputation.record_audit_failure(name, class_name)
 
-    def _tell(self, task: Task, round_: Task, found: reputation.Findings) -> None:
+    def _report_findings(self, task: Task, audit: Task, findings: reputation.AuditOutcome) -> None:
         canonical = None if task.canonical is None else task.replica(task.canonical)
         extra = {
             "action": "audit_ended",
             "task": task.id,
-            "audit": round_.id,
-            "right": len(found.right),
-            "wrong": sorted(found.wrong),
+            "audit": audit.id,
+            "right": len(findings.right),
+            "wrong": sorted(findings.wrong),
         }
-        if canonical is not None and canonical.executor in found.wrong:
+        if canonical is not None and canonical.executor in findings.wrong:
             _log.error("An audit found that the result of a task is wrong", extra=extra)
-            self._changes.one(task.id, Disputed(by=round_.id))
-        elif found.truth is None:
+            self._task_updater.apply_event(task.id, Disputed(by=audit.id))
+        elif findings.majority_result is None:
             _log.warning("An audit found that a task is not deterministic", extra=extra)
         else:
             _log.info("An audit has ended", extra=extra)
 
-    def _go_on(
+    def _open_next_round(
         self,
         task: Task,
-        round_: Task,
+        audit: Task,
         options: Mapping[str, str],
         now: float,
         *,
-        together: bool,
+        collusion_found: bool,
     ) -> None:
-        """Once two gave the same wrong answer all are asked, round by round."""
-        number = int(options["round"])
-        if together or number > 1:
-            self._open(task, round_, {**options, "round": str(number + 1)}, now)
+        """Once two executors gave the same wrong result, keep opening rounds until all have been asked."""
+        round_number = int(options["round"])
+        if collusion_found or round_number > 1:
+            self._open_round(task, audit, {**options, "round": str(round_number + 1)}, now)
 
 
-def _options(caught: Caught, of: TaskId, round_: int) -> Mapping[str, str]:
+def _audit_options(trigger: AuditTrigger, task_id: TaskId, round_number: int) -> Mapping[str, str]:
     return {
-        "of": of,
-        "caught": caught.executor,
-        "checked": str(caught.checked),
-        "round": str(round_),
+        "of": task_id,
+        "caught": trigger.executor,
+        "checked": str(trigger.checked),
+        "round": str(round_number),
     }
 
 
-def _new(task: Task, count: int, deadline: float, options: Mapping[str, str]) -> NewTask:
-    """Return the task that asks so many, and waits for all of them or its deadline."""
-    asks = Redundancy(
+def _make_audit_task(
+    task: Task, count: int, deadline: float, options: Mapping[str, str]
+) -> NewTask:
+    """Return a task that runs on ``count`` executors and waits for all of them, or for its deadline."""
+    redundancy = Redundancy(
         min_quorum=count,
         target_replicas=count,
         max_error_replicas=count,
@@ -210,47 +236,49 @@ def _new(task: Task, count: int, deadline: float, options: Mapping[str, str]) ->
         delay_bound=task.spec.redundancy.delay_bound,
     )
     spec = msgspec.structs.replace(
-        whole_spec(task),
-        redundancy=asks,
+        spec_with_dependency_files(task),
+        redundancy=redundancy,
         deadline=deadline,
-        assimilate=Assimilation(handler=AUDIT, options=options),
+        assimilate=Assimilation(handler=AUDIT_ASSIMILATOR, options=options),
     )
     return NewTask(
-        user=AUDITOR,
+        user=AUDIT_USER,
         spec=spec,
         name=f"audit of {task.id}, round {options['round']}",
         labels=task.labels,
-        priority=PRIORITY,
+        priority=AUDIT_PRIORITY,
         key=f"{task.id} {options['round']}",
     )
 
 
-class _Untold(Exception):
-    """Only a judging run can tell whether two results agree."""
+class _ComparisonRunRequired(Exception):
+    """Only a comparison run could decide whether two results agree."""
 
 
-def _answers(task: Task, round_: Task | None = None) -> dict[ExecutorName, str]:
-    """Return each executor's answer: the same text for results that agree. Raises _Untold."""
+def _group_results(task: Task, audit: Task | None = None) -> dict[ExecutorName, str]:
+    """Return a label for each executor that is equal for results that agree. Raises
+    _ComparisonRunRequired.
+    """
     comparator = task.spec.redundancy.comparator
-    replicas = [*task.replicas, *(round_.replicas if round_ else ())]
-    found: dict[ExecutorName, str] = {}
-    firsts: list[Result] = []
+    replicas = [*task.replicas, *(audit.replicas if audit else ())]
+    groups: dict[ExecutorName, str] = {}
+    representatives: list[Result] = []
     for replica in replicas:
         if replica.executor is None or replica.result is None:
             continue
-        like = _like(comparator, firsts, replica.result)
-        if like == len(firsts):
-            firsts.append(replica.result)
-        found[replica.executor] = str(like)
-    return found
+        index = _group_index(comparator, representatives, replica.result)
+        if index == len(representatives):
+            representatives.append(replica.result)
+        groups[replica.executor] = str(index)
+    return groups
 
 
-def _like(comparator: Comparator, firsts: Sequence[Result], result: Result) -> int:
-    """The place of the first result with which one agrees; the next place where with none."""
-    for place, first in enumerate(firsts):
-        same = validator.agree(comparator, first, result)
-        if same is None:
-            raise _Untold
-        if same:
-            return place
-    return len(firsts)
+def _group_index(comparator: Comparator, representatives: Sequence[Result], result: Result) -> int:
+    """Return the index of the first representative that agrees with the result, else the next free index."""
+    for index, representative in enumerate(representatives):
+        agrees = validator.replicas_agree(comparator, representative, result)
+        if agrees is None:
+            raise _ComparisonRunRequired
+        if agrees:
+            return index
+    return len(representatives)

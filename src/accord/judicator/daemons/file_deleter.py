@@ -7,42 +7,43 @@ from collections.abc import Callable, Iterable
 
 from accord.core.model.ids import Digest
 from accord.judicator.handlers.environments import environment_blobs
-from accord.judicator.state.storage_quota import SPARING
-from accord.ports.blobs import Blobs
+from accord.judicator.state.storage_quota import RESCAN_BACKOFF_FACTOR
+from accord.ports.blobs import BlobStore
 from accord.ports.clock import Clock
 from accord.ports.store import Store
 
-SWEEP = 5.0
-"""Seconds between two sweeps of blobs."""
+MIN_SWEEP_INTERVAL_SECONDS = 5.0
 
 
 class SweepBlobs:
-    """Removes blobs that nothing refers to after the grace, and the files of purged tasks within seconds."""
+    """Deletes unreferenced blobs after their grace period, and those of purged tasks within seconds."""
 
     name = "sweep_blobs"
 
     def __init__(
         self,
         store: Store,
-        blobs: Blobs,
+        blobs: BlobStore,
         clock: Clock,
         grace: float,
-        roots: Callable[[], Iterable[Digest]],
+        get_roots: Callable[[], Iterable[Digest]],
     ) -> None:
-        self.every = SWEEP
-        self._longest = max(60.0, grace / 12)
+        self.interval_seconds = MIN_SWEEP_INTERVAL_SECONDS
+        self._max_interval = max(60.0, grace / 12)
         self._store = store
         self._blobs = blobs
         self._clock = clock
         self._grace = grace
-        self._roots = roots
+        self._get_roots = get_roots
 
     def run(self, now: float) -> int:
-        """Sweep once. One pass does it all, so it answers 0: nothing is left for the next."""
-        began = self._clock.monotonic()
-        named = itertools.chain(self._roots(), environment_blobs(self._store))
-        marked = itertools.chain(named, self._store.blob_digests())
-        self._blobs.sweep(marked, now, self._grace)
-        took = self._clock.monotonic() - began
-        self.every = min(max(SWEEP, SPARING * took), self._longest)
+        """Sweep all blobs. Returns 0, because nothing is left over."""
+        started_at = self._clock.monotonic()
+        roots = itertools.chain(self._get_roots(), environment_blobs(self._store))
+        referenced = itertools.chain(roots, self._store.blob_digests())
+        self._blobs.sweep(referenced, now, self._grace)
+        duration = self._clock.monotonic() - started_at
+        self.interval_seconds = min(
+            max(MIN_SWEEP_INTERVAL_SECONDS, RESCAN_BACKOFF_FACTOR * duration), self._max_interval
+        )
         return 0

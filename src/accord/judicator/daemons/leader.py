@@ -6,88 +6,94 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 
 from accord.core.model.ids import Digest
 from accord.core.scheduling.matching import Forecast
-from accord.judicator.context import Shared
-from accord.judicator.daemons.assimilator import Assimilate
+from accord.judicator.context import JudicatorContext
+from accord.judicator.daemons.assimilator import AssimilateTasks
 from accord.judicator.daemons.file_deleter import SweepBlobs
-from accord.judicator.daemons.periodic import Duties, Duty
-from accord.judicator.daemons.purge import ForgetLeft, Purge, Recount
+from accord.judicator.daemons.periodic import JobRunner, PeriodicJob
+from accord.judicator.daemons.purge import PruneDepartedExecutors, PurgeOldTasks, RecountBatches
 from accord.judicator.daemons.stall_alarm import Stalls
-from accord.judicator.daemons.transitioner import Expire, FailUnsendable, Transition
-from accord.judicator.daemons.work_generator import AdvanceBatches, SubmitFinishing
-from accord.judicator.handlers.tasks import Adding
-from accord.judicator.state.dependencies import Dependencies
-from accord.judicator.state.election import Leadership
+from accord.judicator.daemons.transitioner import (
+    ExpireExecutors,
+    FailUnsendable,
+    TransitionDueTasks,
+)
+from accord.judicator.daemons.work_generator import AdvanceBatches, FinalizeBatches
+from accord.judicator.handlers.tasks import TaskFactory
+from accord.judicator.state.dependencies import DependencyTracker
+from accord.judicator.state.election import LeaderElector
 from accord.ports.assimilator import Assimilator
-from accord.ports.registry import Member, Registry
+from accord.ports.registry import RegisteredJudicator, Registry
 
 
-class Leader:
-    """``start`` and ``stop`` may each be called twice. The keyword arguments come from the extensions."""
+class LeaderJobs:
+    """Runs the election, and the leader's jobs while this judicator leads.
+
+    ``start`` and ``stop`` are idempotent. The keyword arguments come from the extensions.
+    """
 
     def __init__(
         self,
-        shared: Shared,
+        context: JudicatorContext,
         registry: Registry,
-        me: Member,
-        adding: Adding,
-        dependencies: Dependencies,
-        handlers: Mapping[str, Assimilator],
+        member: RegisteredJudicator,
+        task_factory: TaskFactory,
+        dependencies: DependencyTracker,
+        assimilators: Mapping[str, Assimilator],
         *,
-        jobs: Sequence[Duty],
+        jobs: Sequence[PeriodicJob],
         blob_roots: Callable[[], Iterable[Digest]],
         forecast: Forecast,
     ) -> None:
-        self._shared = shared
-        store, blobs, settings = shared.store, shared.blobs, shared.settings
-        gap = max(settings.lease / 2, 3 * settings.sweep)
-        self.leadership = Leadership(registry, shared.clock, me, settings.term, self.kick)
-        self.duties = self._loop(
-            Transition(shared, gap, dependencies),
-            Expire(shared, gap),
-            FailUnsendable(shared, forecast),
-            Stalls(shared),
-            timed=True,
+        self._context = context
+        store, blobs, settings = context.store, context.blobs, context.settings
+        outage_gap = max(settings.lease / 2, 3 * settings.sweep)
+        self.elector = LeaderElector(registry, context.clock, member, settings.term, self.kick)
+        self.task_jobs = self._make_runner(
+            TransitionDueTasks(context, outage_gap, dependencies),
+            ExpireExecutors(context, outage_gap),
+            FailUnsendable(context, forecast),
+            Stalls(context),
+            wake_when_task_due=True,
         )
-        """Whatever keeps single tasks going."""
-        self.slow_duties = self._loop(
-            Assimilate(store, blobs, shared.changes, handlers),
-            SubmitFinishing(shared, adding, settings.finish_bytes, handlers),
-            Recount(store),
-            Purge(store, shared.policy),
-            ForgetLeft(shared),
-            SweepBlobs(store, blobs, shared.clock, settings.blob_grace, blob_roots),
+        """The jobs that keep individual tasks moving."""
+        self.slow_jobs = self._make_runner(
+            AssimilateTasks(store, blobs, context.task_updater, assimilators),
+            FinalizeBatches(context, task_factory, settings.finish_bytes, assimilators),
+            RecountBatches(store),
+            PurgeOldTasks(store, context.policy),
+            PruneDepartedExecutors(context),
+            SweepBlobs(store, blobs, context.clock, settings.blob_grace, blob_roots),
         )
-        """Duties that may take long."""
-        self.batch_duties = self._loop(
+        self.batch_jobs = self._make_runner(
             dependencies,
-            AdvanceBatches(shared, adding, dependencies, finishing=self.slow_duties.kick),
+            AdvanceBatches(context, task_factory, dependencies, wake_finalizer=self.slow_jobs.kick),
         )
-        """Many batches at once must not keep the others waiting."""
-        self.extension_loops = tuple(self._loop(job) for job in jobs)
-        self.loops = (self.duties, self.batch_duties, self.slow_duties, *self.extension_loops)
+        """A separate loop, so that many batches do not delay the other jobs."""
+        self.extension_runners = tuple(self._make_runner(job) for job in jobs)
+        self.runners = (self.task_jobs, self.batch_jobs, self.slow_jobs, *self.extension_runners)
 
-    def _loop(self, *duties: Duty, timed: bool = False) -> Duties:
-        shared = self._shared
-        return Duties(
-            duties,
-            shared.store,
-            shared.clock,
-            lambda: self.leadership.leading,
-            shared.settings.sweep,
-            timed=timed,
+    def _make_runner(self, *jobs: PeriodicJob, wake_when_task_due: bool = False) -> JobRunner:
+        context = self._context
+        return JobRunner(
+            jobs,
+            context.store,
+            context.clock,
+            lambda: self.elector.is_leader,
+            context.settings.sweep,
+            wake_when_task_due=wake_when_task_due,
         )
 
     def kick(self) -> None:
-        for duties in self.loops:
-            duties.kick()
+        for runner in self.runners:
+            runner.kick()
 
     def start(self) -> None:
-        """Campaign, and do the duties while the term is ours."""
-        self.leadership.start()
-        for duties in self.loops:
-            duties.start()
+        """Start the election and the job runners, which stay idle while another judicator leads."""
+        self.elector.start()
+        for runner in self.runners:
+            runner.start()
 
     def stop(self) -> None:
-        for duties in self.loops:
-            duties.stop()
-        self.leadership.stop()
+        for runner in self.runners:
+            runner.stop()
+        self.elector.stop()

@@ -1,4 +1,4 @@
-"""One loop for all duties, and what they share: ``Patience`` with what fails, and ``Uptime``."""
+"""The loop that runs periodic jobs, and two helpers for jobs: ``FailureBackoff`` and ``UptimeTracker``."""
 
 from __future__ import annotations
 
@@ -6,175 +6,183 @@ from collections.abc import Callable, Hashable, Sequence
 from typing import Generic, Protocol, TypeVar
 
 from accord import logs
-from accord.clock import LONGEST_PAUSE, Loop
-from accord.core.model.failures import doubled
+from accord.clock import MAX_LOOP_BACKOFF_SECONDS, BackgroundLoop
+from accord.core.model.failures import exponential_delay
 from accord.ports.clock import Clock
 from accord.ports.store import Store
 
-FIRST_REST = 1.0
-LONGEST_REST = 300.0
-"""Seconds until the next attempt at one thing that fails: the first, doubled up to the longest."""
-MOST_RESTING = 10_000
-"""Things that are remembered. Of more, the oldest are forgotten and tried again at once."""
+INITIAL_BACKOFF_SECONDS = 1.0
+MAX_JOB_BACKOFF_SECONDS = 300.0
+MAX_BACKOFF_ENTRIES = 10_000
+"""Beyond this the oldest entries are dropped, and so retried at once."""
 
 K = TypeVar("K", bound=Hashable)
 
-_log = logs.get("duties")
+_log = logs.get_logger("duties")
 
 
-class Duty(Protocol):
-    """One job."""
+class PeriodicJob(Protocol):
+    """A job that a ``JobRunner`` runs repeatedly."""
 
     name: str
-    every: float
-    """Seconds between two passes that found nothing to do; 0: as often as the loop looks."""
+    interval_seconds: float
+    """The time between passes that found no work. 0 means every iteration of the runner."""
 
     def run(self, now: float) -> int:
-        """Do what is due at ``now``. Return how much was done; the next pass follows at once if any."""
+        """Do what is due at ``now``, and return the amount of work done. If it is not 0, another pass
+        follows at once.
+        """
 
 
-class DutyCounts:
-    """Counts the passes and failures of a duty."""
+class JobCounters:
+    """The counters and the schedule of one job."""
 
     def __init__(self) -> None:
         self.passes = 0
-        self.done = 0
+        self.work_done = 0
         self.failures = 0
-        self.failed_in_a_row = 0
-        self.next_at = 0.0
-        """Monotonic time before which it is left alone."""
+        self.consecutive_failures = 0
+        self.next_run_at = 0.0
+        """In monotonic time."""
 
 
-class Duties:
-    """Runs duties in turn while ``may`` says so, each ``sweep`` seconds, or when a task is due."""
+class JobRunner:
+    """Runs jobs in turn every ``interval`` seconds, while ``may_run`` returns True.
+
+    With ``wake_when_task_due`` it wakes earlier if a task's transition time comes first.
+    """
 
     def __init__(
         self,
-        duties: Sequence[Duty],
+        jobs: Sequence[PeriodicJob],
         store: Store,
         clock: Clock,
-        may: Callable[[], bool],
-        sweep: float,
+        may_run: Callable[[], bool],
+        interval: float,
         *,
-        timed: bool = False,
+        wake_when_task_due: bool = False,
     ) -> None:
-        self.counters = {duty.name: DutyCounts() for duty in duties}
-        self._duties = tuple(duties)
+        self.counters = {job.name: JobCounters() for job in jobs}
+        self._jobs = tuple(jobs)
         self._store = store
         self._clock = clock
-        self._may = may
-        self._sweep = sweep
-        self._timed = timed
-        self._loop = Loop("duties", self.step, clock)
+        self._may_run = may_run
+        self._interval = interval
+        self._wake_when_task_due = wake_when_task_due
+        self._loop = BackgroundLoop("duties", self.step, clock)
 
     def start(self) -> None:
         self._loop.start()
 
     def stop(self) -> None:
-        """End; returns once the pass that is under way has ended."""
+        """Stop, and wait for the pass in progress to end."""
         self._loop.stop()
 
     def kick(self) -> None:
-        self._loop.kick()
+        self._loop.wake()
 
     def step(self) -> float:
-        """One pass over all duties that are due; seconds until the next."""
-        if not self._may():
-            return self._sweep
-        worked = [self._run(duty) for duty in self._duties if self._may()]
-        return 0.0 if any(worked) else self._pause()
+        """Run each job that is due once, and return the seconds until the next step."""
+        if not self._may_run():
+            return self._interval
+        work_counts = [self._run_job(job) for job in self._jobs if self._may_run()]
+        return 0.0 if any(work_counts) else self._idle_seconds()
 
-    def _run(self, duty: Duty) -> int:
-        counters = self.counters[duty.name]
-        began = self._clock.monotonic()
-        if began < counters.next_at:
+    def _run_job(self, job: PeriodicJob) -> int:
+        counters = self.counters[job.name]
+        started_at = self._clock.monotonic()
+        if started_at < counters.next_run_at:
             return 0
         counters.passes += 1
         try:
-            done = duty.run(self._store.now())
-        except Exception as error:  # noqa: BLE001  # one duty's failure must not stop the others
-            self._failed(duty, counters, error)
+            work_done = job.run(self._store.now())
+        except Exception as error:  # noqa: BLE001  # one job's failure must not stop the others
+            self._record_failure(job, counters, error)
             return 0
-        counters.failed_in_a_row = 0
-        counters.done += done
-        counters.next_at = began + (0.0 if done else duty.every)
-        return done
+        counters.consecutive_failures = 0
+        counters.work_done += work_done
+        counters.next_run_at = started_at + (0.0 if work_done else job.interval_seconds)
+        return work_done
 
-    def _failed(self, duty: Duty, counters: DutyCounts, error: Exception) -> None:
+    def _record_failure(self, job: PeriodicJob, counters: JobCounters, error: Exception) -> None:
         counters.failures += 1
-        counters.failed_in_a_row += 1
-        pause = doubled(counters.failed_in_a_row, self._sweep, LONGEST_PAUSE)
-        counters.next_at = self._clock.monotonic() + pause
-        extra = {"action": "duty_failed", "duty": duty.name, "pause": pause}
-        _log.warning("A duty failed and will be repeated", extra=extra, exc_info=error)
+        counters.consecutive_failures += 1
+        delay = exponential_delay(
+            counters.consecutive_failures, self._interval, MAX_LOOP_BACKOFF_SECONDS
+        )
+        counters.next_run_at = self._clock.monotonic() + delay
+        extra = {"action": "duty_failed", "duty": job.name, "pause": delay}
+        _log.warning("A periodic job failed and will be retried", extra=extra, exc_info=error)
 
-    def _pause(self) -> float:
-        """Until the earliest time that a task waits for, but no longer than a sweep."""
-        due = self._store.next_due() if self._timed else None
-        left = self._sweep if due is None else due - self._store.now()
-        return min(max(left, self._sweep / 100), self._sweep)
+    def _idle_seconds(self) -> float:
+        """Return the seconds until the next task is due, but at most one interval."""
+        due_at = self._store.next_due_time() if self._wake_when_task_due else None
+        remaining = self._interval if due_at is None else due_at - self._store.now()
+        return min(max(remaining, self._interval / 100), self._interval)
 
 
-class Patience(Generic[K]):
-    """Keeps apart for a while what failed, so that the others need not wait for it."""
+class FailureBackoff(Generic[K]):
+    """Exponential back-off per key, so that an item that keeps failing does not delay the others."""
 
-    def __init__(self, longest: float = LONGEST_REST) -> None:
-        self._longest = longest
-        self._failing: dict[K, tuple[int, float]] = {}
-        """By item: its failures in a row, and the time of the next attempt."""
+    def __init__(self, max_delay: float = MAX_JOB_BACKOFF_SECONDS) -> None:
+        self._max_delay = max_delay
+        self._failures: dict[K, tuple[int, float]] = {}
+        """By key: the number of consecutive failures, and the time of the next attempt."""
 
     def attempt(
         self,
         key: K,
         now: float,
         work: Callable[[], int],
-        complain: Callable[[Exception, float], None],
+        on_failure: Callable[[Exception, float], None],
     ) -> int:
-        """Do the work unless it rests, and return its answer, else 0. ``complain`` is told of failures."""
-        count, again_at = self._failing.get(key, (0, 0.0))
-        if now < again_at:
+        """Call ``work`` and return its result. Return 0 if it raises or the key is backing off.
+
+        ``on_failure`` gets the exception and the seconds until the next attempt.
+        """
+        count, retry_at = self._failures.get(key, (0, 0.0))
+        if now < retry_at:
             return 0
         try:
-            done = work()
-        except Exception as error:  # noqa: BLE001  # whatever it is, the others must go on
-            complain(error, self._failed(key, count, now))
+            result = work()
+        except Exception as error:  # noqa: BLE001  # one item's failure must not stop the others
+            on_failure(error, self._record_failure(key, count, now))
             return 0
-        self._failing.pop(key, None)
-        return done
+        self._failures.pop(key, None)
+        return result
 
-    def rests(self, key: K, now: float) -> bool:
-        """Return whether it is not to be tried yet."""
-        return now < self._failing.get(key, (0, 0.0))[1]
+    def is_backing_off(self, key: K, now: float) -> bool:
+        return now < self._failures.get(key, (0, 0.0))[1]
 
-    def _failed(self, key: K, count: int, now: float) -> float:
-        pause = doubled(count + 1, FIRST_REST, self._longest)
-        self._failing.pop(key, None)  # what failed last is forgotten last
-        self._failing[key] = (count + 1, now + pause)
-        if len(self._failing) > MOST_RESTING:
-            del self._failing[next(iter(self._failing))]
-        return pause
+    def _record_failure(self, key: K, count: int, now: float) -> float:
+        delay = exponential_delay(count + 1, INITIAL_BACKOFF_SECONDS, self._max_delay)
+        self._failures.pop(key, None)  # reinsert at the end, to be evicted last
+        self._failures[key] = (count + 1, now + delay)
+        if len(self._failures) > MAX_BACKOFF_ENTRIES:
+            del self._failures[next(iter(self._failures))]
+        return delay
 
 
-class Uptime:
-    """Since when the judicators could be reached without a break, as a duty sees it.
+class UptimeTracker:
+    """Tracks when the last judicator outage ended, as seen by a periodic job.
 
-    Executors that could not report must not be blamed for it. A duty that comes late follows an
-    outage: of the store, of the leader, of the whole process, or of the machine under it. So a gap
-    of more than ``longest_gap`` seconds between two passes, and the first pass of all, begin a new time.
+    Executors must not be blamed for being unable to report. A late pass indicates an outage of the store,
+    the leader, the process or its host. So the uptime restarts at the first pass, and after a gap of more
+    than ``max_gap`` seconds between two passes.
 
-    >>> uptime = Uptime(longest_gap=7.5)
-    >>> uptime.seen(100.0), uptime.seen(101.0), uptime.seen(200.0), uptime.seen(201.0)
-    (100.0, 100.0, 200.0, 200.0)
+    >>> uptime = UptimeTracker(max_gap=7.5)
+    >>> [uptime.record_pass(now) for now in (100.0, 101.0, 200.0, 201.0)]
+    [100.0, 100.0, 200.0, 200.0]
     """
 
-    def __init__(self, longest_gap: float) -> None:
-        self._longest_gap = longest_gap
-        self._since = 0.0
-        self._last: float | None = None
+    def __init__(self, max_gap: float) -> None:
+        self._max_gap = max_gap
+        self._up_since = 0.0
+        self._last_pass_at: float | None = None
 
-    def seen(self, now: float) -> float:
-        """A pass succeeded; since when there was no break."""
-        if self._last is None or now - self._last > self._longest_gap:
-            self._since = now
-        self._last = now
-        return self._since
+    def record_pass(self, now: float) -> float:
+        """Record a successful pass, and return the time at which the current uptime began."""
+        if self._last_pass_at is None or now - self._last_pass_at > self._max_gap:
+            self._up_since = now
+        self._last_pass_at = now
+        return self._up_since

@@ -1,4 +1,4 @@
-"""Upkeep that nobody waits for: purges old tasks, forgets departed executors and recounts batches."""
+"""Background maintenance: purge old tasks, prune departed executors and recount batches."""
 
 from __future__ import annotations
 
@@ -6,31 +6,29 @@ from contextlib import suppress
 
 from accord import logs
 from accord.core.lifecycle.batch import BatchQuery
-from accord.core.lifecycle.status import Query
-from accord.core.lifecycle.transitioner import purgeable
+from accord.core.lifecycle.status import TaskQuery
+from accord.core.lifecycle.transitioner import is_purgeable
 from accord.core.model.errors import Invalid
 from accord.core.model.policy import Policy
 from accord.core.model.task import Task
-from accord.core.scheduling.reputation import DAY
-from accord.judicator.context import Shared
-from accord.judicator.handlers.executors import ExecutorControl
+from accord.core.scheduling.reputation import DAY_SECONDS
+from accord.judicator.context import JudicatorContext
+from accord.judicator.handlers.executors import ExecutorAdminHandler
 from accord.ports.store import BatchStore, Store
 
-TASKS = 500
-"""Old tasks that one pass looks at."""
-BATCHES = 20
-"""Batches that one pass recounts."""
-AWAY = 30 * DAY
-"""Seconds for which an executor that left is remembered, with its reliability: it may be switched off."""
+PURGE_PAGE_SIZE = 500
+RECOUNT_PAGE_SIZE = 20
+DEPARTED_EXECUTOR_TTL_SECONDS = 30 * DAY_SECONDS
+"""Long, because the machine may only be switched off and should keep its reputation."""
 
-_log = logs.get("duties")
+_log = logs.get_logger("duties")
 
 
-class Purge:
-    """Removes tasks that ended long enough ago (rule D2), a page in a pass. Those of a batch stay with it."""
+class PurgeOldTasks:
+    """Deletes tasks that ended long enough ago (rule D2), one page per pass. Tasks of batches are exempt."""
 
     name = "purge"
-    every = 30.0
+    interval_seconds = 30.0
 
     def __init__(self, store: Store, policy: Policy) -> None:
         self._store = store
@@ -38,60 +36,64 @@ class Purge:
         self._cursor: str | None = None
 
     def run(self, now: float) -> int:
-        """Look at a page of old tasks; how many were removed."""
+        """Check one page of old tasks, and return how many were deleted."""
         if not self._policy.purge_after:
             return 0
-        until = now - self._policy.purge_after
+        cutoff = now - self._policy.purge_after
         page = self._store.search(
-            Query(until=until, oldest_first=True, limit=TASKS, cursor=self._cursor)
+            TaskQuery(until=cutoff, oldest_first=True, limit=PURGE_PAGE_SIZE, cursor=self._cursor)
         )
         self._cursor = page.next
-        found = self._store.get([item.id for item in page.items])
-        gone = [task.id for task in found.values() if self._goes(task, now)]
-        removed = self._store.purge(gone) if gone else 0
-        if removed:
-            _log.info("Old tasks were removed", extra={"action": "purged", "tasks": removed})
-        return removed
+        tasks = self._store.get([item.id for item in page.items])
+        expired_ids = [task.id for task in tasks.values() if self._should_purge(task, now)]
+        removed_count = self._store.purge(expired_ids) if expired_ids else 0
+        if removed_count:
+            _log.info("Old tasks were removed", extra={"action": "purged", "tasks": removed_count})
+        return removed_count
 
-    def _goes(self, task: Task, now: float) -> bool:
-        return task.batch is None and purgeable(task, now, self._policy.purge_after)
+    def _should_purge(self, task: Task, now: float) -> bool:
+        return task.batch is None and is_purgeable(task, now, self._policy.purge_after)
 
 
-class ForgetLeft:
-    """Forgets executors that left long ago: containers have a new name each time."""
+class PruneDepartedExecutors:
+    """Deletes the records of executors that left long ago. Containers get a new name on each start."""
 
     name = "forget_left"
-    every = 3600.0
+    interval_seconds = 3600.0
 
-    def __init__(self, shared: Shared) -> None:
-        self._store = shared.store
-        self._control = ExecutorControl(shared)
+    def __init__(self, context: JudicatorContext) -> None:
+        self._store = context.store
+        self._executor_admin = ExecutorAdminHandler(context)
 
     def run(self, now: float) -> int:
-        """Forget them all; how many."""
-        found = [e.name for e in self._store.executors() if e.left and e.last_report < now - AWAY]
-        for name in found:
+        """Return the number of executors that were due for deletion."""
+        departed = [
+            e.name
+            for e in self._store.executors()
+            if e.left and e.last_report < now - DEPARTED_EXECUTOR_TTL_SECONDS
+        ]
+        for name in departed:
             with suppress(Invalid):  # it has just come back
-                self._control.steer(name, "forget")
-        return len(found)
+                self._executor_admin.steer(name, "forget")
+        return len(departed)
 
 
-class Recount:
-    """Counts the tasks of all batches anew, a few in a pass. A wrong counter is a fault of ours."""
+class RecountBatches:
+    """Recounts the tasks of every batch, one page per pass. A wrong counter indicates a bug."""
 
     name = "recount"
-    every = 30.0
+    interval_seconds = 30.0
 
     def __init__(self, store: BatchStore) -> None:
         self._store = store
         self._cursor: str | None = None
 
-    def run(self, now: float) -> int:  # noqa: ARG002  # part of the duty's shape
-        """Recount a few. It answers 0: the rest can wait for the next pass."""
-        page = self._store.search_batches(BatchQuery(limit=BATCHES, cursor=self._cursor))
-        self._cursor = page[-1][0].id if len(page) == BATCHES else None
+    def run(self, now: float) -> int:  # noqa: ARG002  # required by PeriodicJob
+        """Recount one page. Returns 0, because the rest can wait for the next interval."""
+        page = self._store.search_batches(BatchQuery(limit=RECOUNT_PAGE_SIZE, cursor=self._cursor))
+        self._cursor = page[-1][0].id if len(page) == RECOUNT_PAGE_SIZE else None
         for batch, counters in page:
             if self._store.recount(batch.id):
                 extra = {"action": "recounted", "batch": batch.id, "were": dict(counters.counts)}
-                _log.error("The counters of a batch were wrong and were put right", extra=extra)
+                _log.error("The counters of a batch were wrong and were corrected", extra=extra)
         return 0

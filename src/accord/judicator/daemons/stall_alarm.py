@@ -20,13 +20,13 @@ from accord.core.scheduling.executor import Executor
 from accord.core.scheduling.matching import (
     Queue,
     RequirementClass,
+    accepts_work,
+    pending_since,
     satisfies,
-    takes_work,
-    waits_since,
 )
-from accord.judicator.context import Shared
-from accord.judicator.daemons.periodic import Uptime
-from accord.judicator.scheduler.claims import Quotas
+from accord.judicator.context import JudicatorContext
+from accord.judicator.daemons.periodic import UptimeTracker
+from accord.judicator.scheduler.claims import ClaimQuotas
 
 PATIENCE = 60.0
 """Seconds for which work must have waited, and its executor been idle."""
@@ -37,7 +37,7 @@ CLASSES = 20
 ASKED = 50
 """Executors of which one pass asks what they hold: first those that were idle before."""
 
-_log = logs.get("duties")
+_log = logs.get_logger("duties")
 
 
 class _Idle(NamedTuple):
@@ -51,9 +51,9 @@ class Stalls:
     """See the module's docstring."""
 
     name = "stalls"
-    every = 15.0
+    interval_seconds = 15.0
 
-    def __init__(self, shared: Shared) -> None:
+    def __init__(self, shared: JudicatorContext) -> None:
         self._store = shared.store
         self._executors = shared.executors
         self._reputation = shared.reputation
@@ -62,14 +62,16 @@ class Stalls:
         self._idle: dict[ExecutorName, _Idle] = {}
         self._asked: dict[ExecutorName, float] = {}
         """The time when each was last asked."""
-        self._uptime = Uptime(PATIENCE)
+        self._uptime = UptimeTracker(PATIENCE)
 
     def run(self, now: float) -> int:
         """One pass. Never more to do at once."""
-        if self._uptime.seen(now) == now:  # another has led meanwhile, and what was seen is old
+        if (
+            self._uptime.record_pass(now) == now
+        ):  # another has led meanwhile, and what was seen is old
             self._idle, self._asked = {}, {}
         known = self._executors.all()
-        online = [executor for executor in known if takes_work(executor)]
+        online = [executor for executor in known if accepts_work(executor)]
         waiting = self._waiting(online, now)
         able = {e.name: e for e in online if self._fits(e, waiting)}
         self._idle = {name: idle for name, idle in self._idle.items() if name in able}
@@ -87,7 +89,7 @@ class Stalls:
     ) -> list[tuple[RequirementClass, Task]]:
         """The next task of each class that anybody could do, where it has waited for long."""
         classes: dict[RequirementClass, str] = {}
-        queues = self._storage.sendable(self._store.queues())
+        queues = self._storage.filter_sendable(self._store.queues())
         for key, _ in sorted(queues.items(), key=itemgetter(1)):
             classes.setdefault(Queue.parse(key).needs, key)  # each user has queues of their own
         able = (
@@ -98,8 +100,8 @@ class Stalls:
         return [
             (needs, task)
             for needs, key in islice(able, CLASSES)
-            for task in self._store.claimable([key], 1)
-            if waits_since(task) <= now - PATIENCE
+            for task in self._store.claimable_tasks([key], 1)
+            if pending_since(task) <= now - PATIENCE
         ]
 
     def _fits(self, executor: Executor, waiting: Sequence[tuple[RequirementClass, Task]]) -> bool:
@@ -114,7 +116,7 @@ class Stalls:
     ) -> None:
         name = executor.name
         self._asked[name] = now
-        if self._store.held_by(name) or not self._may_have(executor, waiting, now):
+        if self._store.tasks_held_by(name) or not self._may_have(executor, waiting, now):
             self._idle.pop(name, None)
             return
         since, looks = self._idle.get(name, _Idle(now, 0))
@@ -125,9 +127,9 @@ class Stalls:
     ) -> bool:
         """Return whether it may take one of them. An executor in quarantine has not stalled."""
         slots = executor.info.slots
-        quotas = Quotas(self._store, self._reputation, executor, slots, now)
+        quotas = ClaimQuotas(self._store, self._reputation, executor, slots, now)
         return any(
-            satisfies(executor, needs, self._weakest) and quotas.of(task).left > 0
+            satisfies(executor, needs, self._weakest) and quotas.for_task(task).remaining > 0
             for needs, task in waiting
         )
 
@@ -145,7 +147,7 @@ class Stalls:
             return msgspec.structs.replace(there, stalled_since=since)
 
         try:
-            self._executors.edit(executor.name, change)
+            self._executors.update(executor.name, change)
         except NotFound:  # it was forgotten meanwhile
             return
         if since:

@@ -1,4 +1,4 @@
-"""The sweep over ``transition_time``: deadlines, back-offs, and what a crash left half-way."""
+"""The transitioner: handles deadlines, back-offs, lost executors, and what a crash left unfinished."""
 
 from __future__ import annotations
 
@@ -8,243 +8,271 @@ import msgspec
 
 from accord import logs
 from accord.core.lifecycle.events import Event, Lost, Tick, Unsendable
-from accord.core.lifecycle.transitioner import leaves_at
+from accord.core.lifecycle.transitioner import task_expires_at
 from accord.core.model.errors import AccordError, NotRegistered
 from accord.core.model.ids import ExecutorName, TaskId
-from accord.core.model.replica import JudgingState, ReplicaState
+from accord.core.model.replica import ComparisonState, ReplicaState
 from accord.core.model.task import Task
-from accord.core.scheduling.executor import Executor, ExecutorState, Lease, lost
-from accord.core.scheduling.matching import Forecast, Queue, satisfies, waits_since
-from accord.judicator.context import Shared
-from accord.judicator.daemons.periodic import Uptime
-from accord.judicator.state.dependencies import Dependencies
+from accord.core.scheduling.executor import Executor, ExecutorState, Lease, is_lost
+from accord.core.scheduling.matching import Forecast, Queue, pending_since, satisfies
+from accord.judicator.context import JudicatorContext
+from accord.judicator.daemons.periodic import UptimeTracker
+from accord.judicator.state.dependencies import DependencyTracker
 
-PORTION = 500
-"""Due tasks per pass, so that the other jobs of the loop get their turn."""
-GRACE_PORTION = 10_000
-"""While overdue replicas are left alone they stand at the head of what is due."""
-SETTLED = 60.0
-"""Seconds after which whatever was under way for a lost executor has ended."""
-WAITING = 200
-"""Tasks per page when looking for unsendable ones."""
-ROUNDS = 10
+MAX_DUE_TASKS_PER_PASS = 500
+"""Limited so that the other jobs of the loop get their turn."""
+MAX_DUE_TASKS_DURING_GRACE = 10_000
+"""Larger, because the overdue tasks that are skipped after an outage stay at the head of the list."""
+LOST_EXECUTOR_SETTLE_SECONDS = 60.0
+"""After this long, every claim that was in flight for a lost executor has ended."""
+UNSENDABLE_PAGE_SIZE = 200
+MAX_UNSENDABLE_PAGES = 10
 """Pages per pass, which bounds its cost however long the queue is."""
-GAP = 60.0
-"""Seconds between two passes that speak for an outage."""
+OUTAGE_GAP_SECONDS = 60.0
+"""A longer gap between two passes counts as an outage."""
 
-_log = logs.get("duties")
+_log = logs.get_logger("duties")
 
 
-class Transition:
-    """Looks at every task whose time has come, and deletes those that were to be kept until now. After an
-    outage replicas get one lease more.
+class TransitionDueTasks:
+    """Advances each task whose ``transition_time`` has come, and deletes those whose TTL has expired.
+
+    After an outage, overdue replicas get one more lease.
     """
 
     name = "transition"
-    every = 0.0
+    interval_seconds = 0.0
 
-    def __init__(self, shared: Shared, gap: float, dependencies: Dependencies) -> None:
+    def __init__(
+        self, context: JudicatorContext, outage_gap: float, dependencies: DependencyTracker
+    ) -> None:
         self._dependencies = dependencies
-        self._store = shared.store
-        self._changes = shared.changes
-        self._storage = shared.storage
-        self._uptime = Uptime(gap)
-        self._lease = shared.settings.lease
+        self._store = context.store
+        self._task_updater = context.task_updater
+        self._storage = context.storage
+        self._uptime = UptimeTracker(outage_gap)
+        self._lease = context.settings.lease
         self._grace_until: float | None = None
 
     def run(self, now: float) -> int:
-        """Look at a batch of due tasks; how many of them changed."""
-        due = self._due(now)
+        """Process one page of due tasks, and return how many changed."""
+        due = self._due_tasks(now)
         if not due:
             return 0
-        gone = [task for task in due if leaves_at(task) <= now]
-        if gone:
-            self._storage.release(gone)
-            self._store.purge([task.id for task in gone])
-        stay = {task.id: task for task in due if leaves_at(task) > now}
-        news = self._dependencies.news([*stay.values()])
-        events: dict[TaskId, Sequence[Event]] = {i: (*news.get(i, ()), Tick()) for i in stay}
-        changed = self._changes.many_of([*stay.values()], events)
-        others = (
-            c.task is not None and c.task.version != stay[i].version for i, c in changed.items()
+        expired = [task for task in due if task_expires_at(task) <= now]
+        if expired:
+            self._storage.release_blobs(expired)
+            self._store.purge([task.id for task in expired])
+        retained = {task.id: task for task in due if task_expires_at(task) > now}
+        dependency_events = self._dependencies.poll_ended([*retained.values()])
+        events: dict[TaskId, Sequence[Event]] = {
+            task_id: (*dependency_events.get(task_id, ()), Tick()) for task_id in retained
+        }
+        results = self._task_updater.apply_events_to([*retained.values()], events)
+        was_changed = (
+            result.task is not None and result.task.version != retained[task_id].version
+            for task_id, result in results.items()
         )
-        return len(gone) + sum(others)
+        return len(expired) + sum(was_changed)
 
-    def _due(self, now: float) -> list[Task]:
+    def _due_tasks(self, now: float) -> list[Task]:
         in_grace = self._grace_until is None or now < self._grace_until
-        found = self._store.due(now, GRACE_PORTION if in_grace else PORTION)
-        self._grace_until = self._uptime.seen(now) + self._lease
+        tasks = self._store.due_tasks(
+            now, MAX_DUE_TASKS_DURING_GRACE if in_grace else MAX_DUE_TASKS_PER_PASS
+        )
+        self._grace_until = self._uptime.record_pass(now) + self._lease
         if now >= self._grace_until:
-            return found
-        return [task for task in found if not _overdue(task, now)][:PORTION]
+            return tasks
+        return [task for task in tasks if not _has_overdue_replica(task, now)][
+            :MAX_DUE_TASKS_PER_PASS
+        ]
 
 
-def _overdue(task: Task, now: float) -> bool:
+def _has_overdue_replica(task: Task, now: float) -> bool:
     return any(
         r.state is ReplicaState.IN_PROGRESS and (r.report_deadline or now) < now
         for r in task.replicas
     )
 
 
-class Expire:
-    """Declares executors lost, then ends what they held. An outage of the judicators is no silence."""
+class ExpireExecutors:
+    """Declares silent executors lost and ends their runs. Silence during a judicator outage does not
+    count.
+    """
 
     name = "expire"
-    every = 0.0
+    interval_seconds = 0.0
 
-    def __init__(self, shared: Shared, gap: float) -> None:
-        self._store = shared.store
-        self._changes = shared.changes
-        self._executors = shared.executors
-        self._registrations = shared.registrations
-        self._polls = shared.polls
-        self._lease = Lease(lease=shared.settings.lease, reconnect=shared.settings.reconnect)
-        self._uptime = Uptime(gap)
-        self._looked: dict[tuple[ExecutorName, float], tuple[float, float]] = {}
-        """By name and last report: when it was first and last seen that a lost one holds nothing."""
+    def __init__(self, context: JudicatorContext, outage_gap: float) -> None:
+        self._store = context.store
+        self._task_updater = context.task_updater
+        self._executors = context.executors
+        self._sessions = context.sessions
+        self._polls = context.polls
+        self._lease = Lease(lease=context.settings.lease, reconnect=context.settings.reconnect)
+        self._uptime = UptimeTracker(outage_gap)
+        self._seen_empty_at: dict[tuple[ExecutorName, float], tuple[float, float]] = {}
+        """By name and last report: when a lost executor was first and last seen to hold no runs."""
 
     def run(self, now: float) -> int:
-        """Expire executors; how many were declared lost or still held something."""
-        known = self._executors.refresh()
-        up_since = self._uptime.seen(now)
-        cut_off = frozenset(self._registrations.cut_off())
-        silent = now - self._lease.lease
-        suspects = [e for e in known if e.last_report <= silent or e.info.name in cut_off]
-        gone = [executor for executor in suspects if self._is_lost(executor, up_since, now)]
-        declared = [executor for executor in gone if self._declare(executor)]
-        before = [executor for executor in known if executor.state is ExecutorState.LOST]
-        return len(declared) + self._empty(before + declared, now)
+        """Return the number of executors declared lost plus the number of tasks taken from lost executors."""
+        executors = self._executors.refresh()
+        up_since = self._uptime.record_pass(now)
+        disconnected = frozenset(self._sessions.disconnected_executors())
+        lease_cutoff = now - self._lease.lease
+        suspects = [
+            e for e in executors if e.last_report <= lease_cutoff or e.info.name in disconnected
+        ]
+        expired = [executor for executor in suspects if self._is_lost(executor, up_since, now)]
+        declared = [executor for executor in expired if self._declare_lost(executor)]
+        already_lost = [executor for executor in executors if executor.state is ExecutorState.LOST]
+        return len(declared) + self._end_lost_runs(already_lost + declared, now)
 
-    def run_cut_off(self, now: float) -> int:
-        """End what those held whose connections to this judicator broke; the leader cannot see these."""
-        up_since = self._registrations.up_since = self._uptime.seen(now)
-        known = [self._executors.get(name) for name in self._registrations.cut_off()]
-        gone = [e for e in known if e and self._is_lost(e, up_since, now)]
-        return sum(self._declare(executor) for executor in gone)
+    def expire_disconnected(self, now: float) -> int:
+        """Expire the executors whose connections to this judicator broke, which the leader cannot see."""
+        up_since = self._sessions.up_since = self._uptime.record_pass(now)
+        executors = [self._executors.get(name) for name in self._sessions.disconnected_executors()]
+        expired = [e for e in executors if e and self._is_lost(e, up_since, now)]
+        return sum(self._declare_lost(executor) for executor in expired)
 
     def _is_lost(self, executor: Executor, up_since: float, now: float) -> bool:
         if executor.state is ExecutorState.LOST:
             return False
-        return lost(self._registrations.contact(executor), self._lease, up_since, now)
+        return is_lost(self._sessions.contact(executor), self._lease, up_since, now)
 
-    def _declare(self, executor: Executor) -> bool:
+    def _declare_lost(self, executor: Executor) -> bool:
         registration = executor.info.registration
         try:
-            self._executors.edit(executor.name, lambda there: _lost(there, executor))
-        except _StillThere:
+            self._executors.update(executor.name, lambda stored: _as_lost(stored, executor))
+        except _RegistrationChanged:
             return False
-        self._registrations.lose(executor.name, registration)
-        self._polls.end(executor.name, NotRegistered(executor=executor.name))
+        self._sessions.end_session(executor.name, registration)
+        self._polls.abort(executor.name, NotRegistered(executor=executor.name))
         extra = {"action": "executor_lost", "executor": executor.name, "registration": registration}
-        _log.warning("An executor was not heard of any more and is lost", extra=extra)
+        _log.warning("An executor stopped reporting and was declared lost", extra=extra)
         return True
 
-    def _empty(self, lost_ones: Sequence[Executor], now: float) -> int:
-        """End what these hold that are lost; of how many tasks."""
-        found = {}
-        former, self._looked = self._looked, {}
-        for executor in lost_ones:
-            key = (executor.name, executor.last_report)  # another one where it was back meanwhile
-            first, last = former.get(key, (now, now))
-            if now < first + SETTLED or now >= last + SETTLED:
-                if held := self._store.held_by(executor.name):
-                    found[executor.name] = held
+    def _end_lost_runs(self, lost_executors: Sequence[Executor], now: float) -> int:
+        """End the runs that these lost executors hold, and return the number of tasks."""
+        held_by_executor = {}
+        previous, self._seen_empty_at = self._seen_empty_at, {}
+        for executor in lost_executors:
+            key = (executor.name, executor.last_report)  # changes if the executor came back
+            first_seen, last_seen = previous.get(key, (now, now))
+            # Check on every pass while claims may be in flight, and only occasionally after that.
+            if (
+                now < first_seen + LOST_EXECUTOR_SETTLE_SECONDS
+                or now >= last_seen + LOST_EXECUTOR_SETTLE_SECONDS
+            ):
+                if held := self._store.tasks_held_by(executor.name):
+                    held_by_executor[executor.name] = held
                     continue
-                last = now
-            self._looked[key] = first, last
-        if not found:
+                last_seen = now
+            self._seen_empty_at[key] = first_seen, last_seen
+        if not held_by_executor:
             return 0
-        # Looked at again after that: who came back to another judicator meanwhile may hold what it was
-        # given there. Its own poll tells what it still has.
+        # Check again: an executor that has meanwhile reconnected to another judicator may hold new
+        # work from there. Its own poll reconciles what it still has.
         lost_now = {e.name for e in self._executors.refresh() if e.state is ExecutorState.LOST}
-        ended = 0
-        for name, held in found.items():
+        ended_count = 0
+        for name, held in held_by_executor.items():
             if name in lost_now or self._executors.get(name) is None:
-                events = {task.id: (_lost_there(task, name),) for task in held}
-                ended += len(self._changes.many_of(held, events))
-        return ended
+                events = {task.id: (_lost_event(task, name),) for task in held}
+                ended_count += len(self._task_updater.apply_events_to(held, events))
+        return ended_count
 
 
-def _lost_there(task: Task, name: ExecutorName) -> Lost:
-    """The runs that were seen there, and no later one: it may come back at any moment."""
+def _lost_event(task: Task, name: ExecutorName) -> Lost:
+    """Return an event that names only the runs seen so far, since the executor may return and get new
+    ones.
+    """
     numbers = tuple(
         r.number
         for r in task.replicas
         if r.executor == name and r.state is ReplicaState.IN_PROGRESS
     )
-    run = task.judging
-    judging = run is not None and run.executor == name and run.state is JudgingState.IN_PROGRESS
-    return Lost(executor=name, numbers=numbers, judging=judging)
+    comparison = task.judging
+    holds_comparison = (
+        comparison is not None
+        and comparison.executor == name
+        and comparison.state is ComparisonState.IN_PROGRESS
+    )
+    return Lost(executor=name, numbers=numbers, comparison=holds_comparison)
 
 
-class _StillThere(AccordError):
-    """The executor is in another registration by now."""
+class _RegistrationChanged(AccordError):
+    """The executor has registered again in the meantime."""
 
 
-def _lost(there: Executor | None, seen: Executor) -> Executor:
-    if there is None or there.info.registration != seen.info.registration:
-        raise _StillThere
-    left = there.state is ExecutorState.DRAINING
-    return msgspec.structs.replace(there, state=ExecutorState.LOST, left=left)
+def _as_lost(stored: Executor | None, observed: Executor) -> Executor:
+    if stored is None or stored.info.registration != observed.info.registration:
+        raise _RegistrationChanged
+    has_left = stored.state is ExecutorState.DRAINING
+    return msgspec.structs.replace(stored, state=ExecutorState.LOST, left=has_left)
 
 
 class FailUnsendable:
-    """Fails what has waited for ``Policy.unsendable_after`` without an executor that could run it;
-    a judging run for which nobody comes is done without.
+    """Fails tasks that no executor could run for ``Policy.unsendable_after``; skips such comparison runs.
 
-    An executor counts as able while it is not lost, and, lost, for that long after its last
-    report, or after an outage of the judicators: a task must not fail because the only machine for it
-    is being restarted, nor because everything was off over night. Nor while an app is to start one.
+    A lost executor still counts for that long after its last report, or after a judicator outage. A task
+    must not fail because its only machine is restarting or everything was off overnight. Nor does it fail
+    while an app is about to start an executor for it.
     """
 
     name = "unsendable"
-    every = 10.0
+    interval_seconds = 10.0
 
-    def __init__(self, shared: Shared, forecast: Forecast) -> None:
+    def __init__(self, context: JudicatorContext, forecast: Forecast) -> None:
         self._forecast = forecast
-        self._store = shared.store
-        self._changes = shared.changes
-        self._executors = shared.executors
-        self._policy = shared.policy
-        self._weakest = shared.settings.weakest_isolation
-        self._uptime = Uptime(GAP)
+        self._store = context.store
+        self._task_updater = context.task_updater
+        self._executors = context.executors
+        self._policy = context.policy
+        self._min_isolation = context.settings.weakest_isolation
+        self._uptime = UptimeTracker(OUTAGE_GAP_SECONDS)
 
     def run(self, now: float) -> int:
-        """Fail a batch of unsendable tasks; how many."""
-        before = now - self._policy.unsendable_after
-        just_up = self._uptime.seen(now) > before
+        """Fail one page of unsendable tasks, and return their number."""
+        cutoff = now - self._policy.unsendable_after
+        had_recent_outage = self._uptime.record_pass(now) > cutoff
         orphaned = [*self._store.queues()]
-        for read in (
-            self._executors.recent,
+        for read_executors in (
+            self._executors.refresh_if_stale,
             self._executors.refresh,
-        ):  # one may have come a moment ago
+        ):  # an executor may have just registered
             if orphaned:
-                able = [executor for executor in read() if just_up or _counts(executor, before)]
-                orphaned = [key for key in orphaned if not self._anyone(able, key)]
+                available = [
+                    executor
+                    for executor in read_executors()
+                    if had_recent_outage or _was_recently_alive(executor, cutoff)
+                ]
+                orphaned = [key for key in orphaned if not self._can_any_serve(available, key)]
         expected = self._forecast({Queue.parse(key).needs for key in orphaned}) if orphaned else {}
         orphaned = [key for key in orphaned if Queue.parse(key).needs not in expected]
-        old = self._waiting_since(orphaned, before) if orphaned else []
-        changed = self._changes.many_of(old, {task.id: (_event(task),) for task in old})
-        return sum(c.task is not None and not c.refused for c in changed.values())
+        unsendable = self._pending_since(orphaned, cutoff) if orphaned else []
+        results = self._task_updater.apply_events_to(
+            unsendable, {task.id: (_unsendable_event(task),) for task in unsendable}
+        )
+        return sum(c.task is not None and not c.refusals for c in results.values())
 
-    def _anyone(self, able: list[Executor], key: str) -> bool:
-        needs = Queue.parse(key).needs
-        return any(satisfies(executor, needs, self._weakest) for executor in able)
+    def _can_any_serve(self, executors: list[Executor], queue_key: str) -> bool:
+        requirements = Queue.parse(queue_key).needs
+        return any(satisfies(executor, requirements, self._min_isolation) for executor in executors)
 
-    def _waiting_since(self, queues: list[str], before: float) -> list[Task]:
+    def _pending_since(self, queues: list[str], cutoff: float) -> list[Task]:
         seen: list[TaskId] = []
-        for _ in range(ROUNDS):
-            found = self._store.claimable(queues, WAITING, seen)
-            old = [task for task in found if waits_since(task) <= before]
-            if old or len(found) < WAITING:
-                return old
-            seen += [task.id for task in found]
+        for _ in range(MAX_UNSENDABLE_PAGES):
+            page = self._store.claimable_tasks(queues, UNSENDABLE_PAGE_SIZE, seen)
+            overdue = [task for task in page if pending_since(task) <= cutoff]
+            if overdue or len(page) < UNSENDABLE_PAGE_SIZE:
+                return overdue
+            seen += [task.id for task in page]
         return []
 
 
-def _event(task: Task) -> Unsendable:
-    return Unsendable(judging=task.judging is not None and task.judging.sendable)
+def _unsendable_event(task: Task) -> Unsendable:
+    return Unsendable(comparison=task.judging is not None and task.judging.sendable)
 
 
-def _counts(executor: Executor, before: float) -> bool:
-    return executor.state is not ExecutorState.LOST or executor.last_report > before
+def _was_recently_alive(executor: Executor, cutoff: float) -> bool:
+    return executor.state is not ExecutorState.LOST or executor.last_report > cutoff

@@ -1,7 +1,7 @@
-"""The assimilator ``webhook`` tells another program of the end of a task or batch.
+"""The ``webhook`` assimilator: notifies an HTTP endpoint when a task or batch is done.
 
-A call is a POST as Standard Webhooks has it (standardwebhooks.com), signed with the key of the cluster
-(``v1a``, Ed25519). It goes only to addresses that the administrator allowed.
+Each delivery is a POST that follows Standard Webhooks (standardwebhooks.com), signed with the cluster's
+key (``v1a``, Ed25519). Only URLs that the administrator has allowed are called.
 """
 
 from __future__ import annotations
@@ -18,72 +18,78 @@ import requests
 from accord import __version__, logs
 from accord.clock import format_timestamp
 from accord.core.model.errors import Invalid, Unavailable
-from accord.judicator.daemons.periodic import Patience
-from accord.ports.assimilator import Ending
+from accord.judicator.daemons.periodic import FailureBackoff
+from accord.ports.assimilator import TaskCompletion
 from accord.ports.clock import Clock
 from accord.ports.nodes import Signer
 
-NAME = "webhook"
-TIMEOUT = 5.0
-"""Seconds to connect, and again to wait for the answer."""
-GIVEN_UP = 3 * 86400.0
-"""Seconds after the end of a task or batch from which on nobody is called any more."""
-_GONE = 410
+WEBHOOK_ASSIMILATOR = "webhook"
+HTTP_TIMEOUT_SECONDS = 5.0
+"""Applies to connecting, and again to waiting for the response."""
+MAX_DELIVERY_AGE_SECONDS = 3 * 86400.0
+"""Delivery is abandoned this long after the task or batch ended."""
+_HTTP_GONE = 410
 
-_log = logs.get("judicator")
+_log = logs.get_logger("judicator")
 
 
-class Webhook:
-    """See the module's docstring. ``allowed`` has the beginnings of addresses."""
+class WebhookAssimilator:
+    """Delivers signed webhooks to URLs under one of ``allowed_prefixes``."""
 
-    def __init__(self, signer: Signer, clock: Clock, allowed: Sequence[str]) -> None:
+    def __init__(self, signer: Signer, clock: Clock, allowed_prefixes: Sequence[str]) -> None:
         self._signer = signer
         self._clock = clock
-        self._allowed = [urlsplit(one) for one in allowed]
-        self._patience: Patience[str] = Patience()
-        """Of hosts that did not answer, so that nobody waits for each call to them."""
+        self._allowed_prefixes = [urlsplit(prefix) for prefix in allowed_prefixes]
+        self._backoff: FailureBackoff[str] = FailureBackoff()
+        """For unreachable hosts, so that each delivery to them does not wait for a timeout."""
 
     def check(self, options: Mapping[str, str]) -> None:
-        """Raise Invalid for an address that is not allowed, or another option."""
+        """Raise Invalid for a URL that is not allowed, or an unknown option."""
         if options.keys() != {"url"}:
             raise Invalid("A webhook has one option, url.", field="on_finish")
-        if not self._may_call(options["url"]):
+        if not self._is_allowed(options["url"]):
             raise Invalid(
-                "Webhooks to this address are not allowed. Ask the administrator to add it to "
+                "Webhooks to this URL are not allowed. Ask the administrator to add it to "
                 "judicator.webhooks.",
                 field="on_finish",
             )
 
-    def _may_call(self, url: str) -> bool:
+    def _is_allowed(self, url: str) -> bool:
         try:
-            asked = urlsplit(url)
-            return url.isprintable() and any(_is_below(asked, one) for one in self._allowed)
-        except ValueError:  # no address at all
+            parts = urlsplit(url)
+            return url.isprintable() and any(
+                _is_under_prefix(parts, prefix) for prefix in self._allowed_prefixes
+            )
+        except ValueError:  # malformed URL
             return False
 
-    def assimilate(self, ending: Ending) -> None:
-        """Tell of the end of a task. Raises Unavailable where the call is to be repeated."""
-        ended = ending.task.done_time or 0.0
-        self.call(ending.options["url"], ending.token, ended, "task.done", ending.result)
+    def assimilate(self, completion: TaskCompletion) -> None:
+        """Deliver ``task.done``. Raises Unavailable if the delivery should be retried."""
+        ended_at = completion.task.done_time or 0.0
+        self.deliver(
+            completion.options["url"], completion.token, ended_at, "task.done", completion.result
+        )
 
-    def call(self, url: str, token: str, ended: float, kind: str, data: Mapping[str, Any]) -> None:
-        """Call an address. Raises Unavailable where that is to be repeated."""
+    def deliver(
+        self, url: str, token: str, ended_at: float, event_type: str, data: Mapping[str, Any]
+    ) -> None:
+        """Post one event to a URL. Raises Unavailable if the delivery should be retried."""
         now = self._clock.now()
-        if now > ended + GIVEN_UP or not self._may_call(url):
+        if now > ended_at + MAX_DELIVERY_AGE_SECONDS or not self._is_allowed(url):
             extra = {"action": "webhook_given_up", "url": url, "token": token}
-            _log.warning("A webhook was given up", extra=extra)
+            _log.warning("A webhook delivery was abandoned", extra=extra)
             return
         body = msgspec.json.encode(
-            {"type": kind, "timestamp": format_timestamp(ended), "data": data}
+            {"type": event_type, "timestamp": format_timestamp(ended_at), "data": data}
         )
-        post = partial(self._post, url, body, self._headers(token, int(now), body))
+        post = partial(self._post, url, body, self._signed_headers(token, int(now), body))
         host = urlsplit(url).netloc
-        status = self._patience.attempt(host, now, post, partial(_complain, host))
-        # a bad answer says nothing of the other addresses there, which may be those of others
-        if not 200 <= status < 300 and status != _GONE:
-            raise Unavailable(f"{host} did not take the webhook: {status or 'no answer'}.")
+        status = self._backoff.attempt(host, now, post, partial(_log_failure, host))
+        # An error status does not back off the host: its other URLs may work, and belong to other users.
+        if not 200 <= status < 300 and status != _HTTP_GONE:
+            raise Unavailable(f"{host} did not accept the webhook: {status or 'no response'}.")
 
-    def _headers(self, token: str, now: int, body: bytes) -> dict[str, str]:
+    def _signed_headers(self, token: str, now: int, body: bytes) -> dict[str, str]:
         signature = self._signer.sign(f"{token}.{now}.".encode() + body)
         return {
             "Content-Type": "application/json",
@@ -95,41 +101,41 @@ class Webhook:
 
     def _post(self, url: str, body: bytes, headers: Mapping[str, str]) -> int:
         with requests.Session() as session:
-            session.trust_env = False  # no proxy and no password of this machine
+            session.trust_env = False  # ignore this host's proxy settings and .netrc
             response = session.post(
                 url,
                 data=body,
                 headers=headers,
-                timeout=TIMEOUT,
-                allow_redirects=False,  # which may lead to an address that is not allowed
-                stream=True,  # nobody reads the answer
+                timeout=HTTP_TIMEOUT_SECONDS,
+                allow_redirects=False,  # a redirect could bypass the allowlist
+                stream=True,  # do not download the response body
             )
         return response.status_code
 
 
-def _is_below(asked: SplitResult, allowed: SplitResult) -> bool:
-    """Return whether an address is the allowed one, or one below it.
+def _is_under_prefix(url: SplitResult, prefix: SplitResult) -> bool:
+    """Return whether a URL equals the prefix or lies below it.
 
     >>> hooks = urlsplit("https://example.org/hooks/")
-    >>> [_is_below(urlsplit(f"https://{one}"), hooks) for one in
+    >>> [_is_under_prefix(urlsplit(f"https://{url}"), hooks) for url in
     ...  ("example.org/hooks/a?b", "example.org/hooks", "example.org/hooks/../a", "example.org:444/hooks/")]
     [True, True, False, False]
     """
-    path, top = unquote(asked.path), allowed.path.rstrip("/")
+    path, prefix_path = unquote(url.path), prefix.path.rstrip("/")
     return (
-        (asked.scheme, asked.hostname, _port(asked))
-        == (allowed.scheme, allowed.hostname, _port(allowed))
-        and asked.username is None
+        (url.scheme, url.hostname, _effective_port(url))
+        == (prefix.scheme, prefix.hostname, _effective_port(prefix))
+        and url.username is None
         and "\\" not in path
         and not {".", ".."}.intersection(path.split("/"))
-        and f"{path}/".startswith(f"{top}/")
+        and f"{path}/".startswith(f"{prefix_path}/")
     )
 
 
-def _port(address: SplitResult) -> int | None:
-    return address.port or {"https": 443, "http": 80}.get(address.scheme)
+def _effective_port(url: SplitResult) -> int | None:
+    return url.port or {"https": 443, "http": 80}.get(url.scheme)
 
 
-def _complain(host: str, error: Exception, pause: float) -> None:
-    extra = {"action": "webhook_failed", "host": host, "pause": pause, "why": str(error)}
-    _log.warning("A webhook failed and is called again", extra=extra)
+def _log_failure(host: str, error: Exception, delay: float) -> None:
+    extra = {"action": "webhook_failed", "host": host, "pause": delay, "why": str(error)}
+    _log.warning("A webhook failed and will be retried", extra=extra)

@@ -1,7 +1,7 @@
-"""The work generator, and what else is due about batches: cancel, retry, conclude, purge.
+"""The work generator, and the other background steps of batches: cancel, retry, conclude, purge.
 
-Each pass does one portion for every batch that is due. A portion is one commit of the batch and its tasks,
-so the next pass goes on exactly there.
+Each pass processes one page of every batch that is due. The batch and that page's tasks are written in one
+commit, so the next pass resumes exactly there.
 """
 
 from __future__ import annotations
@@ -13,351 +13,378 @@ import msgspec
 
 from accord import logs
 from accord.core.lifecycle.batch import (
-    RETRIED,
-    SILENCE,
+    RETRYABLE_STATUSES,
+    SUBMISSION_IDLE_TIMEOUT_SECONDS,
     Batch,
+    BatchCounters,
     BatchStep,
-    Counters,
     batch_blobs,
     next_step,
     status_of_batch,
 )
 from accord.core.lifecycle.events import CancelRequested, Replaced
-from accord.core.lifecycle.state_machine import Origin
-from accord.core.lifecycle.status import OPEN, Query, Status, done
+from accord.core.lifecycle.state_machine import TaskOrigin
+from accord.core.lifecycle.status import OPEN_STATUSES, Status, TaskQuery, is_done
 from accord.core.model.errors import Corrupt
-from accord.core.model.ids import BatchId, TaskId, finisher, may_follow, member, successor
-from accord.core.model.parameters import Rows, at, inner_size
+from accord.core.model.ids import (
+    BatchId,
+    TaskId,
+    batch_task_id,
+    has_next_attempt_id,
+    next_attempt_id,
+    reduce_task_id,
+)
+from accord.core.model.parameters import TableAxis, inner_size, parameters_at
 from accord.core.model.result import Content
 from accord.core.model.spec import Assimilation
 from accord.core.model.task import NewTask, Scalar, Task
-from accord.judicator.context import Shared
-from accord.judicator.daemons.periodic import Patience
-from accord.judicator.daemons.webhook import Webhook
-from accord.judicator.handlers.result_export import Archive
-from accord.judicator.handlers.tasks import Adding, retried
-from accord.judicator.state.dependencies import Dependencies
+from accord.judicator.context import JudicatorContext
+from accord.judicator.daemons.periodic import FailureBackoff
+from accord.judicator.daemons.webhook import WebhookAssimilator
+from accord.judicator.handlers.result_export import ResultsArchive
+from accord.judicator.handlers.tasks import TaskFactory, copy_for_retry
+from accord.judicator.state.dependencies import DependencyTracker
 from accord.ports.assimilator import Assimilator
-from accord.ports.blobs import Blobs
+from accord.ports.blobs import BlobStore
 from accord.ports.store import TaskStore
 
-PORTION = 500
-"""Tasks of one batch in one step, so that none keeps the others waiting."""
-PAGE = 200
-"""AdvanceBatches that are looked at together."""
-STALE_EVERY = 60.0
+MAX_TASKS_PER_STEP = 500
+"""Limited so that no batch delays the others."""
+BATCH_PAGE_SIZE = 200
+STALE_CHECK_INTERVAL_SECONDS = 60.0
 
-_CANCELLABLE = tuple(s for s in Status if s in OPEN and s is not Status.CANCELLING)
-_RETRIED = tuple(s for s in Status if s in RETRIED)
+_CANCELLABLE_STATUSES = tuple(
+    s for s in Status if s in OPEN_STATUSES and s is not Status.CANCELLING
+)
+_RETRYABLE_STATUSES = tuple(s for s in Status if s in RETRYABLE_STATUSES)
 _replace = msgspec.structs.replace
-_log = logs.get("duties")
-_decoder = msgspec.json.Decoder(list[Scalar])
+_log = logs.get_logger("duties")
+_row_decoder = msgspec.json.Decoder(list[Scalar])
 
 
 class AdvanceBatches:
-    """See the module's docstring."""
+    """Performs the next step of every batch that is due."""
 
     name = "batches"
-    every = 0.0
+    interval_seconds = 0.0
 
     def __init__(
         self,
-        shared: Shared,
-        adding: Adding,
-        dependencies: Dependencies,
-        finishing: Callable[[], None],
+        context: JudicatorContext,
+        task_factory: TaskFactory,
+        dependencies: DependencyTracker,
+        wake_finalizer: Callable[[], None],
     ) -> None:
         self._dependencies = dependencies
-        self._finishing = finishing
-        """Called where a finishing task is due, which is another duty's affair."""
-        self._store = shared.store
-        self._changes = shared.changes
-        self._adding = adding
-        self._executors = shared.executors
-        self._storage = shared.storage
-        self._blobs = shared.blobs
-        self._sweep = SweepValues(shared.blobs)
-        self._patience: Patience[BatchId] = Patience()
-        self._retried_up_to: dict[BatchId, tuple[float, TaskId]] = {}
-        """Up to where the tasks of a batch were searched for failed ones, in the retry of that time."""
-        self._stale_at = 0.0
-        self._steps: dict[BatchStep, Callable[[Batch, Counters, float], int]] = {
+        self._wake_finalizer = wake_finalizer
+        """Called when a reduce task or webhook is due, which ``FinalizeBatches`` handles."""
+        self._store = context.store
+        self._task_updater = context.task_updater
+        self._task_factory = task_factory
+        self._executors = context.executors
+        self._storage = context.storage
+        self._blobs = context.blobs
+        self._sweep_reader = SweepReader(context.blobs)
+        self._backoff: FailureBackoff[BatchId] = FailureBackoff()
+        self._retry_cursors: dict[BatchId, tuple[float, TaskId]] = {}
+        """By batch: the time of the current retry request, and the last task scanned for it."""
+        self._next_stale_check_at = 0.0
+        self._steps: dict[BatchStep, Callable[[Batch, BatchCounters, float], int]] = {
             BatchStep.GENERATE: self._generate,
             BatchStep.CANCEL: self._cancel,
             BatchStep.RETRY: self._retry,
-            BatchStep.CONCLUDE: self._conclude,
-            BatchStep.TELL: self._tell,
+            BatchStep.MARK_DONE: self._conclude,
+            BatchStep.NOTIFY_DEPENDENTS: self._notify_dependents,
             BatchStep.PURGE: self._purge,
         }
 
     def run(self, now: float) -> int:
-        """Do one portion of what is due for each batch; how many steps did something."""
-        worked = self._close_stale(now)
-        after: BatchId | None = None
+        """Perform one step for each due batch, and return how many steps made progress."""
+        progress_count = self._close_stale(now)
+        cursor: BatchId | None = None
         while True:
-            due = self._store.due_batches(PAGE, after)
-            worked += sum(self._attempt(batch, counters, now) > 0 for batch, counters in due)
-            if len(due) < PAGE:
-                return worked
-            after = due[-1][0].id
+            due = self._store.due_batches(BATCH_PAGE_SIZE, cursor)
+            progress_count += sum(
+                self._step_with_backoff(batch, counters, now) > 0 for batch, counters in due
+            )
+            if len(due) < BATCH_PAGE_SIZE:
+                return progress_count
+            cursor = due[-1][0].id
 
-    def _attempt(self, batch: Batch, counters: Counters, now: float) -> int:
-        work = partial(self._do, batch, counters, now)
-        return self._patience.attempt(batch.id, now, work, partial(complain, batch))
+    def _step_with_backoff(self, batch: Batch, counters: BatchCounters, now: float) -> int:
+        work = partial(self._run_next_step, batch, counters, now)
+        return self._backoff.attempt(batch.id, now, work, partial(_log_batch_failure, batch))
 
-    def _do(self, batch: Batch, counters: Counters, now: float) -> int:
-        step = next_step(batch, counters, finished=finished(self._store, batch))
-        if step in {BatchStep.FINISH, BatchStep.CALL}:
-            self._finishing()
+    def _run_next_step(self, batch: Batch, counters: BatchCounters, now: float) -> int:
+        step = next_step(batch, counters, reduce_done=is_reduce_task_done(self._store, batch))
+        if step in {BatchStep.REDUCE, BatchStep.CALL_ASSIMILATOR}:
+            self._wake_finalizer()
         work = self._steps.get(step)
         return work(batch, counters, now) if work else 0
 
-    # -- the steps: each says how much it did --------------------------------------------
+    # -- steps; each returns the amount of work ------------------------------------------
 
-    def _generate(self, batch: Batch, counters: Counters, now: float) -> int:
-        """The next tasks of a template, up to its cushion, in the commit that notes them."""
-        if batch.template is None or not self._storage.has_room(batch.user):
+    def _generate(self, batch: Batch, counters: BatchCounters, now: float) -> int:
+        """Create the next tasks of a template, up to the batch's cushion, in one commit with its counter."""
+        if batch.template is None or not self._storage.has_capacity(batch.user):
             return 0
         template = batch.template
-        wanted = min(batch.cushion - counters.waiting, batch.total - batch.taken, PORTION)
-        values, offset = self._sweep.portion(batch, wanted)
+        count = min(batch.cushion - counters.pending, batch.total - batch.taken, MAX_TASKS_PER_STEP)
+        values, offset = self._sweep_reader.next_values(batch, count)
         tasks = [
-            self._adding.filled(template, v, member(batch.id, batch.taken + n), now, batch.id)
-            for n, v in enumerate(values)
+            self._task_factory.from_template(
+                template, parameters, batch_task_id(batch.id, batch.taken + index), now, batch.id
+            )
+            for index, parameters in enumerate(values)
         ]
-        noted = _replace(batch, taken=batch.taken + len(tasks), row_offset=offset, changed=now)
-        return len(tasks) if self._store.add_to_batch(noted, tasks) else 0
+        updated = _replace(batch, taken=batch.taken + len(tasks), row_offset=offset, changed=now)
+        return len(tasks) if self._store.add_to_batch(updated, tasks) else 0
 
-    def _cancel(self, batch: Batch, _counters: Counters, _now: float) -> int:
-        tasks = self._store.batch_tasks(batch.id, _CANCELLABLE, None, PORTION)
+    def _cancel(self, batch: Batch, _counters: BatchCounters, _now: float) -> int:
+        tasks = self._store.batch_tasks(batch.id, _CANCELLABLE_STATUSES, None, MAX_TASKS_PER_STEP)
         if batch.finish_task is not None:
-            finish = self._store.get([batch.finish_task])
-            tasks += [t for t in finish.values() if not done(t) and not t.cancel_requested_at]
+            reduce_tasks = self._store.get([batch.finish_task])
+            tasks += [
+                t for t in reduce_tasks.values() if not is_done(t) and not t.cancel_requested_at
+            ]
         return self._cancel_tasks(tasks)
 
     def _cancel_tasks(self, tasks: Sequence[Task]) -> int:
-        event = CancelRequested(alive=self._executors.alive())
-        changed = self._changes.many_of(tasks, {task.id: (event,) for task in tasks})
-        return sum(not c.refused for c in changed.values())
+        event = CancelRequested(alive=self._executors.live_registrations())
+        results = self._task_updater.apply_events_to(tasks, {task.id: (event,) for task in tasks})
+        return sum(not c.refusals for c in results.values())
 
-    def _retry(self, batch: Batch, _counters: Counters, now: float) -> int:
-        """Make failed tasks anew, each beside the one whose place it takes; then that one gives
-        way. A crash between the two leaves both, until this comes by again: the new one's id
-        follows from the old one's, so it is not made twice.
+    def _retry(self, batch: Batch, _counters: BatchCounters, now: float) -> int:
+        """Create a new attempt for each failed task, then mark the old one as replaced.
+
+        A crash in between leaves both until the next pass. The new id is derived from the old one, so no
+        attempt is created twice.
         """
-        self._stop_former_finish(batch)
-        if not self._storage.has_room(batch.user):
+        self._cancel_previous_reduce_task(batch)
+        if not self._storage.has_capacity(batch.user):
             return 0
-        before = batch.retry_before or 0.0
-        which, last = self._retried_up_to.get(batch.id, (before, None))
-        after = last if which == before else None
-        tasks = self._store.batch_tasks(batch.id, _RETRIED, after, PORTION)
+        requested_at = batch.retry_before or 0.0
+        cursor_requested_at, last_id = self._retry_cursors.get(batch.id, (requested_at, None))
+        cursor = last_id if cursor_requested_at == requested_at else None
+        tasks = self._store.batch_tasks(batch.id, _RETRYABLE_STATUSES, cursor, MAX_TASKS_PER_STEP)
         if not tasks:
-            self._retried_up_to.pop(batch.id, None)
+            self._retry_cursors.pop(batch.id, None)
             return self._store.apply_batches([_replace(batch, retry_before=None)]).count(True)
-        old = [t for t in tasks if (t.done_time or 0.0) <= before and may_follow(t.id)]
-        if old and not self._store.add_to_batch(
-            _replace(batch, changed=now), [self._anew(batch, task, now) for task in old]
+        to_retry = [
+            t for t in tasks if (t.done_time or 0.0) <= requested_at and has_next_attempt_id(t.id)
+        ]
+        if to_retry and not self._store.add_to_batch(
+            _replace(batch, changed=now), [self._make_retry(batch, task, now) for task in to_retry]
         ):
             return 0
-        events = {task.id: (Replaced(by=successor(task.id)),) for task in old}
-        if len(self._changes.many_of(old, events)) == len(old):  # else these come by again
-            self._retried_up_to[batch.id] = (before, tasks[-1].id)
+        events = {task.id: (Replaced(by=next_attempt_id(task.id)),) for task in to_retry}
+        if len(self._task_updater.apply_events_to(to_retry, events)) == len(
+            to_retry
+        ):  # otherwise the next pass repeats this page
+            self._retry_cursors[batch.id] = (requested_at, tasks[-1].id)
         return len(tasks)
 
-    def _stop_former_finish(self, batch: Batch) -> None:
-        """A finishing task that still runs tells of results that are made anew."""
+    def _cancel_previous_reduce_task(self, batch: Batch) -> None:
+        """Cancel a reduce task that is still running on the results that the retry replaces."""
         if batch.finish_round:
-            former = self._store.get([finisher(batch.id, batch.finish_round - 1)])
-            self._cancel_tasks([task for task in former.values() if not done(task)])
+            previous = self._store.get([reduce_task_id(batch.id, batch.finish_round - 1)])
+            self._cancel_tasks([task for task in previous.values() if not is_done(task)])
 
-    def _anew(self, batch: Batch, task: Task, now: float) -> Task:
-        id_ = successor(task.id)
+    def _make_retry(self, batch: Batch, task: Task, now: float) -> Task:
+        retry_id = next_attempt_id(task.id)
         if batch.template is None:
-            origin = Origin(batch=batch.id)
-            return self._adding.made(retried(task, task.id), id_, now, origin)
+            origin = TaskOrigin(batch=batch.id)
+            return self._task_factory.create(copy_for_retry(task, task.id), retry_id, now, origin)
         template = _replace(batch.template, retry_of=task.id)
-        return self._adding.filled(template, task.parameters, id_, now, batch.id)
+        return self._task_factory.from_template(template, task.parameters, retry_id, now, batch.id)
 
-    def _conclude(self, batch: Batch, counters: Counters, now: float) -> int:
-        won = self._store.apply_batches([_replace(batch, done=now)])[0]
-        if won:
+    def _conclude(self, batch: Batch, counters: BatchCounters, now: float) -> int:
+        is_stored = self._store.apply_batches([_replace(batch, done=now)])[0]
+        if is_stored:
             extra = {"action": "batch_done", "batch": batch.id, "tasks": counters.done}
             _log.info("A batch is done", extra=extra)
-        return int(won)
+        return int(is_stored)
 
-    def _tell(self, batch: Batch, counters: Counters, _now: float) -> int:
-        if self._dependencies.tell_of_batch(batch, counters):
+    def _notify_dependents(self, batch: Batch, counters: BatchCounters, _now: float) -> int:
+        if self._dependencies.notify_batch_dependents(batch, counters):
             self._store.apply_batches([_replace(batch, awaited=False)])
         return 1
 
-    def _purge(self, batch: Batch, _counters: Counters, now: float) -> int:
-        tasks = self._store.batch_tasks(batch.id, (), None, PORTION) or self._others(batch)
+    def _purge(self, batch: Batch, _counters: BatchCounters, now: float) -> int:
+        tasks = self._store.batch_tasks(
+            batch.id, (), None, MAX_TASKS_PER_STEP
+        ) or self._uncounted_tasks(batch)
         if tasks:
-            # those that wait for the others are told first
-            told = [task for task in tasks if not task.awaited]
-            self._storage.release(told)
-            return self._store.purge([task.id for task in told])
+            # A task with dependents stays until they have been notified.
+            purgeable = [task for task in tasks if not task.awaited]
+            self._storage.release_blobs(purgeable)
+            return self._store.purge([task.id for task in purgeable])
         files = dict.fromkeys(batch_blobs(batch), batch.created)
-        self._blobs.release(files, batch.user, self._storage.let_go(now))
+        self._blobs.release(files, batch.user, self._storage.release_timestamp(now))
         return int(self._store.purge_batch(batch.id))
 
-    def _others(self, batch: Batch) -> list[Task]:
-        """Return what no longer counts in it: tasks that gave way to others, and finishing tasks."""
-        first = member(batch.id, 0)
+    def _uncounted_tasks(self, batch: Batch) -> list[Task]:
+        """Return the batch's tasks that its counters exclude: replaced attempts and reduce tasks."""
+        first_id = batch_task_id(batch.id, 0)
         page = self._store.search(
-            Query(user=batch.user, cursor=first, oldest_first=True, limit=PORTION)
+            TaskQuery(user=batch.user, cursor=first_id, oldest_first=True, limit=MAX_TASKS_PER_STEP)
         )
-        found = self._store.get([first, *(item.id for item in page.items)])
-        return [task for task in found.values() if batch.id in (task.batch, task.finishes)]
+        tasks = self._store.get([first_id, *(item.id for item in page.items)])
+        return [task for task in tasks.values() if batch.id in (task.batch, task.finishes)]
 
     def _close_stale(self, now: float) -> int:
-        """Close what a submission that broke off left open, and nobody came back for."""
-        if now < self._stale_at:
+        """Close batches that an interrupted submission left open and never resumed."""
+        if now < self._next_stale_check_at:
             return 0
-        self._stale_at = now + STALE_EVERY
-        stale = self._store.stale_batches(now - SILENCE, PAGE)
+        self._next_stale_check_at = now + STALE_CHECK_INTERVAL_SECONDS
+        stale = self._store.stale_batches(now - SUBMISSION_IDLE_TIMEOUT_SECONDS, BATCH_PAGE_SIZE)
         closed = [_replace(batch, closed=now, broken_off=True) for batch in stale]
         return self._store.apply_batches(closed).count(True) if closed else 0
 
 
-def complain(batch: Batch, error: Exception, pause: float) -> None:
-    extra = {"action": "batch_failed", "batch": batch.id, "pause": pause}
-    _log.warning("A batch cannot go on and is tried again", extra=extra, exc_info=error)
+def _log_batch_failure(batch: Batch, error: Exception, delay: float) -> None:
+    extra = {"action": "batch_failed", "batch": batch.id, "pause": delay}
+    _log.warning("A batch step failed and will be retried", extra=extra, exc_info=error)
 
 
-def finished(store: TaskStore, batch: Batch) -> bool:
-    """Return whether its finishing task, if there is one, is done or was purged."""
+def is_reduce_task_done(store: TaskStore, batch: Batch) -> bool:
+    """Return whether the batch has a reduce task that is done or was purged."""
     if batch.finish_task is None:
         return False
     task = store.get([batch.finish_task]).get(batch.finish_task)
-    return task is None or done(task)
+    return task is None or is_done(task)
 
 
-class SweepValues:
-    """The values of a sweep, place after place. The batch's document notes where the next row begins."""
+class SweepReader:
+    """Reads the parameter values of a sweep in order. The batch stores the offset of the next table row."""
 
-    def __init__(self, blobs: Blobs) -> None:
+    def __init__(self, blobs: BlobStore) -> None:
         self._blobs = blobs
 
-    def portion(self, batch: Batch, wanted: int) -> tuple[list[Mapping[str, Scalar]], int]:
-        """Return the values of the next places, and the next row's offset. Raises Corrupt, NotFound."""
-        axes, first = batch.axes, batch.taken
-        table = axes[0] if axes and isinstance(axes[0], Rows) else None
+    def next_values(self, batch: Batch, count: int) -> tuple[list[Mapping[str, Scalar]], int]:
+        """Return the next ``count`` parameter sets and the new row offset. Raises Corrupt or NotFound."""
+        axes, first_index = batch.axes, batch.taken
+        table = axes[0] if axes and isinstance(axes[0], TableAxis) else None
         if table is None:
-            return [at(axes, n) for n in range(first, first + wanted)], 0
-        found: list[Mapping[str, Scalar]] = []
-        offset, each = batch.row_offset, inner_size(axes)
-        for row, length in self._rows(table.rows, offset):
-            while len(found) < wanted:
-                found.append(at(axes, first + len(found), row))
-                if (first + len(found)) % each == 0:
+            return [parameters_at(axes, n) for n in range(first_index, first_index + count)], 0
+        values: list[Mapping[str, Scalar]] = []
+        offset, tasks_per_row = batch.row_offset, inner_size(axes)
+        for row, length in self._read_rows(table.rows, offset):
+            while len(values) < count:
+                values.append(parameters_at(axes, first_index + len(values), row))
+                if (first_index + len(values)) % tasks_per_row == 0:
                     offset += length
                     break
-            if len(found) >= wanted:
-                return found, offset
+            if len(values) >= count:
+                return values, offset
         raise Corrupt("The table of a batch has fewer rows than it should.")
 
-    def _rows(self, content: Content, offset: int) -> Iterator[tuple[Sequence[Scalar], int]]:
-        """The rows from there on, each with the bytes that it takes."""
-        for line in self._lines(content, offset):
-            yield _decoder.decode(line), len(line)
+    def _read_rows(self, content: Content, offset: int) -> Iterator[tuple[Sequence[Scalar], int]]:
+        """Yield the rows from ``offset`` on, each with its length in bytes."""
+        for line in self._read_lines(content, offset):
+            yield _row_decoder.decode(line), len(line)
 
-    def _lines(self, content: Content, offset: int) -> Iterator[bytes]:
+    def _read_lines(self, content: Content, offset: int) -> Iterator[bytes]:
         rest = b""
-        for chunk in self._chunks(content, offset):
+        for chunk in self._read_chunks(content, offset):
             *lines, rest = (rest + chunk).split(b"\n")
             yield from (line + b"\n" for line in lines)
         if rest:
             yield rest
 
-    def _chunks(self, content: Content, offset: int) -> Iterator[bytes]:
+    def _read_chunks(self, content: Content, offset: int) -> Iterator[bytes]:
         if content.inline is not None:
             yield content.inline[offset:]
         else:
             yield from self._blobs.read(content.digest, offset)
 
 
-class SubmitFinishing:
-    """Finishing tasks, and webhooks of batches.
+class FinalizeBatches:
+    """Submits the reduce tasks of batches, and delivers their webhooks.
 
-    When all tasks of a batch are done, their results are gathered and its finishing task is submitted with
-    them.
-    The task is stored in the commit that notes it in the batch's document: a batch that was cancelled or
-    retried while its results were gathered gets none of these.
-
-    ``most_bytes`` bounds the data of one finishing task, as does half
-    of its disk limit.
+    When all tasks of a batch are done, their results are archived and passed to its reduce task as data.
+    That task is stored in one commit with the batch, so a batch that was cancelled or retried meanwhile
+    does not get it. The archive is limited to ``max_bytes``, and to half of the reduce task's disk limit.
     """
 
     name = "finish"
-    every = 0.0
+    interval_seconds = 0.0
 
     def __init__(
-        self, shared: Shared, adding: Adding, most_bytes: int, handlers: Mapping[str, Assimilator]
+        self,
+        context: JudicatorContext,
+        task_factory: TaskFactory,
+        max_bytes: int,
+        assimilators: Mapping[str, Assimilator],
     ) -> None:
-        self._handlers = handlers
-        self._store = shared.store
-        self._blobs = shared.blobs
-        self._storage = shared.storage
-        self._adding = adding
-        self._most_bytes = most_bytes
-        self._patience: Patience[BatchId] = Patience()
+        self._assimilators = assimilators
+        self._store = context.store
+        self._blobs = context.blobs
+        self._storage = context.storage
+        self._task_factory = task_factory
+        self._max_bytes = max_bytes
+        self._backoff: FailureBackoff[BatchId] = FailureBackoff()
 
     def run(self, now: float) -> int:
-        """Submit the finishing tasks that are due; how many."""
+        """Handle the reduce tasks and webhooks that are due, and return their number."""
         submitted = 0
-        after: BatchId | None = None
+        cursor: BatchId | None = None
         while True:
-            due = self._store.due_batches(PAGE, after)
-            submitted += sum(self._attempt(batch, counters, now) for batch, counters in due)
-            if len(due) < PAGE:
+            due = self._store.due_batches(BATCH_PAGE_SIZE, cursor)
+            submitted += sum(
+                self._step_with_backoff(batch, counters, now) for batch, counters in due
+            )
+            if len(due) < BATCH_PAGE_SIZE:
                 return submitted
-            after = due[-1][0].id
+            cursor = due[-1][0].id
 
-    def _attempt(self, batch: Batch, counters: Counters, now: float) -> int:
-        step = next_step(batch, counters, finished=finished(self._store, batch))
-        if step is BatchStep.CALL and batch.on_finish is not None:
-            work = partial(self._call, batch, counters, batch.on_finish)
-        elif step is BatchStep.FINISH and batch.finish and not self._storage.held(batch.user):
-            work = partial(self._finish, batch, batch.finish)
+    def _step_with_backoff(self, batch: Batch, counters: BatchCounters, now: float) -> int:
+        step = next_step(batch, counters, reduce_done=is_reduce_task_done(self._store, batch))
+        if step is BatchStep.CALL_ASSIMILATOR and batch.on_finish is not None:
+            work = partial(self._deliver_webhook, batch, counters, batch.on_finish)
+        elif (
+            step is BatchStep.REDUCE and batch.finish and not self._storage.hold_reason(batch.user)
+        ):
+            work = partial(self._submit_reduce_task, batch, batch.finish)
         else:
             return 0
-        return self._patience.attempt(batch.id, now, work, partial(complain, batch))
+        return self._backoff.attempt(batch.id, now, work, partial(_log_batch_failure, batch))
 
-    def _call(self, batch: Batch, counters: Counters, wish: Assimilation) -> int:
-        """Tell the handler of the end of a batch. It may be told again after a crash, by the same token."""
-        handler = self._handlers.get(wish.handler)
-        if isinstance(handler, Webhook):
-            told = {name: getattr(batch, name) for name in ("id", "name", "labels", "total")}
-            told |= {"status": status_of_batch(batch, counters), "counts": counters.counts}
-            ended = batch.done or 0.0
-            token = f"{batch.id}-{ended:.0f}"
-            handler.call(wish.options["url"], token, ended, "batch.done", told)
+    def _deliver_webhook(
+        self, batch: Batch, counters: BatchCounters, assimilation: Assimilation
+    ) -> int:
+        """Deliver ``batch.done``. After a crash it may be delivered again, with the same token."""
+        handler = self._assimilators.get(assimilation.handler)
+        if isinstance(handler, WebhookAssimilator):
+            payload = {name: getattr(batch, name) for name in ("id", "name", "labels", "total")}
+            payload |= {"status": status_of_batch(batch, counters), "counts": counters.counts}
+            ended_at = batch.done or 0.0
+            token = f"{batch.id}-{ended_at:.0f}"
+            handler.deliver(assimilation.options["url"], token, ended_at, "batch.done", payload)
         return self._store.apply_batches([_replace(batch, told=True)]).count(True)
 
-    def _finish(self, batch: Batch, finish: NewTask) -> int:
-        data, omitted = self._gather(batch, finish)
-        task = self._made(batch, finish, data)
-        noted = _replace(batch, finish_task=task.id, omitted=omitted)
-        if not self._store.add_to_batch(noted, [task]):
+    def _submit_reduce_task(self, batch: Batch, reduce_task: NewTask) -> int:
+        data, omitted = self._archive_results(batch, reduce_task)
+        task = self._create_reduce_task(batch, reduce_task, data)
+        updated = _replace(batch, finish_task=task.id, omitted=omitted)
+        if not self._store.add_to_batch(updated, [task]):
             return 0
         extra = {"action": "finishing", "batch": batch.id, "task": task.id, "bytes": data.size}
-        _log.info("The finishing task of a batch was submitted", extra=extra)
+        _log.info("The reduce task of a batch was submitted", extra=extra)
         return 1
 
-    def _gather(self, batch: Batch, finish: NewTask) -> tuple[Content, int]:
-        room = min(self._most_bytes, finish.spec.execute.limits.disk // 2)
-        archive = Archive(self._store, self._blobs, batch, room)
-        digest, size = self._blobs.put(archive.chunks(), finish.user)
+    def _archive_results(self, batch: Batch, reduce_task: NewTask) -> tuple[Content, int]:
+        max_bytes = min(self._max_bytes, reduce_task.spec.execute.limits.disk // 2)
+        archive = ResultsArchive(self._store, self._blobs, batch, max_bytes)
+        digest, size = self._blobs.put(archive.chunks(), reduce_task.user)
         return Content(digest=digest, size=size), archive.omitted
 
-    def _made(self, batch: Batch, finish: NewTask, data: Content) -> Task:
-        new = _replace(
-            finish,
-            name=finish.name or f"finish {batch.name or batch.id}",
-            spec=_replace(finish.spec, data=data),
+    def _create_reduce_task(self, batch: Batch, reduce_task: NewTask, data: Content) -> Task:
+        new_task = _replace(
+            reduce_task,
+            name=reduce_task.name or f"finish {batch.name or batch.id}",
+            spec=_replace(reduce_task.spec, data=data),
         )
-        id_ = finisher(batch.id, batch.finish_round)
+        task_id = reduce_task_id(batch.id, batch.finish_round)
         now = self._store.now()  # gathering may have taken long
-        return self._adding.made(new, id_, now, Origin(finishes=batch.id))
+        return self._task_factory.create(new_task, task_id, now, TaskOrigin(finishes=batch.id))

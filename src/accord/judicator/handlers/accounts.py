@@ -21,38 +21,44 @@ class AccountHandler(AccountCalls):
         self._store = store
         self._check_token = check_token
 
-    def authenticate(self, hash_: str) -> Token | None:
-        token = self._store.token_by_hash(hash_)
-        if token is None or not token.alive(self._store.now()):
+    def authenticate(self, token_hash: str) -> Token | None:
+        token = self._store.token_by_hash(token_hash)
+        if token is None or not token.is_valid(self._store.now()):
             return None
         return self._check_token(token)
 
     def put_token(self, token: Token) -> None:
-        ids.name(token.user, "user")
-        ids.digest(token.hash)
+        ids.validate_name(token.user, "user")
+        ids.parse_digest(token.hash)
         self._store.put_token(token, User(name=token.user, created=self._store.now()))
 
     def tokens(self) -> list[Token]:
         return self._store.tokens()
 
-    def accounts(self, text: str, limit: int) -> Accounts:
-        found = [one for one in self._store.users() if text.lower() in one.name.lower()]
-        names, now = {one.name for one in found[:limit]}, self._store.now()
-        alive = (one for one in self._store.tokens() if one.user in names and one.alive(now))
+    def accounts(self, substring: str, limit: int) -> Accounts:
+        matches = [item for item in self._store.users() if substring.lower() in item.name.lower()]
+        names, now = {item.name for item in matches[:limit]}, self._store.now()
+        valid_tokens = (
+            item for item in self._store.tokens() if item.user in names and item.is_valid(now)
+        )
         return Accounts(
-            users=tuple(found[:limit]),
-            tokens=tuple(msgspec.structs.replace(one, hash="") for one in alive),
-            more=len(found) > limit,
+            users=tuple(matches[:limit]),
+            tokens=tuple(msgspec.structs.replace(item, hash="") for item in valid_tokens),
+            more=len(matches) > limit,
         )
 
     def set_quotas(self, user: User) -> None:
-        ids.name(user.name, "user")
-        known = (one.created for one in self._store.users() if one.name == user.name)
+        ids.validate_name(user.name, "user")
+        creation_times = (
+            existing.created for existing in self._store.users() if existing.name == user.name
+        )
         user.check()
-        self._store.put_user(msgspec.structs.replace(user, created=next(known, self._store.now())))
+        self._store.put_user(
+            msgspec.structs.replace(user, created=next(creation_times, self._store.now()))
+        )
 
-    def revoke_token(self, id_: TokenId) -> None:
-        token = self._store.token_by_id(id_)
+    def revoke_token(self, token_id: TokenId) -> None:
+        token = self._store.token_by_id(token_id)
         if token is None:
             raise NotFound("There is no such token. List the users again.")
         if token.revoked is None:

@@ -1,6 +1,6 @@
-"""Batches as users see them: create, extend, read, cancel, retry, purge.
+"""The remote calls for batches: create, extend, read, cancel, retry, purge.
 
-``daemons.work_generator`` finds what follows from a change: tasks to generate, cancel or submit again.
+``daemons.work_generator`` does the work that follows: it generates, cancels or resubmits the tasks.
 """
 
 from __future__ import annotations
@@ -9,405 +9,454 @@ from collections.abc import Callable, Iterable, Sequence
 
 import msgspec
 
-from accord.core.grading.redaction import teaches
+from accord.core.grading.redaction import is_problem_author
 from accord.core.lifecycle.admission import check_batch
 from accord.core.lifecycle.batch import (
-    RETRIED,
+    RETRYABLE_STATUSES,
     Batch,
+    BatchCounters,
     BatchPage,
     BatchQuery,
     BatchSource,
     BatchStatus,
     BatchView,
-    Counters,
     NewBatch,
     explain_batch,
     status_of_batch,
 )
 from accord.core.lifecycle.events import Replaced
-from accord.core.lifecycle.state_machine import Origin
-from accord.core.lifecycle.status import Status, done, status_of
-from accord.core.model.dependencies import holder
+from accord.core.lifecycle.state_machine import TaskOrigin
+from accord.core.lifecycle.status import Status, is_done, status_of
+from accord.core.model.dependencies import dependency_holder
 from accord.core.model.errors import AlreadyDone, Invalid, KeyReused, NotDone, NotFound, Unavailable
 from accord.core.model.ids import (
-    MOST_ATTEMPTS,
+    MAX_ATTEMPTS_PER_INDEX,
     BatchId,
     TaskId,
-    may_follow,
-    member,
-    successor,
-    task_id,
+    batch_task_id,
+    has_next_attempt_id,
+    next_attempt_id,
+    parse_task_id,
 )
 from accord.core.model.parameters import check_axes, grid_size
-from accord.core.model.serialization import finite
+from accord.core.model.serialization import finite_or_zero
 from accord.core.model.task import NewTask, Task
-from accord.judicator.context import Shared
-from accord.judicator.handlers.result_export import encoded, line_of
-from accord.judicator.handlers.task_reader import LONGEST_WAIT
-from accord.judicator.handlers.tasks import Adding, same
-from accord.judicator.state.versioned import attempts
-from accord.ports.clock import Ids
-from accord.ports.judicator import BatchCalls, Results
+from accord.judicator.context import JudicatorContext
+from accord.judicator.handlers.result_export import encode_record, result_record
+from accord.judicator.handlers.task_reader import MAX_WAIT_SECONDS
+from accord.judicator.handlers.tasks import TaskFactory, is_same_submission
+from accord.judicator.state.versioned import cas_attempts
+from accord.ports.clock import IdGenerator
+from accord.ports.judicator import BatchCalls, ResultsPage
 
-MOST_TASKS = 100_000_000
-"""Tasks of one batch."""
-FOLLOWERS = 10
-"""Tasks that wait for a batch of which its view tells."""
-RESULTS_BYTES = 4 << 20
-"""Lines of one answer are cut off here, well below a frame of the wire."""
+MAX_TASKS_PER_BATCH = 100_000_000
+MAX_LISTED_DEPENDENTS = 10
+"""A batch's view lists at most this many of the tasks that depend on it."""
+MAX_RESULTS_PAGE_BYTES = 4 << 20
+"""Well below the size limit of an RPC frame."""
 
 _replace = msgspec.structs.replace
 
 
-class BatchService(BatchCalls):
-    """See the module's docstring."""
+class BatchHandler(BatchCalls):
+    """Handles the remote calls for batches."""
 
-    def __init__(self, shared: Shared, ids: Ids, adding: Adding) -> None:
-        self._store = shared.store
-        self._changes = shared.changes
-        self._blobs = shared.blobs
-        self._storage = shared.storage
+    def __init__(
+        self, context: JudicatorContext, ids: IdGenerator, task_factory: TaskFactory
+    ) -> None:
+        self._store = context.store
+        self._task_updater = context.task_updater
+        self._blobs = context.blobs
+        self._storage = context.storage
         self._ids = ids
-        self._adding = adding
-        self._watchers = shared.watchers
+        self._task_factory = task_factory
+        self._watchers = context.watchers
 
-    # -- making --------------------------------------------------------------------------
+    # -- creating ------------------------------------------------------------------------
 
-    def create_batch(self, new: NewBatch) -> Batch:
-        self._check(new)
-        self._storage.check(new.user)
+    def create_batch(self, new_batch: NewBatch) -> Batch:
+        self._validate_new_batch(new_batch)
+        self._storage.check_capacity(new_batch.user)
         now = self._store.now()
-        fields = {name: getattr(new, name) for name in NewBatch.__struct_fields__}
-        whole = new.source is BatchSource.TEMPLATE
+        fields = {name: getattr(new_batch, name) for name in NewBatch.__struct_fields__}
+        is_template = new_batch.source is BatchSource.TEMPLATE
         batch = Batch(
-            id=self._ids.batch(now),
+            id=self._ids.new_batch_id(now),
             created=now,
             changed=now,
-            total=grid_size(new.axes) if whole else 0,
-            closed=now if whole else None,
+            total=grid_size(new_batch.axes) if is_template else 0,
+            closed=now if is_template else None,
             **fields,
         )
-        there = self._store.put_batch(batch)
-        if there.purging:
+        stored = self._store.put_batch(batch)
+        if stored.purging:
             raise Unavailable("The batch with this key is being deleted. Try again in a moment.")
-        if there.id != batch.id and (there.source, there.fingerprint) != (
-            new.source,
-            new.fingerprint,
+        if stored.id != batch.id and (stored.source, stored.fingerprint) != (
+            new_batch.source,
+            new_batch.fingerprint,
         ):
             raise KeyReused(
                 "This idempotency key was used for another batch. Use a new key for a new batch.",
-                key=new.key,
-                id=there.id,
+                key=new_batch.key,
+                id=stored.id,
             )
-        return there
+        return stored
 
-    def _check(self, new: NewBatch) -> None:
-        check_batch(new)
-        if (new.source is BatchSource.TEMPLATE) != (new.template is not None):
+    def _validate_new_batch(self, new_batch: NewBatch) -> None:
+        check_batch(new_batch)
+        if (new_batch.source is BatchSource.TEMPLATE) != (new_batch.template is not None):
             raise Invalid(
-                "A template comes with the source template, and only then.", field="template"
+                "A template is required if the source is 'template', and not allowed otherwise.",
+                field="template",
             )
-        check_axes(new.axes)
-        size = grid_size(new.axes)
-        if size > MOST_TASKS:
+        check_axes(new_batch.axes)
+        task_count = grid_size(new_batch.axes)
+        if task_count > MAX_TASKS_PER_BATCH:
             raise Invalid(
-                f"These parameters make {size:,} tasks; a batch has at most {MOST_TASKS:,}.",
+                f"These parameters make {task_count:,} tasks; a batch has at most {MAX_TASKS_PER_BATCH:,}.",
                 field="parameters",
             )
-        for one in (new.template, new.finish):
-            if one is not None:
-                self._check_own(one, new)
-        if new.finish is not None and new.finish.spec.data is not None:
+        for new_task in (new_batch.template, new_batch.finish):
+            if new_task is not None:
+                self._validate_batch_task(new_task, new_batch)
+        if new_batch.finish is not None and new_batch.finish.spec.data is not None:
             raise Invalid(
-                "A finishing task gets the results in data/, so it cannot have other data.",
+                "A reduce task gets the results in data/, so it cannot have other data.",
                 field="finish.data",
             )
-        self._adding.check_rows(new.axes, new.user)
-        if new.on_finish is not None:
-            self._adding.check_handler(new.on_finish)
+        self._task_factory.validate_tables(new_batch.axes, new_batch.user)
+        if new_batch.on_finish is not None:
+            self._task_factory.validate_assimilation(new_batch.on_finish)
 
-    def _check_own(self, one: NewTask, new: NewBatch) -> None:
-        self._adding.check(one)
-        if one.user != new.user:
-            raise Invalid("The tasks of a batch are its owner's.", field="user")
-        if one.key is not None:
-            raise Invalid("A task of a batch has no key of its own.", field="key")
+    def _validate_batch_task(self, new_task: NewTask, new_batch: NewBatch) -> None:
+        self._task_factory.validate(new_task)
+        if new_task.user != new_batch.user:
+            raise Invalid("All tasks of a batch must belong to the batch's owner.", field="user")
+        if new_task.key is not None:
+            raise Invalid("A task in a batch cannot have its own idempotency key.", field="key")
 
-    def extend_batch(self, id_: BatchId, at: int, tasks: Sequence[NewTask], close: bool) -> Batch:  # noqa: FBT001  # the port's
-        self._adding.check_all(tasks)
-        for number, task in enumerate(tasks):
+    def extend_batch(
+        self,
+        batch_id: BatchId,
+        start_index: int,
+        tasks: Sequence[NewTask],
+        close: bool,  # noqa: FBT001  # the port's signature
+    ) -> Batch:
+        self._task_factory.admit_all(tasks)
+        for index, task in enumerate(tasks):
             if task.key is not None:
-                raise Invalid("A task of a batch has no key of its own.", field="key", index=number)
+                raise Invalid(
+                    "A task in a batch cannot have its own idempotency key.",
+                    field="key",
+                    index=index,
+                )
 
-        def extended(batch: Batch) -> tuple[Batch, Sequence[Task]]:
-            return self._extended(batch, at, tasks, close=close)
+        def extend(batch: Batch) -> tuple[Batch, Sequence[Task]]:
+            return self._plan_extension(batch, start_index, tasks, close=close)
 
-        return self._change(id_, extended)
+        return self._update_batch(batch_id, extend)
 
-    def _extended(
+    def _plan_extension(
         self, batch: Batch, at: int, tasks: Sequence[NewTask], *, close: bool
     ) -> tuple[Batch, Sequence[Task]]:
-        if any(task.user != batch.user and not teaches(batch.user, task) for task in tasks):
-            raise Invalid("The tasks of a batch are its owner's.", field="user")
-        first = batch.total if at < 0 else at
-        if first > batch.total:
+        """Return the extended batch and its new tasks. Tasks at existing indexes are repeats of a request."""
+        if any(
+            task.user != batch.user and not is_problem_author(batch.user, task) for task in tasks
+        ):
+            raise Invalid("All tasks of a batch must belong to the batch's owner.", field="user")
+        first_index = batch.total if at < 0 else at
+        if first_index > batch.total:
             raise Invalid(
-                f"The batch has {batch.total} tasks; the next goes to place {batch.total}, not {first}.",
+                f"The batch has {batch.total} tasks, so the next index is {batch.total}, not "
+                f"{first_index}.",
                 field="at",
             )
-        there = min(len(tasks), batch.total - first)
-        self._check_same(batch, first, tasks[:there])
-        fresh = tasks[there:]
-        if fresh and batch.closed is not None:
+        repeated_count = min(len(tasks), batch.total - first_index)
+        self._check_repeated_tasks(batch, first_index, tasks[:repeated_count])
+        new_tasks = tasks[repeated_count:]
+        if new_tasks and batch.closed is not None:
             raise AlreadyDone(
                 "The batch is closed, so no tasks can be added. Submit them as a new batch.",
                 id=batch.id,
             )
-        return self._with(batch, fresh, close=close)
+        return self._append_tasks(batch, new_tasks, close=close)
 
-    def _with(
-        self, batch: Batch, fresh: Sequence[NewTask], *, close: bool
+    def _append_tasks(
+        self, batch: Batch, new_tasks: Sequence[NewTask], *, close: bool
     ) -> tuple[Batch, Sequence[Task]]:
         closing = close and batch.closed is None
-        if not fresh and not closing:
+        if not new_tasks and not closing:
             return batch, ()
         now = self._store.now()
-        total = batch.total + len(fresh)
-        if total > MOST_TASKS:
-            raise Invalid(f"A batch has at most {MOST_TASKS:,} tasks.", field="tasks")
-        made = [
-            self._adding.made(one, member(batch.id, batch.total + n), now, Origin(batch=batch.id))
-            for n, one in enumerate(fresh)
+        total = batch.total + len(new_tasks)
+        if total > MAX_TASKS_PER_BATCH:
+            raise Invalid(f"A batch has at most {MAX_TASKS_PER_BATCH:,} tasks.", field="tasks")
+        tasks = [
+            self._task_factory.create(
+                new_task,
+                batch_task_id(batch.id, batch.total + offset),
+                now,
+                TaskOrigin(batch=batch.id),
+            )
+            for offset, new_task in enumerate(new_tasks)
         ]
-        closed = now if closing else batch.closed
-        return _replace(batch, total=total, taken=total, changed=now, closed=closed), made
+        closed_at = now if closing else batch.closed
+        return _replace(batch, total=total, taken=total, changed=now, closed=closed_at), tasks
 
-    def _check_same(self, batch: Batch, first: int, tasks: Sequence[NewTask]) -> None:
-        """Check that repeated tasks equal those that are there. Purged ones are not compared."""
-        ids = [member(batch.id, first + n) for n in range(len(tasks))]
-        found = self._store.get(ids) if ids else {}
-        for number, (id_, one) in enumerate(zip(ids, tasks, strict=True)):
-            there = found.get(id_)
-            if there is not None and not same(one, there):
+    def _check_repeated_tasks(
+        self, batch: Batch, first_index: int, tasks: Sequence[NewTask]
+    ) -> None:
+        """Raise KeyReused unless the repeated tasks equal the stored ones. Purged tasks are not compared."""
+        task_ids = [batch_task_id(batch.id, first_index + n) for n in range(len(tasks))]
+        stored_tasks = self._store.get(task_ids) if task_ids else {}
+        for offset, (id_, new_task) in enumerate(zip(task_ids, tasks, strict=True)):
+            stored = stored_tasks.get(id_)
+            if stored is not None and not is_same_submission(new_task, stored):
                 raise KeyReused(
-                    f"Place {first + number} of the batch has another task. Send the same tasks as "
-                    "before, or submit a new batch.",
-                    id=there.id,
-                    index=number,
+                    f"The batch has a different task at index {first_index + offset}. Send the same "
+                    "tasks as before, or submit a new batch.",
+                    id=stored.id,
+                    index=offset,
                 )
 
     # -- reading -------------------------------------------------------------------------
 
-    def batch(self, id_: BatchId, wait: float = 0.0) -> BatchView:
-        if finite(wait) <= 0:
-            return self._view(*self._find(id_))
-        with self._watchers.watch(id_, min(wait, LONGEST_WAIT)) as watch:
+    def batch(self, batch_id: BatchId, wait: float = 0.0) -> BatchView:
+        if finite_or_zero(wait) <= 0:
+            return self._build_view(*self._get_batch(batch_id))
+        with self._watchers.watch(batch_id, min(wait, MAX_WAIT_SECONDS)) as watch:
             while True:
-                batch, counters = self._find(id_)
+                batch, counters = self._get_batch(batch_id)
                 if batch.done is not None or not watch.wait():
-                    return self._view(batch, counters)
+                    return self._build_view(batch, counters)
 
-    def _find(self, id_: BatchId) -> tuple[Batch, Counters]:
-        found = self._store.batches([id_]).get(id_)
-        if found is None or found[0].purging:
-            raise NotFound(f"There is no batch {id_}.", id=id_)
-        return found
+    def _get_batch(self, batch_id: BatchId) -> tuple[Batch, BatchCounters]:
+        entry = self._store.batches([batch_id]).get(batch_id)
+        if entry is None or entry[0].purging:
+            raise NotFound(f"There is no batch {batch_id}.", id=batch_id)
+        return entry
 
-    def _view(self, batch: Batch, counters: Counters) -> BatchView:
-        finish = self._finish_status(batch)
-        view = _view(batch, counters, self._store.now(), finish)
+    def _build_view(self, batch: Batch, counters: BatchCounters) -> BatchView:
+        reduce_status = self._reduce_task_status(batch)
+        view = _make_view(batch, counters, self._store.now(), reduce_status)
         if batch.awaited:
-            waiting = self._store.held_by(holder(batch.id), FOLLOWERS)
-            view = _replace(view, followers=tuple(task.id for task in waiting))
-        return self._explained(view)
+            dependents = self._store.tasks_held_by(
+                dependency_holder(batch.id), MAX_LISTED_DEPENDENTS
+            )
+            view = _replace(view, followers=tuple(task.id for task in dependents))
+        return self._add_explanation(view)
 
-    def _explained(self, view: BatchView) -> BatchView:
-        batch, why = view.batch, explain_batch(view)
-        waits = batch.done is None and batch.taken < batch.total
-        if waits and not self._storage.has_room(batch.user):
-            why += " No more tasks are created until there is room for them: accord storage"
-        return _replace(view, why=why)
+    def _add_explanation(self, view: BatchView) -> BatchView:
+        batch, explanation = view.batch, explain_batch(view)
+        has_tasks_to_generate = batch.done is None and batch.taken < batch.total
+        if has_tasks_to_generate and not self._storage.has_capacity(batch.user):
+            explanation += " No more tasks are created until storage is available: accord storage"
+        return _replace(view, why=explanation)
 
-    def _finish_status(self, batch: Batch) -> Status | None:
-        return self._finish_statuses([batch]).get(batch.id)
+    def _reduce_task_status(self, batch: Batch) -> Status | None:
+        return self._reduce_task_statuses([batch]).get(batch.id)
 
-    def _finish_statuses(self, batches: Iterable[Batch]) -> dict[BatchId, Status]:
-        places = {batch.finish_task: batch.id for batch in batches if batch.finish_task}
-        found = self._store.get(list(places)) if places else {}
-        return {places[id_]: status_of(task) for id_, task in found.items()}
+    def _reduce_task_statuses(self, batches: Iterable[Batch]) -> dict[BatchId, Status]:
+        batch_by_task = {batch.finish_task: batch.id for batch in batches if batch.finish_task}
+        tasks = self._store.get(list(batch_by_task)) if batch_by_task else {}
+        return {batch_by_task[id_]: status_of(task) for id_, task in tasks.items()}
 
     def batches(self, query: BatchQuery) -> BatchPage:
         if not 1 <= query.limit <= 1000:
             raise Invalid("limit must lie between 1 and 1000.", field="limit")
-        if query.cursor is not None and task_id(query.cursor) != query.cursor:
+        if query.cursor is not None and parse_task_id(query.cursor) != query.cursor:
             raise Invalid("cursor must come from an earlier page.", field="cursor")
-        found = self._store.search_batches(_replace(query, limit=query.limit + 1))
+        entries = self._store.search_batches(_replace(query, limit=query.limit + 1))
         now = self._store.now()
-        shown = found[: query.limit]
-        there = [(batch, counters) for batch, counters in shown if not batch.purging]
-        ends = self._finish_statuses(batch for batch, _ in there)
-        views = [_view(batch, counters, now, ends.get(batch.id)) for batch, counters in there]
+        page = entries[: query.limit]
+        visible = [(batch, counters) for batch, counters in page if not batch.purging]
+        reduce_statuses = self._reduce_task_statuses(batch for batch, _ in visible)
+        views = [
+            _make_view(batch, counters, now, reduce_statuses.get(batch.id))
+            for batch, counters in visible
+        ]
         return BatchPage(
-            items=tuple(map(self._explained, views)),
-            next=shown[-1][0].id if len(found) > query.limit else None,
+            items=tuple(map(self._add_explanation, views)),
+            next=page[-1][0].id if len(entries) > query.limit else None,
         )
 
-    def results(self, id_: BatchId, cursor: str, limit: int) -> Results:
-        if cursor and task_id(cursor) != cursor:
+    def results(self, batch_id: BatchId, cursor: str, limit: int) -> ResultsPage:
+        if cursor and parse_task_id(cursor) != cursor:
             raise Invalid("cursor must come from earlier results.", field="cursor")
-        self._find(id_)
-        wanted = max(1, min(limit, 100))
-        tasks = self._store.batch_tasks(id_, (), TaskId(cursor) if cursor else None, wanted)
+        self._get_batch(batch_id)
+        page_size = max(1, min(limit, 100))
+        tasks = self._store.batch_tasks(batch_id, (), TaskId(cursor) if cursor else None, page_size)
         lines: list[bytes] = []
-        room = RESULTS_BYTES
+        remaining_bytes = MAX_RESULTS_PAGE_BYTES
         for task in tasks:
-            lines.append(encoded(line_of(task, self._blobs)))
-            room -= len(lines[-1])
-            if room <= 0:
+            lines.append(encode_record(result_record(task, self._blobs)))
+            remaining_bytes -= len(lines[-1])
+            if remaining_bytes <= 0:
                 break
-        whole = len(lines) == len(tasks) < wanted
-        return Results(
-            lines=tuple(lines), next=None if whole or not lines else tasks[len(lines) - 1].id
+        is_last_page = len(lines) == len(tasks) < page_size
+        return ResultsPage(
+            lines=tuple(lines), next=None if is_last_page or not lines else tasks[len(lines) - 1].id
         )
 
-    # -- changing ------------------------------------------------------------------------
+    # -- updating ------------------------------------------------------------------------
 
-    def cancel_batch(self, id_: BatchId) -> BatchView:
+    def cancel_batch(self, batch_id: BatchId) -> BatchView:
 
-        def cancelled(batch: Batch) -> tuple[Batch, Sequence[Task]]:
+        def request_cancel(batch: Batch) -> tuple[Batch, Sequence[Task]]:
             if batch.cancel_requested_at is not None:
                 return batch, ()
             if batch.done is not None:
-                raise AlreadyDone("The batch is already done, so it cannot be cancelled.", id=id_)
+                raise AlreadyDone(
+                    "The batch is already done, so it cannot be cancelled.", id=batch_id
+                )
             now = self._store.now()
-            closed = batch.closed or now
-            return _replace(batch, cancel_requested_at=now, closed=closed, retry_before=None), ()
+            closed_at = batch.closed or now
+            return _replace(batch, cancel_requested_at=now, closed=closed_at, retry_before=None), ()
 
-        self._change(id_, cancelled)
-        return self.batch(id_)
+        self._update_batch(batch_id, request_cancel)
+        return self.batch(batch_id)
 
-    def retry_batch(self, id_: BatchId) -> BatchView:
-        counters = self._find(id_)[1]
+    def retry_batch(self, batch_id: BatchId) -> BatchView:
+        counters = self._get_batch(batch_id)[1]
 
-        def retried(batch: Batch) -> tuple[Batch, Sequence[Task]]:
+        def request_retry(batch: Batch) -> tuple[Batch, Sequence[Task]]:
             status = status_of_batch(batch, counters)
             if status is BatchStatus.CANCELLING:
                 raise NotDone(
                     "The batch is being cancelled. Wait until it is cancelled, then retry it.",
-                    id=id_,
+                    id=batch_id,
                     status=status,
                 )
-            if batch.retry_before is not None or not self._has_failed(batch, counters):
+            if batch.retry_before is not None or not self._has_retryable_tasks(batch, counters):
                 return batch, ()
-            _check_rounds(batch)
-            self._storage.check(batch.user)
-            return _again(batch, self._store.now()), ()
+            _check_reduce_attempts(batch)
+            self._storage.check_capacity(batch.user)
+            return _reset_for_retry(batch, self._store.now()), ()
 
-        self._change(id_, retried)
-        return self.batch(id_)
+        self._update_batch(batch_id, request_retry)
+        return self.batch(batch_id)
 
-    def replace_tasks(self, id_: BatchId, tasks: Sequence[NewTask]) -> BatchView:
-        """See the port."""
-        self._adding.check_all(tasks)
-        if any(other.id == id_ for one in tasks for other in one.spec.after):
+    def replace_tasks(self, batch_id: BatchId, tasks: Sequence[NewTask]) -> BatchView:
+        self._task_factory.admit_all(tasks)
+        if any(dependency.id == batch_id for task in tasks for dependency in task.spec.after):
             raise Invalid("A task cannot wait for its own batch.", field="after")
-        found = self._store.get([one.retry_of for one in tasks if one.retry_of])
-        pairs = [(_former(found.get(one.retry_of or TaskId("")), id_), one) for one in tasks]
+        originals = self._store.get([task.retry_of for task in tasks if task.retry_of])
+        pairs = [
+            (_require_replaceable(originals.get(task.retry_of or TaskId("")), batch_id), task)
+            for task in tasks
+        ]
         now = self._store.now()
-        made = [
-            self._adding.made(
-                one, successor(old.id), now, Origin(batch=id_, parameters=old.parameters)
+        replacements = [
+            self._task_factory.create(
+                task,
+                next_attempt_id(original.id),
+                now,
+                TaskOrigin(batch=batch_id, parameters=original.parameters),
             )
-            for old, one in pairs
-            if old.retried_by is None and may_follow(old.id)
+            for original, task in pairs
+            if original.retried_by is None and has_next_attempt_id(original.id)
         ]
 
-        def replaced(batch: Batch) -> tuple[Batch, Sequence[Task]]:
+        def add_replacements(batch: Batch) -> tuple[Batch, Sequence[Task]]:
             if batch.taken < batch.total:
                 raise NotDone(
                     "Not all tasks of the template are created yet, and those would not be changed. Submit "
                     "a new batch instead, or wait.",
-                    id=id_,
+                    id=batch_id,
                 )
             if batch.done is None:
-                return _replace(batch, changed=now), made
-            _check_rounds(batch)
-            return _replace(_again(batch, now), retry_before=None, changed=now), made
+                return _replace(batch, changed=now), replacements
+            _check_reduce_attempts(batch)
+            return _replace(
+                _reset_for_retry(batch, now), retry_before=None, changed=now
+            ), replacements
 
-        if made:
-            self._change(id_, replaced)
-            events = {one.retry_of: (Replaced(by=one.id),) for one in made if one.retry_of}
-            self._changes.many(events)
-        return self.batch(id_)
+        if replacements:
+            self._update_batch(batch_id, add_replacements)
+            events = {
+                task.retry_of: (Replaced(by=task.id),) for task in replacements if task.retry_of
+            }
+            self._task_updater.apply_events(events)
+        return self.batch(batch_id)
 
-    def _has_failed(self, batch: Batch, counters: Counters) -> bool:
-        if batch.cancel_requested_at is not None or not RETRIED.isdisjoint(counters.counts):
+    def _has_retryable_tasks(self, batch: Batch, counters: BatchCounters) -> bool:
+        if batch.cancel_requested_at is not None or not RETRYABLE_STATUSES.isdisjoint(
+            counters.counts
+        ):
             return True
-        finish = self._finish_status(batch)
-        return finish is not None and finish.done and finish is not Status.SUCCESS
+        reduce_status = self._reduce_task_status(batch)
+        return (
+            reduce_status is not None and reduce_status.done and reduce_status is not Status.SUCCESS
+        )
 
-    def purge_batch(self, id_: BatchId) -> None:
+    def purge_batch(self, batch_id: BatchId) -> None:
 
-        def purging(batch: Batch) -> tuple[Batch, Sequence[Task]]:
+        def request_purge(batch: Batch) -> tuple[Batch, Sequence[Task]]:
             if batch.done is None:
-                raise NotDone("The batch is not done. Wait for it, or cancel it first.", id=id_)
+                raise NotDone(
+                    "The batch is not done. Wait for it, or cancel it first.", id=batch_id
+                )
             return _replace(batch, purging=True), ()
 
-        self._change(id_, purging)
+        self._update_batch(batch_id, request_purge)
 
-    def _change(
-        self, id_: BatchId, change: Callable[[Batch], tuple[Batch, Sequence[Task]]]
+    def _update_batch(
+        self, batch_id: BatchId, change: Callable[[Batch], tuple[Batch, Sequence[Task]]]
     ) -> Batch:
-        """Change it by compare-and-set, together with tasks that are added to it."""
-        for _ in attempts("batch"):
-            batch, _counters = self._find(id_)
-            changed, tasks = change(batch)
-            if changed is batch:
+        """Update a batch by compare-and-swap, and add the tasks that ``change`` returns in the same
+        commit.
+        """
+        for _ in cas_attempts("batch"):
+            batch, _counters = self._get_batch(batch_id)
+            updated, tasks = change(batch)
+            if updated is batch:
                 return batch
-            if self._store.add_to_batch(changed, tasks):
+            if self._store.add_to_batch(updated, tasks):
                 break
-        return _replace(changed, version=changed.version + 1)
+        return _replace(updated, version=updated.version + 1)
 
 
-def _former(task: Task | None, batch: BatchId) -> Task:
-    """Return a task that another is to replace. Raises NotFound, NotDone."""
-    if task is None or task.batch != batch:
-        raise NotFound(f"retry_of must name a task of batch {batch}.", field="retry_of")
-    if not done(task):
+def _require_replaceable(task: Task | None, batch_id: BatchId) -> Task:
+    """Return the task that is to be replaced. Raises NotFound if it is not in the batch, or NotDone."""
+    if task is None or task.batch != batch_id:
+        raise NotFound(f"retry_of must name a task of batch {batch_id}.", field="retry_of")
+    if not is_done(task):
         raise NotDone("The task is not done. Wait for it, or cancel it first.", id=task.id)
     return task
 
 
-def _check_rounds(batch: Batch) -> None:
-    """The ids of finishing tasks are as many as those of the attempts at any other place."""
-    if batch.finish_task is not None and batch.finish_round + 1 >= MOST_ATTEMPTS:
+def _check_reduce_attempts(batch: Batch) -> None:
+    """Raise AlreadyDone if no id is left for another reduce task. It has as many attempts as any task."""
+    if batch.finish_task is not None and batch.finish_round + 1 >= MAX_ATTEMPTS_PER_INDEX:
         raise AlreadyDone(
-            f"The batch had {MOST_ATTEMPTS} finishing tasks, and no more are possible. Submit a "
+            f"The batch had {MAX_ATTEMPTS_PER_INDEX} reduce tasks, and no more are possible. Submit a "
             "new batch instead.",
             id=batch.id,
         )
 
 
-def _again(batch: Batch, now: float) -> Batch:
-    """The batch on its way once more. A finishing task that there was gives way to another."""
-    finished = batch.finish_task is not None
+def _reset_for_retry(batch: Batch, now: float) -> Batch:
+    """Return the batch as running again. If it had a reduce task, it will get a new one."""
+    had_reduce_task = batch.finish_task is not None
     return _replace(
         batch,
         retry_before=now,
         cancel_requested_at=None,
         done=None,
         finish_task=None,
-        finish_round=batch.finish_round + finished,
+        finish_round=batch.finish_round + had_reduce_task,
         omitted=0,
         told=False,
     )
 
 
-def _view(batch: Batch, counters: Counters, now: float, finish_status: Status | None) -> BatchView:
+def _make_view(
+    batch: Batch, counters: BatchCounters, now: float, reduce_status: Status | None
+) -> BatchView:
     return BatchView(
         batch=batch,
         counters=counters,
         status=status_of_batch(batch, counters),
         now=now,
-        finish_status=finish_status,
+        finish_status=reduce_status,
     )

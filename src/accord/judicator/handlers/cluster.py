@@ -1,4 +1,4 @@
-"""The status of the judicators and the servers below them, and the certificates of nodes."""
+"""The remote calls for the status of judicators and backing servers, and for node certificates."""
 
 from __future__ import annotations
 
@@ -11,139 +11,147 @@ from typing import Any, cast
 import msgspec
 
 from accord import __version__
-from accord.clock import ask_all
+from accord.clock import map_with_timeout
 from accord.core.model.errors import AccordError, NotFound
 from accord.core.scheduling.activity import Activity
-from accord.judicator.context import Shared
-from accord.judicator.handlers.statistics import Statistics
-from accord.judicator.state.election import Leadership
-from accord.ports.judicator import ClusterCalls, Judicator, Pong, Server
-from accord.ports.nodes import Admission, Application, Nodes
-from accord.ports.registry import Member
+from accord.judicator.context import JudicatorContext
+from accord.judicator.handlers.statistics import StatisticsHandler
+from accord.judicator.state.election import LeaderElector
+from accord.ports.judicator import ClusterCalls, Judicator, JudicatorStatus, ServerStatus
+from accord.ports.nodes import CertificateRequest, NodeCalls, NodeCredentials
+from accord.ports.registry import RegisteredJudicator
 
-Ask = Callable[[str, Callable[[Judicator], Any]], Any]
-"""Asks another judicator, by its address, within seconds. Raises what it raises, and Unavailable."""
-PATIENCE = 2.0
-"""Seconds for the answer of another judicator."""
-REGISTERED = 1.0
-"""Seconds for which the list of judicators is told as it was last read."""
-_NO_CERTIFICATES = "The nodes of this platform have no certificates. Only clusters have them."
+PeerCaller = Callable[[str, Callable[[Judicator], Any]], Any]
+"""Calls another judicator by address, with a timeout of seconds. Raises its errors, or Unavailable."""
+PEER_TIMEOUT_SECONDS = 2.0
+MEMBER_CACHE_TTL_SECONDS = 1.0
+_NO_CERTIFICATES_MESSAGE = "This server does not issue node certificates. Only clusters do."
 
 
-class Members(ClusterCalls):
-    """``folder`` lies on the disk that it fills."""
+class ClusterHandler(ClusterCalls):
+    """Reports the status of the cluster. Disk usage is measured on the file system of ``data_dir``."""
 
     def __init__(
         self,
-        shared: Shared,
-        leadership: Leadership,
-        statistics: Statistics,
-        folder: Path,
-        ask: Ask | None,
-        servers: Callable[[], Sequence[Server]],
+        context: JudicatorContext,
+        elector: LeaderElector,
+        statistics: StatisticsHandler,
+        data_dir: Path,
+        call_peer: PeerCaller | None,
+        list_servers: Callable[[], Sequence[ServerStatus]],
     ) -> None:
-        self._store = shared.store
-        self._runs = shared.runs
-        self._clock = shared.clock
-        self._registry = leadership.registry
-        self._leadership = leadership
+        self._store = context.store
+        self._recent_runs = context.recent_runs
+        self._clock = context.clock
+        self._registry = elector.registry
+        self._elector = elector
         self._statistics = statistics
-        self._me = leadership.member
-        self._folder = folder
-        self._ask = ask
-        self._servers = servers
-        self._registered: tuple[float, list[Member]] = (-math.inf, [])
+        self._local_member = elector.member
+        self._data_dir = data_dir
+        self._call_peer = call_peer
+        self._list_servers = list_servers
+        self._member_cache: tuple[float, list[RegisteredJudicator]] = (-math.inf, [])
 
-    def ping(self) -> Pong:
-        self._store.next_due()
-        return self._pong()
+    def ping(self) -> JudicatorStatus:
+        # A cheap query, so that the ping fails if the store is unreachable.
+        self._store.next_due_time()
+        return self._local_status()
 
-    def _pong(self) -> Pong:
-        term, now = self._leadership.term, self._store.now()
-        size, _, free = shutil.disk_usage(self._folder)
-        return Pong(
-            name=self._me.name,
+    def _local_status(self) -> JudicatorStatus:
+        term, now = self._elector.term, self._store.now()
+        size, _, free = shutil.disk_usage(self._data_dir)
+        return JudicatorStatus(
+            name=self._local_member.name,
             version=__version__,
             now=now,
             leader=term is not None,
-            address=self._me.address,
+            address=self._local_member.address,
             term=term,
             offset=self._clock.now() - now,
-            stalled=self._statistics.stalled(),
+            stalled=self._statistics.stalled_executors(),
             disk_free=free,
             disk_size=size,
         )
 
-    def judicators(self) -> list[Pong]:
-        """See the port. Those that hang cost two seconds."""
+    def judicators(self) -> list[JudicatorStatus]:
+        """Return the status of every judicator. Unresponsive ones delay the call by two seconds."""
         members = self._registry.judicators()
-        told = ask_all(self._pong_of, members, PATIENCE)
+        statuses = map_with_timeout(self._fetch_status, members, PEER_TIMEOUT_SECONDS)
         return [
-            pong or self._silent(member, f"It did not answer within {PATIENCE:g} s.")
-            for member, pong in zip(members, told, strict=True)
+            status
+            or self._unreachable_status(
+                member, f"It did not respond within {PEER_TIMEOUT_SECONDS:g} s."
+            )
+            for member, status in zip(members, statuses, strict=True)
         ]
 
-    def _pong_of(self, member: Member) -> Pong:
-        if member.name == self._me.name or self._ask is None:
-            return self._pong()
+    def _fetch_status(self, member: RegisteredJudicator) -> JudicatorStatus:
+        if member.name == self._local_member.name or self._call_peer is None:
+            return self._local_status()
         try:
-            return cast(Pong, self._ask(member.address, lambda other: other.ping()))
+            return cast(JudicatorStatus, self._call_peer(member.address, lambda peer: peer.ping()))
         except AccordError as error:
-            return self._silent(member, error.message)
+            return self._unreachable_status(member, error.message)
 
-    def _silent(self, member: Member, trouble: str) -> Pong:
-        return Pong(
+    def _unreachable_status(
+        self, member: RegisteredJudicator, error_message: str
+    ) -> JudicatorStatus:
+        return JudicatorStatus(
             name=member.name,
             version="",
             now=self._store.now(),
             leader=member.name == self._registry.leader(),
             address=member.address,
-            trouble=trouble,
+            trouble=error_message,
         )
 
-    def activity(self, everywhere: bool) -> Activity:  # noqa: FBT001  # as the port has it
+    def activity(self, cluster_wide: bool) -> Activity:  # noqa: FBT001  # the port's signature
         now = self._store.now()
-        self._runs.check(self._store, now)
-        own = self._runs.read(now)
-        if not everywhere or self._ask is None:
-            return own
-        others = [m for m in self._registry.judicators() if m.name != self._me.name]
-        seen = (own, *ask_all(self._activity_of, others, PATIENCE))
+        self._recent_runs.prune_ended(self._store, now)
+        local = self._recent_runs.activity(now)
+        if not cluster_wide or self._call_peer is None:
+            return local
+        peers = [m for m in self._registry.judicators() if m.name != self._local_member.name]
+        activities = (local, *map_with_timeout(self._fetch_activity, peers, PEER_TIMEOUT_SECONDS))
         return Activity(
-            now=own.now,
-            runs=tuple(run for one in seen if one for run in one.runs),
-            sums=tuple(sum_ for one in seen if one for sum_ in one.sums),
+            now=local.now,
+            runs=tuple(run for activity in activities if activity for run in activity.runs),
+            sums=tuple(sum_ for activity in activities if activity for sum_ in activity.sums),
         )
 
-    def _activity_of(self, member: Member) -> Activity | None:
-        """Return None where it does not answer: the list of judicators tells of it."""
-        ask = self._ask
+    def _fetch_activity(self, member: RegisteredJudicator) -> Activity | None:
+        """Return None if the judicator does not respond; the list of judicators reports that failure."""
+        call_peer = self._call_peer
         try:
-            return ask(member.address, lambda other: other.activity(False)) if ask else None
+            return (
+                call_peer(member.address, lambda peer: peer.activity(False)) if call_peer else None
+            )
         except AccordError:
             return None
 
-    def registered(self) -> list[Member]:
-        since, found = self._registered
+    def registered_judicators(self) -> list[RegisteredJudicator]:
+        cached_at, members = self._member_cache
         now = self._clock.monotonic()
-        if now - since >= REGISTERED:
-            found = [
-                # others cannot reach the socket of one machine: they are to come where they came now
-                msgspec.structs.replace(one, address="") if one.address.startswith("/") else one
-                for one in self._registry.judicators()
+        if now - cached_at >= MEMBER_CACHE_TTL_SECONDS:
+            members = [
+                # A Unix socket is unreachable remotely; no address means "keep the current one".
+                msgspec.structs.replace(member, address="")
+                if member.address.startswith("/")
+                else member
+                for member in self._registry.judicators()
             ]
-            self._registered = now, found
-        return found
+            self._member_cache = now, members
+        return members
 
-    def servers(self) -> list[Server]:
-        return list(self._servers())
+    def servers(self) -> list[ServerStatus]:
+        return list(self._list_servers())
 
 
-class NoAuthority(Nodes):
-    """Handles requests for certificates on a platform that issues none."""
+class NullCertificateAuthority(NodeCalls):
+    """Rejects certificate requests on a server that issues none."""
 
     def authority(self) -> bytes:
-        raise NotFound(_NO_CERTIFICATES)
+        raise NotFound(_NO_CERTIFICATES_MESSAGE)
 
-    def certify(self, application: Application) -> Admission:  # noqa: ARG002  # as the port has it
-        raise NotFound(_NO_CERTIFICATES)
+    def issue_certificate(self, request: CertificateRequest) -> NodeCredentials:  # noqa: ARG002  # the port's signature
+        raise NotFound(_NO_CERTIFICATES_MESSAGE)

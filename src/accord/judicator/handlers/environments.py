@@ -1,7 +1,7 @@
-"""Environments as users see them: put, list, delete.
+"""The remote calls for environments: put, list, delete.
 
-An environment is a kept value of the store that names a blob. Tasks name the blob themselves, so they do not
-change with it.
+An environment is a key-value entry in the store that references a blob. Tasks reference the blob directly,
+so replacing an environment does not affect them.
 """
 
 from __future__ import annotations
@@ -11,58 +11,64 @@ from collections.abc import Iterator
 from accord.core.model import ids
 from accord.core.model.errors import Invalid, NotFound
 from accord.core.model.ids import Digest, UserName
-from accord.core.model.serialization import Reader, encode
+from accord.core.model.serialization import Decoder, encode
 from accord.core.model.spec import Environment, Environments
-from accord.judicator.context import Shared
+from accord.judicator.context import JudicatorContext
 from accord.judicator.state.versioned import update_value
 from accord.ports.judicator import EnvironmentCalls
 from accord.ports.store import KeyValueStore
 
-ENVIRONMENTS = "env/"
-"""Where the store keeps them: below it by user, then by name."""
-MOST = 1000
-"""Environments of one user."""
-_PAGE = 1000
+ENVIRONMENT_KEY_PREFIX = "env/"
+"""The full key is ``env/USER/NAME``."""
+MAX_ENVIRONMENTS_PER_USER = 1000
+_SCAN_PAGE_SIZE = 1000
 
-_read = Reader(Environment)
+_decode_environment = Decoder(Environment)
 
 
-class EnvironmentService(EnvironmentCalls):
-    """See the module's docstring."""
+class EnvironmentHandler(EnvironmentCalls):
+    """Handles the remote calls for environments."""
 
-    def __init__(self, shared: Shared) -> None:
-        self._store = shared.store
-        self._blobs = shared.blobs
+    def __init__(self, context: JudicatorContext) -> None:
+        self._store = context.store
+        self._blobs = context.blobs
 
-    def put_environment(self, user: UserName, new: Environment) -> None:
-        """See the port."""
-        ids.name(new.name)
-        if sum(one.name != new.name for one in self.environments(user).all) >= MOST:
-            raise Invalid(f"You can have {MOST} environments. Delete one first.", field="name")
-        digest = new.archive.digest
-        if self._blobs.size_for(digest, user) != new.archive.size:  # this renews its grace, too
+    def put_environment(self, user: UserName, environment: Environment) -> None:
+        ids.validate_name(environment.name)
+        if (
+            sum(existing.name != environment.name for existing in self.environments(user).all)
+            >= MAX_ENVIRONMENTS_PER_USER
+        ):
+            raise Invalid(
+                f"You can have {MAX_ENVIRONMENTS_PER_USER} environments. Delete one first.",
+                field="name",
+            )
+        digest = environment.archive.digest
+        if (
+            self._blobs.size_for(digest, user) != environment.archive.size
+        ):  # also restarts its grace period
             raise NotFound(f"There is no blob {digest}. Upload it first.", digest=digest)
-        self._replace(user, new.name, encode(new))
+        self._set_or_delete(user, environment.name, encode(environment))
 
     def environments(self, user: UserName) -> Environments:
-        """See the port."""
-        found = self._store.kept_below(f"{ENVIRONMENTS}{user}/", "", MOST)
-        return Environments(all=tuple(_read(one.value) for one in found))
+        entries = self._store.scan_prefix(
+            f"{ENVIRONMENT_KEY_PREFIX}{user}/", "", MAX_ENVIRONMENTS_PER_USER
+        )
+        return Environments(all=tuple(_decode_environment(entry.value) for entry in entries))
 
     def delete_environment(self, user: UserName, name: str) -> None:
-        """See the port."""
-        if self._store.kept(f"{ENVIRONMENTS}{user}/{name}") is None:
+        if self._store.get_value(f"{ENVIRONMENT_KEY_PREFIX}{user}/{name}") is None:
             raise NotFound(f"There is no environment {name}.", name=name)
-        self._replace(user, name, None)
+        self._set_or_delete(user, name, None)
 
-    def _replace(self, user: UserName, name: str, value: bytes | None) -> None:
-        key = f"{ENVIRONMENTS}{user}/{name}"
+    def _set_or_delete(self, user: UserName, name: str, value: bytes | None) -> None:
+        key = f"{ENVIRONMENT_KEY_PREFIX}{user}/{name}"
         update_value(self._store, key, lambda _: (value, None), subject="environment")
 
 
 def environment_blobs(store: KeyValueStore) -> Iterator[Digest]:
-    """Yield the blobs that environments name, which must not be swept."""
-    after = ""
-    while found := store.kept_below(ENVIRONMENTS, after, _PAGE):
-        yield from (_read(one.value).archive.digest for one in found)
-        after = found[-1].name
+    """Yield the blobs that environments reference, which the file deleter must keep."""
+    last_key = ""
+    while entries := store.scan_prefix(ENVIRONMENT_KEY_PREFIX, last_key, _SCAN_PAGE_SIZE):
+        yield from (_decode_environment(entry.value).archive.digest for entry in entries)
+        last_key = entries[-1].name

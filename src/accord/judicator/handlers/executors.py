@@ -1,4 +1,4 @@
-"""The executors as administrators see them, and what they do with one."""
+"""The remote calls with which administrators list, drain, quarantine, release and forget executors."""
 
 from __future__ import annotations
 
@@ -11,32 +11,38 @@ from accord.core.lifecycle.events import Lost
 from accord.core.model.errors import Invalid, NotFound
 from accord.core.model.ids import ExecutorName
 from accord.core.scheduling.executor import Credit, Executor, ExecutorState
-from accord.judicator.context import Shared
+from accord.judicator.context import JudicatorContext
 from accord.ports.judicator import ExecutorAdminCalls
 
-_log = logs.get("judicator")
+_log = logs.get_logger("judicator")
 _replace = msgspec.structs.replace
 
 
-class ExecutorControl(ExecutorAdminCalls):
-    """A drained executor works again when it starts. A person's quarantine holds until it is released."""
+class ExecutorAdminHandler(ExecutorAdminCalls):
+    """Manages executors. A drain ends when the executor restarts; a manual quarantine lasts until
+    released.
+    """
 
-    def __init__(self, shared: Shared) -> None:
-        self._store = shared.store
-        self._changes = shared.changes
-        self._executors = shared.executors
-        self._registrations = shared.registrations
-        self._polls = shared.polls
-        self._reputation = shared.reputation
+    def __init__(self, context: JudicatorContext) -> None:
+        self._store = context.store
+        self._task_updater = context.task_updater
+        self._executors = context.executors
+        self._sessions = context.sessions
+        self._polls = context.polls
+        self._reputation = context.reputation
 
     def executors(self) -> list[Executor]:
         now = self._store.now()
-        return [self._listed(one, now) for one in self._store.executors() if not one.left]
+        return [
+            self._with_live_state(executor, now)
+            for executor in self._store.executors()
+            if not executor.left
+        ]
 
-    def _listed(self, executor: Executor, now: float) -> Executor:
+    def _with_live_state(self, executor: Executor, now: float) -> Executor:
         return _replace(
             executor,
-            last_report=self._registrations.last_report(executor),
+            last_report=self._sessions.last_report(executor),
             standings=self._reputation.standings(executor, now),
         )
 
@@ -44,81 +50,96 @@ class ExecutorControl(ExecutorAdminCalls):
         return self._store.credit()
 
     def steer(self, name: ExecutorName, verb: str) -> Executor:
-        return self._listed(self._steered(name, verb), self._store.now())
+        return self._with_live_state(self._apply_action(name, verb), self._store.now())
 
-    def _steered(self, name: ExecutorName, verb: str) -> Executor:
-        if verb == "forget":
+    def _apply_action(self, name: ExecutorName, action: str) -> Executor:
+        if action == "forget":
             return self._forget(name)
-        change = _VERBS.get(verb)
+        change = _STATE_CHANGE_BY_ACTION.get(action)
         if change is None:
-            known = ", ".join([*_VERBS, "forget"])
-            raise Invalid(f"There is no action {verb!r}. There are: {known}.", field="verb")
-        _, after = self._executors.edit(name, lambda there: change(_known(there, name)))
-        if verb == "release":
+            valid_actions = ", ".join([*_STATE_CHANGE_BY_ACTION, "forget"])
+            raise Invalid(
+                f"There is no action {action!r}. There are: {valid_actions}.", field="verb"
+            )
+        _, updated = self._executors.update(
+            name, lambda stored: change(_require_executor(stored, name))
+        )
+        if action == "release":
             self._reputation.release(name)
-        _log.info("An executor was steered", extra={"action": verb, "executor": name})
-        self._polls.look((name,))  # a released one may have work at once
-        return after
+        _log.info(
+            "An administrator changed the state of an executor",
+            extra={"action": action, "executor": name},
+        )
+        self._polls.request_reconcile((name,))  # a released executor may get work at once
+        return updated
 
     def resume(self, name: ExecutorName) -> None:
-        """Send work again to one that was drained. What it failed at is not forgotten."""
-        self._executors.edit(name, lambda there: _resumed(_known(there, name)))
-        self._polls.look((name,))
+        """Undo a drain. Unlike a release, this keeps the executor's record of failures."""
+        self._executors.update(name, lambda stored: _resume(_require_executor(stored, name)))
+        self._polls.request_reconcile((name,))
 
     def _forget(self, name: ExecutorName) -> Executor:
         self._executors.refresh()
-        there = _known(self._executors.get(name), name)
-        if there.state is not ExecutorState.LOST:
-            raise _cannot(there, "forgotten. Only lost executors can be forgotten. Stop it first")
-        held = self._store.held_by(name)
-        self._changes.many_of(held, {task.id: (Lost(executor=name),) for task in held})
+        executor = _require_executor(self._executors.get(name), name)
+        if executor.state is not ExecutorState.LOST:
+            raise _invalid_action_error(
+                executor, "forgotten. Only lost executors can be forgotten. Stop it first"
+            )
+        held_tasks = self._store.tasks_held_by(name)
+        self._task_updater.apply_events_to(
+            held_tasks, {task.id: (Lost(executor=name),) for task in held_tasks}
+        )
         self._executors.forget(name)
         self._reputation.forget(name)
         _log.info("An executor was forgotten", extra={"action": "forget", "executor": name})
-        return there
+        return executor
 
 
-def _drain(there: Executor) -> Executor:
-    if there.state in (ExecutorState.LOST, ExecutorState.QUARANTINED):
-        raise _cannot(there, "drained: it gets no work anyway")
-    return _with(there, ExecutorState.DRAINING)
+def _drain(executor: Executor) -> Executor:
+    if executor.state in (ExecutorState.LOST, ExecutorState.QUARANTINED):
+        raise _invalid_action_error(executor, "drained: it gets no work anyway")
+    return _with_state(executor, ExecutorState.DRAINING)
 
 
-def _resumed(there: Executor) -> Executor:
-    return _with(there, ExecutorState.ONLINE) if there.state is ExecutorState.DRAINING else there
+def _resume(executor: Executor) -> Executor:
+    return (
+        _with_state(executor, ExecutorState.ONLINE)
+        if executor.state is ExecutorState.DRAINING
+        else executor
+    )
 
 
-def _quarantine(there: Executor) -> Executor:
-    state = there.state if there.state is ExecutorState.LOST else ExecutorState.QUARANTINED
-    return _with(there, state, held=True)
+def _quarantine(executor: Executor) -> Executor:
+    state = executor.state if executor.state is ExecutorState.LOST else ExecutorState.QUARANTINED
+    return _with_state(executor, state, held=True)
 
 
-def _release(there: Executor) -> Executor:
-    if there.state is ExecutorState.LOST:
-        if not there.held:
-            raise _cannot(there, "released: it gets work once it comes back")
-        return _with(there, ExecutorState.LOST)
-    return _with(there, ExecutorState.ONLINE)
+def _release(executor: Executor) -> Executor:
+    if executor.state is ExecutorState.LOST:
+        if not executor.held:
+            raise _invalid_action_error(executor, "released: it gets work once it comes back")
+        return _with_state(executor, ExecutorState.LOST)
+    return _with_state(executor, ExecutorState.ONLINE)
 
 
-_VERBS: dict[str, Callable[[Executor], Executor]] = {
+_STATE_CHANGE_BY_ACTION: dict[str, Callable[[Executor], Executor]] = {
     "drain": _drain,
     "quarantine": _quarantine,
     "release": _release,
 }
 
 
-def _with(there: Executor, state: ExecutorState, *, held: bool = False) -> Executor:
-    if (there.state, there.held) == (state, held):
-        return there
-    return _replace(there, state=state, held=held)
+def _with_state(executor: Executor, state: ExecutorState, *, held: bool = False) -> Executor:
+    if (executor.state, executor.held) == (state, held):
+        return executor
+    return _replace(executor, state=state, held=held)
 
 
-def _known(there: Executor | None, name: ExecutorName) -> Executor:
-    if there is None:
+def _require_executor(executor: Executor | None, name: ExecutorName) -> Executor:
+    if executor is None:
         raise NotFound(f"There is no executor {name}.", executor=name)
-    return there
+    return executor
 
 
-def _cannot(there: Executor, what: str) -> Invalid:
-    return Invalid(f"{there.name} is {there.state} and cannot be {what}.", field="verb")
+def _invalid_action_error(executor: Executor, detail: str) -> Invalid:
+    return Invalid(f"{executor.name} is {executor.state} and cannot be {detail}.", field="verb")

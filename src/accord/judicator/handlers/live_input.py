@@ -1,7 +1,7 @@
-"""The live input of programs: what users send to them while they run.
+"""Live input: what users send to a program's stdin while it runs.
 
-It lies beside live output in the store, as a stream that belongs to no replica. So each judicator can give it
-to each executor, and a further attempt gets it from the beginning.
+It is stored like live output, as a stream that belongs to no replica. So any judicator can serve it to any
+executor, and a retry reads it from the beginning.
 """
 
 from __future__ import annotations
@@ -11,79 +11,93 @@ import threading
 from accord.core.lifecycle.status import status_of
 from accord.core.model.errors import AlreadyDone, Invalid, TooLarge
 from accord.core.model.ids import TaskId
-from accord.core.model.serialization import finite
-from accord.judicator.context import Shared
-from accord.judicator.handlers.task_reader import GLANCE, LONGEST_WAIT, PIECE, TaskReader
+from accord.core.model.serialization import finite_or_zero
+from accord.judicator.context import JudicatorContext
+from accord.judicator.handlers.task_reader import (
+    LIVE_STREAM_POLL_SECONDS,
+    MAX_WAIT_SECONDS,
+    STREAM_CHUNK_BYTES,
+    TaskReader,
+)
 from accord.ports.judicator import InputWriteCalls
 from accord.ports.reports import LIVE_INPUT_REPLICA, InputReadCalls, LiveInput
 from accord.ports.store import Chunk
 
-MOST = 1 << 20
-"""Bytes that one task takes."""
-_DATA, _END = "stdin", "end"
-"""Streams: the input, and a byte once it has ended."""
+MAX_LIVE_INPUT_BYTES = 1 << 20
+"""Per task."""
+_DATA_STREAM, _EOF_STREAM = "stdin", "end"
+"""The second stream gets one byte when the input is closed."""
 
 
-class LiveInputs(InputWriteCalls, InputReadCalls):
-    """See the module's docstring."""
+class LiveInputHandler(InputWriteCalls, InputReadCalls):
+    """Stores live input from users and serves it to executors."""
 
-    def __init__(self, shared: Shared, reading: TaskReader) -> None:
-        self._store = shared.store
-        self._storage = shared.storage
-        self._watchers = shared.watchers
-        self._reading = reading
-        self._writing = threading.Lock()
-        """Held while a place is chosen and filled, lest two calls choose the same."""
+    def __init__(self, context: JudicatorContext, task_reader: TaskReader) -> None:
+        self._store = context.store
+        self._storage = context.storage
+        self._watchers = context.watchers
+        self._task_reader = task_reader
+        self._write_lock = threading.Lock()
+        """Held from choosing an offset until the write, so that two appends cannot choose the same."""
 
-    def write_input(self, id_: TaskId, offset: int, data: bytes, close: bool) -> int:  # noqa: FBT001  # as the port has it
-        task = self._reading.task(id_)
+    def write_input(self, task_id: TaskId, offset: int, data: bytes, close: bool) -> int:  # noqa: FBT001  # the port's signature
+        task = self._task_reader.load_task(task_id)
         if not task.spec.live_input:
             raise Invalid(
                 "The task takes no input while it runs. Submit it with live_input: true.",
                 field="live_input",
             )
         if status_of(task).done:
-            raise AlreadyDone("The task is done, so its program reads no more input.", id=id_)
-        with self._writing:
-            sizes = self._store.output_sizes(id_, LIVE_INPUT_REPLICA)
-            there = sizes.get(_DATA, 0)
-            begin = there if offset < 0 else offset
-            end = begin + len(data)
-            _check_place(begin, end, there, ended=_END in sizes)
-            if end > there:
-                self._storage.take(task.user, end - there)
-            chunks = [_chunk(id_, _DATA, begin, data)] if end > there else []
+            raise AlreadyDone("The task is done, so its program reads no more input.", id=task_id)
+        with self._write_lock:
+            sizes = self._store.output_sizes(task_id, LIVE_INPUT_REPLICA)
+            stored_size = sizes.get(_DATA_STREAM, 0)
+            start = stored_size if offset < 0 else offset
+            end = start + len(data)
+            _check_write_range(start, end, stored_size, is_closed=_EOF_STREAM in sizes)
+            if end > stored_size:
+                self._storage.charge(task.user, end - stored_size)
+            chunks = [_make_chunk(task_id, _DATA_STREAM, start, data)] if end > stored_size else []
             if close:
-                chunks.append(_chunk(id_, _END, 0, b"."))
+                chunks.append(_make_chunk(task_id, _EOF_STREAM, 0, b"."))
             self._store.append_output(chunks)
-        self._watchers.wake([id_])
-        return max(there, end)
+        self._watchers.wake([task_id])
+        return max(stored_size, end)
 
-    def read_input(self, id_: TaskId, offset: int, wait: float) -> LiveInput:
-        with self._watchers.watch(id_, min(max(finite(wait), 0.0), LONGEST_WAIT)) as watch:
+    def read_input(self, task_id: TaskId, offset: int, wait: float) -> LiveInput:
+        with self._watchers.watch(
+            task_id, min(max(finite_or_zero(wait), 0.0), MAX_WAIT_SECONDS)
+        ) as watch:
             while True:
-                done = status_of(self._reading.task(id_)).done
-                # The end is looked for first: what was sent before it is there then.
-                ended = done or bool(self._store.output(id_, LIVE_INPUT_REPLICA, _END, 0, 1))
-                data = self._store.output(id_, LIVE_INPUT_REPLICA, _DATA, offset, PIECE)
-                # Another judicator may have taken the input, and the store sends no news of it.
-                if data or ended or not watch.wait(GLANCE):
-                    return LiveInput(data=data, ended=ended and not data)
+                is_done = status_of(self._task_reader.load_task(task_id)).done
+                # Check for EOF first, so that the read below sees all data sent before it.
+                is_closed = is_done or bool(
+                    self._store.output(task_id, LIVE_INPUT_REPLICA, _EOF_STREAM, 0, 1)
+                )
+                data = self._store.output(
+                    task_id, LIVE_INPUT_REPLICA, _DATA_STREAM, offset, STREAM_CHUNK_BYTES
+                )
+                # Poll, because the change feed does not report input that another judicator stored.
+                if data or is_closed or not watch.wait(LIVE_STREAM_POLL_SECONDS):
+                    return LiveInput(data=data, ended=is_closed and not data)
 
 
-def _check_place(begin: int, end: int, there: int, *, ended: bool) -> None:
-    """Check that input from ``begin`` to ``end`` can follow what is there."""
-    if begin > there:
-        raise Invalid(f"Only {there} bytes were sent before. Go on from there.", field="offset")
-    if end > there and ended:
-        raise AlreadyDone("The input of this program was ended before. Nothing can follow.")
-    if end > MOST:
+def _check_write_range(start: int, end: int, stored_size: int, *, is_closed: bool) -> None:
+    """Check that the bytes from ``start`` to ``end`` leave no gap, precede EOF and fit the size limit."""
+    if start > stored_size:
+        raise Invalid(
+            f"Only {stored_size} bytes were sent so far. Continue from that offset.", field="offset"
+        )
+    if end > stored_size and is_closed:
+        raise AlreadyDone("The input of this program is already closed.")
+    if end > MAX_LIVE_INPUT_BYTES:
         raise TooLarge(
-            f"A program takes at most {MOST >> 20} MiB while it runs. Submit long input with the task, as "
+            f"A program takes at most {MAX_LIVE_INPUT_BYTES >> 20} MiB while it runs. Submit "
+            "long input with the task, as "
             "stdin.",
-            bound=MOST,
+            bound=MAX_LIVE_INPUT_BYTES,
         )
 
 
-def _chunk(id_: TaskId, stream: str, offset: int, data: bytes) -> Chunk:
-    return Chunk(task=id_, number=LIVE_INPUT_REPLICA, stream=stream, offset=offset, data=data)
+def _make_chunk(task_id: TaskId, stream: str, offset: int, data: bytes) -> Chunk:
+    return Chunk(task=task_id, number=LIVE_INPUT_REPLICA, stream=stream, offset=offset, data=data)

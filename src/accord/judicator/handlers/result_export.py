@@ -1,6 +1,4 @@
-"""A task as a line of results: what ``GET …/results`` streams, a finishing task finds in its data,
-and an assimilator is told.
-"""
+"""Export task results as JSON lines, for ``GET …/results``, the data of a reduce task, and assimilators."""
 
 from __future__ import annotations
 
@@ -12,49 +10,53 @@ from typing import IO, Any
 import msgspec
 
 from accord.core.grading.cases import score_of
-from accord.core.grading.redaction import disclosed
+from accord.core.grading.redaction import redact_hidden_cases
 from accord.core.lifecycle.batch import Batch
 from accord.core.lifecycle.status import (
-    LONGEST,
-    error_of,
+    MAX_CAUSE_CHARS,
+    displayed_replica,
+    displayed_step,
+    failure_message,
     reason_of,
     result_of,
-    shown_replica,
-    shown_step,
     status_of,
 )
 from accord.core.model.errors import NotFound
-from accord.core.model.failures import failure_of
-from accord.core.model.ids import TaskId, place
+from accord.core.model.failures import classify_replica
+from accord.core.model.ids import TaskId, index_and_attempt
 from accord.core.model.result import Content, Result
 from accord.core.model.task import Task
-from accord.ports.blobs import Blobs
+from accord.ports.blobs import BlobStore
 from accord.ports.store import BatchStore
 
-STDOUT = 64 * 1024
-"""Bytes of a task's stdout in its line."""
+MAX_STDOUT_BYTES = 64 * 1024
 
 _encoder = msgspec.json.Encoder()
-MOST_FILES = 10_000
-"""Kept files in the archive; an executor takes no more than twice that many."""
-DEEPEST = 30
-"""Folders of a kept file's path: two more lead to it in the archive, of which a box takes 32."""
-PAGE = 100
-_EPOCH = (1980, 1, 1, 0, 0, 0)
-"""The oldest time that a zip can hold, so that the same results make the same bytes."""
+MAX_ARCHIVE_FILES = 10_000
+"""An executor unpacks at most twice this many."""
+MAX_PATH_DEPTH = 30
+"""A sandbox accepts 32 levels, and the archive adds two (``files/INDEX/``)."""
+TASK_PAGE_SIZE = 100
+_ZIP_EPOCH = (1980, 1, 1, 0, 0, 0)
+"""The earliest time that a zip file can hold. A fixed time makes the archive reproducible."""
 
 
-def line_of(task: Task, blobs: Blobs, places: Mapping[str, str] | None = None) -> dict[str, Any]:
-    """The fields. ``places`` says where kept files lie, by their paths; None where nowhere."""
-    task = disclosed(task)
-    shown, result = shown_replica(task), result_of(task)
-    step = shown_step(result) if result else None
-    text, cut = _stdout(result, blobs)
+def result_record(
+    task: Task, blobs: BlobStore, archive_paths: Mapping[str, str] | None = None
+) -> dict[str, Any]:
+    """Return the fields of a task's JSON line, with hidden test cases redacted.
+
+    ``archive_paths`` maps the paths of output files to their paths in the archive, if there is one.
+    """
+    task = redact_hidden_cases(task)
+    replica, result = displayed_replica(task), result_of(task)
+    step = displayed_step(result) if result else None
+    stdout, is_truncated = _read_stdout(result, blobs)
     score = score_of(task.spec, result)
-    failure = failure_of(task.spec, shown) if shown else None
+    failure = classify_replica(task.spec, replica) if replica else None
     return {
         "id": task.id,
-        "index": place(task.id)[0] if task.batch else None,
+        "index": index_and_attempt(task.id)[0] if task.batch else None,
         "parameters": task.parameters,
         "name": task.name,
         "labels": task.labels,
@@ -62,153 +64,162 @@ def line_of(task: Task, blobs: Blobs, places: Mapping[str, str] | None = None) -
         "reason": reason_of(task),
         "verdict": result.verdict if result else None,
         "score": score[0] if score and result else None,
-        "error": error_of(failure, shown)[:LONGEST] if failure and shown else None,
-        "error_class": failure.fails_as if failure else None,
+        "error": failure_message(failure, replica)[:MAX_CAUSE_CHARS]
+        if failure and replica
+        else None,
+        "error_class": failure.failure_class if failure else None,
         "error_code": failure.code if failure else None,
         "exit_code": step.exit_code if step else None,
         "signal": step.signal if step else None,
         "wall_time": step.wall_time if step else None,
         "cpu_time": step.cpu_time if step else None,
         "peak_memory": step.peak_memory if step else None,
-        "executor": shown.executor if shown else None,
-        "stdout": text,
-        "stdout_truncated": cut,
+        "executor": replica.executor if replica else None,
+        "stdout": stdout,
+        "stdout_truncated": is_truncated,
         "files": {
-            path: _file(content, (places or {}).get(path))
+            path: _file_record(content, (archive_paths or {}).get(path))
             for path, content in (result.kept if result else {}).items()
         },
     }
 
 
-def encoded(line: Mapping[str, Any]) -> bytes:
-    return _encoder.encode(line)
+def encode_record(record: Mapping[str, Any]) -> bytes:
+    return _encoder.encode(record)
 
 
-def _file(content: Content, where: str | None) -> dict[str, Any]:
-    told: dict[str, Any] = {"size": content.size, "sha256": content.digest}
-    return told if where is None else {**told, "path": where}
+def _file_record(content: Content, archive_path: str | None) -> dict[str, Any]:
+    record: dict[str, Any] = {"size": content.size, "sha256": content.digest}
+    return record if archive_path is None else {**record, "path": archive_path}
 
 
-def _stdout(result: Result | None, blobs: Blobs) -> tuple[str, bool]:
+def _read_stdout(result: Result | None, blobs: BlobStore) -> tuple[str, bool]:
+    """Return the start of the program's stdout, and whether it is truncated."""
     step = result.execute if result else None
     if step is None:
         return "", False
     try:
-        data = b"".join(read(step.stdout, blobs, STDOUT))
-    except NotFound:  # deleted by its age: the line goes without it
+        data = b"".join(read_content(step.stdout, blobs, MAX_STDOUT_BYTES))
+    except NotFound:  # the blob has expired: export the line without it
         data = b""
-    cut = step.stdout.size > len(data) or step.stdout_truncated
-    return data.decode("utf-8", "ignore" if cut else "replace"), cut
+    is_truncated = step.stdout.size > len(data) or step.stdout_truncated
+    return data.decode("utf-8", "ignore" if is_truncated else "replace"), is_truncated
 
 
-def read(content: Content, blobs: Blobs, size: int | None = None) -> Iterator[bytes]:
-    """The bytes of some content, at most ``size`` of them, in chunks. NotFound."""
+def read_content(content: Content, blobs: BlobStore, size: int | None = None) -> Iterator[bytes]:
+    """Yield up to ``size`` bytes of the content in chunks. Raises NotFound if its blob is gone."""
     if content.inline is not None:
         yield content.inline[:size]
     else:
         yield from blobs.read(content.digest, 0, size)
 
 
-class _Drain(io.RawIOBase):
-    """A file that can only be written, of which what was written is taken away."""
+class _WriteBuffer(io.RawIOBase):
+    """A write-only file that is emptied as it fills, so that a zip file can be streamed."""
 
     def __init__(self) -> None:
-        self._pieces: list[bytes] = []
+        self._chunks: list[bytes] = []
 
     def writable(self) -> bool:
         return True
 
     def write(self, data: object) -> int:
-        piece = bytes(data)  # type: ignore[call-overload]  # any buffer, as the base class has it
-        self._pieces.append(piece)
-        return len(piece)
+        chunk = bytes(data)  # type: ignore[call-overload]  # the base class accepts any buffer
+        self._chunks.append(chunk)
+        return len(chunk)
 
-    def taken(self) -> bytes:
+    def drain(self) -> bytes:
         """Return what was written since the last call."""
-        pieces, self._pieces = self._pieces, []
-        return b"".join(pieces)
+        chunks, self._chunks = self._chunks, []
+        return b"".join(chunks)
 
 
-class Archive:
-    """The archive of one batch; ``chunks`` is iterated once, ``omitted`` is right after that."""
+class ResultsArchive:
+    """A zip file of one batch's results. Iterate over ``chunks`` once; ``omitted`` is valid after that."""
 
-    def __init__(self, store: BatchStore, blobs: Blobs, batch: Batch, room: int) -> None:
+    def __init__(self, store: BatchStore, blobs: BlobStore, batch: Batch, max_bytes: int) -> None:
         self._store = store
         self._blobs = blobs
         self._batch = batch
-        self._room_for_lines = room // 2
-        self._room = room - self._room_for_lines
-        """Bytes of files that may still go in. Lines have their own half, whatever comes first."""
+        self._remaining_line_bytes = max_bytes // 2
+        self._remaining_file_bytes = max_bytes - self._remaining_line_bytes
+        """Files and lines each get half of the size limit, so neither can crowd out the other."""
         self._files: list[tuple[str, Content]] = []
         self.omitted = 0
 
     def chunks(self) -> Iterator[bytes]:
-        drain = _Drain()
-        with zipfile.ZipFile(drain, "w", zipfile.ZIP_DEFLATED, compresslevel=1) as archive:
-            with archive.open(_entry("results.jsonl"), "w") as lines:
-                yield from self._write_lines(lines, drain)
+        buffer = _WriteBuffer()
+        with zipfile.ZipFile(buffer, "w", zipfile.ZIP_DEFLATED, compresslevel=1) as archive:
+            with archive.open(_zip_entry("results.jsonl"), "w") as lines:
+                yield from self._write_lines(lines, buffer)
             for name, content in self._files:
-                with archive.open(_entry(name), "w") as file:
-                    yield from self._copy(content, file, drain)
+                with archive.open(_zip_entry(name), "w") as file:
+                    yield from self._write_file(content, file, buffer)
             if self.omitted:
-                told = msgspec.json.encode({"omitted": self.omitted})
-                archive.writestr(_entry("omitted.json"), told)
-        yield drain.taken()
+                summary = msgspec.json.encode({"omitted": self.omitted})
+                archive.writestr(_zip_entry("omitted.json"), summary)
+        yield buffer.drain()
 
-    def _write_lines(self, lines: IO[bytes], drain: _Drain) -> Iterator[bytes]:
-        for task in self._tasks():
-            places = self._take_files(task)
-            line = encoded(line_of(task, self._blobs, places)) + b"\n"
-            if self._room_for_lines < len(line):
+    def _write_lines(self, lines: IO[bytes], buffer: _WriteBuffer) -> Iterator[bytes]:
+        for task in self._iter_tasks():
+            archive_paths = self._select_files(task)
+            line = encode_record(result_record(task, self._blobs, archive_paths)) + b"\n"
+            if self._remaining_line_bytes < len(line):
                 self.omitted += 1
                 continue
-            self._room_for_lines -= len(line)
+            self._remaining_line_bytes -= len(line)
             lines.write(line)
-            if piece := drain.taken():
-                yield piece
+            if chunk := buffer.drain():
+                yield chunk
 
-    def _tasks(self) -> Iterator[Task]:
-        after: TaskId | None = None
-        while found := self._store.batch_tasks(self._batch.id, (), after, PAGE):
-            yield from map(disclosed, found)
-            after = found[-1].id
+    def _iter_tasks(self) -> Iterator[Task]:
+        cursor: TaskId | None = None
+        while page := self._store.batch_tasks(self._batch.id, (), cursor, TASK_PAGE_SIZE):
+            yield from map(redact_hidden_cases, page)
+            cursor = page[-1].id
 
-    def _take_files(self, task: Task) -> dict[str, str]:
-        """Choose what of a task's kept files goes in; where it will lie."""
+    def _select_files(self, task: Task) -> dict[str, str]:
+        """Select the task's output files that fit, and return their paths in the archive."""
         result = result_of(task)
-        kept = result.kept if result else {}
-        places: dict[str, str] = {}
-        for path, content in kept.items():
-            if len(self._files) >= MOST_FILES or content.size > self._room or not _passes(path):
+        output_files = result.kept if result else {}
+        archive_paths: dict[str, str] = {}
+        for path, content in output_files.items():
+            if (
+                len(self._files) >= MAX_ARCHIVE_FILES
+                or content.size > self._remaining_file_bytes
+                or not _is_extractable_path(path)
+            ):
                 self.omitted += 1
                 continue
-            self._room -= content.size
-            places[path] = f"files/{place(task.id)[0]}/{path}"
-            self._files.append((places[path], content))
-        return places
+            self._remaining_file_bytes -= content.size
+            archive_paths[path] = f"files/{index_and_attempt(task.id)[0]}/{path}"
+            self._files.append((archive_paths[path], content))
+        return archive_paths
 
-    def _copy(self, content: Content, file: IO[bytes], drain: _Drain) -> Iterator[bytes]:
+    def _write_file(
+        self, content: Content, file: IO[bytes], buffer: _WriteBuffer
+    ) -> Iterator[bytes]:
         try:
-            for chunk in read(content, self._blobs):
+            for chunk in read_content(content, self._blobs):
                 file.write(chunk)
-                if piece := drain.taken():
-                    yield piece
-        except NotFound:  # purged since: the archive names it, and it is empty
+                if compressed := buffer.drain():
+                    yield compressed
+        except NotFound:  # purged meanwhile: the archive entry stays empty
             self.omitted += 1
 
 
-def _passes(path: str) -> bool:
-    """Return whether a box takes an archive with that name. Programs may name their files as they like."""
+def _is_extractable_path(path: str) -> bool:
+    """Return whether a sandbox accepts this path in an archive. Untrusted code chooses these names."""
     parts = path.split("/")
     return (
         "\\" not in path
-        and len(parts) <= DEEPEST
+        and len(parts) <= MAX_PATH_DEPTH
         and all(len(part.encode("utf-8", "surrogatepass")) <= 255 for part in parts)
     )
 
 
-def _entry(name: str) -> zipfile.ZipInfo:
-    entry = zipfile.ZipInfo(name, _EPOCH)
+def _zip_entry(name: str) -> zipfile.ZipInfo:
+    entry = zipfile.ZipInfo(name, _ZIP_EPOCH)
     entry.compress_type = zipfile.ZIP_DEFLATED
     entry.external_attr = 0o644 << 16
     return entry

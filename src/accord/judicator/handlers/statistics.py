@@ -8,59 +8,65 @@ from collections import Counter
 
 from accord.core.model.ids import ExecutorName
 from accord.core.scheduling.executor import Executor
-from accord.core.scheduling.matching import Queue, takes_work
-from accord.judicator.context import Shared
-from accord.metrics.catalog import gathered
-from accord.ports.judicator import Figures, StatisticsCalls
+from accord.core.scheduling.matching import Queue, accepts_work
+from accord.judicator.context import JudicatorContext
+from accord.metrics.catalog import count_by_requirements
+from accord.ports.judicator import ClusterStats, StatisticsCalls
 
-FRESH = 5.0
-"""Seconds for which the numbers are told again: several may watch."""
-NAMED = 20
-"""Stalled executors that are named."""
-SPARING = 50.0
-"""For so many times the seconds that counting took: queues may be long."""
-QUEUES = 500
-"""Queues that are counted; see ``evaluator.Queue``."""
+MIN_CACHE_TTL_SECONDS = 5.0
+"""Several clients may be polling."""
+MAX_LISTED_STALLED_EXECUTORS = 20
+RECOUNT_BACKOFF_FACTOR = 50.0
+"""The counts are cached for this multiple of the time that counting took, as queues may be long."""
+MAX_COUNTED_QUEUES = 500
 
 
-class Statistics(StatisticsCalls):
-    """The whole in numbers."""
+class StatisticsHandler(StatisticsCalls):
+    """Computes and caches cluster-wide counts."""
 
-    def __init__(self, shared: Shared) -> None:
-        self._store = shared.store
-        self._executors = shared.executors
-        self._clock = shared.clock
+    def __init__(self, context: JudicatorContext) -> None:
+        self._store = context.store
+        self._executors = context.executors
+        self._clock = context.clock
         self._lock = threading.Lock()
-        self._known = Figures()
-        self._until = -math.inf
+        self._cached_stats = ClusterStats()
+        self._cache_expires_at = -math.inf
 
-    def figures(self) -> Figures:
-        """As of a few seconds ago."""
-        with self._lock:  # who comes meanwhile has the same answer
-            began = self._clock.monotonic()
-            if began >= self._until:
-                self._known = self._counted()
+    def cluster_stats(self) -> ClusterStats:
+        """Return the counts, which may be a few seconds old."""
+        with self._lock:  # concurrent callers share one computation
+            started_at = self._clock.monotonic()
+            if started_at >= self._cache_expires_at:
+                self._cached_stats = self._compute_stats()
                 now = self._clock.monotonic()
-                self._until = now + max(FRESH, SPARING * (now - began))
-            return self._known
+                self._cache_expires_at = now + max(
+                    MIN_CACHE_TTL_SECONDS, RECOUNT_BACKOFF_FACTOR * (now - started_at)
+                )
+            return self._cached_stats
 
-    def _counted(self) -> Figures:
-        known = self._executors.all()
-        return Figures(
-            tasks={status.value: number for status, number in self._store.counts().items()},
-            waiting=self._waiting(),
-            executors={s.value: number for s, number in Counter(e.state for e in known).items()},
-            slots=sum(e.info.slots for e in known if takes_work(e)),
-            stalled=sum(map(_is_stalled, known)),
+    def _compute_stats(self) -> ClusterStats:
+        executors = self._executors.all()
+        return ClusterStats(
+            tasks={status.value: count for status, count in self._store.counts().items()},
+            waiting=self._count_pending(),
+            executors={
+                state.value: count for state, count in Counter(e.state for e in executors).items()
+            },
+            slots=sum(e.info.slots for e in executors if accepts_work(e)),
+            stalled=sum(map(_is_stalled, executors)),
         )
 
-    def _waiting(self) -> dict[str, int]:
-        keys = list(self._store.queues())[:QUEUES]
-        return gathered((Queue.parse(key).needs, self._store.queued(key)) for key in keys)
+    def _count_pending(self) -> dict[str, int]:
+        keys = list(self._store.queues())[:MAX_COUNTED_QUEUES]
+        return count_by_requirements(
+            (Queue.parse(key).needs, self._store.count_queued(key)) for key in keys
+        )
 
-    def stalled(self) -> tuple[ExecutorName, ...]:
-        """The first of those that are idle while work that they could do waits."""
-        return tuple(e.name for e in self._executors.all() if _is_stalled(e))[:NAMED]
+    def stalled_executors(self) -> tuple[ExecutorName, ...]:
+        """Return the first few executors that are idle although work that they could run is pending."""
+        return tuple(e.name for e in self._executors.all() if _is_stalled(e))[
+            :MAX_LISTED_STALLED_EXECUTORS
+        ]
 
 
 def _is_stalled(executor: Executor) -> bool:

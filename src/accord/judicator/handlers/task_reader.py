@@ -1,4 +1,4 @@
-"""TaskReader one task, now or when it changes: ``get`` with a wait, ``follow``, and its certificate."""
+"""The remote calls that read one task: ``get`` with a long poll, ``follow``, and its attestation."""
 
 from __future__ import annotations
 
@@ -7,59 +7,57 @@ import binascii
 
 import msgspec
 
-from accord.core.grading.redaction import disclosed, is_secret
+from accord.core.grading.redaction import has_hidden_cases, redact_hidden_cases
 from accord.core.lifecycle.certificate import MOST, canonical, statement_of, written
-from accord.core.lifecycle.status import shown_replica, status_of
+from accord.core.lifecycle.status import displayed_replica, status_of
 from accord.core.model.errors import Invalid, NotFound, TooLarge
 from accord.core.model.ids import TaskId
 from accord.core.model.replica import Phase, Replica, ReplicaState
 from accord.core.model.result import Content
-from accord.core.model.serialization import finite
+from accord.core.model.serialization import finite_or_zero
 from accord.core.model.task import Task
-from accord.judicator.context import Shared
-from accord.judicator.state.task_updater import streams
-from accord.ports.judicator import News, TaskReadCalls, TaskView
+from accord.judicator.context import JudicatorContext
+from accord.judicator.state.task_updater import output_streams
+from accord.ports.judicator import TaskReadCalls, TaskUpdates, TaskView
 from accord.ports.nodes import Signer
-from accord.ports.reports import STREAMS
+from accord.ports.reports import LIVE_OUTPUT_STREAMS
 from accord.ports.store import Chunk
 
-LONGEST_WAIT = 60.0
-"""Seconds for which a reader is held at most."""
-GLANCE = 0.5
-"""Seconds between two looks at live output that comes in at another judicator."""
-PIECE = 64 * 1024
-"""Bytes of one stream in one News at most."""
+MAX_WAIT_SECONDS = 60.0
+LIVE_STREAM_POLL_SECONDS = 0.5
+"""The poll interval for live input or output that arrives at another judicator."""
+STREAM_CHUNK_BYTES = 64 * 1024
+"""Per stream and response."""
 
 
-class Cursor(msgspec.Struct, frozen=True, kw_only=True):
-    """The position of a follower. It is sent as a text that means nothing to the client."""
+class FollowCursor(msgspec.Struct, frozen=True, kw_only=True):
+    """How far a client has followed a task. Clients receive it as an opaque string."""
 
     version: int = 0
-    """Of the task, as it was shown last."""
+    """The task's version in the last view sent."""
     progress: str = ""
-    """The phases of its replicas, as they were shown last."""
+    """The phases of its replicas in the last view sent."""
     number: int = -1
-    """The replica whose output was given."""
+    """The replica whose output was sent."""
     offsets: dict[str, int] = {}
-    """Bytes of each stream that were given."""
+    """The bytes sent so far, by stream."""
 
-    def text(self) -> str:
-        """The cursor as it travels."""
+    def encode(self) -> str:
         return base64.urlsafe_b64encode(msgspec.json.encode(self)).decode()
 
     @staticmethod
-    def parse(text: str) -> Cursor:
-        """The cursor that a text spells; of nothing given where it is empty. Raises Invalid.
+    def parse(text: str) -> FollowCursor:
+        """Decode a cursor. The empty string means the beginning. Raises Invalid if it is malformed.
 
-        >>> Cursor.parse(Cursor(version=3, offsets={"stdout": 7}).text()).offsets
+        >>> FollowCursor.parse(FollowCursor(version=3, offsets={"stdout": 7}).encode()).offsets
         {'stdout': 7}
-        >>> Cursor.parse("").number
+        >>> FollowCursor.parse("").number
         -1
         """
         if not text:
-            return Cursor()
+            return FollowCursor()
         try:
-            cursor = _cursors.decode(base64.urlsafe_b64decode(text))
+            cursor = _cursor_decoder.decode(base64.urlsafe_b64decode(text))
         except (binascii.Error, ValueError, msgspec.MsgspecError) as error:
             raise Invalid("cursor must come from an earlier page.", field="cursor") from error
         if any(offset < 0 for offset in cursor.offsets.values()):
@@ -67,134 +65,155 @@ class Cursor(msgspec.Struct, frozen=True, kw_only=True):
         return cursor
 
 
-_cursors = msgspec.json.Decoder(Cursor)
+_cursor_decoder = msgspec.json.Decoder(FollowCursor)
 
 
 class TaskReader(TaskReadCalls):
-    """See the module's docstring."""
+    """Handles the remote calls that read one task."""
 
-    def __init__(self, shared: Shared, signer: Signer) -> None:
-        self._reports_here = shared.registrations.reports_here
-        """Returns whether an executor reports to this judicator, which then hears of its live output."""
-        self._store = shared.store
-        self._blobs = shared.blobs
-        self._watchers = shared.watchers
+    def __init__(self, context: JudicatorContext, signer: Signer) -> None:
+        self._reports_here = context.sessions.reports_here
+        """Returns whether an executor reports to this judicator, which then receives its live output."""
+        self._store = context.store
+        self._blobs = context.blobs
+        self._watchers = context.watchers
         self._signer = signer
 
-    def task(self, id_: TaskId) -> Task:
-        """The document. NotFound."""
-        found = self._store.get([id_]).get(id_)
-        if found is None:
-            raise NotFound(f"There is no task {id_}.", id=id_)
-        return found
+    def load_task(self, task_id: TaskId) -> Task:
+        """Return the stored task. Raises NotFound."""
+        task = self._store.get([task_id]).get(task_id)
+        if task is None:
+            raise NotFound(f"There is no task {task_id}.", id=task_id)
+        return task
 
-    def view(self, task: Task) -> TaskView:
-        phases = self._phases(task)
+    def build_view(self, task: Task) -> TaskView:
+        phases = self._replica_phases(task)
         return TaskView(task=task, status=status_of(task, phases), phases=phases)
 
-    def _phases(self, task: Task) -> dict[int, Phase]:
-        running = {
+    def _replica_phases(self, task: Task) -> dict[int, Phase]:
+        registrations = {
             r.number: r.registration for r in task.replicas if r.state is ReplicaState.IN_PROGRESS
         }
-        if not running:
+        if not registrations:
             return {}
-        notes = self._store.running(task.id)
+        progress_by_replica = self._store.get_progress(task.id)
         return {
-            n: note.phase
-            for n, note in sorted(notes.items())
-            if running.get(n) == note.registration
+            number: progress.phase
+            for number, progress in sorted(progress_by_replica.items())
+            if registrations.get(number) == progress.registration
         }
 
-    def get(self, id_: TaskId, wait: float = 0.0) -> TaskView:
-        if finite(wait) <= 0:
-            return self.view(self.task(id_))
-        with self._watchers.watch(id_, min(wait, LONGEST_WAIT)) as watch:
+    def get(self, task_id: TaskId, wait: float = 0.0) -> TaskView:
+        if finite_or_zero(wait) <= 0:
+            return self.build_view(self.load_task(task_id))
+        with self._watchers.watch(task_id, min(wait, MAX_WAIT_SECONDS)) as watch:
             while True:
-                task = self.task(id_)
+                task = self.load_task(task_id)
                 if status_of(task).done or not watch.wait():
-                    return self.view(task)
+                    return self.build_view(task)
 
-    def follow(self, id_: TaskId, cursor: str, wait: float) -> News:
-        since = Cursor.parse(cursor)
-        with self._watchers.watch(id_, min(max(finite(wait), 0.0), LONGEST_WAIT)) as watch:
+    def follow(self, task_id: TaskId, cursor: str, wait: float) -> TaskUpdates:
+        position = FollowCursor.parse(cursor)
+        with self._watchers.watch(
+            task_id, min(max(finite_or_zero(wait), 0.0), MAX_WAIT_SECONDS)
+        ) as watch:
             while True:
-                task = disclosed(self.task(id_))
-                news = self._news(task, since)
-                if news.view or news.chunks or news.done or not watch.wait(self._glance(task)):
-                    return news
+                task = redact_hidden_cases(self.load_task(task_id))
+                updates = self._updates_since(task, position)
+                if (
+                    updates.view
+                    or updates.chunks
+                    or updates.done
+                    or not watch.wait(self._poll_interval(task))
+                ):
+                    return updates
 
-    def _glance(self, task: Task) -> float | None:
-        """Return the seconds until the next look: the store sends news of tasks, not of their live output."""
-        running = [r.executor for r in task.replicas if r.state is ReplicaState.IN_PROGRESS]
-        elsewhere = any(name and not self._reports_here(name) for name in running)
-        return GLANCE if elsewhere else None
+    def _poll_interval(self, task: Task) -> float | None:
+        """Return the seconds until the next poll, or None if none is needed.
 
-    def _news(self, task: Task, since: Cursor) -> News:
-        view = self.view(task)
-        shown = shown_replica(task)
-        number = shown.number if shown else since.number
-        given = dict(since.offsets) if number == since.number else {}
-        chunks = self._chunks(task, shown, given) if shown else []
-        final = view.status.done and not chunks
-        progress = " ".join(f"{n}:{phase}" for n, phase in view.phases.items())
-        changed = (task.version, progress) != (since.version, since.progress)
-        # The final view comes when all output was given, so that whoever stops at it missed none.
-        show = changed and (final or not view.status.done)
+        The change feed reports changes of tasks, but not live output stored by another judicator.
+        """
+        executors = [r.executor for r in task.replicas if r.state is ReplicaState.IN_PROGRESS]
+        runs_elsewhere = any(name and not self._reports_here(name) for name in executors)
+        return LIVE_STREAM_POLL_SECONDS if runs_elsewhere else None
+
+    def _updates_since(self, task: Task, cursor: FollowCursor) -> TaskUpdates:
+        view = self.build_view(task)
+        replica = displayed_replica(task)
+        number = replica.number if replica else cursor.number
+        offsets = dict(cursor.offsets) if number == cursor.number else {}
+        chunks = self._next_chunks(task, replica, offsets) if replica else []
+        is_final = view.status.done and not chunks
+        progress = " ".join(f"{index}:{phase}" for index, phase in view.phases.items())
+        has_changed = (task.version, progress) != (cursor.version, cursor.progress)
+        # Send the final view only after all output, so that a client that stops there misses none.
+        send_view = has_changed and (is_final or not view.status.done)
         for chunk in chunks:
-            given[chunk.stream] = chunk.offset + len(chunk.data)
-        after = Cursor(
-            version=task.version if show else since.version,
-            progress=progress if show else since.progress,
+            offsets[chunk.stream] = chunk.offset + len(chunk.data)
+        next_cursor = FollowCursor(
+            version=task.version if send_view else cursor.version,
+            progress=progress if send_view else cursor.progress,
             number=number,
-            offsets=given,
+            offsets=offsets,
         )
-        return News(
-            view=view if show else None, chunks=tuple(chunks), cursor=after.text(), done=final
+        return TaskUpdates(
+            view=view if send_view else None,
+            chunks=tuple(chunks),
+            cursor=next_cursor.encode(),
+            done=is_final,
         )
 
-    def _chunks(self, task: Task, shown: Replica, given: dict[str, int]) -> list[Chunk]:
-        """Return the next piece of each stream, from the result once there is one."""
-        stored = streams(shown.result) if shown.result else None
-        sizes = {} if stored is not None else self._store.output_sizes(task.id, shown.number)
+    def _next_chunks(self, task: Task, replica: Replica, offsets: dict[str, int]) -> list[Chunk]:
+        """Return the next chunk of each stream: from the result if there is one, else from live output."""
+        result_streams = output_streams(replica.result) if replica.result else None
+        live_sizes = (
+            {} if result_streams is not None else self._store.output_sizes(task.id, replica.number)
+        )
         chunks = []
-        for stream in STREAMS[:2] if stored is None and is_secret(task) else STREAMS:
-            offset = given.get(stream, 0)
-            if stored is not None:
-                data = self._read(stored.get(stream), offset)
-            elif sizes.get(stream, 0) > offset:
-                data = self._store.output(task.id, shown.number, stream, offset, PIECE)
+        for stream in (
+            LIVE_OUTPUT_STREAMS[:2]
+            if result_streams is None and has_hidden_cases(task)
+            else LIVE_OUTPUT_STREAMS
+        ):
+            offset = offsets.get(stream, 0)
+            if result_streams is not None:
+                data = self._read_chunk(result_streams.get(stream), offset)
+            elif live_sizes.get(stream, 0) > offset:
+                data = self._store.output(
+                    task.id, replica.number, stream, offset, STREAM_CHUNK_BYTES
+                )
             else:
                 data = b""
             if data:
                 chunks.append(
                     Chunk(
-                        task=task.id, number=shown.number, stream=stream, offset=offset, data=data
+                        task=task.id, number=replica.number, stream=stream, offset=offset, data=data
                     )
                 )
         return chunks
 
-    def _read(self, found: Content | None, offset: int) -> bytes:
-        if found is None or offset >= found.size:
+    def _read_chunk(self, content: Content | None, offset: int) -> bytes:
+        if content is None or offset >= content.size:
             return b""
-        if found.inline is not None:
-            return found.inline[offset : offset + PIECE]
+        if content.inline is not None:
+            return content.inline[offset : offset + STREAM_CHUNK_BYTES]
         try:
-            return b"".join(self._blobs.read(found.digest, offset, PIECE))
-        except NotFound:  # deleted by its age: a follower gets the state without it
+            return b"".join(self._blobs.read(content.digest, offset, STREAM_CHUNK_BYTES))
+        except NotFound:  # the blob has expired: the client gets the status without it
             return b""
 
     def public_key(self) -> bytes:
         return self._signer.public_key
 
-    def certificate(self, id_: TaskId) -> bytes:
-        """Return a signed certificate as a file. Raises NotFound, NotDone, NoResult, TooLarge."""
-        task = self.task(id_)
+    def certificate(self, task_id: TaskId) -> bytes:
+        """Return the task's signed attestation as a file. Raises NotFound, NotDone, NoResult or TooLarge."""
+        task = self.load_task(task_id)
         key = self._signer.public_key
         statement = statement_of(task, key, self._store.now())
         data = written(statement, key, self._signer.sign(canonical(statement)))
         if len(data) > MOST:
             raise TooLarge(
-                f"The certificate of the task would have {len(data)} bytes; at most {MOST} are "
+                f"The attestation of the task would have {len(data)} bytes; at most {MOST} are "
                 "allowed. Compare or keep fewer files.",
                 bound=MOST,
             )

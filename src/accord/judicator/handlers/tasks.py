@@ -1,4 +1,4 @@
-"""Tasks as users see them: add, cancel, retry, purge, list, explain. ``task_reader`` reads one."""
+"""The remote calls for tasks: add, cancel, retry, purge, list, explain. See also ``task_reader``."""
 
 from __future__ import annotations
 
@@ -8,271 +8,284 @@ import msgspec
 
 from accord.core.lifecycle.admission import check_task
 from accord.core.lifecycle.events import CancelRequested, Replayed
-from accord.core.lifecycle.explain import Surroundings, explain, is_stuck, why_stuck
-from accord.core.lifecycle.state_machine import Origin, submitted, unfit
+from accord.core.lifecycle.explain import ClusterSnapshot, explain, explain_stuck_queue, is_stuck
+from accord.core.lifecycle.state_machine import TaskOrigin, create_rejected_task, create_task
 from accord.core.lifecycle.status import (
-    TOTAL_CEILING,
-    Groups,
-    Page,
-    Query,
+    MAX_EXACT_TOTAL,
+    DeadLetterGroups,
     Status,
-    end_of,
+    TaskPage,
+    TaskQuery,
+    completion_of,
     status_of,
 )
 from accord.core.model import ids
 from accord.core.model.errors import AccordError, AlreadyDone, Invalid, KeyReused, NotDone, NotFound
 from accord.core.model.ids import BatchId, TaskId, UserName
 from accord.core.model.limits import Limits
-from accord.core.model.parameters import Axis, Rows, fill
+from accord.core.model.parameters import Axis, TableAxis, fill_template
 from accord.core.model.policy import Policy
 from accord.core.model.result import Content
 from accord.core.model.spec import Assimilation, contents_in
 from accord.core.model.task import NewTask, Scalar, Task
-from accord.core.scheduling.activity import Backlog, Waiting
-from accord.core.scheduling.matching import Forecast, Queue, judging_class, requirement_class
-from accord.judicator.context import Shared
-from accord.judicator.handlers.executors import ExecutorControl
+from accord.core.scheduling.activity import Backlog, PendingGroup
+from accord.core.scheduling.matching import Forecast, Queue, comparison_class, requirement_class
+from accord.judicator.context import JudicatorContext
+from accord.judicator.handlers.executors import ExecutorAdminHandler
 from accord.judicator.handlers.task_reader import TaskReader
 from accord.judicator.scheduler.evaluator import Evaluator
-from accord.judicator.state.dependencies import Dependencies
-from accord.ports.assimilator import KEEP, Assimilator
-from accord.ports.blobs import Blobs
-from accord.ports.clock import Ids
+from accord.judicator.state.dependencies import DependencyTracker
+from accord.ports.assimilator import DEFAULT_ASSIMILATOR, Assimilator
+from accord.ports.blobs import BlobStore
+from accord.ports.clock import IdGenerator
 from accord.ports.judicator import TaskCalls, TaskView
 from accord.ports.store import Store
 
-MOST_TASKS = 100
-"""Tasks of one call."""
-MOST_GROUPS = 200
-"""Of dead letters, or of waiting tasks, in one answer."""
+MAX_TASKS_PER_CALL = 100
+MAX_GROUPS_PER_RESPONSE = 200
+"""Groups of dead letters or of pending tasks."""
 
 
-class Adding:
-    """Adds tasks: checked, given ids and their first replicas, stored all or none."""
+class TaskFactory:
+    """Validates new tasks, gives them ids and their first replicas, and stores all or none of them."""
 
     def __init__(
         self,
         store: Store,
-        blobs: Blobs,
-        ids: Ids,
-        caps: Limits,
+        blobs: BlobStore,
+        ids: IdGenerator,
+        max_limits: Limits,
         policy: Policy,
-        handlers: Mapping[str, Assimilator],
-        admit: Callable[[Sequence[NewTask]], None],
-        dependencies: Dependencies,
+        assimilators: Mapping[str, Assimilator],
+        charge_storage: Callable[[Sequence[NewTask]], None],
+        dependencies: DependencyTracker,
     ) -> None:
         self._dependencies = dependencies
-        self._admit = admit
+        self._charge_storage = charge_storage
         self._store = store
         self._blobs = blobs
         self._ids = ids
-        self._caps = caps
+        self._max_limits = max_limits
         self._policy = policy
-        self._handlers = handlers
+        self._assimilators = assimilators
 
-    def add(self, new: Sequence[NewTask]) -> list[Task]:
-        self.check_all(new)
-        _check_keys(new)
+    def add(self, new_tasks: Sequence[NewTask]) -> list[Task]:
+        self.admit_all(new_tasks)
+        _check_duplicate_keys(new_tasks)
         now = self._store.now()
-        tasks = [self.made(one, self._ids.task(now), now) for one in new]
+        tasks = [self.create(new_task, self._ids.new_task_id(now), now) for new_task in new_tasks]
         stored = self._store.add(tasks) if tasks else []
-        self._check_same(new, tasks, stored)
+        self._roll_back_if_key_reused(new_tasks, tasks, stored)
         return stored
 
-    def made(self, one: NewTask, id_: TaskId, now: float, origin: Origin = Origin()) -> Task:
-        """The task as it is stored first. Invalid."""
-        if one.retry_of:
-            one = self._dependencies.latest(one)
-        if ended := self._dependencies.ends(one):
-            origin = msgspec.structs.replace(origin, ended=ended)
-        return submitted(one, id_, now, self._policy, origin)
+    def create(
+        self, new_task: NewTask, task_id: TaskId, now: float, origin: TaskOrigin = TaskOrigin()
+    ) -> Task:
+        """Return the initial document of a task, without storing it. Raises Invalid."""
+        if new_task.retry_of:
+            new_task = self._dependencies.point_to_latest_attempts(new_task)
+        if dependency_ends := self._dependencies.known_ends(new_task):
+            origin = msgspec.structs.replace(origin, ended=dependency_ends)
+        return create_task(new_task, task_id, now, self._policy, origin)
 
-    def filled(
+    def from_template(
         self,
         template: NewTask,
         values: Mapping[str, Scalar],
-        id_: TaskId,
+        task_id: TaskId,
         now: float,
-        batch: BatchId,
+        batch_id: BatchId,
     ) -> Task:
-        """Return the task that a template makes of these values; one that cannot be run fails at once."""
-        origin = Origin(batch=batch, parameters=values)
+        """Create a task from a template and parameter values. If it is invalid, it is created as failed."""
+        origin = TaskOrigin(batch=batch_id, parameters=values)
         try:
-            new = fill(template, values)
-            self._check_alone(new)
+            new_task = fill_template(template, values)
+            self._validate_spec(new_task)
         except Invalid as error:
             field = error.fields.get("field", "")
-            why = (
+            message = (
                 f"The template gives no valid task for these parameters ({field}): {error.message}"
             )
-            return unfit(template, id_, now, self._policy, origin, why)
-        return self.made(new, id_, now, origin)
+            return create_rejected_task(template, task_id, now, self._policy, origin, message)
+        return self.create(new_task, task_id, now, origin)
 
-    def check_all(self, new: Sequence[NewTask]) -> None:
-        """Check what one call brings. Invalid, NotFound, naming the index; StorageFull."""
-        if len(new) > MOST_TASKS:
-            raise Invalid(f"At most {MOST_TASKS} tasks are added at once.", field="tasks")
-        for number, one in enumerate(new):
-            self._check(one, number if len(new) > 1 else None)
-        self._admit(new)
+    def admit_all(self, new_tasks: Sequence[NewTask]) -> None:
+        """Validate the tasks of one call and charge them to the storage quota.
 
-    def check(self, one: NewTask) -> None:
-        """Check one. Invalid, NotFound."""
-        self._check_alone(one)
-        self._dependencies.check(one)
-        for field, found in contents_in(one.spec):
-            tests = one.spec.tests if field == "tests.pack" else None
-            self._check_stored(field, found, tests.owner or one.user if tests else one.user)
+        Raises Invalid or NotFound with the index of the task, or StorageFull.
+        """
+        if len(new_tasks) > MAX_TASKS_PER_CALL:
+            raise Invalid(f"At most {MAX_TASKS_PER_CALL} tasks are added at once.", field="tasks")
+        for index, new_task in enumerate(new_tasks):
+            self._validate_at_index(new_task, index if len(new_tasks) > 1 else None)
+        self._charge_storage(new_tasks)
 
-    def check_rows(self, axes: Sequence[Axis], user: UserName) -> None:
-        """Check that tables are stored, and the user's. NotFound, Invalid."""
-        for axis in axes:
-            if isinstance(axis, Rows):
-                self._check_stored("csv", axis.rows, user)
-
-    def _check_alone(self, one: NewTask) -> None:
-        check_task(one, self._caps, network=self._policy.network_allowed)
-        self.check_handler(one.spec.assimilate)
-
-    def check_handler(self, wish: Assimilation) -> None:
-        """Check that there is such a handler, and that it takes the options. Invalid."""
-        if wish.handler == KEEP:
-            if wish.options:
-                raise Invalid(f"{KEEP} takes no options. Leave them out.", field="assimilate")
-            return
-        handler = self._handlers.get(wish.handler)
-        if handler is None:
-            known = ", ".join([KEEP, *sorted(self._handlers)])
-            raise Invalid(
-                f"There is no assimilator {wish.handler!r}. There are: {known}.", field="assimilate"
+    def validate(self, new_task: NewTask) -> None:
+        """Validate a task, its dependencies and its blobs. Raises Invalid or NotFound."""
+        self._validate_spec(new_task)
+        self._dependencies.validate(new_task)
+        for field, content in contents_in(new_task.spec):
+            case_pack = new_task.spec.tests if field == "tests.pack" else None
+            self._check_blob_exists(
+                field, content, case_pack.owner or new_task.user if case_pack else new_task.user
             )
-        handler.check(wish.options)
 
-    def _check_stored(self, field: str, found: Content, user: UserName) -> None:
-        if found.inline is not None:
+    def validate_tables(self, axes: Sequence[Axis], user: UserName) -> None:
+        """Check that the user has uploaded the parameter tables. Raises NotFound or Invalid."""
+        for axis in axes:
+            if isinstance(axis, TableAxis):
+                self._check_blob_exists("csv", axis.rows, user)
+
+    def _validate_spec(self, new_task: NewTask) -> None:
+        check_task(new_task, self._max_limits, network=self._policy.network_allowed)
+        self.validate_assimilation(new_task.spec.assimilate)
+
+    def validate_assimilation(self, assimilation: Assimilation) -> None:
+        """Raise Invalid unless the assimilator exists and accepts the options."""
+        if assimilation.handler == DEFAULT_ASSIMILATOR:
+            if assimilation.options:
+                raise Invalid(
+                    f"{DEFAULT_ASSIMILATOR} takes no options. Leave them out.", field="assimilate"
+                )
             return
-        size = self._blobs.size_for(found.digest, user)
+        assimilator = self._assimilators.get(assimilation.handler)
+        if assimilator is None:
+            names = ", ".join([DEFAULT_ASSIMILATOR, *sorted(self._assimilators)])
+            raise Invalid(
+                f"There is no assimilator {assimilation.handler!r}. There are: {names}.",
+                field="assimilate",
+            )
+        assimilator.check(assimilation.options)
+
+    def _check_blob_exists(self, field: str, content: Content, user: UserName) -> None:
+        if content.inline is not None:
+            return
+        size = self._blobs.size_for(content.digest, user)
         if size is None:
             raise NotFound(
-                f"{field} names blob {found.digest}, which is not there. Upload it first.",
+                f"{field} names blob {content.digest}, which does not exist. Upload it first.",
                 field=field,
-                digest=found.digest,
+                digest=content.digest,
             )
-        if size != found.size:
-            raise Invalid(f"{field} has {size} bytes, not {found.size}.", field=field)
+        if size != content.size:
+            raise Invalid(f"{field} has {size} bytes, not {content.size}.", field=field)
 
-    def _check(self, one: NewTask, number: int | None) -> None:
+    def _validate_at_index(self, new_task: NewTask, index: int | None) -> None:
         try:
-            self.check(one)
+            self.validate(new_task)
         except AccordError as error:
-            if number is not None:
-                error.fields["index"] = number
+            if index is not None:
+                error.fields["index"] = index
             raise
 
-    def _check_same(
-        self, new: Sequence[NewTask], tasks: Sequence[Task], stored: Sequence[Task]
+    def _roll_back_if_key_reused(
+        self, new_tasks: Sequence[NewTask], tasks: Sequence[Task], stored: Sequence[Task]
     ) -> None:
-        """Check that a used key belongs to the same task. Otherwise no task is added."""
-        ours = {task.id for task in tasks}
-        for number, (one, there) in enumerate(zip(new, stored, strict=True)):
-            if there.id not in ours and not same(one, there):
-                self._store.purge([t.id for t in stored if t.id in ours])
-                raise KeyReused(key=one.key, id=there.id, index=number)
+        """If an idempotency key belongs to a different task, purge the tasks just added and raise
+        KeyReused.
+        """
+        created_ids = {task.id for task in tasks}
+        for index, (new_task, existing) in enumerate(zip(new_tasks, stored, strict=True)):
+            if existing.id not in created_ids and not is_same_submission(new_task, existing):
+                self._store.purge([t.id for t in stored if t.id in created_ids])
+                raise KeyReused(key=new_task.key, id=existing.id, index=index)
 
 
-def _check_keys(new: Sequence[NewTask]) -> None:
-    """Two tasks of one call may share a key only where they are the same."""
-    seen: dict[tuple[UserName, str], NewTask] = {}
-    for number, one in enumerate(new):
-        if one.key is None:
+def _check_duplicate_keys(new_tasks: Sequence[NewTask]) -> None:
+    """Raise KeyReused if two different tasks of one call have the same idempotency key."""
+    task_by_key: dict[tuple[UserName, str], NewTask] = {}
+    for index, new_task in enumerate(new_tasks):
+        if new_task.key is None:
             continue
-        first = seen.setdefault((one.user, one.key), one)
-        if first != one:
-            raise KeyReused(key=one.key, index=number)
+        first = task_by_key.setdefault((new_task.user, new_task.key), new_task)
+        if first != new_task:
+            raise KeyReused(key=new_task.key, index=index)
 
 
-def same(one: NewTask, there: Task) -> bool:
-    asked = {f: getattr(one, f) for f in NewTask.__struct_fields__}
-    return all(getattr(there, f) == value for f, value in asked.items())
+def is_same_submission(new_task: NewTask, stored: Task) -> bool:
+    fields = {f: getattr(new_task, f) for f in NewTask.__struct_fields__}
+    return all(getattr(stored, f) == value for f, value in fields.items())
 
 
-def retried(task: Task, retry_of: TaskId) -> NewTask:
-    """Return a new task with the content of a former one. The idempotency key stays with the first."""
+def copy_for_retry(task: Task, retry_of: TaskId) -> NewTask:
+    """Return a new task with the content of an earlier one, but without its idempotency key."""
     fields = {f: getattr(task, f) for f in NewTask.__struct_fields__}
     return msgspec.structs.replace(NewTask(**fields), key=None, retry_of=retry_of)
 
 
-class Tasks(TaskCalls):
-    """See the module's docstring."""
+class TaskHandler(TaskCalls):
+    """Handles the remote calls for tasks."""
 
     def __init__(
         self,
-        shared: Shared,
-        adding: Adding,
-        reading: TaskReader,
-        control: ExecutorControl,
+        context: JudicatorContext,
+        task_factory: TaskFactory,
+        task_reader: TaskReader,
+        executor_admin: ExecutorAdminHandler,
         forecast: Forecast,
         evaluator: Evaluator,
-        dependencies: Dependencies,
+        dependencies: DependencyTracker,
     ) -> None:
         self._dependencies = dependencies
-        self._store = shared.store
-        self._changes = shared.changes
-        self._executors = shared.executors
-        self._policy = shared.policy
-        self._storage = shared.storage
-        self._weakest = shared.settings.weakest_isolation
-        self._adding = adding
-        self._reading = reading
-        self._control = control
+        self._store = context.store
+        self._task_updater = context.task_updater
+        self._executors = context.executors
+        self._policy = context.policy
+        self._storage = context.storage
+        self._min_isolation = context.settings.weakest_isolation
+        self._task_factory = task_factory
+        self._task_reader = task_reader
+        self._executor_admin = executor_admin
         self._forecast = forecast
         self._evaluator = evaluator
 
-    def add(self, new: Sequence[NewTask]) -> list[Task]:
-        added = self._adding.add(new)
-        by = {task.retry_of: task.id for task in added if task.retry_of}
-        old = self._store.get(list(by)) if by else {}
-        failed = [id_ for id_, task in old.items() if end_of(task).failed]
-        events = {id_: (Replayed(by=by[id_]),) for id_ in failed}
-        if events:  # they are no dead letters any more, and tasks that wait can follow them
-            self._changes.many(events)
+    def add(self, new_tasks: Sequence[NewTask]) -> list[Task]:
+        added = self._task_factory.add(new_tasks)
+        retry_ids = {task.retry_of: task.id for task in added if task.retry_of}
+        originals = self._store.get(list(retry_ids)) if retry_ids else {}
+        failed_ids = [id_ for id_, task in originals.items() if completion_of(task).failed]
+        events = {id_: (Replayed(by=retry_ids[id_]),) for id_ in failed_ids}
+        if events:  # they stop being dead letters, and dependents can follow the retry
+            self._task_updater.apply_events(events)
         return added
 
-    def cancel(self, id_: TaskId) -> TaskView:
-        task = self._changes.one(id_, CancelRequested(alive=self._executors.alive())).task
+    def cancel(self, task_id: TaskId) -> TaskView:
+        task = self._task_updater.apply_event(
+            task_id, CancelRequested(alive=self._executors.live_registrations())
+        ).task
         if task is None:
-            raise NotFound(f"There is no task {id_}.", id=id_)
-        view = self._reading.view(task)
+            raise NotFound(f"There is no task {task_id}.", id=task_id)
+        view = self._task_reader.build_view(task)
         if view.status not in (Status.CANCELLING, Status.CANCELLED):
             raise AlreadyDone(
                 f"The task already ended as {view.status}. Retry starts it again as a new task.",
-                id=id_,
+                id=task_id,
                 status=view.status,
             )
         return view
 
-    def retry_task(self, id_: TaskId) -> Task:
-        return self.add([retried(self._done(id_), id_)])[0]
+    def retry_task(self, task_id: TaskId) -> Task:
+        return self.add([copy_for_retry(self._load_done_task(task_id), task_id)])[0]
 
-    def purge(self, id_: TaskId) -> None:
-        task = self._done(id_)
-        self._dependencies.tell_all(task)
-        self._storage.release([task])
-        self._store.purge([id_])
+    def purge(self, task_id: TaskId) -> None:
+        task = self._load_done_task(task_id)
+        self._dependencies.notify_all_dependents(task)
+        self._storage.release_blobs([task])
+        self._store.purge([task_id])
 
-    def _done(self, id_: TaskId) -> Task:
-        task = self._reading.task(id_)
+    def _load_done_task(self, task_id: TaskId) -> Task:
+        task = self._task_reader.load_task(task_id)
         status = status_of(task)
         if not status.done:
             raise NotDone(
-                f"The task is {status}. Wait for it, or cancel it first.", id=id_, status=status
+                f"The task is {status}. Wait for it, or cancel it first.", id=task_id, status=status
             )
         return task
 
-    def search(self, query: Query) -> Page:
+    def search(self, query: TaskQuery) -> TaskPage:
         if not 1 <= query.limit <= 1000:
             raise Invalid("limit must lie between 1 and 1000.", field="limit")
-        if query.cursor is not None and ids.task_id(query.cursor) != query.cursor:
+        if query.cursor is not None and ids.parse_task_id(query.cursor) != query.cursor:
             raise Invalid("cursor must come from an earlier page.", field="cursor")
         if query.slowest_first and (query.batch is None or query.cursor is not None):
             raise Invalid(
@@ -283,51 +296,64 @@ class Tasks(TaskCalls):
     def counts(self) -> dict[Status, int]:
         return self._store.counts()
 
-    def dead(self, user: str) -> Groups:
-        return Groups(all=tuple(self._store.dead(UserName(user) if user else None, MOST_GROUPS)))
+    def dead_letters(self, user: str) -> DeadLetterGroups:
+        return DeadLetterGroups(
+            all=tuple(
+                self._store.dead_letters(UserName(user) if user else None, MAX_GROUPS_PER_RESPONSE)
+            )
+        )
 
-    def explain(self, id_: TaskId) -> str:
-        view = self._reading.view(self._reading.task(id_))
-        executors = tuple(self._control.executors())
-        place = self._evaluator.place(view.task, executors)
-        around = Surroundings(
+    def explain(self, task_id: TaskId) -> str:
+        view = self._task_reader.build_view(self._task_reader.load_task(task_id))
+        executors = tuple(self._executor_admin.executors())
+        queue_position = self._evaluator.queue_position(view.task, executors)
+        snapshot = ClusterSnapshot(
             now=self._store.now(),
             executors=executors,
-            weakest=self._weakest,
-            position=place.position,
-            share=place.share,
-            rivals=place.rivals,
-            forecasts=self._forecast({requirement_class(view.task), judging_class(view.task)}),
+            min_isolation=self._min_isolation,
+            queue_position=queue_position.position,
+            share=queue_position.share,
+            competing_users=queue_position.competing_users,
+            forecasts=self._forecast({requirement_class(view.task), comparison_class(view.task)}),
             phases=view.phases,
-            held=self._storage.held(view.task.user),
+            hold_reason=self._storage.hold_reason(view.task.user),
             policy=self._policy,
-            dependencies=self._dependencies.states(view.task),
+            dependencies=self._dependencies.describe_unmet(view.task),
         )
-        return explain(view.task, around)
+        return explain(view.task, snapshot)
 
     def backlog(self) -> Backlog:
-        firsts = self._store.queues()
-        classes = {queue.class_: queue.needs for queue in map(Queue.parse, firsts)}
-        around = Surroundings(
+        queue_heads = self._store.queues()
+        classes = {queue.class_key: queue.needs for queue in map(Queue.parse, queue_heads)}
+        snapshot = ClusterSnapshot(
             now=self._store.now(),
-            executors=tuple(self._control.executors()),
-            weakest=self._weakest,
+            executors=tuple(self._executor_admin.executors()),
+            min_isolation=self._min_isolation,
             forecasts=self._forecast(classes.values()),
             policy=self._policy,
         )
-        fits = {class_: not is_stuck(needs, around) for class_, needs in classes.items()}
-        found: dict[tuple[UserName, str], Waiting] = {}
-        for key in sorted(firsts, key=lambda key: fits[Queue.parse(key).class_])[:MOST_GROUPS]:
-            queue, id_ = Queue.parse(key), firsts[key]
-            why = self._storage.held(queue.user)
-            if not why and not fits[queue.class_] and (task := self._store.get([id_]).get(id_)):
-                why = why_stuck(task, queue.needs, around)
-            alike = found.get((queue.user, why))
-            found[queue.user, why] = Waiting(
+        is_servable = {
+            class_: not is_stuck(requirements, snapshot) for class_, requirements in classes.items()
+        }
+        groups: dict[tuple[UserName, str], PendingGroup] = {}
+        for key in sorted(queue_heads, key=lambda key: is_servable[Queue.parse(key).class_key])[
+            :MAX_GROUPS_PER_RESPONSE
+        ]:
+            queue, task_id = Queue.parse(key), queue_heads[key]
+            reason = self._storage.hold_reason(queue.user)
+            if (
+                not reason
+                and not is_servable[queue.class_key]
+                and (task := self._store.get([task_id]).get(task_id))
+            ):
+                reason = explain_stuck_queue(task, queue.needs, snapshot)
+            group = groups.get((queue.user, reason))
+            groups[queue.user, reason] = PendingGroup(
                 user=queue.user,
-                number=self._store.queued(key, most=TOTAL_CEILING) + (alike.number if alike else 0),
-                stuck=bool(why),
-                why=why or "Waiting for a turn on an executor.",
-                task=id_,
+                number=self._store.count_queued(key, limit=MAX_EXACT_TOTAL)
+                + (group.number if group else 0),
+                stuck=bool(reason),
+                why=reason or "Waiting for a turn on an executor.",
+                task=task_id,
             )
-        return Backlog(all=tuple(sorted(found.values(), key=lambda w: (not w.stuck, -w.number))))
+        return Backlog(all=tuple(sorted(groups.values(), key=lambda w: (not w.stuck, -w.number))))

@@ -1,9 +1,9 @@
-"""Which waiting replicas an executor is given.
+"""Choose the pending replicas to assign to an executor, and claim them.
 
-The evaluator says whose turn it is; among the first tasks of those queues, ones whose blobs the executor
-has are preferred. A claim is one compare-and-set. Polls of one judicator reserve their candidates, so that
-they do not race. ``reputation`` bounds what an executor is given of each class of tasks; then the claim
-looks further.
+The evaluator decides whose turn it is. Among the first tasks of those queues, the ones whose blobs the
+executor has cached are preferred. Each claim is one compare-and-swap; polls on the same judicator reserve
+their candidates to avoid conflicts. Reputation limits how many tasks of each class an executor gets; at
+that limit the claim looks further down the queue.
 """
 
 from __future__ import annotations
@@ -17,241 +17,279 @@ from importlib import resources
 import msgspec
 
 from accord.core.grading import compare
-from accord.core.lifecycle.events import Claimed, JudgingClaimed
+from accord.core.lifecycle.events import Claimed, ComparisonClaimed
 from accord.core.model import failures
-from accord.core.model.comparison import spec_of
-from accord.core.model.dependencies import whole_spec
+from accord.core.model.comparison import full_spec
+from accord.core.model.dependencies import spec_with_dependency_files
 from accord.core.model.ids import Digest, ExecutorName, RegistrationId, TaskId
-from accord.core.model.replica import Replica, ReplicaState, is_judging, run_number
-from accord.core.model.result import Content, ErrorClass, content
+from accord.core.model.replica import (
+    Replica,
+    ReplicaState,
+    comparison_replica_number,
+    is_comparison_number,
+)
+from accord.core.model.result import Content, ErrorClass, inline_content
 from accord.core.model.task import Task
 from accord.core.scheduling import reputation
-from accord.core.scheduling.executor import MOST_AHEAD, Executor
+from accord.core.scheduling.executor import MAX_PREFETCH_PER_SLOT, Executor
 from accord.core.scheduling.matching import (
     Queue,
-    Room,
+    Resources,
     Turn,
-    avoids,
-    avoids_judging,
-    nearest,
-    next_class,
-    remote,
-    takes_work,
+    accepts_work,
+    blob_contents,
+    next_sendable_class,
+    pick_by_locality,
+    should_avoid,
+    should_avoid_for_comparison,
 )
-from accord.core.scheduling.reputation import Reliability, TrustPolicy, spared, task_class
-from accord.judicator.context import Shared
+from accord.core.scheduling.reputation import Reliability, TrustPolicy, skips_spot_check, task_class
+from accord.judicator.context import JudicatorContext
 from accord.judicator.scheduler.evaluator import Evaluator
-from accord.judicator.state.executor_sessions import Key
-from accord.judicator.state.long_poll import ANY
-from accord.judicator.state.reputation import Reputation
+from accord.judicator.state.executor_sessions import ReplicaKey
+from accord.judicator.state.long_poll import UNKNOWN_QUEUE
+from accord.judicator.state.reputation import ReputationTracker
 from accord.judicator.state.task_updater import task_bytes
 from accord.ports.reports import Assignment
 from accord.ports.store import QueueStore
 
-MOST = 256
-"""Replicas that one poll is given at most, and an executor without a valid result may hold."""
-ASSIGN_BYTES = 4 << 20
-"""Assignments of one answer are cut off here, well below a frame of the wire."""
-FURTHER = 64
-"""Candidates that a poll looks at, past tasks of which its executor may have none for now."""
-ROUNDS = 5
-"""The most times that one poll asks for more candidates, after it lost races or passed some over."""
-WINDOW = 16
-"""Tasks beyond those that are next among which is looked for some whose inputs are there."""
-OVERTAKEN = 8
-"""The most times in a row that the first task of a queue may be overtaken for that."""
-_BLOBS = 256
-"""Blobs that are remembered of one executor."""
-_MOST = 5_000
-"""Executors, and queues, that are remembered; beyond it all are forgotten."""
+MAX_REPLICAS_PER_POLL = 256
+"""Also the most that an executor may hold before its first valid result."""
+MAX_ASSIGNMENT_BYTES = 4 << 20
+"""Per response; well below the size limit of an RPC frame."""
+MAX_LOOKAHEAD = 64
+"""The candidates that a poll examines to get past tasks for which its executor has no quota left."""
+MAX_CLAIM_ROUNDS = 5
+"""How often one poll fetches more candidates after conflicts or skipped tasks."""
+LOCALITY_WINDOW_TASKS = 16
+"""The extra candidates that are searched for tasks whose inputs the executor has cached."""
+MAX_LOCALITY_SKIPS = 8
+"""How often in a row the head of a queue may be skipped in favor of cached inputs."""
+_MAX_TRACKED_BLOBS_PER_EXECUTOR = 256
+_MAX_TRACKED_EXECUTORS = 5_000
+"""Also limits the tracked queues. Beyond it the table is cleared."""
 
 
-class Grant(msgspec.Struct, frozen=True, kw_only=True):
-    """The result of a claim."""
+class ClaimResult(msgspec.Struct, frozen=True, kw_only=True):
+    """What an executor was assigned, and what it left to others."""
 
-    won: tuple[Assignment, ...] = ()
-    passed_over: tuple[str, ...] = ()
-    """Classes of work that is waiting and had better go to another executor first."""
+    assignments: tuple[Assignment, ...] = ()
+    declined_classes: tuple[str, ...] = ()
+    """The requirement classes of pending work that another executor should be offered first."""
 
 
-class Claims:
-    """See the module's docstring."""
+class ReplicaClaimer:
+    """Claims pending replicas on behalf of executors."""
 
-    def __init__(self, shared: Shared, evaluator: Evaluator, draw: Callable[[], float]) -> None:
-        self._store = shared.store
-        self._changes = shared.changes
-        self._executors = shared.executors
-        self._reputation = shared.reputation
-        self._policy = shared.policy
-        self._draw = draw
-        """A random number from 0 up to 1."""
+    def __init__(
+        self, context: JudicatorContext, evaluator: Evaluator, draw_random: Callable[[], float]
+    ) -> None:
+        self._store = context.store
+        self._task_updater = context.task_updater
+        self._executors = context.executors
+        self._reputation = context.reputation
+        self._policy = context.policy
+        self._draw_random = draw_random
+        """Returns a random number in [0, 1)."""
         self._evaluator = evaluator
-        self._locality = Locality()
+        self._locality = LocalityTracker()
         self._lock = threading.Lock()
-        self._reserved: dict[TaskId, int] = {}
-        """Candidates of polls that are at them, with the versions that these saw."""
+        self._reserved_versions: dict[TaskId, int] = {}
+        """The candidates that polls are working on, with the task version that each poll saw."""
 
-    def size(self, executor: Executor, key: str) -> Room | None:
-        """Return the room that a task of a queue takes there; None where it cannot be sent there."""
-        return self._evaluator.size(executor, Queue.parse(key))
+    def task_size(self, executor: Executor, queue_key: str) -> Resources | None:
+        """Return the resources that a task of the queue needs on the executor, or None if it cannot run
+        there.
+        """
+        return self._evaluator.task_size(executor, Queue.parse(queue_key))
 
-    def claim(self, executor: Executor, room: Room, holding: Collection[Key]) -> Grant:
-        """Give it what fits into the room. ``holding`` is what it has already."""
+    def claim(
+        self, executor: Executor, capacity: Resources, held_runs: Collection[ReplicaKey]
+    ) -> ClaimResult:
+        """Claim the replicas that fit into ``capacity``. ``held_runs`` are those the executor already has."""
         now = self._store.now()
-        self._evaluator.shares.settle(executor.name, holding, now)
-        if room.slots <= 0 or not takes_work(executor):
-            return Grant()
-        left = self._most(executor) - len(holding)
-        if left <= 0:
-            return Grant(passed_over=(ANY,))
-        room = room._replace(slots=min(room.slots, MOST, left))
-        waiting = self._evaluator.waiting(executor, now)
-        if not waiting.board.found:
-            return Grant()
-        look = _Look(
-            executor, Quotas(self._store, self._reputation, executor, room.slots, now), room
+        self._evaluator.shares.sync_held_runs(executor.name, held_runs, now)
+        if capacity.slots <= 0 or not accepts_work(executor):
+            return ClaimResult()
+        allowance = self._max_held_runs(executor) - len(held_runs)
+        if allowance <= 0:
+            return ClaimResult(declined_classes=(UNKNOWN_QUEUE,))
+        capacity = capacity._replace(slots=min(capacity.slots, MAX_REPLICAS_PER_POLL, allowance))
+        pending = self._evaluator.pending_work(executor, now)
+        if not pending.eligible.matches:
+            return ClaimResult()
+        attempt = ClaimAttempt(
+            executor,
+            ClaimQuotas(self._store, self._reputation, executor, capacity.slots, now),
+            capacity,
         )
-        won: list[Assignment] = []
-        for _ in range(ROUNDS):
-            turns = self._evaluator.turns(
+        assignments: list[Assignment] = []
+        for _ in range(MAX_CLAIM_ROUNDS):
+            turns = self._evaluator.plan_turns(
                 executor.name,
-                waiting,
-                look.room,
+                pending,
+                attempt.remaining_capacity,
                 now,
-                is_idle=not holding and not won,
-                is_done=look.is_done if look.empty or look.closed else None,
+                is_idle=not held_runs and not assignments,
+                should_skip=attempt.should_skip_queue
+                if attempt.exhausted_queues or attempt.blocked_classes
+                else None,
             )
             if not turns:
                 break
-            won += self._round(look, turns)
-            if look.room.slots <= 0 or look.bytes <= 0:
+            assignments += self._claim_round(attempt, turns)
+            if attempt.remaining_capacity.slots <= 0 or attempt.remaining_bytes <= 0:
                 break
-        return Grant(won=tuple(won), passed_over=tuple(look.passed.values()))
+        return ClaimResult(
+            assignments=tuple(assignments), declined_classes=tuple(attempt.declined_tasks.values())
+        )
 
-    def _most(self, executor: Executor) -> int:
-        """Return how many runs it may hold: twice what it can run, as half may have just ended."""
-        most = 2 * executor.info.slots * (1 + MOST_AHEAD)
-        return most if self._reputation.has_worked(executor.name) else min(most, MOST)
+    def _max_held_runs(self, executor: Executor) -> int:
+        """Return how many runs the executor may hold: twice its capacity, as half may have just ended."""
+        limit = 2 * executor.info.slots * (1 + MAX_PREFETCH_PER_SLOT)
+        return (
+            limit
+            if self._reputation.has_valid_result(executor.name)
+            else min(limit, MAX_REPLICAS_PER_POLL)
+        )
 
-    def _round(self, look: _Look, turns: Sequence[Turn]) -> list[Assignment]:
-        """Look for candidates and claim those that the executor may have."""
+    def _claim_round(self, attempt: ClaimAttempt, turns: Sequence[Turn]) -> list[Assignment]:
+        """Reserve candidates, and claim those that the executor may run."""
         candidates: list[Task] = []
         chosen: list[Task] = []
         try:
             for turn in turns:
-                portion = max(turn.number, FURTHER) if look.short else turn.number
-                found = self._candidates(look, turn, portion)
-                candidates += found
-                if len(found) < portion:
-                    look.empty.update(turn.queues)
-                some = self._choose(look, found, turn.number)
-                look.sizes.update((task.id, turn.size) for task in some)
-                chosen += some
-            chosen, look.bytes = _within(chosen, look.bytes)
-            return self._take(look, chosen)
+                fetch_count = (
+                    max(turn.number, MAX_LOOKAHEAD) if attempt.has_hit_quota else turn.number
+                )
+                reserved = self._reserve_candidates(attempt, turn, fetch_count)
+                candidates += reserved
+                if len(reserved) < fetch_count:
+                    attempt.exhausted_queues.update(turn.queues)
+                selected = self._select_allowed(attempt, reserved, turn.number)
+                attempt.task_sizes.update((task.id, turn.size) for task in selected)
+                chosen += selected
+            chosen, attempt.remaining_bytes = _take_within_budget(chosen, attempt.remaining_bytes)
+            return self._commit_claims(attempt, chosen)
         finally:
-            self._release(candidates)
+            self._release_candidates(candidates)
 
-    def _candidates(self, look: _Look, turn: Turn, wanted: int) -> list[Task]:
-        """Reserve candidates that no other poll of this judicator is at."""
-        name = look.executor.name
+    def _reserve_candidates(self, attempt: ClaimAttempt, turn: Turn, count: int) -> list[Task]:
+        """Fetch and reserve candidates that no other poll of this judicator has reserved."""
+        name = attempt.executor.name
         with self._lock:
-            skip = [*look.seen, *self._reserved]
-        found = self._store.claimable(turn.queues, wanted, skip)
-        if len(found) < wanted and len(skip) > len(look.seen):
-            # Another replica of a task may be ready before the poll that took the first lets go of it.
-            found = self._store.claimable(turn.queues, wanted, [*look.seen])
-        further = len(found) == wanted and self._locality.looks_further(name, found)
-        if further:
-            found = self._store.claimable(turn.queues, wanted + WINDOW, skip)
+            skip = [*attempt.seen_tasks, *self._reserved_versions]
+        claimable = self._store.claimable_tasks(turn.queues, count, skip)
+        if len(claimable) < count and len(skip) > len(attempt.seen_tasks):
+            # A task's next replica may be ready before the poll that claimed the first releases the task.
+            claimable = self._store.claimable_tasks(turn.queues, count, [*attempt.seen_tasks])
+        use_locality = len(claimable) == count and self._locality.should_look_further(
+            name, claimable
+        )
+        if use_locality:
+            claimable = self._store.claimable_tasks(
+                turn.queues, count + LOCALITY_WINDOW_TASKS, skip
+            )
         with self._lock:
-            free = [task for task in found if self._reserved.get(task.id) != task.version]
-            if further:
-                free = self._locality.choose(name, turn.queues[0], free, wanted)
-            self._reserved.update((task.id, task.version) for task in free)
-        return free
+            unreserved = [
+                task for task in claimable if self._reserved_versions.get(task.id) != task.version
+            ]
+            if use_locality:
+                unreserved = self._locality.choose(name, turn.queues[0], unreserved, count)
+            self._reserved_versions.update((task.id, task.version) for task in unreserved)
+        return unreserved
 
-    def _release(self, candidates: Sequence[Task]) -> None:
+    def _release_candidates(self, candidates: Sequence[Task]) -> None:
         with self._lock:
             for task in candidates:
-                if self._reserved.get(task.id) == task.version:
-                    del self._reserved[task.id]
+                if self._reserved_versions.get(task.id) == task.version:
+                    del self._reserved_versions[task.id]
 
-    def _choose(self, look: _Look, candidates: Sequence[Task], most: int) -> list[Task]:
+    def _select_allowed(
+        self, attempt: ClaimAttempt, candidates: Sequence[Task], max_count: int
+    ) -> list[Task]:
         now = self._store.now()
         chosen: list[Task] = []
-        refused: Counter[str] = Counter()
+        over_quota: Counter[str] = Counter()
         for task in candidates:
-            if len(chosen) == most:
+            if len(chosen) == max_count:
                 break
-            look.seen.add(task.id)
-            quota = look.quotas.of(task)
-            if quota.left <= 0:
-                refused[look.pass_over(task)] += 1
-            elif _follows(task) and self._avoids(task, look.executor, now):
-                look.pass_over(task)
+            attempt.seen_tasks.add(task.id)
+            quota = attempt.quotas.for_task(task)
+            if quota.remaining <= 0:
+                over_quota[attempt.decline(task)] += 1
+            elif _may_have_run_before(task) and self._should_leave_to_others(
+                task, attempt.executor, now
+            ):
+                attempt.decline(task)
             else:
-                quota.left -= 1
+                quota.remaining -= 1
                 chosen.append(task)
-        look.closed.update(class_ for class_, number in refused.items() if number >= FURTHER)
-        look.short = look.short or bool(refused)
+        attempt.blocked_classes.update(
+            class_key for class_key, count in over_quota.items() if count >= MAX_LOOKAHEAD
+        )
+        attempt.has_hit_quota = attempt.has_hit_quota or bool(over_quota)
         return chosen
 
-    def _avoids(self, task: Task, executor: Executor, now: float) -> bool:
-        class_ = _class_of(task)
+    def _should_leave_to_others(self, task: Task, executor: Executor, now: float) -> bool:
+        class_key = _requirement_key(task)
         others = [
             other
             for other in self._executors.all()
-            if takes_work(other)
+            if accepts_work(other)
             and other.name != executor.name
-            and self.size(other, class_) is not None
+            and self.task_size(other, class_key) is not None
         ]
         names = [other.name for other in others]
-        if _judges(task):
-            return avoids_judging(task, executor.name, names, now)
-        return avoids(task, executor.name, names, now, executor.info.owner)
+        if _needs_comparison_run(task):
+            return should_avoid_for_comparison(task, executor.name, names, now)
+        return should_avoid(task, executor.name, names, now, executor.info.owner)
 
-    def _take(self, look: _Look, chosen: Sequence[Task]) -> list[Assignment]:
+    def _commit_claims(self, attempt: ClaimAttempt, chosen: Sequence[Task]) -> list[Assignment]:
         now = self._store.now()
-        decided: list[tuple[Task, Task]] = []
+        updates: list[tuple[Task, Task]] = []
         numbers: list[int] = []
         for task in chosen:
-            event = self._claim_of(look, task)
-            after, refused = self._changes.decide(task, (event,), now)
-            if not refused:
-                decided.append((task, after))
-                numbers.append(_number_of(event, after))
-        stored = self._changes.apply(decided, now)
-        won = [(task, n) for task, n in zip(stored, numbers, strict=True) if task is not None]
-        for task, n in won:
-            look.quotas.of(task).sent += not is_judging(n)
-        look.quotas.note()
-        self._note(look, won, now)
-        registration = look.executor.info.registration
-        return [assignment(task, number, registration) for task, number in won]
+            event = self._claim_event(attempt, task)
+            claimed_task, refusals = self._task_updater.decide(task, (event,), now)
+            if not refusals:
+                updates.append((task, claimed_task))
+                numbers.append(_claimed_run_number(event, claimed_task))
+        stored = self._task_updater.commit(updates, now)
+        claimed = [
+            (task, run) for task, run in zip(stored, numbers, strict=True) if task is not None
+        ]
+        for task, run in claimed:
+            attempt.quotas.for_task(task).sent_count += not is_comparison_number(run)
+        attempt.quotas.record_sent()
+        self._record_claims(attempt, claimed, now)
+        registration = attempt.executor.info.registration
+        return [make_assignment(task, number, registration) for task, number in claimed]
 
-    def _note(self, look: _Look, won: Sequence[tuple[Task, int]], now: float) -> None:
-        name = look.executor.name
+    def _record_claims(
+        self, attempt: ClaimAttempt, claimed: Sequence[tuple[Task, int]], now: float
+    ) -> None:
+        name = attempt.executor.name
         runs = []
-        for task, number in won:
-            size = look.sizes[task.id]
-            look.room = look.room.less(size)
+        for task, number in claimed:
+            size = attempt.task_sizes[task.id]
+            attempt.remaining_capacity = attempt.remaining_capacity.minus(size)
             runs.append(((task.id, number), task.user, size.slots))
-        self._evaluator.shares.began(name, runs, now)
-        self._locality.sent(name, [task for task, _ in won])
+        self._evaluator.shares.record_started(name, runs, now)
+        self._locality.record_sent(name, [task for task, _ in claimed])
 
-    def _claim_of(self, look: _Look, task: Task) -> Claimed | JudgingClaimed:
-        info = look.executor.info
-        if _judges(task):
-            return JudgingClaimed(
+    def _claim_event(self, attempt: ClaimAttempt, task: Task) -> Claimed | ComparisonClaimed:
+        info = attempt.executor.info
+        if _needs_comparison_run(task):
+            return ComparisonClaimed(
                 executor=info.name, registration=info.registration, owner=info.owner
             )
-        return self._claimed(look, task, _ready(task))
+        return self._replica_claim_event(attempt, task, _next_sendable_replica(task))
 
-    def _claimed(self, look: _Look, task: Task, replica: Replica) -> Claimed:
-        info = look.executor.info
-        trust = self._reputation.policy
-        record = look.quotas.of(task).record
+    def _replica_claim_event(self, attempt: ClaimAttempt, task: Task, replica: Replica) -> Claimed:
+        info = attempt.executor.info
+        trust_policy = self._reputation.policy
+        record = attempt.quotas.for_task(task).record
         return Claimed(
             number=replica.number,
             executor=info.name,
@@ -261,207 +299,221 @@ class Claims:
             cpu=info.cpu,
             trusted=task.spec.redundancy.adaptive
             and not info.public
-            and (task.spec.public or spared(record, trust, self._draw())),
+            and (task.spec.public or skips_spot_check(record, trust_policy, self._draw_random())),
         )
 
 
-class _Look:
-    """One claim, while it is being made."""
+class ClaimAttempt:
+    """The working state of one call of ``claim``."""
 
-    def __init__(self, executor: Executor, quotas: Quotas, room: Room) -> None:
+    def __init__(self, executor: Executor, quotas: ClaimQuotas, capacity: Resources) -> None:
         self.executor = executor
         self.quotas = quotas
-        self.room = room
-        """The room that is left."""
-        self.bytes = ASSIGN_BYTES
-        """Bytes that are left in the answer."""
-        self.sizes: dict[TaskId, Room] = {}
-        """The room that each chosen task takes."""
-        self.empty: set[str] = set()
-        """Queues in which there are no more."""
-        self.seen: set[TaskId] = set()
-        self.passed: dict[TaskId, str] = {}
-        """Tasks that had better go elsewhere, with their requirement classes."""
-        self.short = False
-        """True if a class of tasks waits of which it may have none now."""
-        self.closed: set[str] = set()
-        """Requirement classes that are left out of the rounds to come."""
+        self.remaining_capacity = capacity
+        self.remaining_bytes = MAX_ASSIGNMENT_BYTES
+        """The bytes that still fit into the response."""
+        self.task_sizes: dict[TaskId, Resources] = {}
+        """The resources that each chosen task needs."""
+        self.exhausted_queues: set[str] = set()
+        self.seen_tasks: set[TaskId] = set()
+        self.declined_tasks: dict[TaskId, str] = {}
+        """The tasks left to other executors, with their requirement classes."""
+        self.has_hit_quota = False
+        """True if a candidate was skipped because the executor's quota for its task class is used up."""
+        self.blocked_classes: set[str] = set()
+        """The requirement classes that later rounds skip."""
 
-    def is_done(self, key: str, queue: Queue) -> bool:
-        return key in self.empty or queue.class_ in self.closed
+    def should_skip_queue(self, key: str, queue: Queue) -> bool:
+        return key in self.exhausted_queues or queue.class_key in self.blocked_classes
 
-    def pass_over(self, task: Task) -> str:
-        """Leave it to others; its requirement class."""
-        class_ = self.passed[task.id] = _class_of(task)
-        return class_
+    def decline(self, task: Task) -> str:
+        """Leave the task to other executors, and return the key of its requirement class."""
+        class_key = self.declined_tasks[task.id] = _requirement_key(task)
+        return class_key
 
 
-def _judges(task: Task) -> bool:
+def _needs_comparison_run(task: Task) -> bool:
     return task.judging is not None and task.judging.sendable
 
 
-def _follows(task: Task) -> bool:
-    """Return whether it was sent to somebody before. If not, there is nobody to avoid."""
+def _may_have_run_before(task: Task) -> bool:
+    """Return whether another executor may have had the task. If not, there is no executor to avoid."""
     return len(task.replicas) > 1 or task.replicas[0].returns > 0
 
 
-def _class_of(task: Task) -> str:
-    needs = next_class(task)
-    return needs.key if needs else ""
+def _requirement_key(task: Task) -> str:
+    requirements = next_sendable_class(task)
+    return requirements.key if requirements else ""
 
 
-def _number_of(event: Claimed | JudgingClaimed, after: Task) -> int:
-    """The number of what was claimed, among the runs of its task."""
+def _claimed_run_number(event: Claimed | ComparisonClaimed, task: Task) -> int:
+    """Return the number of the claimed replica or comparison run."""
     if isinstance(event, Claimed):
         return event.number
-    return run_number(after.judging) if after.judging else 0
+    return comparison_replica_number(task.judging) if task.judging else 0
 
 
-def assignment(task: Task, number: int, registration: RegistrationId) -> Assignment:
-    """Return what the executor is sent: the task without the results of others, or its judging run. It knows
-    of others on which a judge broke.
+def make_assignment(task: Task, number: int, registration: RegistrationId) -> Assignment:
+    """Build what the executor is sent: the task without other replicas' results, or its comparison run.
+
+    Replicas on which the checker failed are included.
     """
-    own = tuple(r for r in task.replicas if r.number == number)
-    broke = tuple(r for r in task.replicas if r.error_class is ErrorClass.JUDGE_FAIL)
-    whole = whole_spec(task)
-    sent = msgspec.structs.replace(task, replicas=(*own, *broke), spec=whole, ended=())
-    if own and own[0].memory:
-        sent = msgspec.structs.replace(sent, spec=failures.with_memory(whole, own[0].memory))
-    if is_judging(number) and task.judging is not None:
-        spec = spec_of(task, task.judging, built_in())
-        sent = msgspec.structs.replace(sent, spec=spec, judging=None)
-    return Assignment(task=sent, number=number, registration=registration)
+    own_replicas = tuple(r for r in task.replicas if r.number == number)
+    checker_failures = tuple(r for r in task.replicas if r.error_class is ErrorClass.JUDGE_FAIL)
+    complete_spec = spec_with_dependency_files(task)
+    outgoing = msgspec.structs.replace(
+        task, replicas=(*own_replicas, *checker_failures), spec=complete_spec, ended=()
+    )
+    if own_replicas and own_replicas[0].memory:
+        outgoing = msgspec.structs.replace(
+            outgoing, spec=failures.with_memory(complete_spec, own_replicas[0].memory)
+        )
+    if is_comparison_number(number) and task.judging is not None:
+        spec = full_spec(task, task.judging, builtin_comparator_source())
+        outgoing = msgspec.structs.replace(outgoing, spec=spec, judging=None)
+    return Assignment(task=outgoing, number=number, registration=registration)
 
 
 @functools.cache
-def built_in() -> Content:
-    return content(resources.files(compare.__package__).joinpath("compare.py").read_bytes())
+def builtin_comparator_source() -> Content:
+    return inline_content(resources.files(compare.__package__).joinpath("compare.py").read_bytes())
 
 
-def _ready(task: Task) -> Replica:
-    """The replica that can be sent at once; of several the first of the highest priority."""
-    ready = [r for r in task.replicas if r.sendable]
-    return ready[0] if len(ready) == 1 else max(ready, key=lambda r: r.priority)
+def _next_sendable_replica(task: Task) -> Replica:
+    """Return the first sendable replica of the highest priority."""
+    sendable = [r for r in task.replicas if r.sendable]
+    return sendable[0] if len(sendable) == 1 else max(sendable, key=lambda r: r.priority)
 
 
-def _within(tasks: Sequence[Task], room: int) -> tuple[list[Task], int]:
-    """As many of the tasks as fit, at least one, and the room that is left."""
+def _take_within_budget(tasks: Sequence[Task], budget_bytes: int) -> tuple[list[Task], int]:
+    """Return the first tasks that fit into the budget, at least one, and the bytes that remain."""
     taken: list[Task] = []
     for task in tasks:
-        room -= task_bytes(task)
-        if room < 0 and taken:
+        budget_bytes -= task_bytes(task)
+        if budget_bytes < 0 and taken:
             break
         taken.append(task)
-    return taken, room
+    return taken, budget_bytes
 
 
-class Quota:
-    """Of one class."""
+class ClassQuota:
+    """How many more replicas of one task class an executor may get."""
 
-    def __init__(self, record: Reliability, left: int) -> None:
+    def __init__(self, record: Reliability, remaining: int) -> None:
         self.record = record
-        self.left = left
-        self.sent = 0
+        self.remaining = remaining
+        self.sent_count = 0
 
 
-class Quotas:
-    """Those of one claim. Most claims are of one class, so each is worked out once."""
+class ClaimQuotas:
+    """An executor's quotas during one claim. Each is computed once, as most tasks share a class."""
 
     def __init__(
-        self, store: QueueStore, reputation: Reputation, executor: Executor, vacant: int, now: float
+        self,
+        store: QueueStore,
+        reputation: ReputationTracker,
+        executor: Executor,
+        vacant_slots: int,
+        now: float,
     ) -> None:
         self._store = store
         self._reputation = reputation
         self._executor = executor
-        self._vacant = vacant
+        self._vacant_slots = vacant_slots
         self._now = now
-        self._of: dict[str, Quota] = {}
+        self._by_class: dict[str, ClassQuota] = {}
 
-    def of(self, task: Task) -> Quota:
-        class_ = task_class(task)
-        found = self._of.get(class_)
-        if found is None:
-            record = self._reputation.record(self._executor.name, class_)
-            # of a class that is not remembered by itself, the quota of all of those
-            found = self._of.get(record.task_class) or Quota(record, self._room(record))
-            self._of[class_] = self._of[record.task_class] = found
-        return found
+    def for_task(self, task: Task) -> ClassQuota:
+        class_name = task_class(task)
+        quota = self._by_class.get(class_name)
+        if quota is None:
+            record = self._reputation.get_record(self._executor.name, class_name)
+            # Classes without a record of their own share the catch-all record, and so its quota.
+            quota = self._by_class.get(record.task_class) or ClassQuota(
+                record, self._compute_allowance(record)
+            )
+            self._by_class[class_name] = self._by_class[record.task_class] = quota
+        return quota
 
-    def _room(self, record: Reliability) -> int:
+    def _compute_allowance(self, record: Reliability) -> int:
         policy, slots = self._reputation.policy, self._executor.info.slots
-        running = slots - self._vacant  # below zero by what it asks for ahead of a free slot
-        if reputation.probing(record, policy) and not self._at_rest(record, policy):
-            running = self._running(record.task_class)
-        return reputation.room(record, policy, self._now, slots=slots, running=running)
+        running = slots - self._vacant_slots  # negative if the executor prefetches
+        if reputation.is_probing(record, policy) and not self._is_quarantined(record, policy):
+            running = self._count_running(record.task_class)
+        return reputation.sendable_count(record, policy, self._now, slots=slots, running=running)
 
-    def _at_rest(self, record: Reliability, policy: TrustPolicy) -> bool:
-        return reputation.quarantined(record, policy, self._now)
+    def _is_quarantined(self, record: Reliability, policy: TrustPolicy) -> bool:
+        return reputation.is_quarantined(record, policy, self._now)
 
-    def _running(self, class_: str) -> int:
+    def _count_running(self, class_name: str) -> int:
         name = self._executor.name
         return sum(
             r.state is ReplicaState.IN_PROGRESS and r.executor == name
-            for task in self._store.held_by(name)
-            if self._reputation.record(name, task_class(task)).task_class == class_
+            for task in self._store.tasks_held_by(name)
+            if self._reputation.get_record(name, task_class(task)).task_class == class_name
             for r in task.replicas
         )
 
-    def note(self) -> None:
-        """Tell what was sent."""
-        for quota in {id(r): r for r in self._of.values()}.values():
-            if quota.sent:
-                class_ = quota.record.task_class
-                self._reputation.sent(self._executor.name, class_, quota.sent, self._now)
-                quota.sent = 0
+    def record_sent(self) -> None:
+        """Report the numbers of replicas sent to the reputation tracker."""
+        for quota in {id(r): r for r in self._by_class.values()}.values():
+            if quota.sent_count:
+                class_name = quota.record.task_class
+                self._reputation.record_sent(
+                    self._executor.name, class_name, quota.sent_count, self._now
+                )
+                quota.sent_count = 0
 
 
-class Locality:
-    """Which blobs an executor was sent of late, and so has in its cache. What is unknown is fetched."""
+class LocalityTracker:
+    """Tracks the blobs recently sent to each executor, which it probably has cached. Only a hint."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._there: dict[ExecutorName, OrderedDict[Digest, None]] = {}
-        self._overtaken: dict[str, int] = {}
+        self._cached_blobs: dict[ExecutorName, OrderedDict[Digest, None]] = {}
+        self._head_skip_counts: dict[str, int] = {}
 
-    def sent(self, executor: ExecutorName, tasks: Sequence[Task]) -> None:
-        """The executor fetches the inputs of these."""
-        blobs = [content.digest for task in tasks for content in remote(task.spec)]
-        if not blobs:
+    def record_sent(self, executor: ExecutorName, tasks: Sequence[Task]) -> None:
+        """Record that the executor will fetch the inputs of these tasks."""
+        digests = [content.digest for task in tasks for content in blob_contents(task.spec)]
+        if not digests:
             return
         with self._lock:
-            if len(self._there) > _MOST:
-                self._there.clear()
-            there = self._there.setdefault(executor, OrderedDict())
-            for digest in blobs:
-                there[digest] = None
-                there.move_to_end(digest)
-            while len(there) > _BLOBS:
-                there.popitem(last=False)
+            if len(self._cached_blobs) > _MAX_TRACKED_EXECUTORS:
+                self._cached_blobs.clear()
+            cached = self._cached_blobs.setdefault(executor, OrderedDict())
+            for digest in digests:
+                cached[digest] = None
+                cached.move_to_end(digest)
+            while len(cached) > _MAX_TRACKED_BLOBS_PER_EXECUTOR:
+                cached.popitem(last=False)
 
-    def looks_further(self, executor: ExecutorName, tasks: Sequence[Task]) -> bool:
-        """Return whether the executor has inputs of others, and not all of those of these tasks."""
-        needed = {content.digest for task in tasks for content in remote(task.spec)}
+    def should_look_further(self, executor: ExecutorName, tasks: Sequence[Task]) -> bool:
+        """Return whether the executor has cached blobs, but not all of those that these tasks need."""
+        needed = {content.digest for task in tasks for content in blob_contents(task.spec)}
         if not needed:
             return False
         with self._lock:
-            there = self._there.get(executor)
-            return there is not None and not needed <= there.keys()
+            cached = self._cached_blobs.get(executor)
+            return cached is not None and not needed <= cached.keys()
 
     def choose(
-        self, executor: ExecutorName, queue: str, tasks: Sequence[Task], count: int
+        self, executor: ExecutorName, queue_key: str, tasks: Sequence[Task], count: int
     ) -> list[Task]:
-        """Return so many of the tasks: those with the least to fetch, unless the first waited long."""
+        """Return the ``count`` tasks with the least to fetch, unless the queue's head was skipped too
+        often.
+        """
         with self._lock:
-            there: Collection[Digest] = frozenset(self._there.get(executor, ()))
-            chosen = nearest(tasks, count, there)
+            cached: Collection[Digest] = frozenset(self._cached_blobs.get(executor, ()))
+            chosen = pick_by_locality(tasks, count, cached)
             if not tasks or tasks[0] in chosen:
-                self._overtaken.pop(queue, None)
+                self._head_skip_counts.pop(queue_key, None)
                 return chosen
-            times = self._overtaken.get(queue, 0)
-            if times >= OVERTAKEN:
-                del self._overtaken[queue]
+            skip_count = self._head_skip_counts.get(queue_key, 0)
+            if skip_count >= MAX_LOCALITY_SKIPS:
+                del self._head_skip_counts[queue_key]
                 return list(tasks[:count])
-            if len(self._overtaken) > _MOST:
-                self._overtaken.clear()
-            self._overtaken[queue] = times + 1
+            if len(self._head_skip_counts) > _MAX_TRACKED_EXECUTORS:
+                self._head_skip_counts.clear()
+            self._head_skip_counts[queue_key] = skip_count + 1
             return chosen

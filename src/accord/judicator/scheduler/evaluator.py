@@ -1,7 +1,8 @@
-"""Whose turn it is when an executor has room: ``core.scheduling.matching`` on what there is.
+"""Decide which queues a free executor serves next, by applying ``core.scheduling.matching`` to the store.
 
-Executors and requirement classes are matched once. Where it is the turn of a task that needs more room,
-what comes free on one executor is kept for it. Of lower priorities one task in ``SELDOM`` is sent at times.
+Matches between executors and requirement classes are cached. If the next task needs more resources than
+are free, one executor reserves what it frees for that task. One task in ``ANTI_STARVATION_INTERVAL`` may
+come from a lower priority.
 """
 
 from __future__ import annotations
@@ -15,35 +16,35 @@ from typing import NamedTuple
 import msgspec
 
 from accord.core.lifecycle.status import index_of
-from accord.core.model.ids import ExecutorName, RegistrationId, TaskId, UserName, moment
+from accord.core.model.ids import ExecutorName, RegistrationId, TaskId, UserName, id_prefix_at
 from accord.core.model.policy import Policy
 from accord.core.model.task import Task
 from accord.core.scheduling.executor import Executor
 from accord.core.scheduling.matching import (
-    TOGETHER,
-    Claimant,
-    Claimants,
-    Offer,
+    MAX_USERS_PER_CLAIM,
+    CandidateQueue,
     Queue,
-    Room,
+    Resources,
+    ShareLookup,
     Turn,
-    kept_apart,
-    lacks,
+    UserShare,
+    accepts_work,
+    plan_fair_turns,
+    plan_turns,
+    resources_for,
     score,
-    shared,
-    size_of,
-    takes_work,
-    turns,
+    unmet_requirement,
+    violates_anti_affinity,
 )
-from accord.judicator.state.executor_sessions import Key
+from accord.judicator.state.executor_sessions import ReplicaKey
 from accord.ports.store import QueueStore
 
-SELDOM = 20
-"""One task in so many is sent out of turn, if any."""
-_REGISTRATIONS = 20_000
-_CLASSES = 5_000
-"""Registrations and classes that are remembered; beyond it all are forgotten."""
-_OWN = {
+ANTI_STARVATION_INTERVAL = 20
+"""At most one task in this many is sent out of priority order."""
+_MAX_CACHED_REGISTRATIONS = 20_000
+_MAX_CACHED_CLASSES = 5_000
+"""Beyond either limit the cache is cleared."""
+_NEUTRAL_IDENTITY_FIELDS = {
     "name": "",
     "instance_key": "",
     "registration": "",
@@ -51,462 +52,552 @@ _OWN = {
     "version": "",
     "benchmark": 1.0,
 }
-"""Fields in which executors of the same kind may differ."""
-HALF_LIFE = 300.0
-"""Seconds after which a run that is over counts half."""
-RECENT = 0.125
-"""The weight of the newest run in what a user's runs are expected to take."""
-SILENT = 60.0
-"""Seconds without a poll after which what an executor held no longer counts."""
-_OFTEN = 1.0
-"""Seconds after which what everybody had is counted anew; between, at the beginning and end of runs."""
+"""Placeholders for the fields in which executors of the same class may differ."""
+USAGE_HALF_LIFE_SECONDS = 300.0
+RUN_TIME_SMOOTHING_FACTOR = 0.125
+"""The weight of the latest run in the moving average of a user's run times."""
+EXECUTOR_SILENCE_SECONDS = 60.0
+"""After this long without a poll, an executor's runs and reservations no longer count."""
+_DECAY_INTERVAL_SECONDS = 1.0
+"""How often all usage is recomputed. In between, a user's is updated when a run starts or ends."""
 
 
-class _Found(NamedTuple):
-    """A queue that some executors could serve, and what a task of it takes there."""
+class _MatchedQueue(NamedTuple):
+    """A queue that a class of executors can serve, and the resources that one of its tasks needs there."""
 
     key: str
     queue: Queue
-    size: Room
+    size: Resources
 
 
-class _Board:
-    """The queues that executors of one kind can take work from."""
+class EligibleQueues:
+    """The queues that one class of executors can serve."""
 
-    def __init__(self, found: Sequence[_Found]) -> None:
-        self.found = found
-        self.sizes = {one.size for one in found}
-        priorities = {one.queue.priority for one in found}
-        self.is_flat = len(priorities) <= 1
-        """True if all are of one priority."""
-        self.first: dict[UserName, dict[str, _Found]] = {}
-        """Those of the highest priority by user and key."""
-        band = max(priorities, default=0)
-        for one in found:
-            if one.queue.priority == band:
-                self.first.setdefault(one.queue.user, {})[one.key] = one
+    def __init__(self, matches: Sequence[_MatchedQueue]) -> None:
+        self.matches = matches
+        self.sizes = {match.size for match in matches}
+        priorities = {match.queue.priority for match in matches}
+        self.has_single_priority = len(priorities) <= 1
+        self.top_priority_by_user: dict[UserName, dict[str, _MatchedQueue]] = {}
+        """The queues of the highest priority, by user and queue key."""
+        top_priority = max(priorities, default=0)
+        for match in matches:
+            if match.queue.priority == top_priority:
+                self.top_priority_by_user.setdefault(match.queue.user, {})[match.key] = match
 
 
-class _Kind:
-    """Executors that are alike, so that each class is matched once for all of them."""
+class ExecutorClass:
+    """Equivalent executors, so that each requirement class is matched once for all of them."""
 
     def __init__(self) -> None:
-        self.sizes: dict[str, Room | None] = {}
+        self.task_sizes: dict[str, Resources | None] = {}
         self.queues: Mapping[str, TaskId] = {}
-        """The queues of which the rest is."""
-        self.board = _Board(())
-        self.apart: list[_Found] = []
-        """Queues that name executors or owners which must not serve them."""
+        """The queues from which ``eligible`` and ``restricted`` were computed."""
+        self.eligible = EligibleQueues(())
+        self.restricted: list[_MatchedQueue] = []
+        """Queues that exclude particular executors or owners, and so are checked per executor."""
 
 
-class Waiting(NamedTuple):
-    """The work that waits now and that one executor can take."""
+class PendingWork(NamedTuple):
+    """The pending work that one executor can run."""
 
-    first: Mapping[str, TaskId]
+    queue_heads: Mapping[str, TaskId]
     """The oldest task of each queue."""
-    board: _Board
+    eligible: EligibleQueues
 
 
-class Place(NamedTuple):
-    """The place of a task among all that wait."""
+class QueuePosition(NamedTuple):
+    """The position of a task among all pending tasks."""
 
     position: int = 0
-    """About how many tasks are sent before it."""
+    """The estimated number of tasks that are sent before it."""
     share: float = 1.0
-    """The part of the executors, from 0 to 1, that its user gets while the others wait too."""
-    rivals: int = 0
-    """Other users who have tasks of the same priority that wait for the same executors."""
+    """The fraction of the executors, from 0 to 1, that its user gets while the other users have work too."""
+    competing_users: int = 0
+    """The number of other users with tasks of the same priority for the same executors."""
 
 
-class _Kept(NamedTuple):
-    """An executor keeps its free room for a task of this queue."""
+class Reservation(NamedTuple):
+    """An executor's free resources, held back for a task of this queue."""
 
-    key: str
-    heard: float
+    queue_key: str
+    renewed_at: float
 
 
 class Evaluator:
-    """For any thread. ``sendable`` returns those of the queues whose tasks may be sent."""
+    """Chooses queues by priority and fair share. Thread-safe. ``filter_sendable`` drops queues on hold."""
 
     def __init__(
         self,
         store: QueueStore,
         policy: Policy,
-        weakest: str,
-        sendable: Callable[[Mapping[str, TaskId]], Mapping[str, TaskId]] = lambda queues: queues,
+        min_isolation: str,
+        filter_sendable: Callable[[Mapping[str, TaskId]], Mapping[str, TaskId]] = lambda queues: (
+            queues
+        ),
     ) -> None:
-        self._sendable = sendable
-        self.shares = Shares()
+        self._filter_sendable = filter_sendable
+        self.shares = FairShareTracker()
         self._store = store
         self._policy = policy
-        self._weakest = weakest
+        self._min_isolation = min_isolation
         self._lock = threading.Lock()
-        self._matching = threading.Lock()
-        self._registrations: dict[tuple[ExecutorName, RegistrationId], _Kind] = {}
-        self._kinds: dict[bytes, _Kind] = {}
+        self._match_lock = threading.Lock()
+        self._class_by_registration: dict[tuple[ExecutorName, RegistrationId], ExecutorClass] = {}
+        self._class_by_fingerprint: dict[bytes, ExecutorClass] = {}
         self._queues: Mapping[str, TaskId] = {}
-        """Those that there are, as of when one last came or went, the ones of the oldest tasks first."""
-        self._kept: dict[ExecutorName, _Kept] = {}
-        self._in_turn = 0
-        """Tasks that were sent since the last one out of turn."""
+        """The non-empty queues, oldest head first, as of the last time that one appeared or disappeared."""
+        self._reservations: dict[ExecutorName, Reservation] = {}
+        self._sent_in_order = 0
+        """The tasks sent since the last anti-starvation check."""
 
     # -- matching ------------------------------------------------------------------------
 
-    def size(self, executor: Executor, queue: Queue) -> Room | None:
-        """Return the room that a task of the queue takes on the executor, None if it cannot run there."""
-        if kept_apart(executor, queue.needs):
+    def task_size(self, executor: Executor, queue: Queue) -> Resources | None:
+        """Return the resources that a task of the queue needs on the executor, or None if it cannot run
+        there.
+        """
+        if violates_anti_affinity(executor, queue.needs):
             return None
-        return self._size(executor, self._kind(executor), queue)
+        return self._cached_task_size(executor, self._executor_class(executor), queue)
 
-    def _kind(self, executor: Executor) -> _Kind:
+    def _executor_class(self, executor: Executor) -> ExecutorClass:
         registration = (executor.name, executor.info.registration)
-        kind = self._registrations.get(registration)
-        if kind is None:
-            if len(self._registrations) > _REGISTRATIONS:
-                self._registrations.clear()
-                self._kinds.clear()
-            like = msgspec.structs.replace(executor.info, **_OWN)
-            kind = self._kinds.setdefault(msgspec.json.encode(like, order="deterministic"), _Kind())
-            self._registrations[registration] = kind
-        return kind
+        executor_class = self._class_by_registration.get(registration)
+        if executor_class is None:
+            if len(self._class_by_registration) > _MAX_CACHED_REGISTRATIONS:
+                self._class_by_registration.clear()
+                self._class_by_fingerprint.clear()
+            neutral = msgspec.structs.replace(executor.info, **_NEUTRAL_IDENTITY_FIELDS)
+            executor_class = self._class_by_fingerprint.setdefault(
+                msgspec.json.encode(neutral, order="deterministic"), ExecutorClass()
+            )
+            self._class_by_registration[registration] = executor_class
+        return executor_class
 
-    def _size(self, executor: Executor, kind: _Kind, queue: Queue) -> Room | None:
-        sizes = kind.sizes
-        if queue.class_ not in sizes:
-            if len(sizes) > _CLASSES:  # other threads may be reading the old ones
-                kind.sizes = sizes = {}
-            fits = not lacks(executor, queue.needs, self._weakest)
-            sizes[queue.class_] = size_of(queue.needs, executor.info) if fits else None
-        return sizes[queue.class_]
+    def _cached_task_size(
+        self, executor: Executor, executor_class: ExecutorClass, queue: Queue
+    ) -> Resources | None:
+        sizes = executor_class.task_sizes
+        if queue.class_key not in sizes:
+            if len(sizes) > _MAX_CACHED_CLASSES:  # replace, not clear: other threads may be reading
+                executor_class.task_sizes = sizes = {}
+            fits = not unmet_requirement(executor, queue.needs, self._min_isolation)
+            sizes[queue.class_key] = resources_for(queue.needs, executor.info) if fits else None
+        return sizes[queue.class_key]
 
-    def waiting(self, executor: Executor, now: float) -> Waiting:
-        """Return the work that it can take now."""
-        first, kind = self._sendable(self._store.queues()), self._kind(executor)
-        with self._matching:
-            if self._queues.keys() != first.keys():
-                self._queues = {key: first[key] for key in sorted(first, key=first.__getitem__)}
-                self.shares.wait(frozenset(Queue.parse(key).user for key in first), now)
-            if kind.queues is not self._queues:
-                self._match(executor, kind, self._queues)
-            board, apart = kind.board, kind.apart
-        mine = [one for one in apart if not kept_apart(executor, one.queue.needs)]
-        return Waiting(first, _Board([*board.found, *mine]) if mine else board)
+    def pending_work(self, executor: Executor, now: float) -> PendingWork:
+        """Return the pending work that the executor can run."""
+        heads, executor_class = (
+            self._filter_sendable(self._store.queues()),
+            self._executor_class(executor),
+        )
+        with self._match_lock:
+            if self._queues.keys() != heads.keys():
+                self._queues = {key: heads[key] for key in sorted(heads, key=heads.__getitem__)}
+                self.shares.set_pending_users(
+                    frozenset(Queue.parse(key).user for key in heads), now
+                )
+            if executor_class.queues is not self._queues:
+                self._match_queues(executor, executor_class, self._queues)
+            eligible, restricted = executor_class.eligible, executor_class.restricted
+        allowed = [
+            match for match in restricted if not violates_anti_affinity(executor, match.queue.needs)
+        ]
+        return PendingWork(
+            heads, EligibleQueues([*eligible.matches, *allowed]) if allowed else eligible
+        )
 
-    def _match(self, executor: Executor, kind: _Kind, queues: Mapping[str, TaskId]) -> None:
-        """Find out which queues executors of that kind could serve."""
-        found: list[_Found] = []
-        apart: list[_Found] = []
+    def _match_queues(
+        self, executor: Executor, executor_class: ExecutorClass, queues: Mapping[str, TaskId]
+    ) -> None:
+        """Compute and cache which queues this class of executors can serve."""
+        matches: list[_MatchedQueue] = []
+        restricted: list[_MatchedQueue] = []
         for key in queues:
             queue = Queue.parse(key)
-            size = self._size(executor, kind, queue)
+            size = self._cached_task_size(executor, executor_class, queue)
             if size is not None:
-                named = queue.needs.executors or queue.needs.owners
-                (apart if named else found).append(_Found(key, queue, size))
-        kind.queues, kind.board, kind.apart = queues, _Board(found), apart
+                has_exclusions = queue.needs.executors or queue.needs.owners
+                (restricted if has_exclusions else matches).append(_MatchedQueue(key, queue, size))
+        executor_class.queues, executor_class.eligible, executor_class.restricted = (
+            queues,
+            EligibleQueues(matches),
+            restricted,
+        )
 
-    # -- for who asks about a task ---------------------------------------------------------
+    # -- queue positions -----------------------------------------------------------------
 
-    def place(self, task: Task, executors: Sequence[Executor]) -> Place:
-        """Return the place of a waiting task among all that these executors could take instead."""
+    def queue_position(self, task: Task, executors: Sequence[Executor]) -> QueuePosition:
+        """Estimate the position of a pending task among all the tasks that compete for these executors."""
         key = index_of(task).ready
         if key is None:
-            return Place()
-        own = Queue.parse(key)
-        able = [e for e in executors if takes_work(e) and self.size(e, own) is not None]
-        found: dict[UserName, int] = {own.user: self._store.queued(key, task.id)}
-        higher = 0
-        for other in self._store.queues():
-            queue = Queue.parse(other)
-            if other == key or queue.priority < own.priority:
-                continue
-            if not any(self.size(e, queue) is not None for e in able):
-                continue
-            if queue.priority > own.priority:
-                higher += self._store.queued(other)
-            else:
-                older = task.id if queue.user == own.user else None
-                before = self._store.queued(other, older)
-                found[queue.user] = found.get(queue.user, 0) + before
-        weights = {
-            user: self.shares.weight(user) for user, n in found.items() if n or user == own.user
+            return QueuePosition()
+        own_queue = Queue.parse(key)
+        capable = [
+            e for e in executors if accepts_work(e) and self.task_size(e, own_queue) is not None
+        ]
+        ahead_by_user: dict[UserName, int] = {
+            own_queue.user: self._store.count_queued(key, task.id)
         }
-        turn = (found[own.user] + 1) / weights[own.user]
-        fair = sum(
-            min(number, int(turn * weights[user]))
-            for user, number in found.items()
+        higher_priority_count = 0
+        for other_key in self._store.queues():
+            queue = Queue.parse(other_key)
+            if other_key == key or queue.priority < own_queue.priority:
+                continue
+            if not any(self.task_size(e, queue) is not None for e in capable):
+                continue
+            if queue.priority > own_queue.priority:
+                higher_priority_count += self._store.count_queued(other_key)
+            else:
+                before_task = task.id if queue.user == own_queue.user else None
+                ahead_count = self._store.count_queued(other_key, before_task)
+                ahead_by_user[queue.user] = ahead_by_user.get(queue.user, 0) + ahead_count
+        weights = {
+            user: self.shares.weight(user)
+            for user, n in ahead_by_user.items()
+            if n or user == own_queue.user
+        }
+        virtual_time = (ahead_by_user[own_queue.user] + 1) / weights[own_queue.user]
+        same_priority_count = sum(
+            min(count, int(virtual_time * weights[user]))
+            for user, count in ahead_by_user.items()
             if user in weights
         )
-        return Place(
-            position=higher + fair,
-            share=weights[own.user] / sum(weights.values()),
-            rivals=len(weights) - 1,
+        return QueuePosition(
+            position=higher_priority_count + same_priority_count,
+            share=weights[own_queue.user] / sum(weights.values()),
+            competing_users=len(weights) - 1,
         )
 
     # -- turns ---------------------------------------------------------------------------
 
-    def turns(
+    def plan_turns(
         self,
         executor: ExecutorName,
-        waiting: Waiting,
-        room: Room,
+        pending: PendingWork,
+        capacity: Resources,
         now: float,
         *,
         is_idle: bool = False,
-        is_done: Callable[[str, Queue], bool] | None = None,
+        should_skip: Callable[[str, Queue], bool] | None = None,
     ) -> list[Turn]:
-        """Return what to send to fill the room, nothing from queues that are done."""
-        is_due = self._is_due() and not waiting.board.is_flat
-        fits = executor not in self._kept and all(map(room.holds, waiting.board.sizes))
-        if is_done is None and fits and not is_due:
-            next_ = self._next(waiting, min(room.slots, TOGETHER), now)
-            found = shared(next_, room, self._claimants(now))
+        """Return how many tasks to take from which queues to fill ``capacity``.
+
+        Queues for which ``should_skip`` returns True are left out.
+        """
+        starvation_check_due = (
+            self._is_starvation_check_due() and not pending.eligible.has_single_priority
+        )
+        all_fit = executor not in self._reservations and all(
+            map(capacity.can_fit, pending.eligible.sizes)
+        )
+        if should_skip is None and all_fit and not starvation_check_due:
+            # Fast path: only the top-priority queues of the next few users can matter.
+            offers_by_user = self._next_offers(
+                pending, min(capacity.slots, MAX_USERS_PER_CLAIM), now
+            )
+            planned = plan_fair_turns(offers_by_user, capacity, self._claimant_lookup(now))
         else:
             offers = [
-                Offer(*one, waiting.first[one.key])
-                for one in waiting.board.found
-                if (is_done is None or not is_done(one.key, one.queue))
-                and (not is_idle or room.holds(one.size))
+                CandidateQueue(*match, pending.queue_heads[match.key])
+                for match in pending.eligible.matches
+                if (should_skip is None or not should_skip(match.key, match.queue))
+                and (not is_idle or capacity.can_fit(match.size))
             ]
-            found = self._turns_of_all(executor, offers, room, now)
-        self._in_turn += sum(turn.number for turn in found)
-        return found
+            planned = self._plan_from_all_offers(executor, offers, capacity, now)
+        self._sent_in_order += sum(turn.number for turn in planned)
+        return planned
 
-    def _claimants(self, now: float) -> Claimants:
+    def _claimant_lookup(self, now: float) -> ShareLookup:
         return lambda users: self.shares.claimants(users, now)
 
-    def _next(self, waiting: Waiting, count: int, now: float) -> dict[UserName, list[Offer]]:
-        """For at most so many tasks: the users whose turn comes, and the oldest queues of each."""
-        first, users = waiting.first, waiting.board.first
-        next_ = users if len(users) <= count else self.shares.least(users, count, now)
-        found = {}
-        for user in next_:
-            own = users[user]
-            oldest = heapq.nsmallest(count, own, key=first.__getitem__)
-            found[user] = [Offer(*own[key], first[key]) for key in oldest]
-        return found
+    def _next_offers(
+        self, pending: PendingWork, count: int, now: float
+    ) -> dict[UserName, list[CandidateQueue]]:
+        """Return the ``count`` oldest queues of each of the ``count`` users who are next."""
+        heads, queues_by_user = pending.queue_heads, pending.eligible.top_priority_by_user
+        next_users = (
+            queues_by_user
+            if len(queues_by_user) <= count
+            else self.shares.least_served(queues_by_user, count, now)
+        )
+        offers = {}
+        for user in next_users:
+            user_queues = queues_by_user[user]
+            oldest = heapq.nsmallest(count, user_queues, key=heads.__getitem__)
+            offers[user] = [CandidateQueue(*user_queues[key], heads[key]) for key in oldest]
+        return offers
 
-    def _turns_of_all(
-        self, executor: ExecutorName, offers: Sequence[Offer], room: Room, now: float
-    ) -> list[Turn]:
-        """As ``turns``, where the priority or the room may not let the first have it."""
-        overdue = self._overdue(offers, now)
-        fitting = [offer for offer in offers if room.holds(offer.size)]
-        if len(fitting) < len(offers) or executor in self._kept:
-            large = self._large(executor, offers, room, overdue, now)
-            if large is not None and room.holds(large.size):
-                overdue = {large.key}
-            elif large is not None:
-                room = room.less(large.size)
-                fitting = [offer for offer in fitting if room.holds(offer.size)]
-        return turns(fitting, room, self._claimants(now), overdue)
-
-    def _is_due(self) -> bool:
-        return self._in_turn >= SELDOM - 1 and self._policy.overtaken_for > 0
-
-    def _overdue(self, offers: Sequence[Offer], now: float) -> set[str]:
-        """The oldest that others of a higher priority have overtaken for too long, now and then."""
-        if not self._is_due():
-            return set()
-        self._in_turn = 0
-        band = max((offer.queue.priority for offer in offers), default=0)
-        before = moment(now - self._policy.overtaken_for)
-        old = [o for o in offers if o.queue.priority < band and o.first < before]
-        return {min(old, key=lambda offer: offer.first).key} if old else set()
-
-    # -- tasks that need more room than there is -------------------------------------------
-
-    def _large(
+    def _plan_from_all_offers(
         self,
         executor: ExecutorName,
-        offers: Sequence[Offer],
-        room: Room,
+        offers: Sequence[CandidateQueue],
+        capacity: Resources,
+        now: float,
+    ) -> list[Turn]:
+        """The slow path of ``plan_turns``, which handles starving queues and tasks that do not fit yet."""
+        overdue = self._pick_starving_queue(offers, now)
+        fitting = [offer for offer in offers if capacity.can_fit(offer.size)]
+        if len(fitting) < len(offers) or executor in self._reservations:
+            reserved_offer = self._update_reservation(executor, offers, capacity, overdue, now)
+            if reserved_offer is not None and capacity.can_fit(reserved_offer.size):
+                overdue = {reserved_offer.key}
+            elif reserved_offer is not None:
+                capacity = capacity.minus(reserved_offer.size)
+                fitting = [offer for offer in fitting if capacity.can_fit(offer.size)]
+        return plan_turns(fitting, capacity, self._claimant_lookup(now), overdue)
+
+    def _is_starvation_check_due(self) -> bool:
+        return (
+            self._sent_in_order >= ANTI_STARVATION_INTERVAL - 1 and self._policy.overtaken_for > 0
+        )
+
+    def _pick_starving_queue(self, offers: Sequence[CandidateQueue], now: float) -> set[str]:
+        """If a check is due, return the key of the oldest queue that higher priorities have starved too
+        long.
+        """
+        if not self._is_starvation_check_due():
+            return set()
+        self._sent_in_order = 0
+        top_priority = max((offer.queue.priority for offer in offers), default=0)
+        cutoff = id_prefix_at(now - self._policy.overtaken_for)
+        starving = [o for o in offers if o.queue.priority < top_priority and o.oldest_task < cutoff]
+        return {min(starving, key=lambda offer: offer.oldest_task).key} if starving else set()
+
+    # -- reservations for large tasks ----------------------------------------------------
+
+    def _update_reservation(
+        self,
+        executor: ExecutorName,
+        offers: Sequence[CandidateQueue],
+        capacity: Resources,
         overdue: Collection[str],
         now: float,
-    ) -> Offer | None:
-        """For which queue the executor keeps what comes free; it does no more once that suffices."""
+    ) -> CandidateQueue | None:
+        """Return the offer that the executor reserves resources for. The reservation ends once the task
+        fits.
+        """
         with self._lock:
-            kept = self._kept.pop(executor, None)
-            large = next((o for o in offers if kept and o.key == kept.key), None)
-            if large is None or not self._lacks_keeper(large.key, now):
-                large = self._next_large(offers, room, overdue, now)
-            if large is not None and not room.holds(large.size):
-                self._kept[executor] = _Kept(large.key, now)
-            return large
+            reservation = self._reservations.pop(executor, None)
+            offer = next(
+                (o for o in offers if reservation and o.key == reservation.queue_key), None
+            )
+            if offer is None or not self._needs_reservation(offer.key, now):
+                offer = self._next_offer_to_reserve(offers, capacity, overdue, now)
+            if offer is not None and not capacity.can_fit(offer.size):
+                self._reservations[executor] = Reservation(offer.key, now)
+            return offer
 
-    def _next_large(
-        self, offers: Sequence[Offer], room: Room, overdue: Collection[str], now: float
-    ) -> Offer | None:
-        """The queue whose turn it is, if there is no room for it and nobody else keeps some."""
-        band = max((offer.queue.priority for offer in offers), default=0)
-        here = [o for o in offers if o.queue.priority == band or o.key in overdue]
-        users = {offer.queue.user for offer in here}
+    def _next_offer_to_reserve(
+        self,
+        offers: Sequence[CandidateQueue],
+        capacity: Resources,
+        overdue: Collection[str],
+        now: float,
+    ) -> CandidateQueue | None:
+        """Return the next offer in turn if it does not fit and other executors have not reserved enough
+        for it.
+        """
+        top_priority = max((offer.queue.priority for offer in offers), default=0)
+        contenders = [o for o in offers if o.queue.priority == top_priority or o.key in overdue]
+        users = {offer.queue.user for offer in contenders}
         claimants = self.shares.claimants(users, now)
-        for offer in sorted(here, key=lambda o: score(o, claimants[o.queue.user], overdue)):
-            if room.holds(offer.size):
+        for offer in sorted(contenders, key=lambda o: score(o, claimants[o.queue.user], overdue)):
+            if capacity.can_fit(offer.size):
                 return None
-            if self._lacks_keeper(offer.key, now):
+            if self._needs_reservation(offer.key, now):
                 return offer
         return None
 
-    def _lacks_keeper(self, key: str, now: float) -> bool:
-        """Return whether more tasks wait in the queue than other executors keep room for."""
-        others = sum(kept.key == key and kept.heard > now - SILENT for kept in self._kept.values())
-        return not others or self._store.queued(key, most=others + 1) > others
+    def _needs_reservation(self, key: str, now: float) -> bool:
+        """Return whether the queue has more tasks than other executors hold reservations for."""
+        reserved_count = sum(
+            reservation.queue_key == key and reservation.renewed_at > now - EXECUTOR_SILENCE_SECONDS
+            for reservation in self._reservations.values()
+        )
+        return (
+            not reserved_count
+            or self._store.count_queued(key, limit=reserved_count + 1) > reserved_count
+        )
 
 
-class _Run(NamedTuple):
+class _ActiveRun(NamedTuple):
     user: UserName
     slots: int
-    began: float
-    expected: float
+    started_at: float
+    expected_usage: float
 
 
-class _User:
-    """The slots that one user has, and had lately."""
+class _UserUsage:
+    """One user's current and recent use of slots. Usage is measured in slot-seconds."""
 
-    __slots__ = ("began", "expected", "last", "past", "slots", "typical")
+    __slots__ = (
+        "expected_usage",
+        "last_turn",
+        "past_usage",
+        "slots",
+        "start_time_sum",
+        "typical_run_seconds",
+    )
 
-    def __init__(self, typical: float) -> None:
-        self.past = 0.0
-        """Slot-seconds of runs that are over."""
+    def __init__(self, typical_run_seconds: float) -> None:
+        self.past_usage = 0.0
+        """The decayed usage of ended runs."""
         self.slots = 0
-        self.began = 0.0
-        """The sum of when each of the slots was taken."""
-        self.expected = 0.0
-        """Slot-seconds that the runs in these slots are expected to take in all."""
-        self.typical = typical
-        """Seconds of a run."""
-        self.last = 0
+        self.start_time_sum = 0.0
+        """The sum, over the occupied slots, of the time when each was taken."""
+        self.expected_usage = 0.0
+        """The expected total usage of the runs in progress."""
+        self.typical_run_seconds = typical_run_seconds
+        self.last_turn = 0
 
-    def had(self, now: float) -> float:
-        """Slot-seconds."""
-        return self.past + max(self.expected, self.slots * now - self.began)
+    def total_usage(self, now: float) -> float:
+        """Return the past usage plus that of the runs in progress, expected or actual, whichever is more."""
+        return self.past_usage + max(self.expected_usage, self.slots * now - self.start_time_sum)
 
 
-class Shares:
-    """Counts how much time of executors each user had. The user with the least is next.
+class FairShareTracker:
+    """Tracks each user's executor time. The user with the least usage per weight is served next.
 
-    It is counted in slot-seconds: those of runs that are over, of which half is forgotten after
-    ``HALF_LIFE``, and for what runs now as long as it has run, or is expected to. Dividing it by a user's
-    weight makes shares. It lives in this process alone: each judicator shares out its own executors, and
-    after a restart everybody begins with nothing.
-
-    Every method may be called from any thread.
+    Usage is in slot-seconds. That of ended runs decays with a half-life of ``USAGE_HALF_LIFE_SECONDS``; a
+    run in progress counts for its elapsed or its expected time. The state is local to this process: each
+    judicator shares out its own executors, and all users start from zero after a restart. Thread-safe.
     """
 
     def __init__(self) -> None:
         self.weights: Mapping[UserName, float] = {}
-        """Of users who have another weight than 1."""
+        """Only users whose weight is not 1 are listed."""
         self._lock = threading.Lock()
-        self._users: dict[UserName, _User] = {}
+        self._users: dict[UserName, _UserUsage] = {}
         self._ranks: defaultdict[UserName, tuple[float, int]] = defaultdict(lambda: (0.0, 0))
-        """By user: their time divided by their weight, and the number of the last turn."""
-        self._runs: dict[ExecutorName, dict[Key, _Run]] = {}
-        self._heard: dict[ExecutorName, float] = {}
-        self._waiting: frozenset[UserName] = frozenset()
-        self._typical = 1.0
+        """By user: usage divided by weight, and the number of the user's last turn."""
+        self._runs: dict[ExecutorName, dict[ReplicaKey, _ActiveRun]] = {}
+        self._last_poll_at: dict[ExecutorName, float] = {}
+        self._pending_users: frozenset[UserName] = frozenset()
+        self._typical_run_seconds = 1.0
         self._turn = 0
-        self._aged = 0.0
+        self._decayed_at = 0.0
 
-    def claimants(self, users: Collection[UserName], now: float) -> dict[UserName, Claimant]:
+    def claimants(self, users: Collection[UserName], now: float) -> dict[UserName, UserShare]:
         with self._lock:
-            self._age(now)
+            self._decay(now)
             return {user: self._claimant(user) for user in users}
 
-    def _claimant(self, name: UserName) -> Claimant:
-        return Claimant(*self._ranks[name], self._of(name).typical / self.weight(name))
+    def _claimant(self, name: UserName) -> UserShare:
+        return UserShare(
+            *self._ranks[name], self._usage_of(name).typical_run_seconds / self.weight(name)
+        )
 
-    def least(self, users: Iterable[UserName], count: int, now: float) -> list[UserName]:
-        """So many of these users: those who had least, of the same the first."""
+    def least_served(self, users: Iterable[UserName], count: int, now: float) -> list[UserName]:
+        """Return the ``count`` users with the least usage per weight. Ties go to the one served longest
+        ago.
+        """
         with self._lock:
-            self._age(now)
+            self._decay(now)
             return heapq.nsmallest(count, users, key=self._ranks.__getitem__)
 
-    def _count(self, name: UserName, user: _User, now: float) -> None:
-        self._ranks[name] = user.had(now) / self.weight(name), user.last
+    def _update_rank(self, name: UserName, user: _UserUsage, now: float) -> None:
+        self._ranks[name] = user.total_usage(now) / self.weight(name), user.last_turn
 
-    def wait(self, users: frozenset[UserName], now: float) -> None:
-        """These have something to be sent, and nobody else.
+    def set_pending_users(self, users: frozenset[UserName], now: float) -> None:
+        """Set the users who have pending tasks.
 
-        Who comes anew begins with as much as the one who had least, or one run more: nobody waits for
-        more than one turn of each of the others, whatever was before, nor gets more than one ahead.
+        A user who joins starts level with the least served user, or at most one run above. So regardless
+        of past usage, nobody waits for more than one turn of each other user, or gets more than one turn
+        ahead.
         """
-        if users == self._waiting:
+        if users == self._pending_users:
             return
         with self._lock:
-            self._age(now)
-            there, self._waiting = users & self._waiting, users
-            if not there:
+            self._decay(now)
+            still_pending, self._pending_users = users & self._pending_users, users
+            if not still_pending:
                 return
-            least = min(self._ranks[name] for name in there)[0]
-            for name in users - there:
-                known, even = self._of(name), self.weight(name) * least
-                now_held = known.had(now) - known.past
-                most = even + known.typical
-                known.past = max(0.0, min(max(known.past, even - now_held), most - now_held))
-                self._count(name, known, now)
+            min_rank = min(self._ranks[name] for name in still_pending)[0]
+            for name in users - still_pending:
+                usage, fair_usage = self._usage_of(name), self.weight(name) * min_rank
+                running_usage = usage.total_usage(now) - usage.past_usage
+                max_usage = fair_usage + usage.typical_run_seconds
+                usage.past_usage = max(
+                    0.0,
+                    min(
+                        max(usage.past_usage, fair_usage - running_usage), max_usage - running_usage
+                    ),
+                )
+                self._update_rank(name, usage, now)
 
     def weight(self, user: UserName) -> float:
         return self.weights.get(user, 1.0)
 
-    def began(
-        self, executor: ExecutorName, runs: Iterable[tuple[Key, UserName, int]], now: float
+    def record_started(
+        self, executor: ExecutorName, runs: Iterable[tuple[ReplicaKey, UserName, int]], now: float
     ) -> None:
-        """These were sent there: each with its user and the slots that it takes."""
+        """Record runs sent to an executor, each with its user and its number of slots."""
         with self._lock:
             self._turn += 1
             held = self._runs.setdefault(executor, {})
             for key, name, slots in runs:
-                user = self._of(name)
-                held[key] = run = _Run(name, slots, now, slots * user.typical)
+                user = self._usage_of(name)
+                held[key] = run = _ActiveRun(name, slots, now, slots * user.typical_run_seconds)
                 user.slots += slots
-                user.began += slots * now
-                user.expected += run.expected
-                user.last = self._turn
-                self._count(name, user, now)
+                user.start_time_sum += slots * now
+                user.expected_usage += run.expected_usage
+                user.last_turn = self._turn
+                self._update_rank(name, user, now)
 
-    def settle(self, executor: ExecutorName, holding: Collection[Key], now: float) -> None:
-        """The executor holds these now: whatever else was sent there is over."""
+    def sync_held_runs(
+        self, executor: ExecutorName, held_runs: Collection[ReplicaKey], now: float
+    ) -> None:
+        """End the tracked runs that the executor no longer holds."""
         with self._lock:
-            self._heard[executor] = now
-            held = self._runs.get(executor)
-            if held:
-                for key in held.keys() - holding:
-                    self._end(held.pop(key), now)
+            self._last_poll_at[executor] = now
+            tracked = self._runs.get(executor)
+            if tracked:
+                for key in tracked.keys() - held_runs:
+                    self._end_run(tracked.pop(key), now)
 
-    def _end(self, run: _Run, now: float) -> None:
-        user, took = self._of(run.user), max(0.0, now - run.began)
+    def _end_run(self, run: _ActiveRun, now: float) -> None:
+        user, duration = self._usage_of(run.user), max(0.0, now - run.started_at)
         user.slots -= run.slots
-        user.began -= run.slots * run.began
-        user.expected -= run.expected
+        user.start_time_sum -= run.slots * run.started_at
+        user.expected_usage -= run.expected_usage
         if not user.slots:
-            user.began = user.expected = 0.0  # else the errors of many sums would remain
-        user.past += run.slots * took
-        user.typical += RECENT * (took - user.typical)
-        self._typical += RECENT * (took - self._typical)
-        self._count(run.user, user, now)
+            user.start_time_sum = user.expected_usage = 0.0  # discard accumulated rounding errors
+        user.past_usage += run.slots * duration
+        user.typical_run_seconds += RUN_TIME_SMOOTHING_FACTOR * (
+            duration - user.typical_run_seconds
+        )
+        self._typical_run_seconds += RUN_TIME_SMOOTHING_FACTOR * (
+            duration - self._typical_run_seconds
+        )
+        self._update_rank(run.user, user, now)
 
-    def _of(self, name: UserName) -> _User:
+    def _usage_of(self, name: UserName) -> _UserUsage:
         user = self._users.get(name)
         if user is None:
-            user = self._users[name] = _User(self._typical)
+            user = self._users[name] = _UserUsage(self._typical_run_seconds)
         return user
 
-    def _age(self, now: float) -> None:
-        """Forget a part of what is over, and all of what is long over."""
-        passed = now - self._aged
-        if passed < _OFTEN:
+    def _decay(self, now: float) -> None:
+        """Decay past usage, end the runs of silent executors, and drop users whose usage is negligible."""
+        elapsed = now - self._decayed_at
+        if elapsed < _DECAY_INTERVAL_SECONDS:
             return
-        self._aged = now
-        for executor in [e for e, heard in self._heard.items() if heard < now - SILENT]:
+        self._decayed_at = now
+        for executor in [
+            e
+            for e, polled_at in self._last_poll_at.items()
+            if polled_at < now - EXECUTOR_SILENCE_SECONDS
+        ]:
             for run in self._runs.pop(executor, {}).values():
-                self._end(run, now)
-            del self._heard[executor]
-        left = 0.5 ** (passed / HALF_LIFE)
+                self._end_run(run, now)
+            del self._last_poll_at[executor]
+        decay_factor = 0.5 ** (elapsed / USAGE_HALF_LIFE_SECONDS)
         self._ranks.clear()
         for name, user in list(self._users.items()):
-            user.past *= left
-            if user.slots or user.past >= 1e-3:
-                self._count(name, user, now)
+            user.past_usage *= decay_factor
+            if user.slots or user.past_usage >= 1e-3:
+                self._update_rank(name, user, now)
             else:
                 del self._users[name]

@@ -1,7 +1,8 @@
-"""The report loop: takes what an executor brings, and answers what it is to do.
+"""The report loop: accept what an executor reports, and respond with assignments and cancellations.
 
-A push is answered at once, a poll when there is work or a cancellation. Each poll names all runs of its
-executor, so ``compare`` finds all differences from the store, also after a lost answer or a restart.
+A push gets its response at once, a poll when there is work or a cancellation. Each poll lists all of its
+executor's runs, so ``reconcile`` finds every difference from the store, even after a lost response or a
+restart.
 """
 
 from __future__ import annotations
@@ -17,316 +18,404 @@ import msgspec
 
 from accord import logs
 from accord.core.lifecycle.events import (
+    ComparisonReported,
+    ComparisonReturned,
     Event,
     HandedBack,
-    Judged,
-    JudgingReturned,
     Killed,
     Lost,
     Reported,
 )
-from accord.core.model.comparison import answer_of
+from accord.core.model.comparison import parse_result
 from accord.core.model.errors import NotRegistered, Superseded, Unavailable
 from accord.core.model.ids import ExecutorName, RegistrationId, TaskId
 from accord.core.model.replica import (
-    Judging,
-    JudgingState,
+    ComparisonRun,
+    ComparisonState,
     Outcome,
     ReplicaState,
-    is_judging,
-    run_number,
+    comparison_replica_number,
+    is_comparison_number,
 )
-from accord.core.model.result import EMPTY, ErrorClass, Failure, Result, Verdict, content
-from accord.core.model.serialization import finite
+from accord.core.model.result import (
+    EMPTY_CONTENT,
+    ErrorClass,
+    Failure,
+    Result,
+    Verdict,
+    inline_content,
+)
+from accord.core.model.serialization import finite_or_zero
 from accord.core.model.task import Task
 from accord.core.scheduling.executor import Executor
-from accord.core.scheduling.matching import Room, room_of, takes_work
-from accord.judicator.context import Shared
-from accord.judicator.scheduler.claims import ASSIGN_BYTES, Claims, Grant, assignment
-from accord.judicator.state.executor_sessions import Key, Reporter
-from accord.judicator.state.long_poll import Poll
-from accord.judicator.state.task_updater import RESULT, result_bytes, task_bytes
+from accord.core.scheduling.matching import Resources, accepts_work, free_resources
+from accord.judicator.context import JudicatorContext
+from accord.judicator.scheduler.claims import (
+    MAX_ASSIGNMENT_BYTES,
+    ClaimResult,
+    ReplicaClaimer,
+    make_assignment,
+)
+from accord.judicator.state.executor_sessions import ExecutorSession, ReplicaKey
+from accord.judicator.state.long_poll import LongPoll
+from accord.judicator.state.task_updater import (
+    MAX_RESULT_METADATA_BYTES,
+    result_metadata_bytes,
+    task_bytes,
+)
 from accord.ports.reports import (
     LIVE_INPUT_REPLICA,
-    STREAMS,
+    LIVE_OUTPUT_STREAMS,
     Assignment,
-    Finished,
-    Held,
-    Orders,
-    Parked,
-    Parking,
+    FinishedReplica,
+    HeldReplica,
+    ParkablePoll,
+    PollParked,
+    PollParking,
     Report,
     ReportCalls,
-    ServedPoll,
+    ReportResponse,
 )
-from accord.ports.store import Chunk, OutputStore, Running
+from accord.ports.store import Chunk, OutputStore, ReplicaProgress
 
-LONGEST_WAIT = 60.0
-"""Seconds for which a poll is held at most, whatever it asks for."""
-REPEAT_CANCEL = 3.0
-"""Seconds before a poll is answered only to tell a cancellation again."""
-MESSAGE = 2_000
-"""Characters of a failure's message that are kept."""
-_Told = TypeVar("_Told", Chunk, Held)
-_log = logs.get("judicator")
-_WITHOUT_RESULT = Failure(
+MAX_POLL_WAIT_SECONDS = 60.0
+CANCEL_REPEAT_SECONDS = 3.0
+"""A poll does not return just to repeat a cancellation that was sent more recently than this."""
+MAX_FAILURE_MESSAGE_CHARS = 2_000
+_RunUpdateT = TypeVar("_RunUpdateT", Chunk, HeldReplica)
+_log = logs.get_logger("judicator")
+_MISSING_RESULT_FAILURE = Failure(
     error_class=ErrorClass.INTERNAL_FAIL,
     message="The executor reported the end of a run without a result.",
     started=True,
 )
-OUTPUT_KEPT = 60.0
-"""Seconds for which live output stays beside a result that holds it, for readers that are at it."""
-_LATE = (Outcome.NO_REPLY, Outcome.DETACHED)
+LIVE_OUTPUT_TTL_SECONDS = 60.0
+"""Live output stays this long after the result is stored, for clients that are still reading it."""
+_OUTCOMES_ACCEPTING_LATE_RESULT = (Outcome.NO_REPLY, Outcome.DETACHED)
 
 
-class _Named(NamedTuple):
-    """The runs that a poll names, and when it came."""
+class _ReportedRuns(NamedTuple):
+    """The runs that a poll lists, and when it arrived."""
 
-    keys: Sequence[Key]
-    at: float
+    keys: Sequence[ReplicaKey]
+    received_at: float
 
 
-class Reporting(ReportCalls):
-    """See the module's docstring."""
+class ReportHandler(ReportCalls):
+    """Handles the pushes and polls of executors."""
 
-    def __init__(self, shared: Shared, claims: Claims, results: ReportIntake) -> None:
-        self._store = shared.store
-        self._clock = shared.clock
-        self._changes = shared.changes
-        self._executors = shared.executors
-        self._registrations = shared.registrations
-        self._polls = shared.polls
-        self._claims = claims
-        self._results = results
+    def __init__(
+        self, context: JudicatorContext, claimer: ReplicaClaimer, intake: ReportIntake
+    ) -> None:
+        self._store = context.store
+        self._clock = context.clock
+        self._task_updater = context.task_updater
+        self._executors = context.executors
+        self._sessions = context.sessions
+        self._polls = context.polls
+        self._claimer = claimer
+        self._intake = intake
 
-    def report(self, report: Report) -> Orders:
-        parking = report.parking if isinstance(report, ServedPoll) else Parking(None)
-        rest, parking.rest = parking.rest or self._answer(report, parking), None
+    def report(self, report: Report) -> ReportResponse:
+        parking = report.parking if isinstance(report, ParkablePoll) else PollParking(None)
+        # A parked poll is a suspended generator, which the server resumes by calling this again.
+        continuation, parking.continuation = (
+            parking.continuation or self._handle_report(report, parking),
+            None,
+        )
         try:
-            seconds = next(rest)
-        except StopIteration as done:
-            orders: Orders = done.value
-            return orders
-        parking.rest = rest
-        raise Parked(seconds)
+            seconds = next(continuation)
+        except StopIteration as stop:
+            response: ReportResponse = stop.value
+            return response
+        parking.continuation = continuation
+        raise PollParked(seconds)
 
-    def _answer(self, report: Report, parking: Parking) -> Generator[float, None, Orders]:
-        """Return the answer to a report. Yields the seconds that are left whenever a poll is parked."""
+    def _handle_report(
+        self, report: Report, parking: PollParking
+    ) -> Generator[float, None, ReportResponse]:
+        """Return the response to a report. Yields the remaining seconds each time that a poll is parked."""
         now = self._store.now()
-        reporter = self._registrations.admit(report, now)
+        session = self._sessions.admit(report, now)
         if report.hello is not None:
             # A poll of the registration that was replaced must not claim any more.
-            self._polls.end(reporter.name, Superseded(executor=reporter.name), but=reporter)
-        stored, output_stored = self._results.take(report, reporter, now)
-        orders = Orders(sequence=report.sequence, stored=stored, output_stored=output_stored)
+            self._polls.abort(
+                session.name, Superseded(executor=session.name), except_session=session
+            )
+        stored, output_stored = self._intake.ingest(report, session, now)
+        response = ReportResponse(
+            sequence=report.sequence, stored=stored, output_stored=output_stored
+        )
         if not report.poll:
-            return orders
-        return (yield from self._hold(report, reporter, orders, now, parking))
+            return response
+        return (yield from self._long_poll(report, session, response, now, parking))
 
     # -- polls ---------------------------------------------------------------------------
 
-    def _hold(
-        self, report: Report, reporter: Reporter, orders: Orders, came: float, parking: Parking
-    ) -> Generator[float, None, Orders]:
-        held = parking.unread
-        until = self._clock.monotonic() + min(max(finite(report.wait), 0.0), LONGEST_WAIT) - held
-        vacant = 0 if report.draining else max(0, report.vacant)
-        named = _Named(tuple((held.task, held.number) for held in report.holds), came)
-        info = self._current(reporter).info
-        room, idle = room_of(info, vacant, report.memory), info.slots - len(report.holds)
-        poll = self._polls.enter(reporter, room, lambda key: self._size(reporter.name, key), idle)
-        try:
-            look = True
-            while True:
-                marked, tried = self._polls.take(poll)
-                orders = self._look(poll, named, orders, look or marked, tried)
-                if _says_something(orders, reporter, self._store.now):
-                    return self._told(orders, reporter, held)
-                began = self._clock.monotonic()
-                while (awaited := self._polls.wait(poll, until, parking.wake)) is None:
-                    yield until - self._clock.monotonic()
-                held += self._clock.monotonic() - began
-                if not awaited:
-                    return self._told(orders, reporter, held)
-                look = False
-        finally:
-            self._polls.leave(poll)
-
-    def _look(
+    def _long_poll(
         self,
-        poll: Poll,
-        named: _Named,
-        orders: Orders,
-        compare_: bool,  # noqa: FBT001  # as marked
-        tried: frozenset[ExecutorName],
-    ) -> Orders:
-        """Look at the store once: what the two sides disagree on, then new work."""
-        reporter = poll.reporter
-        executor = self._current(reporter)
-        if compare_:
-            difference = self._compare(reporter, named)
-            orders = msgspec.structs.replace(
-                orders,
-                cancel=difference.stop,
-                assign=_bounded(difference.again, reporter.registration),
-            )
-        room = poll.room.less(Room(1, 0), len(orders.assign))
-        grant = self._claims.claim(executor, room, reporter.holding)
-        self._pass_on(grant, reporter, tried)
-        if reporter.gone and grant.won:
-            self._give_back(grant.won, reporter)
-        self._current(reporter)
-        reporter.holding |= {(a.task.id, a.number) for a in grant.won}
-        return msgspec.structs.replace(orders, assign=orders.assign + grant.won)
+        report: Report,
+        session: ExecutorSession,
+        response: ReportResponse,
+        received_at: float,
+        parking: PollParking,
+    ) -> Generator[float, None, ReportResponse]:
+        held = parking.unread_seconds
+        deadline = (
+            self._clock.monotonic()
+            + min(max(finite_or_zero(report.wait), 0.0), MAX_POLL_WAIT_SECONDS)
+            - held
+        )
+        vacant = 0 if report.draining else max(0, report.vacant)
+        reported_runs = _ReportedRuns(
+            tuple((held.task, held.number) for held in report.holds), received_at
+        )
+        info = self._require_registered(session).info
+        capacity, idle_slots = (
+            free_resources(info, vacant, report.memory),
+            info.slots - len(report.holds),
+        )
+        poll = self._polls.register(
+            session, capacity, lambda key: self._task_size(session.name, key), idle_slots
+        )
+        try:
+            is_first_check = True
+            while True:
+                needs_reconcile, declined_by = self._polls.consume_flags(poll)
+                response = self._check_for_work(
+                    poll, reported_runs, response, is_first_check or needs_reconcile, declined_by
+                )
+                if _should_respond(response, session, self._store.now):
+                    return self._finish_response(response, session, held)
+                wait_started_at = self._clock.monotonic()
+                while (is_flagged := self._polls.wait(poll, deadline, parking.wake)) is None:
+                    yield deadline - self._clock.monotonic()
+                held += self._clock.monotonic() - wait_started_at
+                if not is_flagged:
+                    return self._finish_response(response, session, held)
+                is_first_check = False
+        finally:
+            self._polls.unregister(poll)
 
-    def _compare(self, reporter: Reporter, named: _Named) -> Difference:
-        held = self._store.held_by(reporter.name)
-        if not held and not named.keys:
-            reporter.holding = frozenset()
-            return Difference()
-        here = {task.id for task in held}
-        elsewhere = {id_ for id_, _ in named.keys if id_ not in here}
-        others = self._store.get(list(elsewhere)) if elsewhere else {}
-        difference = compare(
-            reporter.name, reporter.registration, named.keys, held, others, named.at
+    def _check_for_work(
+        self,
+        poll: LongPoll,
+        reported_runs: _ReportedRuns,
+        response: ReportResponse,
+        should_reconcile: bool,  # noqa: FBT001  # a flag of the poll
+        declined_by: frozenset[ExecutorName],
+    ) -> ReportResponse:
+        """Check the store once: reconcile the executor's runs if required, then claim new work."""
+        session = poll.session
+        executor = self._require_registered(session)
+        if should_reconcile:
+            difference = self._reconcile(session, reported_runs)
+            response = msgspec.structs.replace(
+                response,
+                cancel=difference.to_cancel,
+                assign=_assignments_within_limit(difference.to_resend, session.registration),
+            )
+        capacity = poll.capacity.minus(Resources(1, 0), len(response.assign))
+        claim = self._claimer.claim(executor, capacity, session.held_runs)
+        self._offer_declined_work(claim, session, declined_by)
+        if session.is_ended and claim.assignments:
+            self._release_unsent(claim.assignments, session)
+        self._require_registered(session)
+        session.held_runs |= {(assigned.task.id, assigned.number) for assigned in claim.assignments}
+        return msgspec.structs.replace(response, assign=response.assign + claim.assignments)
+
+    def _reconcile(self, session: ExecutorSession, reported_runs: _ReportedRuns) -> Reconciliation:
+        held_tasks = self._store.tasks_held_by(session.name)
+        if not held_tasks and not reported_runs.keys:
+            session.held_runs = frozenset()
+            return Reconciliation()
+        held_ids = {task.id for task in held_tasks}
+        other_ids = {id_ for id_, _ in reported_runs.keys if id_ not in held_ids}
+        other_tasks = self._store.get(list(other_ids)) if other_ids else {}
+        difference = reconcile(
+            session.name,
+            session.registration,
+            reported_runs.keys,
+            held_tasks,
+            other_tasks,
+            reported_runs.received_at,
         )
         if difference.events:
-            self._changes.many_of(held, difference.events)
-        reporter.holding = difference.holding
+            self._task_updater.apply_events_to(held_tasks, difference.events)
+        session.held_runs = difference.held_runs
         return difference
 
-    def _current(self, reporter: Reporter) -> Executor:
-        executor = self._executors.get(reporter.name)
-        if reporter.gone or executor is None or executor.info.registration != reporter.registration:
-            raise NotRegistered(executor=reporter.name)
+    def _require_registered(self, session: ExecutorSession) -> Executor:
+        executor = self._executors.get(session.name)
+        if (
+            session.is_ended
+            or executor is None
+            or executor.info.registration != session.registration
+        ):
+            raise NotRegistered(executor=session.name)
         return executor
 
-    def _size(self, name: ExecutorName, key: str) -> Room | None:
+    def _task_size(self, name: ExecutorName, queue_key: str) -> Resources | None:
         executor = self._executors.get(name)
-        if executor is None or not takes_work(executor):
+        if executor is None or not accepts_work(executor):
             return None
-        return self._claims.size(executor, key)
+        return self._claimer.task_size(executor, queue_key)
 
-    def _pass_on(self, grant: Grant, reporter: Reporter, tried: frozenset[ExecutorName]) -> None:
-        for class_ in grant.passed_over:
-            self._polls.offer(class_, tried | {reporter.name})
+    def _offer_declined_work(
+        self, claim: ClaimResult, session: ExecutorSession, declined_by: frozenset[ExecutorName]
+    ) -> None:
+        for class_key in claim.declined_classes:
+            self._polls.offer(class_key, declined_by | {session.name})
 
-    def _give_back(self, won: Sequence[Assignment], reporter: Reporter) -> None:
-        """The registration was declared lost while it claimed: nobody will ever be sent these."""
-        self._changes.many({a.task.id: (_never_sent(a, reporter),) for a in won})
+    def _release_unsent(self, assignments: Sequence[Assignment], session: ExecutorSession) -> None:
+        """Release replicas that can never be delivered, because the executor was declared lost while it
+        claimed.
+        """
+        self._task_updater.apply_events(
+            {assigned.task.id: (_unsent_event(assigned, session),) for assigned in assignments}
+        )
 
-    def _told(self, orders: Orders, reporter: Reporter, held: float) -> Orders:
-        """Note what is told, and when it was first."""
-        if orders.cancel or reporter.told:
+    def _finish_response(
+        self, response: ReportResponse, session: ExecutorSession, held_seconds: float
+    ) -> ReportResponse:
+        """Record when each cancellation was sent, and add the time for which the poll was held."""
+        if response.cancel or session.cancel_sent_at:
             now = self._store.now()
-            recent = {k: t for k, t in reporter.told.items() if now - t < REPEAT_CANCEL}
-            reporter.told = {key: recent.get(key, now) for key in orders.cancel}
-        return msgspec.structs.replace(orders, held=held)
+            recent = {
+                k: t for k, t in session.cancel_sent_at.items() if now - t < CANCEL_REPEAT_SECONDS
+            }
+            session.cancel_sent_at = {key: recent.get(key, now) for key in response.cancel}
+        return msgspec.structs.replace(response, held=held_seconds)
 
 
-def _says_something(orders: Orders, reporter: Reporter, now: Callable[[], float]) -> bool:
-    fresh = [k for k in orders.cancel if now() - reporter.told.get(k, 0.0) >= REPEAT_CANCEL]
-    return bool(orders.assign or orders.stored or fresh)
+def _should_respond(
+    response: ReportResponse, session: ExecutorSession, now: Callable[[], float]
+) -> bool:
+    due_cancels = [
+        k
+        for k in response.cancel
+        if now() - session.cancel_sent_at.get(k, 0.0) >= CANCEL_REPEAT_SECONDS
+    ]
+    return bool(response.assign or response.stored or due_cancels)
 
 
-def _never_sent(assignment_: Assignment, reporter: Reporter) -> Event:
-    number = assignment_.number
-    if is_judging(number):
-        return JudgingReturned(
-            number=-number, executor=reporter.name, registration=reporter.registration
+def _unsent_event(unsent: Assignment, session: ExecutorSession) -> Event:
+    number = unsent.number
+    if is_comparison_number(number):
+        return ComparisonReturned(
+            number=-number, executor=session.name, registration=session.registration
         )
     return Lost(
-        executor=reporter.name,
-        registration=reporter.registration,
+        executor=session.name,
+        registration=session.registration,
         numbers=(number,),
         not_started=(number,),
     )
 
 
-def _bounded(
-    again: Sequence[tuple[Task, int]], registration: RegistrationId
+def _assignments_within_limit(
+    runs: Sequence[tuple[Task, int]], registration: RegistrationId
 ) -> tuple[Assignment, ...]:
-    """As many as one answer can carry; the rest is missed by the next poll again."""
-    found: list[Assignment] = []
-    room = ASSIGN_BYTES
-    for task, number in again:
-        found.append(assignment(task, number, registration))
-        room -= task_bytes(found[-1].task)
-        if room <= 0:
+    """Return as many assignments as fit into one response. The next poll picks up the rest."""
+    assignments: list[Assignment] = []
+    remaining_bytes = MAX_ASSIGNMENT_BYTES
+    for task, number in runs:
+        assignments.append(make_assignment(task, number, registration))
+        remaining_bytes -= task_bytes(assignments[-1].task)
+        if remaining_bytes <= 0:
             break
-    return tuple(found)
+    return tuple(assignments)
 
 
 class ReportIntake:
-    """Takes what executors report of their replicas: ends, phases and live output.
+    """Stores what executors report about their replicas: completions, phases and live output.
 
-    All ends of one report are stored in one call; those that lose a race are decided again. An end is
-    acknowledged when it is durable, or when it can never be taken; one that the store failed on is
-    not, and comes again.
+    All completions of a report are stored in one call, and retried on conflict. A completion is
+    acknowledged once it is durable or can never be accepted. If the store fails, it is not acknowledged,
+    and the executor sends it again.
 
-    An executor may lie. Results are compared by digests, so what it sends must be what its digests say.
+    Executors may lie. Results are compared by digest, so each content is checked against its digest.
     """
 
     def __init__(
-        self, shared: Shared, ended: Callable[[TaskId, int, float], None], longest: int
+        self,
+        context: JudicatorContext,
+        on_output_obsolete: Callable[[TaskId, int, float], None],
+        max_stream_bytes: int,
     ) -> None:
-        self._blobs = shared.blobs
-        self._longest = longest
-        """Bytes of a stream that any task may write."""
-        self._executors = shared.executors
-        self._ended = ended
-        """Told of each replica whose live output is no longer needed, with the time."""
-        self._store = shared.store
-        self._changes = shared.changes
-        self._watchers = shared.watchers
+        self._blobs = context.blobs
+        self._max_stream_bytes = max_stream_bytes
+        self._executors = context.executors
+        self._on_output_obsolete = on_output_obsolete
+        """Called with the task, replica number and time when live output is no longer needed."""
+        self._store = context.store
+        self._task_updater = context.task_updater
+        self._watchers = context.watchers
 
-    def take(self, report: Report, reporter: Reporter, now: float) -> tuple[tuple[Key, ...], bool]:
-        """Take what the report brings; what of it is stored, and whether its output is."""
+    def ingest(
+        self, report: Report, session: ExecutorSession, now: float
+    ) -> tuple[tuple[ReplicaKey, ...], bool]:
+        """Store the report's contents. Return the acknowledged runs, and whether the live output was
+        stored.
+        """
         if not (report.progress or report.output or report.complete):
             return (), True
-        self._progress(report.progress, reporter, now)
-        output = self._output(report.output, reporter)
-        stored = self._ends(report.executor, report.complete, now)
-        for finished in stored:
+        self._store_progress(report.progress, session, now)
+        is_output_stored = self._store_output(report.output, session)
+        acknowledged = self._store_completions(report.executor, report.complete, now)
+        for finished in acknowledged:
             if isinstance(finished.end, Result):
-                self._ended(finished.task, finished.number, now)
-        return tuple([(finished.task, finished.number) for finished in stored]), output
+                self._on_output_obsolete(finished.task, finished.number, now)
+        return tuple(
+            [(finished.task, finished.number) for finished in acknowledged]
+        ), is_output_stored
 
-    def _ends(
-        self, executor: ExecutorName, complete: Sequence[Finished], now: float
-    ) -> Sequence[Finished]:
+    def _store_completions(
+        self, executor: ExecutorName, finished_runs: Sequence[FinishedReplica], now: float
+    ) -> Sequence[FinishedReplica]:
         events: dict[TaskId, list[Event]] = {}
-        for finished in complete:
-            events.setdefault(finished.task, []).append(self._event(executor, finished))
+        for finished in finished_runs:
+            events.setdefault(finished.task, []).append(self._completion_event(executor, finished))
         if not events:
             return ()
-        changed = self._changes.many(events)
-        for id_, outcome in changed.items():
-            for why in outcome.refused:
-                extra = {"action": "report_refused", "task": id_, "executor": executor, "why": why}
-                _log.info("The end of a replica was not taken", extra=extra)
-            if outcome.task and outcome.task.spec.live_input and _unwanted(outcome.task):
-                self._ended(id_, LIVE_INPUT_REPLICA, now)
-        return [finished for finished in complete if finished.task in changed]
+        results = self._task_updater.apply_events(events)
+        for id_, outcome in results.items():
+            for reason in outcome.refusals:
+                extra = {
+                    "action": "report_refused",
+                    "task": id_,
+                    "executor": executor,
+                    "why": reason,
+                }
+                _log.info("A replica's completion was refused", extra=extra)
+            if (
+                outcome.task
+                and outcome.task.spec.live_input
+                and _needs_no_more_results(outcome.task)
+            ):
+                self._on_output_obsolete(id_, LIVE_INPUT_REPLICA, now)
+        return [finished for finished in finished_runs if finished.task in results]
 
-    def _event(self, executor: ExecutorName, finished: Finished) -> Event:
+    def _completion_event(self, executor: ExecutorName, finished: FinishedReplica) -> Event:
         number, registration = finished.number, finished.registration
-        if is_judging(number):
-            return _judging_event(executor, finished)
+        if is_comparison_number(number):
+            return _comparison_event(executor, finished)
         if finished.end is not None:
-            end = _short(finished.end)
-            wrong = self._wrong(end) if isinstance(end, Result) else ""
-            if wrong:
+            end = _truncate_failure_message(finished.end)
+            problem = self._find_result_problem(end) if isinstance(end, Result) else ""
+            if problem:
                 extra = {"action": "report_untrue", "task": finished.task, "executor": executor}
-                _log.warning("An executor reported what is not true", extra={**extra, "why": wrong})
-                message = f"The executor's report is not true: {wrong}."
+                _log.warning(
+                    "An executor reported an invalid result", extra={**extra, "why": problem}
+                )
+                message = f"The executor's report is invalid: {problem}."
                 end = Failure(error_class=ErrorClass.INTERNAL_FAIL, message=message, started=True)
             return Reported(
                 number=number,
                 executor=executor,
                 registration=registration,
                 end=end,
-                cores=self._executors.cores(executor),
+                cores=self._executors.core_count(executor),
             )
         if finished.killed:
             return Killed(
@@ -338,226 +427,262 @@ class ReportIntake:
         if not finished.started:
             return HandedBack(number=number, executor=executor, registration=registration)
         return Reported(
-            number=number, executor=executor, registration=registration, end=_WITHOUT_RESULT
+            number=number, executor=executor, registration=registration, end=_MISSING_RESULT_FAILURE
         )
 
-    def _wrong(self, result: Result) -> str:
-        """Return what is wrong in the result, or an empty text."""
-        if result_bytes(result) > RESULT:
-            return f"it has over {RESULT >> 20} MiB beside its outputs"
+    def _find_result_problem(self, result: Result) -> str:
+        """Return why the result is malformed, or an empty string if it is not."""
+        if result_metadata_bytes(result) > MAX_RESULT_METADATA_BYTES:
+            return f"it has over {MAX_RESULT_METADATA_BYTES >> 20} MiB besides its outputs"
         step = result.execute
         if result.verdict is Verdict.OK and (step is None or step.exit_code != 0 or step.limit):
-            return "its program has not ended well"
+            return "its verdict is ok, but its program did not succeed"
         for path in result.kept:
             if any(part in ("", ".", "..") for part in path.split("/")) or "\0" in path:
                 return f"the path {path[:80]!r} leads out of the work directory"
-        for above, below in itertools.pairwise(sorted(f"{path}/" for path in result.kept)):
-            if below.startswith(above):
-                return f"{below[:-1][:80]!r} lies in a file"
-        for one in result.contents():
-            if one.inline is None:
-                if self._blobs.size(one.digest) != one.size:
-                    return f"there is no blob {one.digest} of {one.size} bytes"
-            elif one is not EMPTY and content(one.inline) != one:
-                return f"{one.size} bytes are not of the digest {one.digest}"
+        # In sorted order a path directly precedes the paths below it.
+        for parent, child in itertools.pairwise(sorted(f"{path}/" for path in result.kept)):
+            if child.startswith(parent):
+                return f"{child[:-1][:80]!r} is nested under a file"
+        for item in result.contents():
+            if item.inline is None:
+                if self._blobs.size(item.digest) != item.size:
+                    return f"there is no blob {item.digest} of {item.size} bytes"
+            elif item is not EMPTY_CONTENT and inline_content(item.inline) != item:
+                return f"{item.size} bytes do not match the digest {item.digest}"
         return ""
 
-    def _progress(self, progress: Sequence[Held], reporter: Reporter, now: float) -> None:
+    def _store_progress(
+        self, progress: Sequence[HeldReplica], session: ExecutorSession, now: float
+    ) -> None:
         running = [
-            Running(
+            ReplicaProgress(
                 task=h.task, number=h.number, registration=h.registration, phase=h.phase, since=now
             )
-            for h in self._own(progress, reporter)
+            for h in self._filter_own_runs(progress, session)
             if h.phase is not None
         ]
         if running:
-            self._store.put_running(running)
+            self._store.put_progress(running)
             self._watchers.wake(note.task for note in running)
 
-    def _output(self, chunks: Sequence[Chunk], reporter: Reporter) -> bool:
-        """Keep live output. If that fails the executor repeats it, and the ends of the report still count."""
-        possible = [c for c in chunks if c.stream in STREAMS and c.offset <= self._longest]
-        wanted = self._own(possible, reporter)
-        if not wanted:
+    def _store_output(self, chunks: Sequence[Chunk], session: ExecutorSession) -> bool:
+        """Store live output. Return False on failure: the executor resends it, and the completions still
+        count.
+        """
+        valid = [
+            c
+            for c in chunks
+            if c.stream in LIVE_OUTPUT_STREAMS and c.offset <= self._max_stream_bytes
+        ]
+        accepted = self._filter_own_runs(valid, session)
+        if not accepted:
             return True
         try:
-            self._store.append_output(wanted)
+            self._store.append_output(accepted)
         except Unavailable as error:
-            extra = {"action": "output_not_stored", "executor": reporter.name}
+            extra = {"action": "output_not_stored", "executor": session.name}
             _log.warning("Live output could not be stored", extra=extra, exc_info=error)
             return False
-        self._watchers.wake(chunk.task for chunk in wanted)
+        self._watchers.wake(chunk.task for chunk in accepted)
         return True
 
-    def _own(self, told: Sequence[_Told], reporter: Reporter) -> list[_Told]:
-        """Return the parts that are about runs of this executor: nobody speaks of another's."""
-        strange = {one.task for one in told if _key(one) not in reporter.holding}
-        found = self._store.get(list(strange)) if strange else {}
+    def _filter_own_runs(
+        self, updates: Sequence[_RunUpdateT], session: ExecutorSession
+    ) -> list[_RunUpdateT]:
+        """Return the updates about this executor's own runs. It must not write to those of others."""
+        unknown_ids = {
+            update.task for update in updates if _run_key(update) not in session.held_runs
+        }
+        tasks = self._store.get(list(unknown_ids)) if unknown_ids else {}
         held = {
             (task.id, r.number)
-            for task in found.values()
+            for task in tasks.values()
             for r in task.replicas
-            if r.executor == reporter.name and r.result is None
+            if r.executor == session.name and r.result is None
         }
-        return [one for one in told if _key(one) in reporter.holding or _key(one) in held]
+        return [
+            update
+            for update in updates
+            if _run_key(update) in session.held_runs or _run_key(update) in held
+        ]
 
 
-def _key(told: Chunk | Held) -> Key:
-    return told.task, told.number
+def _run_key(update: Chunk | HeldReplica) -> ReplicaKey:
+    return update.task, update.number
 
 
-def _short(end: Result | Failure) -> Result | Failure:
-    """A failure's message lies in the document, and in each further one of the task."""
-    if isinstance(end, Result) or len(end.message) <= MESSAGE:
+def _truncate_failure_message(end: Result | Failure) -> Result | Failure:
+    """Truncate a failure's message, because every later version of the task document carries it."""
+    if isinstance(end, Result) or len(end.message) <= MAX_FAILURE_MESSAGE_CHARS:
         return end
-    return msgspec.structs.replace(end, message=end.message[: MESSAGE - 1] + "…")
+    return msgspec.structs.replace(end, message=end.message[: MAX_FAILURE_MESSAGE_CHARS - 1] + "…")
 
 
-def _judging_event(executor: ExecutorName, finished: Finished) -> Event:
+def _comparison_event(executor: ExecutorName, finished: FinishedReplica) -> Event:
     number, registration = -finished.number, finished.registration
     if finished.end is None and (finished.killed or not finished.started):
-        return JudgingReturned(number=number, executor=executor, registration=registration)
-    end = answer_of(_short(finished.end or _WITHOUT_RESULT))
-    return Judged(number=number, executor=executor, registration=registration, end=end)
+        return ComparisonReturned(number=number, executor=executor, registration=registration)
+    end = parse_result(_truncate_failure_message(finished.end or _MISSING_RESULT_FAILURE))
+    return ComparisonReported(number=number, executor=executor, registration=registration, end=end)
 
 
-class DropOutput:
-    """Drops live output of replicas whose result is stored: the result holds the streams."""
+class DropLiveOutput:
+    """Deletes the live output of replicas whose stored result contains the streams."""
 
     name = "drop_output"
-    every = 5.0
+    interval_seconds = 5.0
 
     def __init__(self, store: OutputStore) -> None:
         self._store = store
         self._lock = threading.Lock()
-        self._noted: deque[tuple[float, TaskId, int]] = deque()
+        self._scheduled: deque[tuple[float, TaskId, int]] = deque()
 
-    def note(self, task: TaskId, number: int, now: float) -> None:
-        """A result was stored."""
+    def schedule(self, task_id: TaskId, number: int, now: float) -> None:
+        """Schedule the deletion of a replica's live output."""
         with self._lock:
-            self._noted.append((now, task, number))
+            self._scheduled.append((now, task_id, number))
 
     def run(self, now: float) -> int:
-        """Drop what was noted long enough ago; how many replicas' output."""
+        """Delete the output that is due, and return the number of replicas."""
         with self._lock:
-            old = []
-            while self._noted and self._noted[0][0] <= now - OUTPUT_KEPT:
-                old.append(self._noted.popleft())
-        for _, task, number in old:
-            self._store.drop_output(task, number)
-        return len(old)
+            due = []
+            while self._scheduled and self._scheduled[0][0] <= now - LIVE_OUTPUT_TTL_SECONDS:
+                due.append(self._scheduled.popleft())
+        for _, task_id, number in due:
+            self._store.drop_output(task_id, number)
+        return len(due)
 
 
-class Difference(msgspec.Struct, frozen=True, kw_only=True):
-    """The steps after which both sides agree."""
+class Reconciliation(msgspec.Struct, frozen=True, kw_only=True):
+    """The steps that bring an executor and the store into agreement."""
 
-    again: tuple[tuple[Task, int], ...] = ()
-    """Assignments that never arrived: the task, and the number of the run."""
-    stop: tuple[Key, ...] = ()
-    """Runs that the executor is to kill or forget."""
+    to_resend: tuple[tuple[Task, int], ...] = ()
+    """Assignments that never arrived: the task and the run number."""
+    to_cancel: tuple[ReplicaKey, ...] = ()
+    """Runs that the executor must kill or forget."""
     events: Mapping[TaskId, tuple[Event, ...]] = {}
     """Events for the tasks: a registration is gone, or replicas never arrived."""
-    holding: frozenset[Key] = frozenset()
-    """The runs that the store holds for this executor, judging runs among them."""
+    held_runs: frozenset[ReplicaKey] = frozenset()
+    """The runs that the store has in progress on this executor, including comparison runs."""
 
 
-def compare(
+def reconcile(
     executor: ExecutorName,
     registration: RegistrationId,
-    named: Iterable[Key],
-    held: Sequence[Task],
-    others: Mapping[TaskId, Task],
-    since: float = math.inf,
-) -> Difference:
-    """``held`` are the tasks of which the store says that the executor runs a replica; ``others``
-    those tasks besides that it named, where they exist.
+    reported_runs: Iterable[ReplicaKey],
+    held_tasks: Sequence[Task],
+    other_tasks: Mapping[TaskId, Task],
+    reported_at: float = math.inf,
+) -> Reconciliation:
+    """Compare the runs that an executor reports with those that the store has for it.
 
-    ``since`` is when it named them. That it did not name what it was sent later says nothing: it may
-    have left this poll and report to another judicator.
+    ``held_tasks`` are the tasks that the store says it is running; ``other_tasks`` are the other reported
+    tasks that exist. A run sent after ``reported_at`` is not treated as lost: the executor may have
+    abandoned this poll and moved to another judicator.
     """
-    known = frozenset(named)
-    again: list[tuple[Task, int]] = []
-    stop: list[Key] = []
+    reported = frozenset(reported_runs)
+    to_resend: list[tuple[Task, int]] = []
+    to_cancel: list[ReplicaKey] = []
     events: dict[TaskId, tuple[Event, ...]] = {}
-    holding: set[Key] = set()
-    for task in held:
-        for number, sent_to, sent_time in running_on(task, executor):
+    held_runs: set[ReplicaKey] = set()
+    for task in held_tasks:
+        for number, sent_to, sent_time in runs_on_executor(task, executor):
             key = (task.id, number)
-            holding.add(key)
-            if key in known:
-                stop += [key] if _unwanted(task) else []
-            elif sent_to == registration and not _unwanted(task):
-                again.append((task, number))
-            elif (sent_time or 0.0) <= since:
-                event = _absent(executor, registration, number, sent_to)
+            held_runs.add(key)
+            if key in reported:
+                to_cancel += [key] if _needs_no_more_results(task) else []
+            elif sent_to == registration and not _needs_no_more_results(task):
+                to_resend.append((task, number))
+            elif (sent_time or 0.0) <= reported_at:
+                event = _missing_run_event(executor, registration, number, sent_to)
                 events[task.id] = (*events.get(task.id, ()), event)
-    everything = {**others, **{task.id: task for task in held}}
-    stop += [k for k in known - holding if _to_forget(everything.get(k[0]), k[1], executor)]
-    return Difference(
-        again=tuple(again), stop=tuple(stop), events=events, holding=frozenset(holding)
+    all_tasks = {**other_tasks, **{task.id: task for task in held_tasks}}
+    to_cancel += [
+        k
+        for k in reported - held_runs
+        if _should_cancel_unheld_run(all_tasks.get(k[0]), k[1], executor)
+    ]
+    return Reconciliation(
+        to_resend=tuple(to_resend),
+        to_cancel=tuple(to_cancel),
+        events=events,
+        held_runs=frozenset(held_runs),
     )
 
 
-def running_on(
+def runs_on_executor(
     task: Task, executor: ExecutorName
 ) -> list[tuple[int, RegistrationId | None, float | None]]:
-    """Return the runs of the task in progress there: their numbers, registrations and times."""
-    found = [
+    """Return the number, registration and send time of each run of the task in progress on the executor."""
+    runs = [
         (r.number, r.registration, r.sent_time)
         for r in task.replicas
         if r.state is ReplicaState.IN_PROGRESS and r.executor == executor
     ]
-    run = task.judging
-    if run and run.state is JudgingState.IN_PROGRESS and run.executor == executor:
-        found.append((run_number(run), run.registration, run.sent_time))
-    return found
+    comparison = task.judging
+    if (
+        comparison
+        and comparison.state is ComparisonState.IN_PROGRESS
+        and comparison.executor == executor
+    ):
+        runs.append(
+            (comparison_replica_number(comparison), comparison.registration, comparison.sent_time)
+        )
+    return runs
 
 
-def _unwanted(task: Task) -> bool:
+def _needs_no_more_results(task: Task) -> bool:
     return bool(task.error_mask) or task.canonical is not None or bool(task.cancel_requested_at)
 
 
-def _absent(
+def _missing_run_event(
     executor: ExecutorName,
     registration: RegistrationId,
     number: int,
     sent_to: RegistrationId | None,
 ) -> Event:
-    """The executor does not know a run that it was to make."""
+    """Return the event for a run that was assigned to the executor, but that it does not report."""
     if sent_to != registration:
-        numbers = () if is_judging(number) else (number,)
+        numbers = () if is_comparison_number(number) else (number,)
         return Lost(
             executor=executor,
             registration=sent_to,
             numbers=numbers,
             detached=True,
-            judging=is_judging(number),
+            comparison=is_comparison_number(number),
         )
-    if is_judging(number):  # it never arrived, so no box of it ever was
-        return JudgingReturned(number=-number, executor=executor, registration=registration)
+    if is_comparison_number(number):  # it never arrived, so it never had a sandbox
+        return ComparisonReturned(number=-number, executor=executor, registration=registration)
     return Killed(number=number, executor=executor, registration=registration)
 
 
-def _to_forget(task: Task | None, number: int, executor: ExecutorName) -> bool:
-    """Return whether the executor is to stop a replica that the store does not hold for it.
+def _should_cancel_unheld_run(task: Task | None, number: int, executor: ExecutorName) -> bool:
+    """Return whether the executor must stop a run that the store does not have in progress on it.
 
-    Not where its end was just reported: the answer to that report tells. Nor where it was given
-    up for lost while the task still waits for somebody to run it: then its late result is taken.
+    Not if its completion was just reported: the response to that report settles it. Nor if it was given up
+    as lost and nobody else runs the task yet: its late result is still accepted.
     """
-    if task is not None and is_judging(number):
-        return not _answered(task.judging, number, executor)
+    if task is not None and is_comparison_number(number):
+        return not _has_reported_comparison(task.judging, number, executor)
     replica = task.replica(number) if task else None
     if task is None or replica is None or replica.executor != executor:
         return True
     if replica.received_time is not None:
         return False
     taken_over = any(r.state is ReplicaState.IN_PROGRESS for r in task.replicas)
-    return replica.outcome not in _LATE or _unwanted(task) or taken_over
-
-
-def _answered(run: Judging | None, number: int, executor: ExecutorName) -> bool:
     return (
-        run is not None
-        and run.answer is not None
-        and (run_number(run), run.executor) == (number, executor)
+        replica.outcome not in _OUTCOMES_ACCEPTING_LATE_RESULT
+        or _needs_no_more_results(task)
+        or taken_over
+    )
+
+
+def _has_reported_comparison(
+    comparison: ComparisonRun | None, number: int, executor: ExecutorName
+) -> bool:
+    return (
+        comparison is not None
+        and comparison.answer is not None
+        and (comparison_replica_number(comparison), comparison.executor) == (number, executor)
     )

@@ -1,8 +1,7 @@
-"""Tasks that wait for others. ``core.model.dependencies`` has the rule; this brings it the ends of the
-others.
+"""Notify tasks when their dependencies end. The rules are in ``core.model.dependencies``.
 
-What ends and is awaited says so in its own document until all that wait for it were told. So whoever leads
-next goes on with that.
+A task or batch with dependents stays flagged in its own document until all of them have been notified, so
+a new leader resumes where the last one stopped.
 """
 
 from __future__ import annotations
@@ -12,202 +11,237 @@ from collections.abc import Mapping, Sequence
 import msgspec
 
 from accord.core.lifecycle.admission import check_path
-from accord.core.lifecycle.batch import Batch, Counters, end_of_batch, status_of_batch
-from accord.core.lifecycle.events import Awaited, DependencyEnded, EndTold
-from accord.core.lifecycle.status import done, end_of, status_of
-from accord.core.model.dependencies import TELLS, holder, missing, waits
+from accord.core.lifecycle.batch import Batch, BatchCounters, completion_of_batch, status_of_batch
+from accord.core.lifecycle.events import DependencyEnded, DependentAdded, DependentsNotified
+from accord.core.lifecycle.status import completion_of, is_done, status_of
+from accord.core.model.dependencies import (
+    NOTIFY_DEPENDENTS_HOLDER,
+    dependency_holder,
+    is_blocked,
+    unfinished_dependencies,
+)
 from accord.core.model.errors import Invalid, NotFound
-from accord.core.model.ids import MOST_ATTEMPTS, BatchId, TaskId, UserName
+from accord.core.model.ids import MAX_ATTEMPTS_PER_INDEX, BatchId, TaskId, UserName
 from accord.core.model.spec import Dependency
-from accord.core.model.task import INLINE_STREAM, End, NewTask, Task
-from accord.judicator.state.task_updater import Changes, inline_bytes, moved
-from accord.judicator.state.versioned import attempts
-from accord.ports.blobs import Blobs
+from accord.core.model.task import MAX_INLINE_STREAM_BYTES, DependencyOutcome, NewTask, Task
+from accord.judicator.state.task_updater import TaskUpdater, inline_bytes, offload_content
+from accord.judicator.state.versioned import cas_attempts
+from accord.ports.blobs import BlobStore
 from accord.ports.store import Store
 
-PORTION = 100
-"""Tasks that are told in one commit."""
-WINDOW = 500
-"""Tasks that have ended that are looked at together."""
-FRESH = 1.0
-"""Seconds for which it is remembered that something has not ended. A new task looks again after more."""
+NOTIFY_PAGE_SIZE = 100
+"""Dependents notified per commit."""
+MAX_ENDED_TASKS_PER_PASS = 500
+CACHE_TTL_SECONDS = 1.0
+"""How long "has not ended yet" is cached. A new task checks again after a longer time than this."""
 
 _replace = msgspec.structs.replace
-_Known = dict[tuple[UserName, str], End | None]
+_EndCache = dict[tuple[UserName, str], DependencyOutcome | None]
 
 
-class Dependencies:
-    """The dependencies of new tasks, and the duty to tell those that wait of the ends of tasks. The ends of
-    batches are told by ``daemons.work_generator``.
+class DependencyTracker:
+    """Resolves the dependencies of new tasks. As a periodic job, notifies the dependents of ended tasks.
+
+    ``daemons.work_generator`` triggers the notifications for batches.
     """
 
     name = "dependencies"
-    every = 0.0
+    interval_seconds = 0.0
 
-    def __init__(self, store: Store, blobs: Blobs, changes: Changes) -> None:
+    def __init__(self, store: Store, blobs: BlobStore, task_updater: TaskUpdater) -> None:
         self._store = store
         self._blobs = blobs
-        self._changes = changes
-        self._known: _Known = {}
-        self._checked: set[tuple[UserName, str]] = set()
-        self._since = 0.0
+        self._task_updater = task_updater
+        self._end_cache: _EndCache = {}
+        self._validated: set[tuple[UserName, str]] = set()
+        self._cache_started_at = 0.0
 
-    def run(self, now: float) -> int:  # noqa: ARG002  # part of the duty's shape
-        """Tell some of those that wait for tasks that have ended: so many for each user, so that nobody waits
-        for the thousands of another. Return how many tasks have ended.
+    def run(self, now: float) -> int:  # noqa: ARG002  # required by PeriodicJob
+        """Notify some dependents of ended tasks, and return the number of those ended tasks.
+
+        Each user has a budget per pass, so that thousands of dependents of one user do not delay the
+        others.
         """
-        ended = self._store.held_by(TELLS, WINDOW)
-        room = {task.user: PORTION for task in ended}
-        told = []
-        for task in ended:
-            if room[task.user] > 0:
-                number = self._tell(self._lasting(end_of(task)))
-                room[task.user] -= number + 1
-                told += [task] if number < PORTION else []
-        self._changes.many_of(told, {task.id: (EndTold(),) for task in told})
-        return len(ended)
+        ended_tasks = self._store.tasks_held_by(NOTIFY_DEPENDENTS_HOLDER, MAX_ENDED_TASKS_PER_PASS)
+        budget_by_user = {task.user: NOTIFY_PAGE_SIZE for task in ended_tasks}
+        fully_notified = []
+        for task in ended_tasks:
+            if budget_by_user[task.user] > 0:
+                count = self._notify_page(self._compact_end(completion_of(task)))
+                budget_by_user[task.user] -= count + 1
+                fully_notified += [task] if count < NOTIFY_PAGE_SIZE else []
+        self._task_updater.apply_events_to(
+            fully_notified, {task.id: (DependentsNotified(),) for task in fully_notified}
+        )
+        return len(ended_tasks)
 
-    def tell_all(self, task: Task) -> None:
-        """Tell all that wait for a task of its end."""
-        end = self._lasting(end_of(task))
-        while task.awaited and self._tell(end) == PORTION:
+    def notify_all_dependents(self, task: Task) -> None:
+        end = self._compact_end(completion_of(task))
+        while task.awaited and self._notify_page(end) == NOTIFY_PAGE_SIZE:
             pass
 
-    def tell_of_batch(self, batch: Batch, counters: Counters) -> bool:
-        """Tell some of those that wait for a batch that it is done. Return whether these were the last."""
-        return self._tell(self._end_of_batch(batch, counters)) < PORTION
+    def notify_batch_dependents(self, batch: Batch, counters: BatchCounters) -> bool:
+        """Notify one page of the dependents of a done batch. Return whether it was the last page."""
+        return self._notify_page(self._batch_end(batch, counters)) < NOTIFY_PAGE_SIZE
 
-    def _tell(self, end: End) -> int:
-        """Tell some of those that wait of an end. Return how many; ``PORTION`` if there may be more."""
-        waiting = self._store.held_by(holder(end.id), PORTION)
+    def _notify_page(self, end: DependencyOutcome) -> int:
+        """Notify one page of dependents. Return their number, or ``NOTIFY_PAGE_SIZE`` if more may remain."""
+        dependents = self._store.tasks_held_by(dependency_holder(end.id), NOTIFY_PAGE_SIZE)
         event = DependencyEnded(end=end)
-        told = self._changes.many_of(waiting, {task.id: (event,) for task in waiting})
-        return len(waiting) if len(told) == len(waiting) else PORTION
+        updated = self._task_updater.apply_events_to(
+            dependents, {task.id: (event,) for task in dependents}
+        )
+        return len(dependents) if len(updated) == len(dependents) else NOTIFY_PAGE_SIZE
 
     # -- new tasks -----------------------------------------------------------------------
 
-    def check(self, new: NewTask) -> None:
-        """Check that they are there, and that no more tasks can be added to batches. A task of a batch for
-        which it waits could never begin. Raises NotFound, Invalid.
+    def validate(self, new_task: NewTask) -> None:
+        """Raise NotFound if a dependency does not exist, or Invalid if it is a batch that is still open.
+
+        Otherwise a task could be added to the batch that it waits for, and would never start.
         """
-        if not new.spec.after:
+        if not new_task.spec.after:
             return
-        self._forget()
-        for number, one in enumerate(new.spec.after):
-            if (new.user, one.id) in self._checked:  # thousands of tasks may name the same ones
+        self._expire_cache()
+        for index, dependency in enumerate(new_task.spec.after):
+            if (
+                new_task.user,
+                dependency.id,
+            ) in self._validated:  # thousands of tasks may name the same ones
                 continue
-            field = f"after.{number}"
-            found = self._find(one.id, new.user)
-            if found is None:
-                raise NotFound(f"You have no task or batch {one.id}.", field=field, id=one.id)
-            if isinstance(found, tuple) and found[0].closed is None:
+            field = f"after.{index}"
+            target = self._find_task_or_batch(dependency.id, new_task.user)
+            if target is None:
+                raise NotFound(
+                    f"You have no task or batch {dependency.id}.", field=field, id=dependency.id
+                )
+            if isinstance(target, tuple) and target[0].closed is None:
                 raise Invalid(
-                    f"The batch {one.id} is still open, so it has no end. Close it first: "
-                    f"accord batch close {one.id}",
+                    f"The batch {dependency.id} is still open, so it has no end. Close it first: "
+                    f"accord batch close {dependency.id}",
                     field=field,
                 )
-            self._checked.add((new.user, one.id))
+            self._validated.add((new_task.user, dependency.id))
 
-    def _forget(self) -> None:
+    def _expire_cache(self) -> None:
         now = self._store.now()
-        if now > self._since + FRESH:
-            self._known, self._checked, self._since = {}, set(), now
+        if now > self._cache_started_at + CACHE_TTL_SECONDS:
+            self._end_cache, self._validated, self._cache_started_at = {}, set(), now
 
-    def ends(self, new: NewTask) -> tuple[End, ...]:
-        """Return the ends of those that have ended. The others will tell of theirs."""
-        if not new.spec.after:
+    def known_ends(self, new_task: NewTask) -> tuple[DependencyOutcome, ...]:
+        """Return the ends of the dependencies that have ended. The others are flagged to notify later."""
+        if not new_task.spec.after:
             return ()
-        self._forget()
-        return self._ends(new.spec.after, new.user, self._known)
+        self._expire_cache()
+        return self._cached_ends(new_task.spec.after, new_task.user, self._end_cache)
 
-    def news(self, tasks: Sequence[Task]) -> dict[TaskId, tuple[DependencyEnded, ...]]:
-        """Return what these tasks learn if they look at what they wait for."""
-        known: _Known = {}
+    def poll_ended(self, tasks: Sequence[Task]) -> dict[TaskId, tuple[DependencyEnded, ...]]:
+        """Look up the dependencies of these tasks, and return an event for each that has ended."""
+        cache: _EndCache = {}
         return {
             task.id: tuple(
-                DependencyEnded(end=end) for end in self._ends(missing(task), task.user, known)
+                DependencyEnded(end=end)
+                for end in self._cached_ends(unfinished_dependencies(task), task.user, cache)
             )
             for task in tasks
-            if waits(task)
+            if is_blocked(task)
         }
 
-    def latest(self, new: NewTask) -> NewTask:
-        """Return a task that is tried again, to wait for the latest attempt at each of its dependencies."""
-        if not new.spec.after:
-            return new
-        after = tuple(_replace(one, id=self._latest(one.id, new.user)) for one in new.spec.after)
-        return _replace(new, spec=_replace(new.spec, after=after))
+    def point_to_latest_attempts(self, new_task: NewTask) -> NewTask:
+        """Return a retried task with each dependency replaced by its latest attempt."""
+        if not new_task.spec.after:
+            return new_task
+        after = tuple(
+            _replace(dependency, id=self._latest_attempt_id(dependency.id, new_task.user))
+            for dependency in new_task.spec.after
+        )
+        return _replace(new_task, spec=_replace(new_task.spec, after=after))
 
-    def _latest(self, id_: str, user: UserName) -> str:
-        for _ in range(MOST_ATTEMPTS):
-            found = self._find(id_, user)
-            later = isinstance(found, Task) and (found.retried_by or found.replayed_by)
-            if not later:
+    def _latest_attempt_id(self, id_: str, user: UserName) -> str:
+        for _ in range(MAX_ATTEMPTS_PER_INDEX):
+            target = self._find_task_or_batch(id_, user)
+            retry_id = isinstance(target, Task) and (target.retried_by or target.replayed_by)
+            if not retry_id:
                 break
-            id_ = later
+            id_ = retry_id
         return id_
 
-    def states(self, task: Task) -> Mapping[str, str]:
-        """Return what those are at that a task waits for, by their ids."""
-        found = {}
-        for one in missing(task) if waits(task) else ():
-            other = self._find(one.id, task.user)
-            if isinstance(other, Task):
-                found[one.id] = f"task {one.id} ({status_of(other)})"
-            elif other is not None:
-                progress = f"{other[1].done:,} of {other[0].total:,} tasks are done"
-                found[one.id] = f"batch {one.id} ({status_of_batch(*other)}, {progress})"
-        return found
+    def describe_unmet(self, task: Task) -> Mapping[str, str]:
+        """Return a description of the status of each dependency that the task still waits for, by id."""
+        descriptions = {}
+        for dependency in unfinished_dependencies(task) if is_blocked(task) else ():
+            target = self._find_task_or_batch(dependency.id, task.user)
+            if isinstance(target, Task):
+                descriptions[dependency.id] = f"task {dependency.id} ({status_of(target)})"
+            elif target is not None:
+                progress = f"{target[1].done:,} of {target[0].total:,} tasks are done"
+                descriptions[dependency.id] = (
+                    f"batch {dependency.id} ({status_of_batch(*target)}, {progress})"
+                )
+        return descriptions
 
-    # -- one of them ---------------------------------------------------------------------
+    # -- lookups -------------------------------------------------------------------------
 
-    def _ends(self, after: Sequence[Dependency], user: UserName, known: _Known) -> tuple[End, ...]:
-        for one in after:
-            if (user, one.id) not in known:
-                known[user, one.id] = self._end(one.id, user)
-        return tuple(end for one in after if (end := known[user, one.id]))
+    def _cached_ends(
+        self, dependencies: Sequence[Dependency], user: UserName, cache: _EndCache
+    ) -> tuple[DependencyOutcome, ...]:
+        for dependency in dependencies:
+            if (user, dependency.id) not in cache:
+                cache[user, dependency.id] = self._get_end_or_subscribe(dependency.id, user)
+        return tuple(end for dependency in dependencies if (end := cache[user, dependency.id]))
 
-    def _end(self, id_: str, user: UserName) -> End | None:
-        """Return the end of a task or batch; None if it has not ended, and will tell of it."""
-        for _ in attempts("batch"):
-            found = self._find(id_, user)
-            if found is None:
-                return End(id=id_, failed="deleted")
-            if isinstance(found, Task):
-                if not done(found) and not found.awaited:
-                    found = self._changes.one(found.id, Awaited()).task or found
-                return self._lasting(end_of(found)) if done(found) else None
-            batch, counters = found
+    def _get_end_or_subscribe(self, id_: str, user: UserName) -> DependencyOutcome | None:
+        """Return the end of a task or batch. If it has not ended, flag it as awaited and return None."""
+        for _ in cas_attempts("batch"):
+            target = self._find_task_or_batch(id_, user)
+            if target is None:
+                return DependencyOutcome(id=id_, failed="deleted")
+            if isinstance(target, Task):
+                if not is_done(target) and not target.awaited:
+                    target = (
+                        self._task_updater.apply_event(target.id, DependentAdded()).task or target
+                    )
+                return self._compact_end(completion_of(target)) if is_done(target) else None
+            batch, counters = target
             if batch.done is not None:
-                return self._end_of_batch(batch, counters)
+                return self._batch_end(batch, counters)
             if batch.awaited or all(self._store.apply_batches([_replace(batch, awaited=True)])):
                 break
         return None
 
-    def _end_of_batch(self, batch: Batch, counters: Counters) -> End:
-        last = batch.finish_task
-        finish = self._store.get([last]).get(last) if last else None
-        return self._lasting(end_of_batch(batch, counters, finish))
+    def _batch_end(self, batch: Batch, counters: BatchCounters) -> DependencyOutcome:
+        reduce_task_id = batch.finish_task
+        reduce_task = (
+            self._store.get([reduce_task_id]).get(reduce_task_id) if reduce_task_id else None
+        )
+        return self._compact_end(completion_of_batch(batch, counters, reduce_task))
 
-    def _find(self, id_: str, user: UserName) -> Task | tuple[Batch, Counters] | None:
-        """Return the task or batch of that id, if it is the user's. A task of a batch may have its id too."""
-        found = self._store.batches([BatchId(id_)]).get(BatchId(id_))
-        if found is not None:
-            return found if found[0].user == user and not found[0].purging else None
+    def _find_task_or_batch(
+        self, id_: str, user: UserName
+    ) -> Task | tuple[Batch, BatchCounters] | None:
+        """Return the user's task or batch with this id. Batches come first: a task may share its batch's
+        id.
+        """
+        batch_entry = self._store.batches([BatchId(id_)]).get(BatchId(id_))
+        if batch_entry is not None:
+            return (
+                batch_entry if batch_entry[0].user == user and not batch_entry[0].purging else None
+            )
         task = self._store.get([TaskId(id_)]).get(TaskId(id_))
         return task if task and task.user == user else None
 
-    def _lasting(self, end: End) -> End:
-        """Return an end as many tasks can have it in their documents: long files are blobs. A file whose name
-        a task cannot have is left out.
+    def _compact_end(self, end: DependencyOutcome) -> DependencyOutcome:
+        """Prepare an end for being copied into many task documents.
+
+        Moves large files to the blob store, and drops files whose paths are not valid in a task.
         """
-        files = {path: found for path, found in end.files.items() if _is_path(path)}
-        if inline_bytes(tuple(files.values())) > INLINE_STREAM:
-            files = {path: moved(found, self._blobs) for path, found in files.items()}
+        files = {path: content for path, content in end.files.items() if _is_valid_path(path)}
+        if inline_bytes(tuple(files.values())) > MAX_INLINE_STREAM_BYTES:
+            files = {path: offload_content(content, self._blobs) for path, content in files.items()}
         return _replace(end, files=files)
 
 
-def _is_path(path: str) -> bool:
+def _is_valid_path(path: str) -> bool:
     try:
         check_path(path, "")
     except Invalid:

@@ -1,4 +1,4 @@
-"""The election of the leader: this judicator campaigns for a term, renews it and resigns."""
+"""Leader election: this judicator campaigns for a term, renews it and resigns."""
 
 from __future__ import annotations
 
@@ -6,47 +6,47 @@ import threading
 from collections.abc import Callable
 
 from accord import logs
-from accord.clock import Loop
+from accord.clock import BackgroundLoop
 from accord.core.model.errors import AccordError
 from accord.ports.clock import Clock
-from accord.ports.registry import Member, Registry
+from accord.ports.registry import RegisteredJudicator, Registry
 
-MARGIN = 0.1
-"""The part of a term that is not trusted, for clocks that run at different pace."""
-_log = logs.get("leadership")
+CLOCK_DRIFT_MARGIN = 0.1
+"""The last fraction of a term is not trusted, because clocks run at different rates."""
+_log = logs.get_logger("leadership")
 
 
-class Leadership:
-    """Campaigns, renews, resigns, and announces this judicator. ``gained`` is called when a term begins."""
+class LeaderElector:
+    """Campaigns, renews, resigns, and announces this judicator. Calls ``on_elected`` when a term begins."""
 
     def __init__(
         self,
         registry: Registry,
         clock: Clock,
-        member: Member,
+        member: RegisteredJudicator,
         ttl: float,
-        gained: Callable[[], None] = lambda: None,
+        on_elected: Callable[[], None] = lambda: None,
     ) -> None:
         self.registry = registry
         self._clock = clock
         self.member = member
         self._ttl = ttl
-        self._gained = gained
+        self._on_elected = on_elected
         self._lock = threading.Lock()
         self._term: int | None = None
         self._trusted_until = 0.0
         self._stopped = False
-        self._loop = Loop("leadership", self.step, clock)
+        self._loop = BackgroundLoop("leadership", self.step, clock)
 
     @property
-    def leading(self) -> bool:
+    def is_leader(self) -> bool:
         with self._lock:
             return self._term is not None and self._clock.monotonic() < self._trusted_until
 
     @property
     def term(self) -> int | None:
-        """The number of the term that is led here, if one is."""
-        return self._term if self.leading else None
+        """The number of the current term, or None if this judicator is not the leader."""
+        return self._term if self.is_leader else None
 
     def start(self) -> None:
         self._loop.start()
@@ -56,43 +56,44 @@ class Leadership:
         self._loop.stop()
         with self._lock:
             term, self._term = self._term, None
-            stopped, self._stopped = self._stopped, True
-        if stopped:
+            was_stopped, self._stopped = self._stopped, True
+        if was_stopped:
             return
         try:
             if term is not None:
                 self.registry.resign(self.member.name, term)
             self.registry.withdraw(self.member.name)
-        except AccordError as error:  # both run out by themselves
+        except AccordError as error:  # the term and the announcement expire anyway
             extra = {"action": "resign_failed", "term": term}
-            _log.warning("The registry could not be told of the stop", extra=extra, exc_info=error)
+            _log.warning("Could not deregister from the registry", extra=extra, exc_info=error)
 
     def step(self) -> float:
-        """Announce, then renew the term or campaign for the next; seconds until the next step."""
+        """Announce, then renew the term or campaign for a new one. Return the seconds until the next step."""
         self.registry.announce(self.member, self._ttl)
         if not self._renew():
             self._campaign()
         return self._ttl / 3
 
     def _renew(self) -> bool:
-        term, began = self._term, self._clock.monotonic()
+        term, requested_at = self._term, self._clock.monotonic()
         if term is None:
             return False
-        held = self.registry.renew(self.member.name, term, self._ttl)
-        self._trust(term if held else None, began)
-        if not held:
+        is_renewed = self.registry.renew(self.member.name, term, self._ttl)
+        self._record_term(term if is_renewed else None, requested_at)
+        if not is_renewed:
             _log.warning("The term was lost", extra={"action": "term_lost", "term": term})
-        return held
+        return is_renewed
 
     def _campaign(self) -> None:
-        began = self._clock.monotonic()
+        requested_at = self._clock.monotonic()
         term = self.registry.campaign(self.member.name, self._ttl)
-        self._trust(term, began)
+        self._record_term(term, requested_at)
         if term is not None:
             _log.info("A term began", extra={"action": "term_began", "term": term})
-            self._gained()
+            self._on_elected()
 
-    def _trust(self, term: int | None, began: float) -> None:
+    def _record_term(self, term: int | None, requested_at: float) -> None:
         with self._lock:
             self._term = term
-            self._trusted_until = began + self._ttl * (1 - MARGIN)
+            # Count from before the request, so that we stop leading before the registry's TTL expires.
+            self._trusted_until = requested_at + self._ttl * (1 - CLOCK_DRIFT_MARGIN)

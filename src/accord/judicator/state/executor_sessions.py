@@ -1,7 +1,7 @@
-"""The executors that this judicator knows: registrations, connections, and a cache of their records.
+"""The executors known to this judicator: their sessions, their connections, and a cache of their records.
 
-A ``Reporter`` is one registration that reports here. It holds nothing that the store does not have, so an
-executor may turn to another judicator at any time, which writes it down at once.
+An ``ExecutorSession`` is one registration that reports here. It holds no state that the store lacks, so an
+executor may switch to another judicator at any time, which records its arrival at once.
 """
 
 from __future__ import annotations
@@ -21,247 +21,254 @@ from accord.core.model.errors import (
     NotRegistered,
     Superseded,
 )
-from accord.core.model.ids import ExecutorName, RegistrationId, TaskId, name
+from accord.core.model.ids import ExecutorName, RegistrationId, TaskId, validate_name
 from accord.core.model.serialization import encode
 from accord.core.model.spec import ISOLATION_LEVELS
 from accord.core.scheduling.executor import (
-    FASTEST,
-    MOST_SLOTS,
-    Contact,
+    MAX_BENCHMARK,
+    MAX_SLOTS,
     Executor,
     ExecutorInfo,
     ExecutorState,
+    LastContact,
 )
-from accord.judicator.state.versioned import attempts
-from accord.ports.reports import Connections, Report
+from accord.judicator.state.versioned import cas_attempts
+from accord.ports.reports import ConnectionListener, Report
 from accord.ports.store import Store
 
 POLL = "poll"
 PUSH = "push"
 """The two kinds of connection."""
 
-Key = tuple[TaskId, int]
-"""A replica: its task and its number."""
+ReplicaKey = tuple[TaskId, int]
+"""The task id and the replica number."""
 
-_log = logs.get("judicator")
+_log = logs.get_logger("judicator")
 _replace = msgspec.structs.replace
 MAX_EDIT_ATTEMPTS = 20
 """Fewer than for other records, because each retry reads all executors."""
-LONGEST_HELLO = 32 << 10
-"""Bytes that an executor can say of itself. All of them together must fit into one answer."""
-MOST_MACHINES = 100
-"""Executors of one stranger."""
-RECENT = 0.5
-"""Seconds; less than lie between two passes of the duties, which read all executors in turn."""
+MAX_HELLO_BYTES = 32 << 10
+"""The records of all executors together must fit into one response."""
+MAX_EXECUTORS_PER_VOLUNTEER = 100
+CACHE_MAX_AGE_SECONDS = 0.5
+"""Shorter than the interval of the periodic jobs, so that the jobs of one pass share one read."""
 
 
-class Reporter:
-    """The registration of one executor. ``told`` and ``holding`` belong to the poll whose turn it is."""
+class ExecutorSession:
+    """One registration of an executor. Only its active poll may touch ``cancel_sent_at`` and
+    ``held_runs``.
+    """
 
-    def __init__(self, name_: ExecutorName, registration: RegistrationId) -> None:
-        self.name = name_
+    def __init__(self, executor_name: ExecutorName, registration: RegistrationId) -> None:
+        self.name = executor_name
         self.registration = registration
         self.last_report = 0.0
-        self.away = True
-        """True if nothing was heard since its last connection here was closed."""
-        self.sequences: dict[str, int] = {}
-        self.gone = False
-        self.told: dict[Key, float] = {}
-        """By replica: the time when the executor was last told to stop it."""
-        self.holding: frozenset[Key] = frozenset()
-        """Replicas that are known to be in progress there: what live output is taken of."""
+        self.is_disconnected = True
+        """True if no report has arrived since its last connection here closed."""
+        self.last_sequences: dict[str, int] = {}
+        self.is_ended = False
+        self.cancel_sent_at: dict[ReplicaKey, float] = {}
+        """By replica: when the executor was last told to stop it."""
+        self.held_runs: frozenset[ReplicaKey] = frozenset()
+        """The replicas known to be in progress on the executor. Live output is accepted for these."""
 
 
-class _Connections:
-    """The connections of a registration. One may be there before the report that it brought is admitted."""
+class _ConnectionState:
+    """The connections of a registration. One may be counted before its first report is admitted."""
 
     def __init__(self) -> None:
-        self.open: Counter[str] = Counter()
-        self.broken_at: float | None = None
+        self.open_counts: Counter[str] = Counter()
+        self.disconnected_at: float | None = None
 
 
-class Registrations(Connections):
-    """See the module's docstring."""
+class SessionRegistry(ConnectionListener):
+    """Admits reports, and tracks the sessions, connections and report times of executors."""
 
     def __init__(
         self,
         store: Store,
         executors: ExecutorCache,
         lease: float,
-        renewed: Callable[[ExecutorName], None],
-        arrived: Callable[[], None] = lambda: None,
+        on_reinstalled: Callable[[ExecutorName], None],
+        on_arrival: Callable[[], None] = lambda: None,
     ) -> None:
-        self._renewed = renewed
-        """Told of a name that another installation took."""
-        self._arrived = arrived
-        """Told that an executor reports here which did not; ``flush`` is to be called soon."""
+        self._on_reinstalled = on_reinstalled
+        """Called with an executor name that a different installation has taken over."""
+        self._on_arrival = on_arrival
+        """Called when an executor starts reporting here. ``flush`` should follow soon."""
         self._store = store
         self._executors = executors
         self._lease = lease
         self._lock = threading.Lock()
-        self._reporters: dict[ExecutorName, Reporter] = {}
-        self._connections: dict[tuple[ExecutorName, RegistrationId], _Connections] = {}
-        self._seen: dict[ExecutorName, float] = {}
-        self._has_remains = False
+        self._sessions: dict[ExecutorName, ExecutorSession] = {}
+        self._connections: dict[tuple[ExecutorName, RegistrationId], _ConnectionState] = {}
+        self._unflushed_report_times: dict[ExecutorName, float] = {}
+        self._needs_cleanup = False
         """True if a registration or its last connection ended since the last clean-up."""
         self.up_since = store.now()
-        """Since when executors could report without a break, as far as is known."""
+        """The end of the last known outage, during which executors could not report."""
 
     # -- reports -------------------------------------------------------------------------
 
-    def admit(self, report: Report, now: float) -> Reporter:
-        """Return who sent the report. Raises NotRegistered, NameTaken, Superseded, Invalid."""
+    def admit(self, report: Report, now: float) -> ExecutorSession:
+        """Return the sender's session. Raises NotRegistered, NameTaken, Superseded or Invalid."""
         if report.hello is not None:
-            reporter = self._greet(report, report.hello, now)
+            session = self._register(report, report.hello, now)
         else:
-            reporter = self._known(report) or self._adopt(report)
+            session = self._find_session(report) or self._adopt_registration(report)
         kind = POLL if report.poll else PUSH
         with self._lock:
-            if reporter.gone:
+            if session.is_ended:
                 raise NotRegistered(executor=report.executor)
-            if report.sequence < reporter.sequences.get(kind, report.sequence):
+            if report.sequence < session.last_sequences.get(kind, report.sequence):
                 raise Superseded(executor=report.executor)
-            reporter.sequences[kind] = report.sequence
-            arrived, reporter.away = reporter.away, False
-            reporter.last_report = max(reporter.last_report, now)
-            self._seen[reporter.name] = reporter.last_report
-        if arrived:
-            self._arrived()
+            session.last_sequences[kind] = report.sequence
+            has_arrived, session.is_disconnected = session.is_disconnected, False
+            session.last_report = max(session.last_report, now)
+            self._unflushed_report_times[session.name] = session.last_report
+        if has_arrived:
+            self._on_arrival()
         if report.draining:
-            self._note_draining(reporter)
-        return reporter
+            self._mark_draining(session)
+        return session
 
-    def _known(self, report: Report) -> Reporter | None:
+    def _find_session(self, report: Report) -> ExecutorSession | None:
         with self._lock:
-            reporter = self._reporters.get(report.executor)
+            session = self._sessions.get(report.executor)
         return (
-            reporter
-            if reporter and reporter.registration == report.registration and not reporter.gone
+            session
+            if session and session.registration == report.registration and not session.is_ended
             else None
         )
 
-    def _adopt(self, report: Report) -> Reporter:
-        """Take up a registration that began at another judicator, or before this one started."""
+    def _adopt_registration(self, report: Report) -> ExecutorSession:
+        """Create a session for a registration made at another judicator, or before this one started."""
         if not self._is_current(report.executor, report.registration):
             self._executors.refresh()
             if not self._is_current(report.executor, report.registration):
                 raise NotRegistered(executor=report.executor)
-        return self._reporter(report.executor, report.registration)
+        return self._get_or_create_session(report.executor, report.registration)
 
-    def _reporter(self, name_: ExecutorName, registration: RegistrationId) -> Reporter:
+    def _get_or_create_session(
+        self, executor_name: ExecutorName, registration: RegistrationId
+    ) -> ExecutorSession:
         with self._lock:
-            reporter = self._reporters.get(name_)
-            if reporter is None or reporter.registration != registration or reporter.gone:
-                if reporter is not None:
-                    reporter.gone = self._has_remains = True
-                reporter = self._reporters[name_] = Reporter(name_, registration)
-            return reporter
+            session = self._sessions.get(executor_name)
+            if session is None or session.registration != registration or session.is_ended:
+                if session is not None:
+                    session.is_ended = self._needs_cleanup = True
+                session = self._sessions[executor_name] = ExecutorSession(
+                    executor_name, registration
+                )
+            return session
 
     # -- hello ---------------------------------------------------------------------------
 
-    def _greet(self, report: Report, info: ExecutorInfo, now: float) -> Reporter:
-        _check(report, info)
+    def _register(self, report: Report, info: ExecutorInfo, now: float) -> ExecutorSession:
+        _validate_hello(report, info)
         if info.public:
-            self._check_number(info)
-        before, after = self._executors.edit(
-            info.name, lambda there: self._introduced(there, info, report.draining, now)
+            self._check_volunteer_limit(info)
+        before, after = self._executors.update(
+            info.name, lambda stored: self._apply_hello(stored, info, report.draining, now)
         )
         if before is not None and before.info.instance_key != after.info.instance_key:
-            self._renewed(info.name)
+            self._on_reinstalled(info.name)
         if before is not after:
             extra = {"action": "hello", "executor": info.name, "registration": info.registration}
-            _log.info("An executor introduced itself", extra=extra)
-        return self._reporter(info.name, info.registration)
+            _log.info("An executor registered", extra=extra)
+        return self._get_or_create_session(info.name, info.registration)
 
-    def _check_number(self, info: ExecutorInfo) -> None:
+    def _check_volunteer_limit(self, info: ExecutorInfo) -> None:
         others = [e for e in self._executors.all() if e.info.public and e.name != info.name]
-        if sum(e.info.owner == info.owner for e in others) >= MOST_MACHINES:
+        if sum(e.info.owner == info.owner for e in others) >= MAX_EXECUTORS_PER_VOLUNTEER:
             raise Forbidden(
-                f"{info.owner} has {MOST_MACHINES} machines here, which is the most. Ask an administrator to "
-                "forget those that are gone."
+                f"{info.owner} has reached the limit of {MAX_EXECUTORS_PER_VOLUNTEER} executors. Ask "
+                "an administrator to forget those that are gone."
             )
 
-    def _introduced(
+    def _apply_hello(
         self,
-        there: Executor | None,
+        stored: Executor | None,
         info: ExecutorInfo,
-        draining: bool,  # noqa: FBT001  # as in the report
+        draining: bool,  # noqa: FBT001  # a field of the report
         now: float,
     ) -> Executor:
         state = ExecutorState.DRAINING if draining else ExecutorState.ONLINE
-        if there is None:
+        if stored is None:
             return Executor(info=info, state=state, registered=now, last_report=now)
-        if there.info.instance_key != info.instance_key:
-            if self._alive(there, now):
+        if stored.info.instance_key != info.instance_key:
+            if self._is_alive(stored, now):
                 raise NameTaken(
                     f"Another executor named {info.name} is alive. Give this one another name.",
                     executor=info.name,
                 )
-            # Another installation: what was known of the former one is not about this one.
-            state = ExecutorState.QUARANTINED if there.held else state
+            # A different installation took the name: it inherits nothing but a manual quarantine.
+            state = ExecutorState.QUARANTINED if stored.held else state
             return Executor(
-                info=info, state=state, registered=now, last_report=now, held=there.held
+                info=info, state=state, registered=now, last_report=now, held=stored.held
             )
-        if there.info == info and there.state is not ExecutorState.LOST:
-            return there
-        if there.held:
+        if stored.info == info and stored.state is not ExecutorState.LOST:
+            return stored
+        if stored.held:
             state = ExecutorState.QUARANTINED
-        elif there.info.registration == info.registration and there.state is ExecutorState.DRAINING:
+        elif (
+            stored.info.registration == info.registration and stored.state is ExecutorState.DRAINING
+        ):
             state = ExecutorState.DRAINING
-        return _replace(there, info=info, state=state, last_report=now, left=False)
+        return _replace(stored, info=info, state=state, last_report=now, left=False)
 
-    def _alive(self, there: Executor, now: float) -> bool:
-        """Return whether it lives. After an outage of the judicators everybody has one lease."""
-        if there.state is ExecutorState.LOST:
+    def _is_alive(self, executor: Executor, now: float) -> bool:
+        """Return whether its lease is current. After a judicator outage every executor gets a full lease."""
+        if executor.state is ExecutorState.LOST:
             return False
-        stops = there.state is ExecutorState.DRAINING
-        heard = max(self.last_report(there), 0.0 if stops else self.up_since)
-        return now - heard < self._lease
+        is_draining = executor.state is ExecutorState.DRAINING
+        last_contact = max(self.last_report(executor), 0.0 if is_draining else self.up_since)
+        return now - last_contact < self._lease
 
-    def _note_draining(self, reporter: Reporter) -> None:
-        stored = self._executors.get(reporter.name)
+    def _mark_draining(self, session: ExecutorSession) -> None:
+        stored = self._executors.get(session.name)
         if stored is not None and stored.state is ExecutorState.ONLINE:
-            self._executors.edit(reporter.name, lambda there: _draining(there, reporter))
+            self._executors.update(session.name, lambda current: _as_draining(current, session))
 
     # -- leases and connections ----------------------------------------------------------
 
     def last_report(self, executor: Executor) -> float:
         with self._lock:
-            reporter = self._reporters.get(executor.name)
-            seen = (
-                reporter.last_report
-                if reporter and reporter.registration == executor.info.registration
+            session = self._sessions.get(executor.name)
+            local_report_time = (
+                session.last_report
+                if session and session.registration == executor.info.registration
                 else 0.0
             )
-        return max(executor.last_report, seen)
+        return max(executor.last_report, local_report_time)
 
-    def reports_here(self, name_: ExecutorName) -> bool:
-        """Return whether its last report came to this judicator, as far as is known."""
+    def reports_here(self, executor_name: ExecutorName) -> bool:
+        """Return whether the executor's last report came to this judicator, as far as is known."""
         with self._lock:
-            reporter = self._reporters.get(name_)
-            return reporter is not None and not reporter.gone and not reporter.away
+            session = self._sessions.get(executor_name)
+            return session is not None and not session.is_ended and not session.is_disconnected
 
     def flush(self) -> int:
-        """Write down who reported since the last time; how many those were."""
+        """Store the buffered report times, and return how many there were."""
         with self._lock:
-            seen, self._seen = self._seen, {}
-        if not seen:
+            report_times, self._unflushed_report_times = self._unflushed_report_times, {}
+        if not report_times:
             return 0
         try:
-            self._store.touch(seen)
+            self._store.touch(report_times)
         except BaseException:
             with self._lock:
-                self._seen = {**seen, **self._seen}
+                self._unflushed_report_times = {**report_times, **self._unflushed_report_times}
             raise
-        return len(seen)
+        return len(report_times)
 
     def connection_opened(
         self, executor: ExecutorName, registration: RegistrationId, kind: str
     ) -> None:
         with self._lock:
-            connections = self._connections.setdefault((executor, registration), _Connections())
-            connections.open[kind] += 1
-            connections.broken_at = None
+            connections = self._connections.setdefault((executor, registration), _ConnectionState())
+            connections.open_counts[kind] += 1
+            connections.disconnected_at = None
 
     def connection_closed(
         self, executor: ExecutorName, registration: RegistrationId, kind: str
@@ -269,79 +276,89 @@ class Registrations(Connections):
         now = self._store.now()
         with self._lock:
             connections = self._connections.get((executor, registration))
-            if connections is None or not connections.open[kind]:
+            if connections is None or not connections.open_counts[kind]:
                 return
-            connections.open[kind] -= 1
-            if not connections.open.total():
-                connections.broken_at = now
-                self._has_remains = True
-                reporter = self._reporters.get(executor)
-                if reporter is not None and reporter.registration == registration:
-                    reporter.away = True
+            connections.open_counts[kind] -= 1
+            if not connections.open_counts.total():
+                connections.disconnected_at = now
+                self._needs_cleanup = True
+                session = self._sessions.get(executor)
+                if session is not None and session.registration == registration:
+                    session.is_disconnected = True
 
-    def contact(self, executor: Executor) -> Contact:
-        """Return the last signs of life of the executor's present registration."""
-        last = self.last_report(executor)
+    def contact(self, executor: Executor) -> LastContact:
+        """Return when the executor's current registration last reported, and since when it is
+        disconnected.
+        """
+        last_report = self.last_report(executor)
         with self._lock:
             connections = self._connections.get((executor.name, executor.info.registration))
-            broken = connections.broken_at if connections else None
-            reporter = self._reporters.get(executor.name)
-            here = (
-                reporter.last_report
-                if reporter and reporter.registration == executor.info.registration
+            disconnected_at = connections.disconnected_at if connections else None
+            session = self._sessions.get(executor.name)
+            local_report_time = (
+                session.last_report
+                if session and session.registration == executor.info.registration
                 else 0.0
             )
-        heard_since = broken is not None and (last > broken or executor.last_report > here)
-        return Contact(last_report=last, broken_since=None if heard_since else broken)
+        has_reconnected = disconnected_at is not None and (
+            last_report > disconnected_at or executor.last_report > local_report_time
+        )
+        return LastContact(
+            last_report=last_report, broken_since=None if has_reconnected else disconnected_at
+        )
 
-    def cut_off(self) -> list[ExecutorName]:
-        """Those whose every connection to this judicator broke."""
+    def disconnected_executors(self) -> list[ExecutorName]:
+        """Return the executors that have lost all their connections to this judicator."""
         with self._lock:
             return [
-                name_
-                for (name_, _), connections in self._connections.items()
-                if connections.broken_at
+                executor_name
+                for (executor_name, _), connections in self._connections.items()
+                if connections.disconnected_at
             ]
 
-    def lose(self, name_: ExecutorName, registration: RegistrationId) -> None:
-        """The registration was declared lost: whoever still reports by it must say hello."""
+    def end_session(self, executor_name: ExecutorName, registration: RegistrationId) -> None:
+        """End the session of a registration that was declared lost. The executor must send a new hello."""
         with self._lock:
-            reporter = self._reporters.get(name_)
-            if reporter is not None and reporter.registration == registration:
-                reporter.gone = self._has_remains = True
+            session = self._sessions.get(executor_name)
+            if session is not None and session.registration == registration:
+                session.is_ended = self._needs_cleanup = True
 
-    def drop_strangers(self) -> list[Reporter]:
-        """Let go of the reporters that the store no longer knows, and return them."""
-        current = self._executors.registrations()
+    def end_stale_sessions(self) -> list[ExecutorSession]:
+        """End and return the sessions whose registrations are no longer current in the store."""
+        current = self._executors.current_registrations()
         with self._lock:
-            reporters = [reporter for reporter in self._reporters.values() if not reporter.gone]
-        strangers = [
-            reporter
-            for reporter in reporters
-            if current.get(reporter.name) != reporter.registration
+            sessions = [session for session in self._sessions.values() if not session.is_ended]
+        stale = [
+            session for session in sessions if current.get(session.name) != session.registration
         ]
-        for reporter in strangers:
-            self.lose(reporter.name, reporter.registration)
-        self._drop_remains()
-        return strangers
+        for session in stale:
+            self.end_session(session.name, session.registration)
+        self._remove_ended_sessions()
+        return stale
 
-    def _drop_remains(self) -> None:
-        """Forget registrations that are over, and their connections."""
+    def _remove_ended_sessions(self) -> None:
+        """Remove ended sessions and the state of their closed connections."""
         with self._lock:
-            if not self._has_remains:
+            if not self._needs_cleanup:
                 return
-            self._has_remains = False
-            self._reporters = {
-                name_: reporter for name_, reporter in self._reporters.items() if not reporter.gone
+            self._needs_cleanup = False
+            self._sessions = {
+                executor_name: session
+                for executor_name, session in self._sessions.items()
+                if not session.is_ended
             }
-            here = {(reporter.name, reporter.registration) for reporter in self._reporters.values()}
-            over = [k for k, v in self._connections.items() if k not in here and not v.open.total()]
-            for key in over:
+            active = {(session.name, session.registration) for session in self._sessions.values()}
+            ended_keys = [
+                k
+                for k, v in self._connections.items()
+                if k not in active and not v.open_counts.total()
+            ]
+            for key in ended_keys:
                 del self._connections[key]
 
-    def _is_current(self, name_: ExecutorName, registration: RegistrationId) -> bool:
-        """Return whether the store, as of the last refresh, has the registration and it is not lost."""
-        stored = self._executors.get(name_)
+    def _is_current(self, executor_name: ExecutorName, registration: RegistrationId) -> bool:
+        """Return whether the registration is the stored one and is not lost, as of the last refresh."""
+        stored = self._executors.get(executor_name)
         return (
             stored is not None
             and stored.info.registration == registration
@@ -349,19 +366,20 @@ class Registrations(Connections):
         )
 
 
-def _draining(there: Executor | None, reporter: Reporter) -> Executor:
-    if there is None or there.info.registration != reporter.registration:
-        raise NotRegistered(executor=reporter.name)
-    if there.state is not ExecutorState.ONLINE:
-        return there
-    return _replace(there, state=ExecutorState.DRAINING)
+def _as_draining(stored: Executor | None, session: ExecutorSession) -> Executor:
+    if stored is None or stored.info.registration != session.registration:
+        raise NotRegistered(executor=session.name)
+    if stored.state is not ExecutorState.ONLINE:
+        return stored
+    return _replace(stored, state=ExecutorState.DRAINING)
 
 
-def _check(report: Report, info: ExecutorInfo) -> None:
-    name(info.name, "executor")
-    if len(encode(info)) > LONGEST_HELLO:
+def _validate_hello(report: Report, info: ExecutorInfo) -> None:
+    validate_name(info.name, "executor")
+    if len(encode(info)) > MAX_HELLO_BYTES:
         raise Invalid(
-            f"An executor can say at most {LONGEST_HELLO >> 10} KiB of itself. Use fewer languages and tags.",
+            f"An executor's hello can have at most {MAX_HELLO_BYTES >> 10} KiB. Use fewer "
+            "languages and tags.",
             field="hello",
         )
     if info.name != report.executor or info.registration != report.registration:
@@ -369,113 +387,116 @@ def _check(report: Report, info: ExecutorInfo) -> None:
             "The hello names another executor or registration than the report.", field="hello"
         )
     if info.isolation.level not in ISOLATION_LEVELS:
-        known = ", ".join(ISOLATION_LEVELS)
-        raise Invalid(f"isolation.level must be one of {known}.", field="hello.isolation.level")
+        levels = ", ".join(ISOLATION_LEVELS)
+        raise Invalid(f"isolation.level must be one of {levels}.", field="hello.isolation.level")
     if not info.registration or not info.instance_key:
         raise Invalid("The hello needs a registration and an instance key.", field="hello")
-    if not 0 <= info.slots <= MOST_SLOTS:
+    if not 0 <= info.slots <= MAX_SLOTS:
         raise Invalid(
-            f"An executor has at most {MOST_SLOTS} slots, not {info.slots}. Lower executor.slots.",
+            f"An executor has at most {MAX_SLOTS} slots, not {info.slots}. Lower executor.slots.",
             field="hello.slots",
         )
-    if not 0 < info.benchmark <= FASTEST:
+    if not 0 < info.benchmark <= MAX_BENCHMARK:
         raise Invalid(
-            f"benchmark must lie above 0 and at most at {FASTEST:g}.", field="hello.benchmark"
+            f"benchmark must be above 0 and at most {MAX_BENCHMARK:g}.", field="hello.benchmark"
         )
 
 
 class ExecutorCache:
-    """The executors as the store has them, at most a second old. Changes go through ``edit``."""
+    """A cache of the stored executors, at most a second old. All changes go through ``update``."""
 
     def __init__(self, store: Store) -> None:
         self._store = store
         self._lock = threading.Lock()
-        self._known: dict[ExecutorName, Executor] = {}
-        self._edits = 0
-        self._read: tuple[float, list[Executor]] = (0.0, [])
-        """The time when all were read last, and what was found."""
+        self._by_name: dict[ExecutorName, Executor] = {}
+        self._update_count = 0
+        self._last_read: tuple[float, list[Executor]] = (0.0, [])
+        """The time and result of the last full read."""
         self.benchmarks: dict[ExecutorName, float] = {}
-        """Their speed by their own benchmark."""
+        """Each executor's speed according to its own benchmark."""
 
-    def recent(self) -> list[Executor]:
-        """All of them as they were a moment ago, edits aside; read anew where that is longer ago."""
+    def refresh_if_stale(self) -> list[Executor]:
+        """Return the result of the last full read, without later updates, or read again if it is too old."""
         with self._lock:
-            read_at, found = self._read
-        return found if self._store.now() < read_at + RECENT else self.refresh()
+            read_at, executors = self._last_read
+        return executors if self._store.now() < read_at + CACHE_MAX_AGE_SECONDS else self.refresh()
 
     def refresh(self) -> list[Executor]:
-        """Read all of them anew."""
+        """Reload all executors from the store and return them."""
         now = self._store.now()
         with self._lock:
-            edits = self._edits
-        found = self._store.executors()
+            update_count = self._update_count
+        executors = self._store.executors()
         with self._lock:
-            self._read = now, found
-            if self._edits == edits:  # else this may be older than what the edit left here
-                self._known = {executor.info.name: executor for executor in found}
-                self.benchmarks.update({e.info.name: e.info.benchmark for e in found})
-        return found
+            self._last_read = now, executors
+            if (
+                self._update_count == update_count
+            ):  # otherwise this read may predate a concurrent update
+                self._by_name = {executor.info.name: executor for executor in executors}
+                self.benchmarks.update({e.info.name: e.info.benchmark for e in executors})
+        return executors
 
     def all(self) -> list[Executor]:
         with self._lock:
-            return list(self._known.values())
+            return list(self._by_name.values())
 
     def get(self, name: ExecutorName) -> Executor | None:
         with self._lock:
-            return self._known.get(name)
+            return self._by_name.get(name)
 
-    def registrations(self) -> dict[ExecutorName, RegistrationId]:
-        """The present registrations of those that are not lost, as of the last refresh or edit."""
+    def current_registrations(self) -> dict[ExecutorName, RegistrationId]:
+        """Return the registrations of the executors that are not lost, as of the last refresh or update."""
         with self._lock:
-            known = list(self._known.values())
+            executors = list(self._by_name.values())
         return {
-            e.info.name: e.info.registration for e in known if e.state is not ExecutorState.LOST
+            e.info.name: e.info.registration for e in executors if e.state is not ExecutorState.LOST
         }
 
-    def cores(self, name: ExecutorName) -> int:
-        found = self.get(name)
-        return found.info.cores if found else 1
+    def core_count(self, name: ExecutorName) -> int:
+        executor = self.get(name)
+        return executor.info.cores if executor else 1
 
-    def edit(
+    def update(
         self, name: ExecutorName, change: Callable[[Executor | None], Executor]
     ) -> tuple[Executor | None, Executor]:
-        """Replace what is stored of an executor by what ``change`` makes of it.
+        """Update an executor's record by compare-and-swap, and return the old and the new record.
 
-        ``change`` is called again where a race is lost, and may raise to refuse. Returns what was
-        there and what is there now. Nothing is written where they are the same object.
-        Unavailable where too many races are lost.
+        ``change`` is called again after each conflict, and may raise to refuse. Nothing is written if it
+        returns its argument. Raises Unavailable after too many conflicts.
 
-        The first attempt is made on what is at hand, so that thousands of executors that come at
-        once do not each read all of them; a refusal counts only on what is stored.
+        The first attempt uses the cached record, so that thousands of executors that register at once do
+        not each read all records. A refusal is final only if it is based on the stored record.
         """
-        for attempt in attempts("executor", MAX_EDIT_ATTEMPTS):
-            there = self.get(name) if attempt == 0 else self._stored(name)
+        for attempt in cas_attempts("executor", MAX_EDIT_ATTEMPTS):
+            current = self.get(name) if attempt == 0 else self._reload(name)
             try:
-                wanted = change(there)
+                updated = change(current)
             except AccordError:
                 if attempt == 0:
                     continue
                 raise
-            if wanted is there or self._store.put_executor(wanted, there):
+            if updated is current or self._store.put_executor(updated, current):
                 break
         with self._lock:
-            self._edits += 1
-            self._known[name] = wanted
-            self.benchmarks[name] = wanted.info.benchmark
-        return there, wanted
+            self._update_count += 1
+            self._by_name[name] = updated
+            self.benchmarks[name] = updated.info.benchmark
+        return current, updated
 
-    def _stored(self, name: ExecutorName) -> Executor | None:
+    def _reload(self, name: ExecutorName) -> Executor | None:
         return next((e for e in self.refresh() if e.name == name), None)
 
     def forget(self, name: ExecutorName) -> None:
         self._store.forget_executor(name)
         with self._lock:
-            self._edits += 1
-            self._known.pop(name, None)
+            self._update_count += 1
+            self._by_name.pop(name, None)
             self.benchmarks.pop(name, None)
 
-    def alive(self) -> frozenset[tuple[ExecutorName, RegistrationId]]:
-        """Return the registrations of executors that are not lost, of which a cancellation wants word."""
+    def live_registrations(self) -> frozenset[tuple[ExecutorName, RegistrationId]]:
+        """Return the registrations of executors that are not lost. A cancellation waits for these to
+        confirm.
+        """
         return frozenset(
             (executor.name, executor.info.registration)
             for executor in self.all()

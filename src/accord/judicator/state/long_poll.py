@@ -1,10 +1,11 @@
-"""Wake who waits: held polls of executors, and readers that wait for news of a task.
+"""Wake long polls: those of executors, and those of clients that wait for a task to change.
 
-New work is promised to as many polls as have room for it. A promise is a hint: the claim decides. A poll is
-entered *before* it looks at the store, and marked with what happens meanwhile, so no news is lost.
+New work is *promised* to as many polls as have capacity for it. A promise is only a hint; the claim
+decides. A poll registers *before* it reads the store and is flagged with whatever happens meanwhile, so no
+wakeup is lost.
 
-A few polls wait in their threads, which is quickest. Where there are more, they are *parked*: the thread
-goes back to the server, and the server is told when to ask again.
+A few polls wait in their threads, which is fastest. Beyond that they are *parked*: the thread returns to
+the server, which is told when to resume the call.
 """
 
 from __future__ import annotations
@@ -15,61 +16,64 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 
-from accord.clock import Loop
-from accord.core.model.dependencies import TELLS
+from accord.clock import BackgroundLoop
+from accord.core.model.dependencies import NOTIFY_DEPENDENTS_HOLDER
 from accord.core.model.errors import AccordError, Superseded
 from accord.core.model.ids import ExecutorName
-from accord.core.scheduling.matching import Room
-from accord.judicator.state.executor_sessions import Reporter
+from accord.core.scheduling.matching import Resources
+from accord.judicator.state.executor_sessions import ExecutorSession
 from accord.ports.clock import Clock
-from accord.ports.store import Feed, Notice, Store
+from accord.ports.store import ChangeFeed, ChangeNotice, Store
 
-ANY = ""
-"""Stands for a queue that is not known."""
-_LEAST = Room(1, 0)
-"""The least room that a task takes."""
-TURN = 10.0
-"""Seconds for which a poll waits for its predecessor to get out of the store."""
-FEED_WAIT = 3600.0
-"""Seconds for which the feed is asked at once; closing it ends the call."""
-FEW = 16
-"""Polls are parked if more than this many are held. A waiting thread responds soonest, but thousands of
-executors cannot have one each."""
+UNKNOWN_QUEUE = ""
+_MIN_TASK_RESOURCES = Resources(1, 0)
+PREDECESSOR_TIMEOUT_SECONDS = 10.0
+"""How long a poll waits for the same executor's previous poll to finish with the store."""
+FEED_TIMEOUT_SECONDS = 3600.0
+"""Long, because closing the feed interrupts the wait."""
+MAX_BLOCKING_POLLS = 16
+"""With more polls than this, they are parked. A blocked thread responds fastest, but thousands of
+executors cannot have one each.
+"""
 
 
-class Poll:
-    """One held poll. Its fields change under the lock of Polls."""
+class LongPoll:
+    """An executor's open long poll. Its fields are guarded by the lock of ``PollRegistry``."""
 
     def __init__(
-        self, reporter: Reporter, room: Room, size: Callable[[str], Room | None], idle: int
+        self,
+        session: ExecutorSession,
+        capacity: Resources,
+        task_size: Callable[[str], Resources | None],
+        idle_slots: int,
     ) -> None:
-        self.reporter = reporter
-        self.executor = reporter.name
-        self.room = room
-        """The room for new work."""
-        self.free = room
-        """The room that is left after what is promised."""
-        self.idle = idle
-        """Slots that have nothing to do. The rest of the room is for tasks that would wait there."""
-        self.size = size
-        """Returns the room that work of a queue takes; None where the executor cannot take it."""
+        self.session = session
+        self.executor = session.name
+        self.capacity = capacity
+        """The resources available for new work."""
+        self.unpromised = capacity
+        """The capacity that remains after the promises."""
+        self.idle_slots = idle_slots
+        """The rest of the capacity is for prefetched tasks."""
+        self.task_size = task_size
+        """Returns the resources that a task of a queue needs here, or None if the executor cannot run it."""
         self.wake: Callable[[], None] | None = None
-        """While it waits, in its thread or parked: ends that."""
-        self.promised: list[str] = []
-        """The queues of what it may take, one for each replica; ``ANY`` where that is not known."""
-        self.tried: frozenset[ExecutorName] = frozenset()
-        """Executors that had better not take what was promised, as they found out."""
-        self.look = False
-        """Something that its executor holds was written."""
+        """Wakes the poll. Set while it is blocked or parked."""
+        self.promised_queues: list[str] = []
+        """One queue key per promised replica, or ``UNKNOWN_QUEUE``."""
+        self.declined_by: frozenset[ExecutorName] = frozenset()
+        """Executors that have already passed over the promised work."""
+        self.needs_reconcile = False
+        """True if a task that its executor holds has changed."""
         self.error: AccordError | None = None
-        """Why it must not go on."""
-        self.left: threading.Event | None = None
-        """The next poll of its executor waits for this."""
+        """The error with which the poll must end."""
+        self.finished: threading.Event | None = None
+        """The executor's next poll waits for this event."""
 
     @property
-    def marked(self) -> bool:
-        """True if there is a reason to look at the store."""
-        return self.look or bool(self.promised) or self.error is not None
+    def is_flagged(self) -> bool:
+        """True if the poll has a reason to wake up."""
+        return self.needs_reconcile or bool(self.promised_queues) or self.error is not None
 
     def notify(self) -> None:
         wake, self.wake = self.wake, None
@@ -77,147 +81,169 @@ class Poll:
             wake()
 
 
-class Polls:
-    """See the module's docstring."""
+class PollRegistry:
+    """Holds the executors' open long polls, and wakes those that have something to do."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
         self._lock = threading.Lock()
-        self._held: dict[ExecutorName, Poll] = {}
+        self._polls: dict[ExecutorName, LongPoll] = {}
         self._closed = False
 
-    # -- who serves the poll -------------------------------------------------------------
+    # -- for the poll's thread------------------------------------------------------------
 
-    def enter(
-        self, reporter: Reporter, room: Room, size: Callable[[str], Room | None], idle: int = 0
-    ) -> Poll:
-        """Hold a poll. An older one of the same executor has ended its last look when this returns."""
-        poll = Poll(reporter, room, size, idle)
+    def register(
+        self,
+        session: ExecutorSession,
+        capacity: Resources,
+        task_size: Callable[[str], Resources | None],
+        idle_slots: int = 0,
+    ) -> LongPoll:
+        """Register a poll. Supersedes the executor's previous poll, and waits for that to finish."""
+        poll = LongPoll(session, capacity, task_size, idle_slots)
         with self._lock:
-            older = self._held.pop(reporter.name, None)
-            self._held[reporter.name] = poll
-            if older is not None:
-                older.left = left = threading.Event()
-                self._end(older, Superseded(executor=reporter.name))
-        if older is not None:
-            self._clock.wait_event(left, TURN)
+            previous = self._polls.pop(session.name, None)
+            self._polls[session.name] = poll
+            if previous is not None:
+                previous.finished = finished = threading.Event()
+                self._abort(previous, Superseded(executor=session.name))
+        if previous is not None:
+            self._clock.wait_event(finished, PREDECESSOR_TIMEOUT_SECONDS)
         return poll
 
-    def leave(self, poll: Poll) -> None:
-        """End holding it. What was promised to it and not looked for goes to others."""
+    def unregister(self, poll: LongPoll) -> None:
+        """Remove a poll, and pass its unused promises on to other polls."""
         with self._lock:
-            if poll.left is not None:
-                poll.left.set()
-            if self._held.get(poll.executor) is poll:
-                del self._held[poll.executor]
-            for class_ in poll.promised:
-                self._promise(class_, poll.tried)
+            if poll.finished is not None:
+                poll.finished.set()
+            if self._polls.get(poll.executor) is poll:
+                del self._polls[poll.executor]
+            for queue_key in poll.promised_queues:
+                self._promise(queue_key, poll.declined_by)
 
-    def take(self, poll: Poll) -> tuple[bool, frozenset[ExecutorName]]:
-        """Take the marks off, before looking at the store. Raises what ended the poll."""
+    def consume_flags(self, poll: LongPoll) -> tuple[bool, frozenset[ExecutorName]]:
+        """Clear the poll's flags, and return ``needs_reconcile`` and ``declined_by`` as they were.
+
+        Call this before reading the store. Raises the poll's error if it was aborted.
+        """
         with self._lock:
             if poll.error is not None:
                 raise poll.error
-            marks = poll.look, poll.tried
-            poll.look, poll.promised, poll.tried = False, [], frozenset()
-            poll.free = poll.room
-            return marks
+            flags = poll.needs_reconcile, poll.declined_by
+            poll.needs_reconcile, poll.promised_queues, poll.declined_by = False, [], frozenset()
+            poll.unpromised = poll.capacity
+            return flags
 
-    def wait(self, poll: Poll, until: float, wake: Callable[[], None] | None = None) -> bool | None:
-        """Wait for a mark, until that monotonic time. Return False where there is none.
+    def wait(
+        self, poll: LongPoll, deadline: float, wake: Callable[[], None] | None = None
+    ) -> bool | None:
+        """Wait until the poll is flagged (True) or the monotonic ``deadline`` passes (False).
 
-        With ``wake`` it may park the poll instead, and return None. It is to be called again then.
+        If ``wake`` is given, the poll may be parked instead (None). The caller must then call again later.
         """
         with self._lock:
             poll.wake = None
-            while not poll.marked:
-                left = until - self._clock.monotonic()
-                if left <= 0 or self._closed:
+            while not poll.is_flagged:
+                remaining = deadline - self._clock.monotonic()
+                if remaining <= 0 or self._closed:
                     return False
-                if wake is not None and len(self._held) > FEW:
+                if wake is not None and len(self._polls) > MAX_BLOCKING_POLLS:
                     poll.wake = wake
                     return None
                 changed = threading.Condition(self._lock)
                 poll.wake = changed.notify_all
-                self._clock.wait(changed, left)
+                self._clock.wait(changed, remaining)
             return True
 
-    # -- others --------------------------------------------------------------------------
+    # -- for other threads ---------------------------------------------------------------
 
     def offer(
-        self, class_: str, tried: frozenset[ExecutorName] = frozenset(), number: int = 1
+        self, queue_key: str, declined_by: frozenset[ExecutorName] = frozenset(), count: int = 1
     ) -> None:
-        """There are so many more replicas of a class to send."""
+        """Promise ``count`` new replicas of a queue to polls that have capacity."""
         with self._lock:
-            while number > 0 and self._promise(class_, tried):
-                number -= 1
+            while count > 0 and self._promise(queue_key, declined_by):
+                count -= 1
 
     def offer_all(self) -> None:
-        """There may be work of any class."""
+        """Wake every poll that has capacity, because any queue may have work."""
         with self._lock:
-            for poll in self._held.values():
-                if poll.free.holds(_LEAST):
-                    self._promise_to(poll, ANY, _LEAST)
+            for poll in self._polls.values():
+                if poll.unpromised.can_fit(_MIN_TASK_RESOURCES):
+                    self._promise_to(poll, UNKNOWN_QUEUE, _MIN_TASK_RESOURCES)
 
-    def look(self, executors: Iterable[ExecutorName]) -> None:
-        """Something that these hold was written."""
+    def request_reconcile(self, executors: Iterable[ExecutorName]) -> None:
+        """Wake the polls of these executors, because tasks that they hold have changed."""
         with self._lock:
             for name in executors:
-                poll = self._held.get(name)
+                poll = self._polls.get(name)
                 if poll is not None:
-                    self._look(poll)
+                    self._request_reconcile(poll)
 
-    def look_all(self) -> None:
-        """Anything may have been written."""
+    def request_reconcile_all(self) -> None:
+        """Wake all polls, because any task may have changed."""
         with self._lock:
-            for poll in self._held.values():
-                self._look(poll)
+            for poll in self._polls.values():
+                self._request_reconcile(poll)
 
-    def end(self, executor: ExecutorName, error: AccordError, but: Reporter | None = None) -> None:
-        """End the poll of an executor that must not go on, unless it is of the reporter ``but``."""
+    def abort(
+        self,
+        executor: ExecutorName,
+        error: AccordError,
+        except_session: ExecutorSession | None = None,
+    ) -> None:
+        """End an executor's poll with an error, unless it belongs to ``except_session``."""
         with self._lock:
-            poll = self._held.get(executor)
-            if poll is not None and poll.reporter is not but:
-                self._end(poll, error)
+            poll = self._polls.get(executor)
+            if poll is not None and poll.session is not except_session:
+                self._abort(poll, error)
 
     def close(self) -> None:
-        """Let all polls be answered at once, those to come too."""
+        """Make all current and future polls return at once."""
         with self._lock:
             self._closed = True
-            for poll in self._held.values():
+            for poll in self._polls.values():
                 poll.notify()
 
     # -- under the lock ------------------------------------------------------------------
 
-    def _promise(self, class_: str, tried: frozenset[ExecutorName]) -> bool:
-        """Promise one to a poll that has room, first to one with an idle slot. Return False if none has."""
-        idle = (poll for poll in self._held.values() if poll.idle > len(poll.promised))
-        for poll in itertools.chain(idle, self._held.values()):
-            if not poll.free.holds(_LEAST) or poll.error is not None or poll.executor in tried:
+    def _promise(self, queue_key: str, declined_by: frozenset[ExecutorName]) -> bool:
+        """Promise one replica to a poll with capacity, preferably with an idle slot. Return False if there
+        is none.
+        """
+        idle_polls = (
+            poll for poll in self._polls.values() if poll.idle_slots > len(poll.promised_queues)
+        )
+        for poll in itertools.chain(idle_polls, self._polls.values()):
+            if (
+                not poll.unpromised.can_fit(_MIN_TASK_RESOURCES)
+                or poll.error is not None
+                or poll.executor in declined_by
+            ):
                 continue
-            size = _LEAST if class_ == ANY else poll.size(class_)
-            if size is not None and poll.free.holds(size):
-                self._promise_to(poll, class_, size)
-                poll.tried |= tried
+            size = _MIN_TASK_RESOURCES if queue_key == UNKNOWN_QUEUE else poll.task_size(queue_key)
+            if size is not None and poll.unpromised.can_fit(size):
+                self._promise_to(poll, queue_key, size)
+                poll.declined_by |= declined_by
                 return True
         return False
 
-    def _promise_to(self, poll: Poll, class_: str, size: Room) -> None:
-        poll.promised.append(class_)
-        poll.free = poll.free.less(size)
+    def _promise_to(self, poll: LongPoll, queue_key: str, size: Resources) -> None:
+        poll.promised_queues.append(queue_key)
+        poll.unpromised = poll.unpromised.minus(size)
         poll.notify()
 
-    def _look(self, poll: Poll) -> None:
-        poll.look = True
+    def _request_reconcile(self, poll: LongPoll) -> None:
+        poll.needs_reconcile = True
         poll.notify()
 
-    def _end(self, poll: Poll, error: AccordError) -> None:
+    def _abort(self, poll: LongPoll, error: AccordError) -> None:
         poll.error = poll.error or error
         poll.notify()
 
 
 class Watch:
-    """One waiter's place."""
+    """One client's subscription to the changes of a task or batch."""
 
     def __init__(self, clock: Clock, deadline: float) -> None:
         self._clock = clock
@@ -225,95 +251,100 @@ class Watch:
         self.event = threading.Event()
         self.closed = False
 
-    def wait(self, glance: float | None = None) -> bool:
-        """Wait for news, at most ``glance`` seconds. Return False where time ran out. Clears the mark."""
+    def wait(self, poll_interval: float | None = None) -> bool:
+        """Wait for a change, or for ``poll_interval`` seconds. Return False after the deadline or
+        shutdown.
+        """
         if self.closed:
             return False
-        left = self._deadline - self._clock.monotonic()
-        if left <= 0:
+        remaining = self._deadline - self._clock.monotonic()
+        if remaining <= 0:
             return False
-        if glance is not None and glance < left:
-            self._clock.wait_event(self.event, glance)
-        elif not self._clock.wait_event(self.event, left):
+        if poll_interval is not None and poll_interval < remaining:
+            self._clock.wait_event(self.event, poll_interval)
+        elif not self._clock.wait_event(self.event, remaining):
             return False
         self.event.clear()
         return not self.closed
 
 
-class Watchers:
-    """Wakes readers that wait for news of a task or batch. Register before you read the store."""
+class WatchRegistry:
+    """Wakes clients that wait for a task or batch to change. Call ``watch`` before reading the store."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
         self._lock = threading.Lock()
-        self._waiting: dict[str, set[Watch]] = {}
+        self._watches: dict[str, set[Watch]] = {}
         self._closed = False
 
     @contextmanager
-    def watch(self, task: str, seconds: float) -> Iterator[Watch]:
-        """A place at which to wait for news of a task or batch, for at most that long in all."""
-        place = Watch(self._clock, self._clock.monotonic() + seconds)
+    def watch(self, target_id: str, timeout: float) -> Iterator[Watch]:
+        """Subscribe to the changes of a task or batch for at most ``timeout`` seconds in total."""
+        watch = Watch(self._clock, self._clock.monotonic() + timeout)
         with self._lock:
-            place.closed = self._closed
-            self._waiting.setdefault(task, set()).add(place)
+            watch.closed = self._closed
+            self._watches.setdefault(target_id, set()).add(watch)
         try:
-            yield place
+            yield watch
         finally:
             with self._lock:
-                places = self._waiting[task]
-                places.discard(place)
-                if not places:
-                    del self._waiting[task]
+                watches = self._watches[target_id]
+                watches.discard(watch)
+                if not watches:
+                    del self._watches[target_id]
 
-    def wake(self, tasks: Iterable[str]) -> None:
-        """There is news of these."""
+    def wake(self, target_ids: Iterable[str]) -> None:
+        """Wake the watchers of these tasks or batches."""
         with self._lock:
-            for task in tasks:
-                for place in self._waiting.get(task, ()):
-                    place.event.set()
+            for target_id in target_ids:
+                for watch in self._watches.get(target_id, ()):
+                    watch.event.set()
 
     def wake_all(self) -> None:
-        """There may be news of any."""
         with self._lock:
             self._wake_all()
 
     def close(self) -> None:
-        """Let everybody who waits answer with what there is, those to come too."""
+        """Make all current and future waits return at once."""
         with self._lock:
             self._closed = True
-            for places in self._waiting.values():
-                for place in places:
-                    place.closed = True
+            for watches in self._watches.values():
+                for watch in watches:
+                    watch.closed = True
             self._wake_all()
 
     def _wake_all(self) -> None:
-        for places in self._waiting.values():
-            for place in places:
-                place.event.set()
+        for watches in self._watches.values():
+            for watch in watches:
+                watch.event.set()
 
 
-class Notices:
-    """``batches_changed`` is called after writes of batches, ``all_changed`` if any may have been missed."""
+class ChangeFeedListener:
+    """Reads the store's change feed, and wakes the affected polls, watchers and periodic jobs.
+
+    Calls ``on_batch_change`` after writes to batches, and ``on_missed_changes`` if changes may have been
+    missed.
+    """
 
     def __init__(
         self,
         store: Store,
         clock: Clock,
-        polls: Polls,
-        watchers: Watchers,
-        batches_changed: Callable[[], None],
-        all_changed: Callable[[], None],
+        polls: PollRegistry,
+        watchers: WatchRegistry,
+        on_batch_change: Callable[[], None],
+        on_missed_changes: Callable[[], None],
     ) -> None:
         self._store = store
         self._polls = polls
         self._watchers = watchers
-        self._batches_changed = batches_changed
-        self._all_changed = all_changed
-        self._feed: Feed | None = None
-        self._loop = Loop("feed", self._watch, clock)
+        self._on_batch_change = on_batch_change
+        self._on_missed_changes = on_missed_changes
+        self._feed: ChangeFeed | None = None
+        self._loop = BackgroundLoop("feed", self._read_feed, clock)
 
     def start(self) -> None:
-        """Begin: no write after this goes unseen."""
+        """Open the feed. No write after this call is missed."""
         if self._feed is None:
             self._feed = self._store.feed()
         self._loop.start()
@@ -323,36 +354,36 @@ class Notices:
             self._feed.close()
         self._loop.stop()
 
-    def _watch(self) -> float:
+    def _read_feed(self) -> float:
         if self._feed is None:
             self._feed = self._store.feed()
             self._wake_all()
         try:
-            notices = self._feed.next(FEED_WAIT)
+            notices = self._feed.next(FEED_TIMEOUT_SECONDS)
         except Exception:
             self._feed.close()
-            self._feed = None  # what was missed meanwhile is made up for by waking everybody
+            self._feed = None  # reopening wakes all waiters, to cover missed changes
             raise
-        self._pass_on(notices)
+        self._dispatch(notices)
         return 0.0
 
-    def _pass_on(self, notices: Sequence[Notice]) -> None:
-        """Tell whom it concerns, each once: a commit may have written hundreds of tasks."""
-        batches = [notice.batch for notice in notices if notice.batch is not None]
-        tasks = [notice.task for notice in notices if notice.task is not None]
+    def _dispatch(self, notices: Sequence[ChangeNotice]) -> None:
+        """Wake each affected waiter only once, because a commit may have written hundreds of tasks."""
+        batch_ids = [notice.batch for notice in notices if notice.batch is not None]
+        task_ids = [notice.task for notice in notices if notice.task is not None]
         if any(notice.task is None and notice.batch is None for notice in notices):
             self._wake_all()
-        self._watchers.wake([*batches, *tasks])
-        ready = Counter(notice.ready for notice in notices if notice.ready is not None)
-        for class_, number in ready.items():
-            self._polls.offer(class_, number=number)
-        held_by = {name for notice in notices for name in notice.held_by}
-        self._polls.look(held_by)
-        if batches or TELLS in held_by:
-            self._batches_changed()
+        self._watchers.wake([*batch_ids, *task_ids])
+        ready_counts = Counter(notice.ready for notice in notices if notice.ready is not None)
+        for queue_key, count in ready_counts.items():
+            self._polls.offer(queue_key, count=count)
+        holders = {name for notice in notices for name in notice.held_by}
+        self._polls.request_reconcile(holders)
+        if batch_ids or NOTIFY_DEPENDENTS_HOLDER in holders:
+            self._on_batch_change()
 
     def _wake_all(self) -> None:
         self._watchers.wake_all()
-        self._all_changed()
-        self._polls.look_all()
+        self._on_missed_changes()
+        self._polls.request_reconcile_all()
         self._polls.offer_all()

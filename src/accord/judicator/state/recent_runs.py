@@ -1,5 +1,6 @@
-"""The runs of the last minute, as this judicator saw them. Short ones are told together, so that a thousand a
-second make a few bars on a page.
+"""The runs of the last minute that this judicator saw, for the activity timeline.
+
+Short runs are merged, so that a thousand runs per second become a few bars on the page.
 """
 
 from __future__ import annotations
@@ -15,44 +16,50 @@ from accord.core.model.ids import ExecutorName
 from accord.core.model.replica import Outcome, Replica, ReplicaState
 from accord.core.model.result import Verdict
 from accord.core.model.task import Task
-from accord.core.scheduling.activity import WINDOW, Activity, Ended, Run, summed
+from accord.core.scheduling.activity import (
+    ACTIVITY_WINDOW_SECONDS,
+    Activity,
+    Run,
+    RunOutcome,
+    aggregate_runs,
+)
 from accord.core.scheduling.executor import Executor
-from accord.judicator.state.executor_sessions import Key
+from accord.judicator.state.executor_sessions import ReplicaKey
 from accord.ports.store import TaskStore
 
 replace = msgspec.structs.replace
-_END = attrgetter("end")
+_end_time = attrgetter("end")
 
-SHORT = 0.5
-"""Seconds. Shorter runs that follow each other in a slot are told together."""
-_LONGEST = 3.0
-"""Seconds of a bar of short runs. All of them count until its end has left the minute."""
-_BARS = 1200
-"""Bars that are told. If there are more, only the latest faults are, beside sums."""
-_FAULTS = 200
-_CHECKED = 5.0
-"""Seconds after which the store is asked whether a run goes on."""
-_MOST = 240
-"""Bars of one slot that are kept."""
+SHORT_RUN_SECONDS = 0.5
+"""Consecutive runs in a slot that are shorter than this are merged into one bar."""
+_MAX_MERGED_BAR_SECONDS = 3.0
+"""Short, because all runs of a bar count until its end leaves the one-minute window."""
+_MAX_BARS = 1200
+"""Beyond this, only the latest faults are returned individually, and the rest as sums."""
+_MAX_FAULT_BARS = 200
+_PRUNE_INTERVAL_SECONDS = 5.0
+"""Also the age at which an open run is checked against the store."""
+_MAX_BARS_PER_SLOT = 240
 
 
-class _Slot:
-    """The runs of a slot, by how they ended. Short ones that ended alike are one bar."""
+class _SlotHistory:
+    """The runs of one slot, by outcome. Consecutive short runs with the same outcome are merged."""
 
     def __init__(self, number: int) -> None:
         self.end = 0.0
         self._number = number
-        self._runs: dict[Ended, deque[Run]] = {}
+        self._runs: dict[RunOutcome, deque[Run]] = {}
 
     def add(self, run: Run) -> None:
-        runs = self._runs.setdefault(run.kind, deque(maxlen=_MOST))
+        runs = self._runs.setdefault(run.kind, deque(maxlen=_MAX_BARS_PER_SLOT))
         last = runs[-1] if runs else None
-        together = last is not None and run.end - run.begin < SHORT
+        is_short = last is not None and run.end - run.begin < SHORT_RUN_SECONDS
         if (
             last
-            and together
-            and run.begin - last.end < SHORT
-            and last.end - last.begin < min(_LONGEST, SHORT * last.number)
+            and is_short
+            and run.begin - last.end < SHORT_RUN_SECONDS
+            and last.end - last.begin
+            < min(_MAX_MERGED_BAR_SECONDS, SHORT_RUN_SECONDS * last.number)
         ):
             runs[-1] = replace(
                 last, end=run.end, number=last.number + 1, seconds=last.seconds + run.seconds
@@ -60,141 +67,157 @@ class _Slot:
         else:
             runs.append(replace(run, slot=self._number))
         self.end = run.end
-        while runs[0].end < run.end - WINDOW:
+        while runs[0].end < run.end - ACTIVITY_WINDOW_SECONDS:
             runs.popleft()
 
-    def all(self) -> list[Run]:
+    def all_runs(self) -> list[Run]:
         return [run for runs in self._runs.values() for run in runs]
 
 
-class RecentRuns:
-    """Learns of each change of a task, and passes it on to ``then``."""
+class RecentRunTracker:
+    """Records runs from each task change, then passes the change on to ``next_observer``."""
 
     def __init__(
         self,
-        executors: Callable[[ExecutorName], Executor | None],
-        then: Callable[[Task, Task, float], None],
+        get_executor: Callable[[ExecutorName], Executor | None],
+        next_observer: Callable[[Task, Task, float], None],
     ) -> None:
-        self._executors = executors
-        self._then = then
+        self._get_executor = get_executor
+        self._next_observer = next_observer
         self._lock = threading.Lock()
-        self._checked = 0.0
-        self._open: dict[Key, Run] = {}
-        self._slots: dict[ExecutorName, list[_Slot]] = {}
+        self._pruned_at = 0.0
+        self._open_runs: dict[ReplicaKey, Run] = {}
+        self._slots: dict[ExecutorName, list[_SlotHistory]] = {}
 
-    def learn(self, before: Task, after: Task, now: float) -> None:
+    def observe_change(self, before: Task, after: Task, now: float) -> None:
         if after.replicas is not before.replicas:
-            for was, replica in zip(before.replicas, after.replicas, strict=False):
-                if _goes_on(was) != _goes_on(replica) and replica.executor is not None:
-                    self._note(after, replica, now)
-        self._then(before, after, now)
+            for previous, replica in zip(before.replicas, after.replicas, strict=False):
+                if (
+                    _is_in_progress(previous) != _is_in_progress(replica)
+                    and replica.executor is not None
+                ):
+                    self._record_run(after, replica, now)
+        self._next_observer(before, after, now)
 
-    def _note(self, task: Task, replica: Replica, now: float) -> None:
-        running = _goes_on(replica)
-        seconds = 0.0 if running else _seconds(replica, now)
+    def _record_run(self, task: Task, replica: Replica, now: float) -> None:
+        is_running = _is_in_progress(replica)
+        seconds = 0.0 if is_running else _run_seconds(replica, now)
         run = Run(
             executor=replica.executor or ExecutorName(""),
             begin=now - seconds,
             seconds=seconds,
             end=now,
-            kind=_kind(replica),
+            kind=_run_kind(replica),
             task=task.id,
             user=task.user,
         )
         key = (task.id, replica.number)
         with self._lock:
-            if running:
-                self._open[key] = run
+            if is_running:
+                self._open_runs[key] = run
             else:
-                self._open.pop(key, None)
-                self._add(run)
+                self._open_runs.pop(key, None)
+                self._place_in_slot(run)
 
-    def check(self, store: TaskStore, now: float) -> None:
-        """Forget runs whose ends another judicator saw. The store is asked only every few seconds."""
+    def prune_ended(self, store: TaskStore, now: float) -> None:
+        """Drop open runs that ended at another judicator. Queries the store at most every few seconds."""
         with self._lock:
-            if now - self._checked < _CHECKED:
+            if now - self._pruned_at < _PRUNE_INTERVAL_SECONDS:
                 return
-            self._checked = now
-            old = [key for key, run in self._open.items() if now - run.begin > _CHECKED][:_BARS]
-        tasks = store.get(list({id_ for id_, _ in old})).values() if old else ()
-        going = {(t.id, r.number) for t in tasks for r in t.replicas if _goes_on(r)}
+            self._pruned_at = now
+            old_keys = [
+                key
+                for key, run in self._open_runs.items()
+                if now - run.begin > _PRUNE_INTERVAL_SECONDS
+            ][:_MAX_BARS]
+        tasks = store.get(list({id_ for id_, _ in old_keys})).values() if old_keys else ()
+        running_keys = {(t.id, r.number) for t in tasks for r in t.replicas if _is_in_progress(r)}
         with self._lock:
-            for key in set(old) - going:
-                self._open.pop(key, None)
+            for key in set(old_keys) - running_keys:
+                self._open_runs.pop(key, None)
 
-    def _add(self, run: Run) -> None:
-        """Put a run that ended into the slot that became free last before it began."""
+    def _place_in_slot(self, run: Run) -> None:
+        """Put an ended run into the slot that was freed most recently before it began."""
         slots = self._slots.setdefault(run.executor, [])
-        free = max([slot for slot in slots if slot.end <= run.begin], key=_END, default=None)
-        if free is None and len(slots) < self._number(run.executor):
-            free = _Slot(len(slots))
-            slots.append(free)
-        # Without a free one, the clocks of two machines differ a little.
-        (free or min(slots, key=_END)).add(run)
+        free_slot = max(
+            [slot for slot in slots if slot.end <= run.begin], key=_end_time, default=None
+        )
+        if free_slot is None and len(slots) < self._slot_count(run.executor):
+            free_slot = _SlotHistory(len(slots))
+            slots.append(free_slot)
+        # Slight clock skew between machines can leave no slot free.
+        (free_slot or min(slots, key=_end_time)).add(run)
 
-    def _number(self, name: ExecutorName) -> int:
-        executor = self._executors(name)
+    def _slot_count(self, name: ExecutorName) -> int:
+        executor = self._get_executor(name)
         return executor.info.slots if executor else 1
 
-    def read(self, now: float) -> Activity:
-        """Return the runs of the last minute, and those that go on."""
+    def activity(self, now: float) -> Activity:
+        """Return the runs of the last minute, including those in progress."""
         with self._lock:
-            ended = [run for slots in self._slots.values() for slot in slots for run in slot.all()]
-            going = list(self._open.values())
-        recent = [run for run in ended if run.end > now - WINDOW]
+            ended = [
+                run for slots in self._slots.values() for slot in slots for run in slot.all_runs()
+            ]
+            running = list(self._open_runs.values())
+        recent = [run for run in ended if run.end > now - ACTIVITY_WINDOW_SECONDS]
         if len(recent) < len(ended) // 2:
-            self._forget(now)
-        if len(recent) <= _BARS:
-            return Activity(now=now, runs=(*recent, *self._going(going, recent, now)))
-        faults = sorted((run for run in recent if run.kind is Ended.FAULT), key=_END)
-        others = [run for run in recent if run.kind is not Ended.FAULT] + faults[:-_FAULTS]
-        runs = (*faults[-_FAULTS:], *self._going(going, [], now))
-        return Activity(now=now, runs=runs, sums=summed(others, now))
+            self._drop_idle_executors(now)
+        if len(recent) <= _MAX_BARS:
+            return Activity(now=now, runs=(*recent, *self._place_running(running, recent, now)))
+        faults = sorted((run for run in recent if run.kind is RunOutcome.FAULT), key=_end_time)
+        others = [run for run in recent if run.kind is not RunOutcome.FAULT] + faults[
+            :-_MAX_FAULT_BARS
+        ]
+        runs = (*faults[-_MAX_FAULT_BARS:], *self._place_running(running, [], now))
+        return Activity(now=now, runs=runs, sums=aggregate_runs(others, now))
 
-    def _going(self, runs: list[Run], ended: list[Run], now: float) -> Iterator[Run]:
-        """Yield the runs that go on, the oldest in the slot that is free for longest. They are as many as
-        there are slots, since others wait at their executor.
+    def _place_running(self, runs: list[Run], ended: list[Run], now: float) -> Iterator[Run]:
+        """Yield the runs in progress, the oldest in the slot that has been free longest.
+
+        At most one run per slot is yielded; the others are still queued on their executor.
         """
-        ends: defaultdict[ExecutorName, dict[int, float]] = defaultdict(dict)
-        for run in sorted(ended, key=_END):
-            ends[run.executor][run.slot] = run.end
-        held: defaultdict[ExecutorName, list[Run]] = defaultdict(list)
+        slot_end_times: defaultdict[ExecutorName, dict[int, float]] = defaultdict(dict)
+        for run in sorted(ended, key=_end_time):
+            slot_end_times[run.executor][run.slot] = run.end
+        runs_by_executor: defaultdict[ExecutorName, list[Run]] = defaultdict(list)
         for run in runs:
-            held[run.executor].append(run)
-        for name, own in held.items():
-            slots = range(min(self._number(name), len(own) + len(ends[name])))
-            free = sorted((ends[name].get(slot, 0.0), slot) for slot in slots)
-            for run, (_, slot) in zip(own, free, strict=False):
+            runs_by_executor[run.executor].append(run)
+        for name, executor_runs in runs_by_executor.items():
+            slots = range(
+                min(self._slot_count(name), len(executor_runs) + len(slot_end_times[name]))
+            )
+            free_slots = sorted((slot_end_times[name].get(slot, 0.0), slot) for slot in slots)
+            for run, (_, slot) in zip(executor_runs, free_slots, strict=False):
                 yield replace(run, slot=slot, end=now, seconds=now - run.begin)
 
-    def _forget(self, now: float) -> None:
+    def _drop_idle_executors(self, now: float) -> None:
         with self._lock:
             self._slots = {
                 name: slots
                 for name, slots in self._slots.items()
-                if any(slot.end > now - WINDOW for slot in slots)
+                if any(slot.end > now - ACTIVITY_WINDOW_SECONDS for slot in slots)
             }
 
 
-_KINDS: Mapping[Outcome | None, Ended] = {
-    None: Ended.RUNNING,
-    Outcome.ABORTED: Ended.CANCELLED,
-    Outcome.DIDNT_NEED: Ended.CANCELLED,
+_KIND_BY_OUTCOME: Mapping[Outcome | None, RunOutcome] = {
+    None: RunOutcome.RUNNING,
+    Outcome.ABORTED: RunOutcome.CANCELLED,
+    Outcome.DIDNT_NEED: RunOutcome.CANCELLED,
 }
 
 
-def _goes_on(replica: Replica) -> bool:
+def _is_in_progress(replica: Replica) -> bool:
     return replica.state is ReplicaState.IN_PROGRESS
 
 
-def _kind(replica: Replica) -> Ended:
+def _run_kind(replica: Replica) -> RunOutcome:
     if replica.result is not None:
-        return Ended.SUCCESS if replica.result.verdict is Verdict.OK else Ended.FAILED
-    return _KINDS.get(replica.outcome, Ended.FAULT)
+        return RunOutcome.SUCCESS if replica.result.verdict is Verdict.OK else RunOutcome.FAILED
+    return _KIND_BY_OUTCOME.get(replica.outcome, RunOutcome.FAULT)
 
 
-def _seconds(replica: Replica, now: float) -> float:
-    """Return how long it ran. One that waited at its executor was sent long before."""
+def _run_seconds(replica: Replica, now: float) -> float:
+    """Return how long a replica ran. Prefers the step times, as a prefetched one was sent much earlier."""
     result = replica.result
     if result is None:
         return now - (replica.sent_time or now)

@@ -1,7 +1,8 @@
-"""Remember how reliable each executor is, from every change of a task.
+"""Track the reliability of each executor from the changes of tasks.
 
-A lesson counts at once in this judicator, and is written down with others, bad ones sooner. After a lost
-race the lessons are applied again to what another judicator wrote. A crash loses those of the last seconds.
+A reputation event takes effect at once in this judicator. Events are stored in bulk, negative ones sooner.
+After a conflict they are applied again to what the other judicator wrote. A crash loses the last few
+seconds.
 """
 
 from __future__ import annotations
@@ -17,299 +18,337 @@ from accord import logs
 from accord.core.model.ids import ExecutorName, TaskId, UserName
 from accord.core.model.task import Task
 from accord.core.scheduling import reputation
-from accord.core.scheduling.executor import Credit, Executor, Standing, standing
+from accord.core.scheduling.executor import Credit, Executor, Standing, standing_of
 from accord.core.scheduling.reputation import (
-    ANY,
-    CLASSES,
-    Kind,
-    Lesson,
+    ANY_TASK_CLASS,
+    MAX_CLASSES_PER_EXECUTOR,
     Reliability,
+    ReputationEvent,
+    ReputationEventKind,
     TrustPolicy,
-    learnt,
-    lessons,
+    apply_reputation_event,
+    reputation_events,
 )
 from accord.judicator.state.executor_sessions import ExecutorCache
-from accord.ports.assimilator import AUDIT
+from accord.ports.assimilator import AUDIT_ASSIMILATOR
 from accord.ports.store import Store
 
-ATTEMPTS = 20
-"""Races that are lost before a record is left to the next pass."""
+MAX_FLUSH_ATTEMPTS = 20
+"""After this many conflicts a record is left to the next pass."""
 
-PAUSE = 1.0
-"""Seconds between two passes that are begun for bad lessons: each reads all that is known."""
+MIN_EARLY_FLUSH_INTERVAL_SECONDS = 1.0
+"""Limits the flushes triggered by negative events, because each reads all records."""
 
-# a set would ask each for its hash, which takes long
-_GOOD = (Kind.SUCCESS, Kind.VALID, Kind.CONFIRMED, Kind.EXCUSED)
-_Key = tuple[ExecutorName, str]
-_Learnt = tuple[Lesson, float]
-"""A lesson and when it was learnt."""
+# A tuple, because hashing enum members for a set lookup is slower.
+_POSITIVE_KINDS = (
+    ReputationEventKind.SUCCESS,
+    ReputationEventKind.VALID,
+    ReputationEventKind.CONFIRMED,
+    ReputationEventKind.EXCUSED,
+)
+_RecordKey = tuple[ExecutorName, str]
+_TimedEvent = tuple[ReputationEvent, float]
+"""A reputation event and when it happened."""
 
-_log = logs.get("judicator")
+_log = logs.get_logger("judicator")
 
 
-class Caught(msgspec.Struct, frozen=True, kw_only=True):
-    """A proven executor's result of an adaptive task was found invalid."""
+class AuditTrigger(msgspec.Struct, frozen=True, kw_only=True):
+    """An invalid result of an adaptive task from a proven executor."""
 
     task: TaskId
     executor: ExecutorName
     checked: int
-    """The count before that; it is given back if the result was right after all."""
+    """Its count of confirmed results before this one. Restored if the audit finds the result correct."""
 
 
-class _Known:
-    """The record of one executor for one class of tasks. Its fields change under the lock of Reputation."""
+class _CachedRecord:
+    """One executor's record for one task class. Guarded by the lock of ``ReputationTracker``."""
 
-    def __init__(self, stored: Reliability | None, fresh: Reliability) -> None:
+    def __init__(self, stored: Reliability | None, default: Reliability) -> None:
         self.stored = stored
-        """As the store had it when it was last looked at."""
-        self.record = stored or fresh
-        """With all that was folded in since."""
-        self.lessons: list[_Learnt] = []
-        """Lessons that are not stored yet, in order."""
-        self.folded = 0
-        """The number of these that the record has already."""
+        """The record as last read from the store."""
+        self.record = stored or default
+        """The record with the first ``applied_count`` events applied."""
+        self.pending_events: list[_TimedEvent] = []
+        """The events that are not stored yet, in order."""
+        self.applied_count = 0
 
 
-class _Earned:
-    """Credit that is not written down."""
+class _PendingCredit:
+    """Credit that is not stored yet."""
 
     def __init__(self) -> None:
         self.users: dict[str, float] = {}
         self.owners: dict[str, float] = {}
 
-    def add(self, user: UserName, lesson: Lesson) -> None:
-        _add(self.users, user, lesson.credit)
-        if lesson.owner:
-            _add(self.owners, lesson.owner, lesson.credit)
+    def add(self, user: UserName, event: ReputationEvent) -> None:
+        _add_amount(self.users, user, event.credit)
+        if event.owner:
+            _add_amount(self.owners, event.owner, event.credit)
 
-    def merge(self, other: _Earned) -> None:
-        for mine, theirs in ((self.users, other.users), (self.owners, other.owners)):
-            for name, amount in theirs.items():
-                _add(mine, name, amount)
+    def merge(self, other: _PendingCredit) -> None:
+        for totals, other_totals in ((self.users, other.users), (self.owners, other.owners)):
+            for name, amount in other_totals.items():
+                _add_amount(totals, name, amount)
 
 
-def _add(sums: dict[str, float], name: str, amount: float) -> None:
+def _add_amount(sums: dict[str, float], name: str, amount: float) -> None:
     sums[name] = sums.get(name, 0.0) + amount
 
 
-class Reputation:
-    """See the module's docstring. A duty (``daemons.periodic.Duty``): a pass is a flush."""
+class ReputationTracker:
+    """Keeps the reliability records of executors. As a periodic job, flushes them to the store."""
 
     name = "reputation"
-    every = 0.0
+    interval_seconds = 0.0
 
     def __init__(
-        self, store: Store, executors: ExecutorCache, policy: TrustPolicy, kick: Callable[[], None]
+        self,
+        store: Store,
+        executors: ExecutorCache,
+        policy: TrustPolicy,
+        request_flush: Callable[[], None],
     ) -> None:
         self.policy = policy
         self._store = store
         self._executors = executors
-        self._kick = kick
-        """Lets the next pass begin at once."""
+        self._request_flush = request_flush
         self._lock = threading.Lock()
-        self._flushing = threading.Lock()
-        self._known: dict[_Key, _Known] = {}
-        self._classes: dict[ExecutorName, set[str]] = {}
-        self._told_at = -math.inf
-        self._earned = _Earned()
-        self._caught: list[Caught] = []
+        self._flush_lock = threading.Lock()
+        self._records: dict[_RecordKey, _CachedRecord] = {}
+        self._classes_by_executor: dict[ExecutorName, set[str]] = {}
+        self._flush_requested_at = -math.inf
+        self._pending_credit = _PendingCredit()
+        self._audit_triggers: list[AuditTrigger] = []
 
-    def learn(self, before: Task, after: Task, now: float) -> None:
-        """Take what a change that is stored says of executors. Never for one that lost a race."""
+    def observe_change(self, before: Task, after: Task, now: float) -> None:
+        """Record the reputation events of a task change. Call this only for changes that were stored."""
         if after.replicas is before.replicas:
             return
-        found = lessons(before, after)
-        if not found:
+        events = reputation_events(before, after)
+        if not events:
             return
-        class_ = reputation.task_class(after)
-        bad = False
+        task_class = reputation.task_class(after)
+        has_negative = False
         with self._lock:
-            for lesson in found:
-                known = self._known.get((lesson.executor, class_))
-                known = known or self._of(lesson.executor, class_)
-                if lesson.kind is Kind.INVALID and not self._counts(known, lesson, after):
+            for event in events:
+                cached = self._records.get((event.executor, task_class))
+                cached = cached or self._get_or_create(event.executor, task_class)
+                if event.kind is ReputationEventKind.INVALID and not self._triage_invalid_result(
+                    cached, event, after
+                ):
                     continue
-                known.lessons.append((lesson, now))
-                if lesson.credit:
-                    self._earned.add(after.user, lesson)
-                bad = bad or lesson.kind not in _GOOD
-            tell = bad and now >= self._told_at + PAUSE
-            if tell:
-                self._told_at = now
-        if tell:
-            self._kick()
+                cached.pending_events.append((event, now))
+                if event.credit:
+                    self._pending_credit.add(after.user, event)
+                has_negative = has_negative or event.kind not in _POSITIVE_KINDS
+            should_flush = (
+                has_negative and now >= self._flush_requested_at + MIN_EARLY_FLUSH_INTERVAL_SECONDS
+            )
+            if should_flush:
+                self._flush_requested_at = now
+        if should_flush:
+            self._request_flush()
 
-    def caught(self) -> list[Caught]:
-        """Return the executors that were caught since the last call. They are to be audited."""
+    def take_audit_triggers(self) -> list[AuditTrigger]:
+        """Return and clear the invalid results that call for an audit."""
         with self._lock:
-            found, self._caught = self._caught, []
-            return found
+            triggers, self._audit_triggers = self._audit_triggers, []
+            return triggers
 
-    def failed(self, executor: ExecutorName, class_: str) -> None:
-        """An audit has found that a result of its own was wrong."""
-        self._tell(executor, class_, Kind.INVALID, adaptive=True)
+    def record_audit_failure(self, executor: ExecutorName, task_class: str) -> None:
+        """Record that an audit found one of the executor's results wrong."""
+        self._record_event(executor, task_class, ReputationEventKind.INVALID, adaptive=True)
 
-    def acquit(self, executor: ExecutorName, class_: str, checked: int) -> None:
-        """An audit has found that it was right when it was caught: it has passed as much again."""
-        self._tell(executor, class_, Kind.ACQUITTED, count=checked)
+    def acquit(self, executor: ExecutorName, task_class: str, checked: int) -> None:
+        """Restore the executor's count of confirmed results, after an audit found its result correct."""
+        self._record_event(executor, task_class, ReputationEventKind.ACQUITTED, count=checked)
 
-    def _tell(self, executor: ExecutorName, class_: str, kind: Kind, **about: Any) -> None:
-        lesson, now = Lesson(executor=executor, kind=kind, number=0, **about), self._store.now()
+    def _record_event(
+        self, executor: ExecutorName, task_class: str, kind: ReputationEventKind, **fields: Any
+    ) -> None:
+        event, now = (
+            ReputationEvent(executor=executor, kind=kind, number=0, **fields),
+            self._store.now(),
+        )
         with self._lock:
-            self._of(executor, class_).lessons.append((lesson, now))
+            self._get_or_create(executor, task_class).pending_events.append((event, now))
 
-    def sent(self, executor: ExecutorName, class_: str, count: int, now: float) -> None:
-        """So many replicas of that class were sent to it."""
-        lesson = Lesson(executor=executor, kind=Kind.SENT, number=0, count=count)
+    def record_sent(self, executor: ExecutorName, task_class: str, count: int, now: float) -> None:
+        """Record that ``count`` replicas of a task class were sent to the executor."""
+        event = ReputationEvent(
+            executor=executor, kind=ReputationEventKind.SENT, number=0, count=count
+        )
         with self._lock:
-            self._of(executor, class_).lessons.append((lesson, now))
+            self._get_or_create(executor, task_class).pending_events.append((event, now))
 
     def release(self, executor: ExecutorName) -> None:
-        """End its quarantines and rests; written down on return."""
-        self._of_all(executor, Kind.RELEASED)
+        """End the executor's automatic quarantines and back-offs. Flushes before it returns."""
+        self._record_for_all_classes(executor, ReputationEventKind.RELEASED)
 
-    def renew(self, executor: ExecutorName) -> None:
-        """Another installation has its name: forget what is known; written down on return."""
-        self._of_all(executor, Kind.RENEWED)
+    def reset(self, executor: ExecutorName) -> None:
+        """Reset the records of a name that a different installation took over. Flushes before it returns."""
+        self._record_for_all_classes(executor, ReputationEventKind.RESET)
 
-    def _of_all(self, executor: ExecutorName, kind: Kind) -> None:
-        lesson, now = Lesson(executor=executor, kind=kind, number=0), self._store.now()
+    def _record_for_all_classes(self, executor: ExecutorName, kind: ReputationEventKind) -> None:
+        event, now = ReputationEvent(executor=executor, kind=kind, number=0), self._store.now()
         with self._lock:
-            for class_ in self._classes.get(executor, ()):
-                self._known[executor, class_].lessons.append((lesson, now))
+            for task_class in self._classes_by_executor.get(executor, ()):
+                self._records[executor, task_class].pending_events.append((event, now))
         self.flush()
 
     def forget(self, executor: ExecutorName) -> None:
-        """It was removed from the store: let go of what is known of it."""
+        """Drop the cached records of an executor that was removed from the store."""
         with self._lock:
-            self._drop([(executor, class_) for class_ in self._classes.get(executor, ())])
+            self._drop(
+                [
+                    (executor, task_class)
+                    for task_class in self._classes_by_executor.get(executor, ())
+                ]
+            )
 
-    def record(self, executor: ExecutorName, class_: str) -> Reliability:
+    def get_record(self, executor: ExecutorName, task_class: str) -> Reliability:
         with self._lock:
-            known = self._known.get((executor, class_))
-            if known is None and self._is_full(executor):
-                known = self._known.get((executor, ANY))
-            if known is None:
-                return Reliability(executor=executor, task_class=class_)
-            return self._folded(known)
+            cached = self._records.get((executor, task_class))
+            if cached is None and self._is_at_class_limit(executor):
+                cached = self._records.get((executor, ANY_TASK_CLASS))
+            if cached is None:
+                return Reliability(executor=executor, task_class=task_class)
+            return self._current_record(cached)
 
-    def has_worked(self, executor: ExecutorName) -> bool:
-        """Return whether one of its results was valid and got credit, or was confirmed by others."""
+    def has_valid_result(self, executor: ExecutorName) -> bool:
+        """Return whether one of the executor's results earned credit or was confirmed by others."""
         with self._lock:
             records = (
-                self._folded(self._known[executor, class_])
-                for class_ in self._classes.get(executor, ())
+                self._current_record(self._records[executor, task_class])
+                for task_class in self._classes_by_executor.get(executor, ())
             )
             return any(record.credit or record.checked for record in records)
 
     def standings(self, executor: Executor, now: float) -> tuple[Standing, ...]:
-        """Return its standing for each class of tasks that it ran, by the name of the class."""
+        """Return the executor's standing for each task class that it has run, sorted by class name."""
         with self._lock:
-            classes = sorted(self._classes.get(executor.name, ()))
-            records = [self._folded(self._known[executor.name, class_]) for class_ in classes]
-        return tuple(standing(r, self.policy, executor.info.slots, now) for r in records)
+            classes = sorted(self._classes_by_executor.get(executor.name, ()))
+            records = [
+                self._current_record(self._records[executor.name, task_class])
+                for task_class in classes
+            ]
+        return tuple(standing_of(r, self.policy, executor.info.slots, now) for r in records)
 
-    def _counts(self, known: _Known, lesson: Lesson, task: Task) -> bool:
-        """Return whether an invalid result alone counts against its executor, without an audit."""
-        if task.spec.assimilate.handler == AUDIT:
+    def _triage_invalid_result(
+        self, cached: _CachedRecord, event: ReputationEvent, task: Task
+    ) -> bool:
+        """Return whether an invalid result counts against its executor, and queue an audit if one is due.
+
+        The results of audit tasks do not count here; the audit evaluates them.
+        """
+        if task.spec.assimilate.handler == AUDIT_ASSIMILATOR:
             return False
-        record = self._folded(known)
-        if lesson.adaptive and reputation.proven(record, self.policy):
-            found = Caught(task=task.id, executor=lesson.executor, checked=record.checked)
-            self._caught.append(found)
+        record = self._current_record(cached)
+        if event.adaptive and reputation.is_trusted(record, self.policy):
+            trigger = AuditTrigger(task=task.id, executor=event.executor, checked=record.checked)
+            self._audit_triggers.append(trigger)
         return True
 
-    def _of(self, executor: ExecutorName, class_: str) -> _Known:
-        known = self._known.get((executor, class_))
-        if known is None:
-            if class_ != ANY and self._is_full(executor):
-                return self._of(executor, ANY)
-            known = self._put(Reliability(executor=executor, task_class=class_), None)
-        return known
+    def _get_or_create(self, executor: ExecutorName, task_class: str) -> _CachedRecord:
+        cached = self._records.get((executor, task_class))
+        if cached is None:
+            if task_class != ANY_TASK_CLASS and self._is_at_class_limit(executor):
+                return self._get_or_create(executor, ANY_TASK_CLASS)
+            cached = self._insert(Reliability(executor=executor, task_class=task_class), None)
+        return cached
 
-    def _is_full(self, executor: ExecutorName) -> bool:
-        return len(self._classes.get(executor, ())) >= CLASSES
+    def _is_at_class_limit(self, executor: ExecutorName) -> bool:
+        return len(self._classes_by_executor.get(executor, ())) >= MAX_CLASSES_PER_EXECUTOR
 
-    def _put(self, fresh: Reliability, stored: Reliability | None) -> _Known:
-        key = (fresh.executor, fresh.task_class)
-        known = self._known[key] = _Known(stored, fresh)
-        self._classes.setdefault(fresh.executor, set()).add(fresh.task_class)
-        return known
+    def _insert(self, default: Reliability, stored: Reliability | None) -> _CachedRecord:
+        key = (default.executor, default.task_class)
+        cached = self._records[key] = _CachedRecord(stored, default)
+        self._classes_by_executor.setdefault(default.executor, set()).add(default.task_class)
+        return cached
 
-    def _drop(self, keys: Sequence[_Key]) -> None:
+    def _drop(self, keys: Sequence[_RecordKey]) -> None:
         for key in keys:
-            del self._known[key]
-            self._classes[key[0]].discard(key[1])
-            if not self._classes[key[0]]:
-                del self._classes[key[0]]
+            del self._records[key]
+            self._classes_by_executor[key[0]].discard(key[1])
+            if not self._classes_by_executor[key[0]]:
+                del self._classes_by_executor[key[0]]
 
-    def _folded(self, known: _Known) -> Reliability:
-        if known.folded < len(known.lessons):
-            known.record = self._after(known.record, known.lessons[known.folded :])
-            known.folded = len(known.lessons)
-        return known.record
+    def _current_record(self, cached: _CachedRecord) -> Reliability:
+        if cached.applied_count < len(cached.pending_events):
+            cached.record = self._apply_events(
+                cached.record, cached.pending_events[cached.applied_count :]
+            )
+            cached.applied_count = len(cached.pending_events)
+        return cached.record
 
-    def _after(self, record: Reliability, found: Sequence[_Learnt]) -> Reliability:
-        for lesson, now in found:
-            record = learnt(record, lesson, self.policy, now)
+    def _apply_events(self, record: Reliability, events: Sequence[_TimedEvent]) -> Reliability:
+        for event, now in events:
+            record = apply_reputation_event(record, event, self.policy, now)
         return record
 
-    def run(self, now: float) -> int:  # noqa: ARG002  # part of the duty's shape
-        """One pass. Never more to do at once."""
+    def run(self, now: float) -> int:  # noqa: ARG002  # required by PeriodicJob
+        """Flush. Returns 0, because nothing is left over."""
         self.flush()
         return 0
 
     def flush(self) -> None:
-        """Write down what was learnt, and look at what others wrote."""
-        with self._flushing:
-            for _ in range(ATTEMPTS):
-                there = {(r.executor, r.task_class): r for r in self._store.reliability()}
-                if self._write(there):
+        """Store the pending events and credit, and load what other judicators have stored."""
+        with self._flush_lock:
+            for _ in range(MAX_FLUSH_ATTEMPTS):
+                stored_records = {(r.executor, r.task_class): r for r in self._store.reliability()}
+                if self._try_write(stored_records):
                     break
             else:
-                _log.warning("Records lost every race", extra={"action": "records_not_written"})
+                _log.warning(
+                    "Reliability records were not stored: too many conflicts",
+                    extra={"action": "records_not_written"},
+                )
             self._write_credit()
 
-    def _write(self, there: Mapping[_Key, Reliability]) -> bool:
-        """One attempt; whether nothing lost its race."""
+    def _try_write(self, stored_records: Mapping[_RecordKey, Reliability]) -> bool:
+        """Make one attempt to store the changed records. Return whether there was no conflict."""
         with self._lock:
-            self._see(there)
-            taken = [
-                (known, len(known.lessons), self._folded(known), known.stored)
-                for known in self._known.values()
-                if known.lessons
+            self._rebase(stored_records)
+            writes = [
+                (cached, len(cached.pending_events), self._current_record(cached), cached.stored)
+                for cached in self._records.values()
+                if cached.pending_events
             ]
-        if not taken:
+        if not writes:
             return True
-        won = self._store.put_reliability([(new, old) for _, _, new, old in taken])
+        successes = self._store.put_reliability([(new, old) for _, _, new, old in writes])
         with self._lock:
-            for (known, number, new, _), ok in zip(taken, won, strict=True):
+            for (cached, event_count, new, _), ok in zip(writes, successes, strict=True):
                 if ok:
-                    known.stored = new
-                    del known.lessons[:number]
-                    known.folded -= number
-        return all(won)
+                    cached.stored = new
+                    del cached.pending_events[:event_count]
+                    cached.applied_count -= event_count
+        return all(successes)
 
-    def _see(self, there: Mapping[_Key, Reliability]) -> None:
-        """Take what the store has as the base of what is not written down yet."""
-        for key, record in there.items():
-            known = self._known.get(key) or self._put(record, record)
-            if known.stored != record:
-                known.stored = known.record = record
-                known.folded = 0
-        self._drop([key for key in self._known if key not in there and self._is_over(key)])
+    def _rebase(self, stored_records: Mapping[_RecordKey, Reliability]) -> None:
+        """Make the stored records the base to which the pending events apply."""
+        for key, record in stored_records.items():
+            cached = self._records.get(key) or self._insert(record, record)
+            if cached.stored != record:
+                cached.stored = cached.record = record
+                cached.applied_count = 0
+        self._drop(
+            [key for key in self._records if key not in stored_records and self._is_obsolete(key)]
+        )
 
-    def _is_over(self, key: _Key) -> bool:
-        return self._known[key].stored is not None or self._executors.get(key[0]) is None
+    def _is_obsolete(self, key: _RecordKey) -> bool:
+        return self._records[key].stored is not None or self._executors.get(key[0]) is None
 
     def _write_credit(self) -> None:
         with self._lock:
-            earned, self._earned = self._earned, _Earned()
-        if not earned.users and not earned.owners:
+            credit, self._pending_credit = self._pending_credit, _PendingCredit()
+        if not credit.users and not credit.owners:
             return
         try:
-            self._store.add_credit(Credit(users=earned.users, owners=earned.owners))
+            self._store.add_credit(Credit(users=credit.users, owners=credit.owners))
         except BaseException:
             with self._lock:
-                self._earned.merge(earned)
+                self._pending_credit.merge(credit)
             raise

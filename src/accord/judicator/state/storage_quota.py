@@ -1,7 +1,7 @@
-"""What users have stored, whether there is room for more, and blobs on their way in.
+"""Storage quotas of users, and the spool for unfinished uploads.
 
-A duty measures every few seconds, and what comes in between is added. Who would be refused has it measured
-anew.
+A periodic job measures usage, and writes between two measurements are added to it. Usage is measured again
+before a request is rejected.
 """
 
 from __future__ import annotations
@@ -18,256 +18,271 @@ from accord.config import JudicatorSettings
 from accord.core.model import ids
 from accord.core.model.errors import Invalid, NotFound, StorageFull, TooLarge, Unavailable
 from accord.core.model.ids import Digest, TaskId, UserName
-from accord.core.model.task import NewTask, Task, blobs
+from accord.core.model.task import NewTask, Task, referenced_blobs
 from accord.core.model.user import (
-    LEAST_FILE,
-    SHARE,
-    Space,
+    DEFAULT_QUOTA_DIVISOR,
+    MIN_CHARGED_FILE_BYTES,
+    DiskSpace,
     Storage,
     UserStorage,
     check_space,
-    held_by,
+    disk_hold_reason,
 )
 from accord.core.scheduling.matching import Queue
-from accord.ports.blobs import Blobs
+from accord.ports.blobs import BlobStore
 from accord.ports.clock import Clock
 from accord.ports.judicator import StorageCalls, UploadCalls
 from accord.ports.reports import BlobCalls
 from accord.ports.store import Store
 
-OFTEN = 1.0
-"""Seconds between two measurements."""
-SPARING = 100.0
-"""Seconds until all files are looked at again, for each second that it took."""
-RELEASED = 10.0
-"""Seconds for which the files of a purged task stay: a task that names them may be on its way."""
-LISTED = 1_000
-"""Users in one answer."""
-NOBODY = UserName("")
-"""Stands for what is no user's."""
+MEASURE_INTERVAL_SECONDS = 1.0
+RESCAN_BACKOFF_FACTOR = 100.0
+"""The pause before the next scan of all blobs, as a multiple of the last scan's duration."""
+PURGED_BLOB_TTL_SECONDS = 10.0
+"""The blobs of a purged task stay this long, because a task that references them may be in flight."""
+MAX_LISTED_USERS = 1_000
+NO_USER = UserName("")
+"""The key for usage that belongs to no user."""
 
 
-class _Count:
-    """Bytes by user: as they were measured, and what came in since."""
+class _UsageCounter:
+    """Bytes by user: the last measurement plus what was added since."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
         self._measured: Mapping[UserName, int] = {}
-        self._since: Counter[UserName] = Counter()
+        self._added: Counter[UserName] = Counter()
 
-    def of(self, user: UserName) -> int:
+    def get(self, user: UserName) -> int:
         with self._lock:
-            return self._measured.get(user, 0) + self._since[user]
+            return self._measured.get(user, 0) + self._added[user]
 
     def users(self) -> set[UserName]:
         with self._lock:
-            return {*self._measured, *self._since}
+            return {*self._measured, *self._added}
 
     def add(self, user: UserName, size: int) -> None:
         with self._lock:
-            self._since[user] += size
+            self._added[user] += size
 
     def measure(self, read: Callable[[], Mapping[UserName, int]]) -> None:
-        """What comes in while this reads may be counted twice until the next time, but is never left out."""
+        """Measure again. Concurrent additions may count twice until the next time, but are never lost."""
         with self._lock:
-            before = Counter(self._since)
+            before = Counter(self._added)
         measured = read()
         with self._lock:
             self._measured = measured
-            self._since -= before
+            self._added -= before
 
 
-class StorageLimits(StorageCalls):
-    """See the module's docstring. Any thread may call it."""
+class StorageQuota(StorageCalls):
+    """Enforces the users' quotas and the disk reserve, and measures usage as a periodic job. Thread-safe."""
 
     name = "storage"
-    every = OFTEN
+    interval_seconds = MEASURE_INTERVAL_SECONDS
 
     def __init__(
-        self, store: Store, blobs: Blobs, clock: Clock, settings: JudicatorSettings
+        self, store: Store, blobs: BlobStore, clock: Clock, settings: JudicatorSettings
     ) -> None:
         self._store = store
         self._blobs = blobs
         self._clock = clock
         self._settings = settings
-        self.uploads: Callable[[], Mapping[UserName, int]] = dict
+        self.get_upload_usage: Callable[[], Mapping[UserName, int]] = dict
         """Returns the bytes of unfinished uploads by user."""
-        self.besides: Callable[[], Counter[UserName]] = Counter
+        self.get_other_usage: Callable[[], Counter[UserName]] = Counter
         """Returns the bytes by user that are neither tasks nor blobs. They count as files."""
         self._lock = threading.Lock()
-        self._space: Space | None = None
-        """None: not measured yet, and nothing is refused."""
+        self._space: DiskSpace | None = None
+        """None before the first measurement; nothing is rejected until then."""
         self._limits: dict[UserName, int] = {}
-        self._tasks, self._files, self._disk = _Count(), _Count(), _Count()
-        self._noted: set[tuple[UserName, Digest]] = set()
-        """The files that were counted since all were looked at."""
-        self._measured = self._looked = -math.inf
-        self._held: dict[UserName, str] = {}
-        """The reasons why tasks are not sent, by user; ``NOBODY``'s is that for all."""
+        self._task_bytes, self._file_bytes, self._disk_bytes = (
+            _UsageCounter(),
+            _UsageCounter(),
+            _UsageCounter(),
+        )
+        self._counted_blobs: set[tuple[UserName, Digest]] = set()
+        """The blobs counted since the last full scan."""
+        self._measured_at = self._next_scan_at = -math.inf
+        self._hold_reasons: dict[UserName, str] = {}
+        """Why tasks are not dispatched, by user. The reason under ``NO_USER`` applies to everybody."""
 
-    def run(self, now: float) -> int:  # noqa: ARG002  # part of the duty's shape
-        """Measure everything. Never more to do at once."""
-        if self._clock.monotonic() >= self._looked:
-            self._look()
+    def run(self, now: float) -> int:  # noqa: ARG002  # required by PeriodicJob
+        """Measure usage. Returns 0, because nothing is left over."""
+        if self._clock.monotonic() >= self._next_scan_at:
+            self._scan_blobs()
         with self._lock:
             self._measure()
         return 0
 
-    def _look(self) -> None:
-        """Look at all files. With very many that takes long, so nobody waits for it."""
-        began = self._clock.monotonic()
-        self._noted = set()
-        self._files.measure(lambda: Counter(self._blobs.stored()) + self.besides())
+    def _scan_blobs(self) -> None:
+        """Measure all blobs. This can be slow, so it runs without the lock."""
+        started_at = self._clock.monotonic()
+        self._counted_blobs = set()
+        self._file_bytes.measure(
+            lambda: Counter(self._blobs.usage_by_user()) + self.get_other_usage()
+        )
         now = self._clock.monotonic()
-        self._looked = now + SPARING * (now - began)
+        self._next_scan_at = now + RESCAN_BACKOFF_FACTOR * (now - started_at)
 
     def _measure(self) -> None:
-        began = self._clock.monotonic()
+        started_at = self._clock.monotonic()
         self._limits = {
             user.name: user.storage for user in self._store.users() if user.storage is not None
         }
-        self._tasks.measure(self._store.stored)
-        self._disk.measure(self._measure_disk)
-        self._hold()
-        self._measured = began
+        self._task_bytes.measure(self._store.usage_by_user)
+        self._disk_bytes.measure(self._measure_disk)
+        self._update_hold_reasons()
+        self._measured_at = started_at
 
-    def _hold(self) -> None:
-        uploads = self.uploads()
-        users = self._tasks.users() | self._files.users()
-        held = {user: self._of(user, uploads).held for user in users}
+    def _update_hold_reasons(self) -> None:
+        uploads = self.get_upload_usage()
+        users = self._task_bytes.users() | self._file_bytes.users()
+        reasons = {user: self._usage_of(user, uploads).hold_reason for user in users}
         if self._space is not None:
-            held[NOBODY] = held_by(self._space, self._reserve(self._space))
-        self._held = {user: why for user, why in held.items() if why}
+            reasons[NO_USER] = disk_hold_reason(self._space, self._reserve_bytes(self._space))
+        self._hold_reasons = {user: reason for user, reason in reasons.items() if reason}
 
     def _measure_disk(self) -> Mapping[UserName, int]:
-        self._space = self._store.space()
+        self._space = self._store.disk_space()
         return {}
 
-    def _measure_again(self) -> bool:
-        """Measure unless that was just done; whether it was."""
+    def _measure_if_stale(self) -> bool:
+        """Measure unless the last measurement is recent. Return whether it measured."""
         with self._lock:
-            if self._clock.monotonic() < self._measured + OFTEN:
+            if self._clock.monotonic() < self._measured_at + MEASURE_INTERVAL_SECONDS:
                 return False
             self._measure()
             return True
 
     def storage(self, user: str) -> Storage:
-        self._measure_again()
-        space, uploads = self._space or Space(free=0, size=0), self.uploads()
-        all_ = self._tasks.users() | self._files.users() | {*uploads}
-        names = {UserName(user)} if user else all_
-        found = sorted(
-            (self._of(one, uploads) for one in names), key=lambda one: (-one.used, one.user)
+        self._measure_if_stale()
+        space, uploads = self._space or DiskSpace(free=0, size=0), self.get_upload_usage()
+        all_users = self._task_bytes.users() | self._file_bytes.users() | {*uploads}
+        names = {UserName(user)} if user else all_users
+        usages = sorted(
+            (self._usage_of(item, uploads) for item in names),
+            key=lambda item: (-item.used, item.user),
         )
         return Storage(
-            users=tuple(found[:LISTED]),
+            users=tuple(usages[:MAX_LISTED_USERS]),
             space=space,
-            reserve=self._reserve(space),
+            reserve=self._reserve_bytes(space),
         )
 
-    def _reserve(self, space: Space) -> int:
+    def _reserve_bytes(self, space: DiskSpace) -> int:
         return space.reserve(self._settings.disk_reserve)
 
-    def _of(self, user: UserName, uploads: Mapping[UserName, int]) -> UserStorage:
-        size = self._space.size if self._space else 0
+    def _usage_of(self, user: UserName, uploads: Mapping[UserName, int]) -> UserStorage:
+        disk_size = self._space.size if self._space else 0
         return UserStorage(
             user=user,
-            tasks=self._tasks.of(user),
-            files=self._files.of(user),
+            tasks=self._task_bytes.get(user),
+            files=self._file_bytes.get(user),
             uploads=uploads.get(user, 0),
-            limit=self._limits.get(user, self._settings.user_storage or size // SHARE),
+            limit=self._limits.get(
+                user, self._settings.user_storage or disk_size // DEFAULT_QUOTA_DIVISOR
+            ),
         )
 
-    def check(self, user: UserName, more: int = 0, *, there: int = 0) -> None:
-        """Raise StorageFull where the user, or the disk, has no room; ``there`` bytes came before."""
-        if user == NOBODY:
+    def check_capacity(self, user: UserName, new_bytes: int = 0, *, spooled_bytes: int = 0) -> None:
+        """Raise StorageFull if ``new_bytes`` exceed the user's quota or the free disk space.
+
+        ``spooled_bytes`` is the part of the same upload that has already arrived.
+        """
+        if user == NO_USER:
             return
         try:
-            self._check(user, more, there)
+            self._check_capacity(user, new_bytes, spooled_bytes)
         except StorageFull:
-            if not self._measure_again():
+            if not self._measure_if_stale():
                 raise
-            self._check(user, more, there)
+            self._check_capacity(user, new_bytes, spooled_bytes)
 
-    def _check(self, user: UserName, more: int, there: int) -> None:
+    def _check_capacity(self, user: UserName, new_bytes: int, spooled_bytes: int) -> None:
         if self._space is None:
             return
-        others = self.uploads().get(user, 0) - there
-        self._of(user, {user: others}).check(there + more)
-        written = self._disk.of(NOBODY) + there  # which is copied at the end
-        check_space(self._space, self._reserve(self._space), written + more)
+        other_upload_bytes = self.get_upload_usage().get(user, 0) - spooled_bytes
+        self._usage_of(user, {user: other_upload_bytes}).check(spooled_bytes + new_bytes)
+        written = (
+            self._disk_bytes.get(NO_USER) + spooled_bytes
+        )  # the commit copies the whole upload
+        check_space(self._space, self._reserve_bytes(self._space), written + new_bytes)
 
-    def has_room(self, user: UserName) -> bool:
+    def has_capacity(self, user: UserName) -> bool:
         try:
-            self.check(user, 1)
+            self.check_capacity(user, 1)
         except StorageFull:
             return False
         return True
 
-    def held(self, user: UserName) -> str:
-        """Return the reason why the user's tasks are not sent; empty where they are."""
-        return self._held.get(NOBODY) or self._held.get(user, "")
+    def hold_reason(self, user: UserName) -> str:
+        """Return why the user's tasks are not dispatched, or an empty string if they are."""
+        return self._hold_reasons.get(NO_USER) or self._hold_reasons.get(user, "")
 
-    def sendable(self, queues: Mapping[str, TaskId]) -> Mapping[str, TaskId]:
-        """Return the queues whose tasks are sent. Results of others could fill the disk."""
-        if not self._held:
+    def filter_sendable(self, queues: Mapping[str, TaskId]) -> Mapping[str, TaskId]:
+        """Drop the queues of users who are on hold, because their results could fill the disk."""
+        if not self._hold_reasons:
             return queues
-        return {key: first for key, first in queues.items() if not self.held(Queue.parse(key).user)}
+        return {
+            key: head for key, head in queues.items() if not self.hold_reason(Queue.parse(key).user)
+        }
 
-    def admit(self, new: Sequence[NewTask]) -> None:
-        """Count the contents of new tasks. Raises StorageFull where there is no room for them."""
+    def charge_tasks(self, new_tasks: Sequence[NewTask]) -> None:
+        """Charge the inline contents of new tasks to their users. Raises StorageFull."""
         sizes: Counter[UserName] = Counter()
-        for one in new:
-            sizes[one.user] += sum(len(c.inline or b"") for c in one.spec.contents)
+        for new_task in new_tasks:
+            sizes[new_task.user] += sum(len(c.inline or b"") for c in new_task.spec.contents)
         for user, size in sizes.items():
-            self.take(user, size)
+            self.charge(user, size)
 
-    def take(self, user: UserName, size: int) -> None:
-        """Count what is written into the store for a user. Raises StorageFull if there is no room."""
-        self.check(user, size)
-        self._tasks.add(user, size)
-        self._disk.add(NOBODY, size)
+    def charge(self, user: UserName, size: int) -> None:
+        """Charge ``size`` bytes in the store to a user. Raises StorageFull."""
+        self.check_capacity(user, size)
+        self._task_bytes.add(user, size)
+        self._disk_bytes.add(NO_USER, size)
 
-    def note_written(self, size: int) -> None:
-        """Count what was written to the disk."""
-        self._disk.add(NOBODY, size)
+    def record_disk_write(self, size: int) -> None:
+        self._disk_bytes.add(NO_USER, size)
 
-    def note_file(self, user: UserName, digest: Digest, size: int) -> None:
-        """Count an upload that is a file now; once, however often it is sent."""
-        if user != NOBODY and (user, digest) not in self._noted:
-            self._noted.add((user, digest))
-            self._files.add(user, max(size, LEAST_FILE))
+    def record_blob(self, user: UserName, digest: Digest, size: int) -> None:
+        """Charge a committed upload to its user, only once if it is uploaded repeatedly."""
+        if user != NO_USER and (user, digest) not in self._counted_blobs:
+            self._counted_blobs.add((user, digest))
+            self._file_bytes.add(user, max(size, MIN_CHARGED_FILE_BYTES))
 
-    def let_go(self, now: float) -> float:
-        """Return the time for ``Blobs.release``: a sweep that is under way may have missed a task."""
-        return now - self._settings.blob_grace + RELEASED
+    def release_timestamp(self, now: float) -> float:
+        """Return the timestamp to pass to ``Blobs.release``, so that the grace period ends shortly.
 
-    def release(self, tasks: Sequence[Task]) -> None:
-        """Let the files of tasks go that are about to be purged. Those that others use stay."""
+        It must not end at once, because a sweep in progress may have missed a new task.
+        """
+        return now - self._settings.blob_grace + PURGED_BLOB_TTL_SECONDS
+
+    def release_blobs(self, tasks: Sequence[Task]) -> None:
+        """Release the blobs of tasks that are about to be purged. Blobs that are still referenced stay."""
         now = self._store.now()
-        put = self.let_go(now)
+        timestamp = self.release_timestamp(now)
         for task in tasks:
             inputs = {content.digest for content in task.spec.contents}
-            found: dict[Digest, float] = {
-                digest: task.add_time if digest in inputs else now for digest in blobs(task)
+            blob_times: dict[Digest, float] = {
+                digest: task.add_time if digest in inputs else now
+                for digest in referenced_blobs(task)
             }
-            if found:
-                self._blobs.release(found, task.user, put)
-        self._measured = -math.inf
+            if blob_times:
+                self._blobs.release(blob_times, task.user, timestamp)
+        self._measured_at = -math.inf
 
 
-PIECE = 1 << 20
-"""Bytes of one piece at most."""
-LONGEST_NAME = 300
-MOST_UPLOADS = 1_000
-MOST_OWN = 100
-"""UploadSpool under way of one owner. The next one takes the place of that which was silent longest."""
-REMEMBERED = 10_000
-"""UploadSpool that are remembered once they are blobs, for a caller whose answer was lost."""
-FORGOTTEN_AFTER = 3600.0
-"""Seconds since the last piece."""
-_USER = "user/"
-"""The owners that are users. What others send are results, which are always taken."""
+MAX_CHUNK_BYTES = 1 << 20
+MAX_UPLOAD_NAME_CHARS = 300
+MAX_OPEN_UPLOADS = 1_000
+MAX_OPEN_UPLOADS_PER_OWNER = 100
+"""One more evicts the owner's least recently used upload."""
+MAX_REMEMBERED_COMMITS = 10_000
+"""Commits are remembered so that a caller whose response was lost can repeat the call."""
+UPLOAD_IDLE_TTL_SECONDS = 3600.0
+_USER_OWNER_PREFIX = "user/"
+"""Other owners upload results, which no user quota applies to."""
 
 
 class _Upload:
@@ -276,90 +291,98 @@ class _Upload:
         self.path = path
         self.lock = threading.Lock()
         self.size = 0
-        self.touched = now
-        self.gone = False
+        self.last_write_at = now
+        self.is_discarded = False
 
 
 class UploadSpool(UploadCalls, BlobCalls):
-    """See the module's docstring. ``space`` is in bytes; one owner has at most half of it."""
+    """Collects chunked uploads on disk, commits them as blobs, and serves blob reads.
+
+    One owner may use at most half of ``max_bytes``.
+    """
 
     def __init__(
-        self, blobs: Blobs, clock: Clock, spool: Path, space: int, storage: StorageLimits
+        self, blobs: BlobStore, clock: Clock, directory: Path, max_bytes: int, storage: StorageQuota
     ) -> None:
         self._storage = storage
-        storage.uploads = self.sizes
+        storage.get_upload_usage = self.usage_by_user
         self._blobs = blobs
         self._clock = clock
-        self._spool = spool
-        self._space = space
+        self._directory = directory
+        self._max_bytes = max_bytes
         self._lock = threading.Lock()
-        self._open: dict[str, _Upload] = {}
-        self._blobbed: OrderedDict[str, tuple[Digest, int]] = OrderedDict()
+        self._open_uploads: dict[str, _Upload] = {}
+        self._committed: OrderedDict[str, tuple[Digest, int]] = OrderedDict()
 
     def start(self) -> None:
-        self._spool.mkdir(parents=True, exist_ok=True, mode=0o700)
-        for left in self._spool.glob("*.part"):
-            left.unlink()
+        self._directory.mkdir(parents=True, exist_ok=True, mode=0o700)
+        for leftover in self._directory.glob("*.part"):
+            leftover.unlink()
 
     def write_blob(self, upload: str, offset: int, data: bytes) -> None:
-        if len(data) > PIECE:
-            raise TooLarge("A piece of an upload can have at most 1 MiB. Send smaller pieces.")
-        if not 1 <= len(upload) <= LONGEST_NAME:
+        if len(data) > MAX_CHUNK_BYTES:
+            raise TooLarge("A chunk of an upload can have at most 1 MiB. Send smaller chunks.")
+        if not 1 <= len(upload) <= MAX_UPLOAD_NAME_CHARS:
             raise Invalid(
-                f"The name of an upload has 1 to {LONGEST_NAME} characters.", field="upload"
+                f"The name of an upload has 1 to {MAX_UPLOAD_NAME_CHARS} characters.",
+                field="upload",
             )
-        there = self._find(upload)
-        if there is None:
+        entry = self._find_upload(upload)
+        if entry is None:
             if offset:
-                raise _gap(0, offset)
-            self._make_room(upload)
-            there = self._begin(upload)
-        # The lock is one upload's own: it keeps two pieces of it in order on the disk.
-        with there.lock:
-            there.touched = self._clock.monotonic()
-            if there.gone or offset > there.size:
-                raise _gap(0 if there.gone else there.size, offset)
-            more = offset + len(data) - there.size
-            self._check_room(there, more)
+                raise _gap_error(0, offset)
+            self._evict_if_at_limit(upload)
+            entry = self._open_upload(upload)
+        # The per-upload lock serializes the writes of concurrent chunks.
+        with entry.lock:
+            entry.last_write_at = self._clock.monotonic()
+            if entry.is_discarded or offset > entry.size:
+                raise _gap_error(0 if entry.is_discarded else entry.size, offset)
+            new_bytes = offset + len(data) - entry.size
+            self._check_spool_space(entry, new_bytes)
             try:
-                self._storage.check(_user(there.owner), more, there=there.size)
+                self._storage.check_capacity(
+                    _owner_to_user(entry.owner), new_bytes, spooled_bytes=entry.size
+                )
             except StorageFull:
-                self._discard(upload, there)
+                self._discard(upload, entry)
                 raise
-            there.size = _write(there.path, offset, data)
-        self._storage.note_written(len(data))
+            entry.size = _write_chunk(entry.path, offset, data)
+        self._storage.record_disk_write(len(data))
 
     def upload_size(self, upload: str) -> int:
-        there = self._find(upload)
-        return there.size if there else 0
+        entry = self._find_upload(upload)
+        return entry.size if entry else 0
 
     def commit_blob(self, upload: str, user: str = "", expected: str = "") -> tuple[Digest, int]:
-        wanted = ids.digest(expected) if expected else None
-        there = self._find(upload)
-        if there is None:
-            return self._blob_of(upload)
-        # Held during the store's call, so that a repeat meanwhile waits for the answer.
-        with there.lock:
-            if there.gone:
-                return self._blob_of(upload)
+        expected_digest = ids.parse_digest(expected) if expected else None
+        entry = self._find_upload(upload)
+        if entry is None:
+            return self._committed_blob(upload)
+        # Held while the blob is stored, so that a repeated call waits for the result.
+        with entry.lock:
+            if entry.is_discarded:
+                return self._committed_blob(upload)
             try:
-                blob = self._blobs.put(_chunks(there.path), UserName(user) or None, wanted)
-            except Invalid:  # these are other bytes, and will be
-                self._discard(upload, there)
+                blob = self._blobs.put(
+                    _read_chunks(entry.path), UserName(user) or None, expected_digest
+                )
+            except Invalid:  # digest mismatch: a retry cannot succeed
+                self._discard(upload, entry)
                 raise
-            self._storage.note_file(UserName(user), *blob)
+            self._storage.record_blob(UserName(user), *blob)
             with self._lock:
-                self._blobbed[upload] = blob
-                if len(self._blobbed) > REMEMBERED:
-                    self._blobbed.popitem(last=False)
-            self._discard(upload, there)
+                self._committed[upload] = blob
+                if len(self._committed) > MAX_REMEMBERED_COMMITS:
+                    self._committed.popitem(last=False)
+            self._discard(upload, entry)
             return blob
 
-    def _blob_of(self, name: str) -> tuple[Digest, int]:
+    def _committed_blob(self, name: str) -> tuple[Digest, int]:
         with self._lock:
-            if name not in self._blobbed:
+            if name not in self._committed:
                 raise NotFound("There is no such upload. Start it again.")
-            return self._blobbed[name]
+            return self._committed[name]
 
     def allow_blob(self, digest: Digest, user: str) -> int | None:
         return self._blobs.allow(digest, UserName(user))
@@ -367,126 +390,147 @@ class UploadSpool(UploadCalls, BlobCalls):
     def read_blob(self, digest: Digest, offset: int, size: int) -> bytes:
         if offset < 0 or size < 0:
             raise Invalid("offset and size must not be negative.", field="offset")
-        return b"".join(self._blobs.read(ids.digest(digest), offset, min(size, PIECE)))
+        return b"".join(
+            self._blobs.read(ids.parse_digest(digest), offset, min(size, MAX_CHUNK_BYTES))
+        )
 
     def blob_size(self, digest: Digest, user: str = "") -> int | None:
         return (
             self._blobs.size_for(digest, UserName(user))
             if user
-            else self._blobs.size(ids.digest(digest))
+            else self._blobs.size(ids.parse_digest(digest))
         )
 
-    def sizes(self) -> Counter[UserName]:
-        """Return the bytes of unfinished uploads by user; those of nobody else than users."""
-        found: Counter[UserName] = Counter()
+    def usage_by_user(self) -> Counter[UserName]:
+        """Return the bytes of unfinished uploads by user. Other owners are left out."""
+        usage: Counter[UserName] = Counter()
         with self._lock:
-            for one in self._open.values():
-                found[_user(one.owner)] += one.size
-        del found[NOBODY]
-        return found
+            for upload in self._open_uploads.values():
+                usage[_owner_to_user(upload.owner)] += upload.size
+        del usage[NO_USER]
+        return usage
 
-    def forget(self) -> int:
-        """Forget uploads that nobody added to for an hour; how many."""
-        before = self._clock.monotonic() - FORGOTTEN_AFTER
+    def discard_stale(self) -> int:
+        """Discard the uploads that have been idle for an hour, and return their number."""
+        cutoff = self._clock.monotonic() - UPLOAD_IDLE_TTL_SECONDS
         with self._lock:
-            old = {n: u for n, u in self._open.items() if u.touched <= before}
-        return sum(self._forget(name, upload, before) for name, upload in old.items())
+            stale = {n: u for n, u in self._open_uploads.items() if u.last_write_at <= cutoff}
+        return sum(self._discard_if_idle(name, upload, cutoff) for name, upload in stale.items())
 
-    def _make_room(self, name: str) -> None:
-        owner = _owner(name)
+    def _evict_if_at_limit(self, name: str) -> None:
+        owner = _upload_owner(name)
         with self._lock:
-            there = {n: u for n, u in self._open.items() if owner and u.owner == owner}
-        if len(there) >= MOST_OWN:
-            oldest = min(there, key=lambda n: there[n].touched)
-            self._forget(oldest, there[oldest], there[oldest].touched)
+            owner_uploads = {
+                n: u for n, u in self._open_uploads.items() if owner and u.owner == owner
+            }
+        if len(owner_uploads) >= MAX_OPEN_UPLOADS_PER_OWNER:
+            oldest = min(owner_uploads, key=lambda n: owner_uploads[n].last_write_at)
+            self._discard_if_idle(
+                oldest, owner_uploads[oldest], owner_uploads[oldest].last_write_at
+            )
 
-    def _forget(self, name: str, upload: _Upload, before: float) -> bool:
-        """Unless it was added to since ``before``."""
+    def _discard_if_idle(self, name: str, upload: _Upload, cutoff: float) -> bool:
+        """Discard an upload unless it was written to after ``cutoff``. Return whether it was discarded."""
         with upload.lock:
-            if upload.gone or upload.touched > before:
+            if upload.is_discarded or upload.last_write_at > cutoff:
                 return False
             self._discard(name, upload)
             return True
 
-    def _find(self, name: str) -> _Upload | None:
+    def _find_upload(self, name: str) -> _Upload | None:
         with self._lock:
-            return self._open.get(name)
+            return self._open_uploads.get(name)
 
-    def _begin(self, name: str) -> _Upload:
-        path = self._spool / f"{hashlib.sha256(name.encode()).hexdigest()}.part"
+    def _open_upload(self, name: str) -> _Upload:
+        path = self._directory / f"{hashlib.sha256(name.encode()).hexdigest()}.part"
         with self._lock:
-            there = self._open.get(name)
-            if there is not None:
-                return there
-            if len(self._alike(_owner(name))) >= MOST_UPLOADS:
+            existing = self._open_uploads.get(name)
+            if existing is not None:
+                return existing
+            if len(self._uploads_in_same_pool(_upload_owner(name))) >= MAX_OPEN_UPLOADS:
                 raise Unavailable("There are too many uploads now. Try again later.")
-            upload = self._open[name] = _Upload(_owner(name), path, self._clock.monotonic())
-            self._blobbed.pop(name, None)
+            upload = self._open_uploads[name] = _Upload(
+                _upload_owner(name), path, self._clock.monotonic()
+            )
+            self._committed.pop(name, None)
             path.touch(mode=0o600)
             return upload
 
-    def _alike(self, owner: str) -> list[_Upload]:
-        """Return the uploads that share room with this owner's: users take none from results."""
-        of_user = owner.startswith(_USER)
-        return [one for one in self._open.values() if one.owner.startswith(_USER) == of_user]
+    def _uploads_in_same_pool(self, owner: str) -> list[_Upload]:
+        """Return the uploads that share limits with this owner's. Users cannot take the space for results."""
+        is_user = owner.startswith(_USER_OWNER_PREFIX)
+        return [
+            upload
+            for upload in self._open_uploads.values()
+            if upload.owner.startswith(_USER_OWNER_PREFIX) == is_user
+        ]
 
-    def _check_room(self, upload: _Upload, more: int) -> None:
-        """Pieces that come at the same moment may exceed the space, by 1 MiB each."""
-        if more <= 0:
+    def _check_spool_space(self, upload: _Upload, new_bytes: int) -> None:
+        """Raise TooLarge or Unavailable if the bytes do not fit. Concurrent chunks may overshoot by 1 MiB
+        each.
+        """
+        if new_bytes <= 0:
             return
-        half = self._space // 2
-        if upload.size + more > half:
+        owner_limit = self._max_bytes // 2
+        if upload.size + new_bytes > owner_limit:
             raise TooLarge(
-                f"An upload has at most {half} bytes here (judicator.upload_space).", bound=half
+                f"An upload has at most {owner_limit} bytes here (judicator.upload_space).",
+                bound=owner_limit,
             )
         with self._lock:
-            there = self._alike(upload.owner)
-        own = sum(one.size for one in there if one.owner == upload.owner)
-        if upload.owner and own + more > half:
+            pool = self._uploads_in_same_pool(upload.owner)
+        owner_bytes = sum(other.size for other in pool if other.owner == upload.owner)
+        if upload.owner and owner_bytes + new_bytes > owner_limit:
             raise Unavailable(
                 "Your unfinished uploads fill their space. Finish one, or try again later."
             )
-        if sum(one.size for one in there) + more > self._space:
+        if sum(other.size for other in pool) + new_bytes > self._max_bytes:
             raise Unavailable("The space for uploads is full. Try again later.")
 
     def _discard(self, name: str, upload: _Upload) -> None:
-        upload.gone = True
+        upload.is_discarded = True
         with self._lock:
-            del self._open[name]
+            del self._open_uploads[name]
         with contextlib.suppress(FileNotFoundError):
             upload.path.unlink()
 
 
-def _owner(name: str) -> str:
+def _upload_owner(name: str) -> str:
     return name.rpartition("/")[0]
 
 
-def _user(owner: str) -> UserName:
-    return UserName(owner.removeprefix(_USER)) if owner.startswith(_USER) else NOBODY
+def _owner_to_user(owner: str) -> UserName:
+    return (
+        UserName(owner.removeprefix(_USER_OWNER_PREFIX))
+        if owner.startswith(_USER_OWNER_PREFIX)
+        else NO_USER
+    )
 
 
-def _gap(size: int, offset: int) -> Invalid:
+def _gap_error(size: int, offset: int) -> Invalid:
     return Invalid(
-        f"The upload has {size} bytes, so this piece for {offset} would leave a gap. "
+        f"The upload has {size} bytes, so a chunk at {offset} would leave a gap. "
         f"Continue from {size}.",
         field="offset",
     )
 
 
-def _write(path: Path, offset: int, data: bytes) -> int:
-    """Write a piece, and return the file's size. Several may send the same; what differs is replaced."""
+def _write_chunk(path: Path, offset: int, data: bytes) -> int:
+    """Write a chunk and return the file size. A repeat is harmless; different data truncates the file
+    there.
+    """
     with path.open("r+b") as file:
         file.seek(offset)
-        there = file.read(len(data))
-        if not data.startswith(there):
+        existing = file.read(len(data))
+        if not data.startswith(existing):
             file.seek(offset)
             file.truncate()
-            there = b""
-        file.write(data[len(there) :])
+            existing = b""
+        file.write(data[len(existing) :])
         return file.seek(0, 2)
 
 
-def _chunks(path: Path) -> Iterator[bytes]:
+def _read_chunks(path: Path) -> Iterator[bytes]:
     with path.open("rb") as file:
-        while chunk := file.read(PIECE):
+        while chunk := file.read(MAX_CHUNK_BYTES):
             yield chunk

@@ -1,6 +1,7 @@
-"""The one way to change stored tasks: decide by the rules of the core, then compare-and-set.
+"""The only way to change stored tasks: apply the core's lifecycle rules, then compare-and-swap.
 
-After a lost race the task is decided anew. ``slim`` moves large streams to the blob store before.
+After a conflict the events are applied again to the new version. ``offload_large_outputs`` moves large
+streams to the blob store before each write.
 """
 
 from __future__ import annotations
@@ -11,7 +12,7 @@ from collections.abc import Callable, Mapping, Sequence
 import msgspec
 
 from accord import logs
-from accord.core.grading.redaction import disclosed
+from accord.core.grading.redaction import redact_hidden_cases
 from accord.core.lifecycle.events import Assimilated, Event, Reported
 from accord.core.lifecycle.state_machine import decide
 from accord.core.model.errors import InvalidTransition, NotFound, Unavailable
@@ -20,262 +21,290 @@ from accord.core.model.policy import Policy
 from accord.core.model.replica import Replica, ReplicaState, Stage
 from accord.core.model.result import Content, ErrorClass, Failure, Result, StepResult
 from accord.core.model.serialization import encode
-from accord.core.model.task import INLINE_DOCUMENT, INLINE_STREAM, Task, inputs
-from accord.core.scheduling.reputation import granted
-from accord.ports.assimilator import KEEP
-from accord.ports.blobs import Blobs
+from accord.core.model.task import (
+    MAX_INLINE_STREAM_BYTES,
+    MAX_INLINE_TOTAL_BYTES,
+    Task,
+    input_contents,
+)
+from accord.core.scheduling.reputation import grant_credit
+from accord.ports.assimilator import DEFAULT_ASSIMILATOR
+from accord.ports.blobs import BlobStore
 from accord.ports.store import Store
 
-ATTEMPTS = 20
-"""Races that are lost before giving up: far more than ever meet at one task."""
+MAX_CAS_ATTEMPTS = 20
+"""Far more than the number of writers that ever contend for one task."""
 
-_NO_ROOM = Failure(
+_RESULTS_TOO_LARGE_FAILURE = Failure(
     error_class=ErrorClass.INTERNAL_FAIL,
     message="The results of the task are too large. Keep fewer files, or use fewer replicas.",
     started=True,
 )
 
-_log = logs.get("judicator")
-RESULT = 2 << 20
-"""The most bytes that a result may take in a document beside its streams: names of files, cases, findings."""
-HEAVIEST = 8 << 20
-"""Bytes of a document from which on it takes no further result; the store bears twice as many."""
+_log = logs.get_logger("judicator")
+MAX_RESULT_METADATA_BYTES = 2 << 20
+"""What one result may add to a document besides its streams: file names, test cases, feedback."""
+MAX_DOCUMENT_BYTES = 8 << 20
+"""A larger document accepts no more results. The store's own limit is twice this."""
 
 
-class Changed(msgspec.Struct, frozen=True, kw_only=True):
-    """The result of a change: the task as it is now, and the events that were refused."""
+class UpdateResult(msgspec.Struct, frozen=True, kw_only=True):
+    """The outcome of applying events to one task."""
 
     task: Task | None
-    """As it is stored now; None: there is no such task."""
-    refused: tuple[str, ...] = ()
-    """Why events were not taken."""
+    """The task as it is now stored, or None if it does not exist."""
+    refusals: tuple[str, ...] = ()
+    """The reason for each event that was refused."""
 
 
-class Changes:
-    """See the module's docstring."""
+class TaskUpdater:
+    """Applies events to stored tasks by compare-and-swap."""
 
     def __init__(
         self,
         store: Store,
-        blobs: Blobs,
+        blobs: BlobStore,
         policy: Policy,
-        learn: Callable[[Task, Task, float], None],
+        on_change: Callable[[Task, Task, float], None],
         benchmarks: Mapping[ExecutorName, float],
     ) -> None:
         self._store = store
         self._blobs = blobs
         self._policy = policy
-        self._learn = learn
-        """Told of each change that was stored: the task before and after it, and when."""
+        self._on_change = on_change
+        """Called for each stored change, with the task before and after it and the time."""
         self._benchmarks = benchmarks
 
-    def one(self, id_: TaskId, event: Event) -> Changed:
-        """Apply one event to one task. NotFound; Unavailable where every race was lost."""
-        changed = self.many({id_: (event,)}).get(id_)
-        if changed is None:
-            raise Unavailable("Too many requests change this task now. Try again in a moment.")
-        if changed.task is None:
-            raise NotFound(f"There is no task {id_}.", id=id_)
-        return changed
+    def apply_event(self, task_id: TaskId, event: Event) -> UpdateResult:
+        """Apply one event to one task. Raises NotFound, or Unavailable if every attempt conflicted."""
+        result = self.apply_events({task_id: (event,)}).get(task_id)
+        if result is None:
+            raise Unavailable("Too many requests are changing this task. Try again in a moment.")
+        if result.task is None:
+            raise NotFound(f"There is no task {task_id}.", id=task_id)
+        return result
 
-    def many(self, events: Mapping[TaskId, Sequence[Event]]) -> dict[TaskId, Changed]:
-        """Apply events, in order, to many tasks. Those that lost every race are absent from the answer."""
-        done: dict[TaskId, Changed] = {}
-        left = dict(events)
-        for _ in range(ATTEMPTS):
-            if not left:
+    def apply_events(self, events: Mapping[TaskId, Sequence[Event]]) -> dict[TaskId, UpdateResult]:
+        """Apply events, in order, to many tasks. A task is missing from the result if every attempt
+        conflicted.
+        """
+        results: dict[TaskId, UpdateResult] = {}
+        remaining = dict(events)
+        for _ in range(MAX_CAS_ATTEMPTS):
+            if not remaining:
                 break
-            done.update(self._round(left))
-            left = {id_: e for id_, e in left.items() if id_ not in done}
-        return done
+            results.update(self._load_and_try_apply(remaining))
+            remaining = {
+                id_: task_events for id_, task_events in remaining.items() if id_ not in results
+            }
+        return results
 
-    def many_of(
+    def apply_events_to(
         self, tasks: Sequence[Task], events: Mapping[TaskId, Sequence[Event]]
-    ) -> dict[TaskId, Changed]:
-        """As ``many``, where the documents have just been read."""
-        done = self._try({task.id: task for task in tasks}, events)
-        left = {id_: e for id_, e in events.items() if id_ not in done}
-        return {**done, **self.many(left)} if left else done
+    ) -> dict[TaskId, UpdateResult]:
+        """Like ``apply_events``, but saves the first read for tasks that the caller has just loaded."""
+        results = self._try_apply({task.id: task for task in tasks}, events)
+        remaining = {id_: task_events for id_, task_events in events.items() if id_ not in results}
+        return {**results, **self.apply_events(remaining)} if remaining else results
 
-    def _round(self, events: Mapping[TaskId, Sequence[Event]]) -> dict[TaskId, Changed]:
-        return self._try(self._store.get(list(events)), events)
+    def _load_and_try_apply(
+        self, events: Mapping[TaskId, Sequence[Event]]
+    ) -> dict[TaskId, UpdateResult]:
+        return self._try_apply(self._store.get(list(events)), events)
 
-    def _try(
-        self, found: Mapping[TaskId, Task], events: Mapping[TaskId, Sequence[Event]]
-    ) -> dict[TaskId, Changed]:
+    def _try_apply(
+        self, tasks: Mapping[TaskId, Task], events: Mapping[TaskId, Sequence[Event]]
+    ) -> dict[TaskId, UpdateResult]:
         now = self._store.now()
-        done: dict[TaskId, Changed] = {}
-        wanted: list[tuple[Task, Task, tuple[str, ...]]] = []
-        for id_, wished in events.items():
-            task = found.get(id_)
+        results: dict[TaskId, UpdateResult] = {}
+        writes: list[tuple[Task, Task, tuple[str, ...]]] = []
+        for id_, task_events in events.items():
+            task = tasks.get(id_)
             if task is None:
-                done[id_] = Changed(task=None)
+                results[id_] = UpdateResult(task=None)
                 continue
-            decided, refused = self.decide(task, wished, now)
+            decided, refusals = self.decide(task, task_events, now)
             if decided is task:
-                done[id_] = Changed(task=task, refused=refused)
+                results[id_] = UpdateResult(task=task, refusals=refusals)
             else:
-                wanted.append((task, decided, refused))
-        stored = self.apply([(before, after) for before, after, _ in wanted], now)
-        for (task, _, refused), won in zip(wanted, stored, strict=True):
-            if won is not None:
-                done[task.id] = Changed(task=won, refused=refused)
-        return done
+                writes.append((task, decided, refusals))
+        stored = self.commit([(before, after) for before, after, _ in writes], now)
+        for (task, _, refusals), stored_task in zip(writes, stored, strict=True):
+            if stored_task is not None:
+                results[task.id] = UpdateResult(task=stored_task, refusals=refusals)
+        return results
 
-    def apply(self, decided: Sequence[tuple[Task, Task]], now: float) -> list[Task | None]:
-        """Store what was decided by compare-and-set. Return each as it is now, None where it lost."""
-        slimmed = [slim(after, self._blobs) for _, after in decided]
-        for (before, _), task in zip(decided, slimmed, strict=True):
-            self._allow_results(before, task)
-        won = self._store.apply(slimmed) if slimmed else []
+    def commit(self, updates: Sequence[tuple[Task, Task]], now: float) -> list[Task | None]:
+        """Store (before, after) pairs by compare-and-swap. Return each stored task, or None for a
+        conflict.
+        """
+        compacted = [offload_large_outputs(after, self._blobs) for _, after in updates]
+        for (before, _), task in zip(updates, compacted, strict=True):
+            self._grant_result_blobs(before, task)
+        successes = self._store.apply(compacted) if compacted else []
         stored: list[Task | None] = []
-        for (before, _), task, ok in zip(decided, slimmed, won, strict=True):
+        for (before, _), task, ok in zip(updates, compacted, successes, strict=True):
             stored.append(msgspec.structs.replace(task, version=task.version + 1) if ok else None)
             if ok:
-                self._learn(before, task, now)
+                self._on_change(before, task, now)
                 if _log.isEnabledFor(logging.DEBUG):
-                    _tell(before, task)
+                    _log_replica_changes(before, task)
         return stored
 
-    def _allow_results(self, before: Task, after: Task) -> None:
-        """Let the task's user name the blobs of results that are new, as far as they may be seen."""
-        for replica in disclosed(after).replicas:
-            if replica.result and not ((was := before.replica(replica.number)) and was.result):
-                for found in replica.result.contents():
-                    if found.inline is None:
-                        self._blobs.allow(found.digest, after.user)
+    def _grant_result_blobs(self, before: Task, after: Task) -> None:
+        """Give the task's user access to the blobs of new results, except those of hidden test cases."""
+        for replica in redact_hidden_cases(after).replicas:
+            if replica.result and not (
+                (previous := before.replica(replica.number)) and previous.result
+            ):
+                for content in replica.result.contents():
+                    if content.inline is None:
+                        self._blobs.allow(content.digest, after.user)
 
     def decide(
         self, task: Task, events: Sequence[Event], now: float
     ) -> tuple[Task, tuple[str, ...]]:
-        """Return the task after these events, with its credit, and why some were refused."""
-        refused: list[str] = []
+        """Return the task after these events, with credit granted, and the refusals. Stores nothing."""
+        refusals: list[str] = []
         before = task
         for event in events:
-            if isinstance(event, Reported) and isinstance(event.end, Result) and is_full(task):
-                event = msgspec.structs.replace(event, end=_NO_ROOM)
-            task = self._decide(task, event, now, refused)
+            if (
+                isinstance(event, Reported)
+                and isinstance(event.end, Result)
+                and is_document_full(task)
+            ):
+                event = msgspec.structs.replace(event, end=_RESULTS_TOO_LARGE_FAILURE)
+            task = self._decide_event(task, event, now, refusals)
         if task.canonical is not None and task.replicas is not before.replicas:
-            task = granted(task, self._benchmarks)
-        if task.assimilate_state is Stage.READY and task.spec.assimilate.handler == KEEP:
-            # The built-in handler keeps the result where it is, so its return needs no write of
-            # its own; the duty does the same for what was READY in the store already.
-            task = self._decide(task, Assimilated(), now, refused)
-        return task, tuple(refused)
+            task = grant_credit(task, self._benchmarks)
+        if (
+            task.assimilate_state is Stage.READY
+            and task.spec.assimilate.handler == DEFAULT_ASSIMILATOR
+        ):
+            # The built-in assimilator does nothing, so it needs no separate write. The periodic
+            # job takes the same path for tasks that were already stored as READY.
+            task = self._decide_event(task, Assimilated(), now, refusals)
+        return task, tuple(refusals)
 
-    def _decide(self, task: Task, event: Event, now: float, refused: list[str]) -> Task:
+    def _decide_event(self, task: Task, event: Event, now: float, refusals: list[str]) -> Task:
         try:
             decision = decide(task, event, now, self._policy)
         except InvalidTransition as error:
-            # One impossible event must not keep the others of its call from being taken, and
-            # would be as impossible when repeated.
+            # One invalid event must not block the other events of the call, and retrying it
+            # would not help.
             extra = {"action": "invalid_transition", "task": task.id, "event": type(event).__name__}
-            _log.error("An event cannot follow the task's state", extra=extra, exc_info=error)
-            refused.append(error.message)
+            _log.error("An event is not valid in the task's state", extra=extra, exc_info=error)
+            refusals.append(error.message)
             return task
         if decision.refused:
-            refused.append(decision.refused)
+            refusals.append(decision.refused)
         return decision.task
 
 
-def _tell(before: Task, after: Task) -> None:
-    """Log who was given each run and whose result was taken, so that people can find out what happened."""
-    former = {replica.number: replica for replica in before.replicas}
+def _log_replica_changes(before: Task, after: Task) -> None:
+    """Log each claim and each accepted result, so that a task's history can be traced."""
+    previous_replicas = {replica.number: replica for replica in before.replicas}
     for replica in after.replicas:
-        was = former.get(replica.number)
-        sent = replica.state is ReplicaState.IN_PROGRESS
-        if sent and (was is None or was.state is not replica.state):
-            _log.debug("A replica was claimed", extra=_about(after, replica, "claimed"))
-        if replica.result is not None and (was is None or was.result is None):
-            _log.debug("A result was taken", extra=_about(after, replica, "taken"))
+        previous = previous_replicas.get(replica.number)
+        is_in_progress = replica.state is ReplicaState.IN_PROGRESS
+        if is_in_progress and (previous is None or previous.state is not replica.state):
+            _log.debug("A replica was claimed", extra=_log_fields(after, replica, "claimed"))
+        if replica.result is not None and (previous is None or previous.result is None):
+            _log.debug("A result was taken", extra=_log_fields(after, replica, "taken"))
 
 
-def _about(task: Task, replica: Replica, action: str) -> dict[str, object]:
-    names = {"executor": replica.executor, "registration": replica.registration}
-    return {"action": action, "task": task.id, "number": replica.number, **names}
+def _log_fields(task: Task, replica: Replica, action: str) -> dict[str, object]:
+    executor_fields = {"executor": replica.executor, "registration": replica.registration}
+    return {"action": action, "task": task.id, "number": replica.number, **executor_fields}
 
 
-def inline_bytes(found: Sequence[Content]) -> int:
-    """Return how many bytes of these lie in the document."""
-    return sum([len(c.inline) for c in found if c.inline])
+def inline_bytes(contents: Sequence[Content]) -> int:
+    """Return how many bytes of these contents are stored in the document."""
+    return sum([len(c.inline) for c in contents if c.inline])
 
 
-def result_bytes(result: Result) -> int:
-    """Return how many bytes it takes in a document beside its streams."""
+def result_metadata_bytes(result: Result) -> int:
+    """Return the encoded size of a result without its inline streams and files."""
     return len(encode(result)) - inline_bytes(result.contents())
 
 
-def is_full(task: Task) -> bool:
-    results = sum(replica.result is not None for replica in task.replicas)
-    return results * RESULT >= HEAVIEST and len(encode(task)) > HEAVIEST
+def is_document_full(task: Task) -> bool:
+    result_count = sum(replica.result is not None for replica in task.replicas)
+    # The first test avoids encoding documents that have only a few results.
+    return (
+        result_count * MAX_RESULT_METADATA_BYTES >= MAX_DOCUMENT_BYTES
+        and len(encode(task)) > MAX_DOCUMENT_BYTES
+    )
 
 
 def task_bytes(task: Task) -> int:
-    """Return how many bytes the task is on the wire."""
+    """Return the encoded size of a task."""
     return len(encode(task))
 
 
-def slim(task: Task, blobs: Blobs) -> Task:
-    """The task with no stream over INLINE_STREAM inline, and all within INLINE_DOCUMENT.
+def offload_large_outputs(task: Task, blobs: BlobStore) -> Task:
+    """Move outputs to the blob store until none exceeds INLINE_STREAM and all fit into INLINE_DOCUMENT.
 
-    What moves is in the blob store, durable, before this returns. Only results are touched: a
-    spec was within its bounds when it was added. The same object where nothing moves.
+    The blobs are durable on return. Only results are affected, because the spec was within its limits at
+    submission. Returns the same object if nothing moves.
     """
     streams = [c for r in task.replicas if r.result for c in r.result.contents() if c.inline]
     if not streams:
         return task
     inline = {c.digest: c for c in streams}
-    excess = inline_bytes((*inputs(task), *streams)) - INLINE_DOCUMENT
-    large: dict[Digest, Content] = {}
-    for found in sorted(inline.values(), key=lambda c: c.size, reverse=True):
-        if excess <= 0 and found.size <= INLINE_STREAM:
+    excess = inline_bytes((*input_contents(task), *streams)) - MAX_INLINE_TOTAL_BYTES
+    offloaded: dict[Digest, Content] = {}
+    for content in sorted(inline.values(), key=lambda c: c.size, reverse=True):
+        if excess <= 0 and content.size <= MAX_INLINE_STREAM_BYTES:
             break
-        large[found.digest] = moved(found, blobs)
-        excess -= found.size
-    if not large:
+        offloaded[content.digest] = offload_content(content, blobs)
+        excess -= content.size
+    if not offloaded:
         return task
-    replicas = tuple(_lighter(replica, large) for replica in task.replicas)
+    replicas = tuple(_replace_replica_outputs(replica, offloaded) for replica in task.replicas)
     return msgspec.structs.replace(task, replicas=replicas)
 
 
-def moved(found: Content, blobs: Blobs) -> Content:
-    """Return a content as a blob, which is stored now if its bytes were in the document."""
-    if not found.inline:
-        return found
-    digest, size = blobs.put([found.inline])
+def offload_content(content: Content, blobs: BlobStore) -> Content:
+    """Store inline content as a blob and return the reference. Other content is returned unchanged."""
+    if not content.inline:
+        return content
+    digest, size = blobs.put([content.inline])
     return Content(digest=digest, size=size)
 
 
-def _lighter(replica: Replica, large: Mapping[Digest, Content]) -> Replica:
+def _replace_replica_outputs(replica: Replica, offloaded: Mapping[Digest, Content]) -> Replica:
     result = replica.result
     if result is None:
         return replica
-    lighter = msgspec.structs.replace(
+    new_result = msgspec.structs.replace(
         result,
-        compile=_lighter_step(result.compile, large),
-        execute=_lighter_step(result.execute, large),
-        kept={path: large.get(c.digest, c) for path, c in result.kept.items()},
+        compile=_replace_step_outputs(result.compile, offloaded),
+        execute=_replace_step_outputs(result.execute, offloaded),
+        kept={path: offloaded.get(c.digest, c) for path, c in result.kept.items()},
     )
-    return msgspec.structs.replace(replica, result=lighter)
+    return msgspec.structs.replace(replica, result=new_result)
 
 
-def _lighter_step(step: StepResult | None, large: Mapping[Digest, Content]) -> StepResult | None:
+def _replace_step_outputs(
+    step: StepResult | None, offloaded: Mapping[Digest, Content]
+) -> StepResult | None:
     if step is None:
         return None
     return msgspec.structs.replace(
         step,
-        stdout=large.get(step.stdout.digest, step.stdout),
-        stderr=large.get(step.stderr.digest, step.stderr),
+        stdout=offloaded.get(step.stdout.digest, step.stdout),
+        stderr=offloaded.get(step.stderr.digest, step.stderr),
     )
 
 
-def streams(result: Result) -> dict[str, Content]:
-    """The output streams of a result by the names that live output uses, in order of making."""
-    found: dict[str, Content] = {}
+def output_streams(result: Result) -> dict[str, Content]:
+    """Return a result's output streams under their live output names, in the order they were written."""
+    by_name: dict[str, Content] = {}
     if result.compile:
-        found["compile_stdout"] = result.compile.stdout
-        found["compile_stderr"] = result.compile.stderr
+        by_name["compile_stdout"] = result.compile.stdout
+        by_name["compile_stderr"] = result.compile.stderr
     if result.execute:
-        found["stdout"] = result.execute.stdout
-        found["stderr"] = result.execute.stderr
-    return found
+        by_name["stdout"] = result.execute.stdout
+        by_name["stderr"] = result.execute.stderr
+    return by_name

@@ -29,18 +29,18 @@ def update_value(
     ``change`` takes the current value and returns the new one with a result; None stands for no value. It
     is called again after each conflict, and may raise to refuse. Raises Unavailable as ``attempts`` does.
     """
-    for _ in attempts(subject):
-        stored = store.kept(key)
+    for _ in cas_attempts(subject):
+        stored = store.get_value(key)
         value, result = change(stored)
-        if store.exchange(key, value, stored):
+        if store.compare_and_swap(key, value, stored):
             break
     return result
 
 
-def attempts(subject: str, limit: int = MAX_ATTEMPTS) -> Iterator[int]:
+def cas_attempts(subject: str, limit: int = MAX_ATTEMPTS) -> Iterator[int]:
     """Count the attempts of a compare-and-swap from 0. The caller leaves the loop when a write succeeds.
 
     Raises Unavailable after ``limit`` attempts. ``subject`` names the record for the user, as in "batch".
     """
     yield from range(limit)
-    raise Unavailable(f"Too many requests change this {subject} now. Try again in a moment.")
+    raise Unavailable(f"Too many requests are changing this {subject}. Try again in a moment.")

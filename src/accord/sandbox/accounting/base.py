@@ -1,4 +1,4 @@
-"""The interface of accounting: what the processes of one command use, by cgroup.py or procfs.py."""
+"""The interfaces for measuring a command's resource usage, implemented in cgroup.py and procfs.py."""
 
 from __future__ import annotations
 
@@ -11,52 +11,53 @@ from accord.core.model.limits import Limits
 
 
 class UsageSample(msgspec.Struct, frozen=True, kw_only=True):
-    """The use of a command at one moment."""
+    """A command's resource usage at one moment."""
 
     cpu: float
-    """Seconds of the whole tree, since it was attached."""
+    """CPU seconds of the whole process tree since it was attached."""
     memory: int
-    """Bytes that cannot be taken back: neither page cache nor the box's own files."""
+    """Unreclaimable bytes, excluding the page cache and the sandbox's own files."""
     processes: int = 0
     out_of_memory: bool = False
     """True if the kernel killed one of its processes at the memory limit."""
 
 
 class UsageTotal(msgspec.Struct, frozen=True, kw_only=True):
-    """The whole use of a command whose processes are all dead."""
+    """A command's total resource usage, after all its processes have exited."""
 
     cpu: float | None
-    """None: the init's count of its children is the better one."""
+    """CPU seconds, or None if the init's rusage of its children is more accurate."""
     peak_memory: int
     processes: int
     out_of_memory: bool
-    refused_forks: bool
-    """True if it tried to have more processes than it may."""
-    seen_cpu: float = 0.0
-    """Seconds that were surely used, also by processes that the init's count lacks."""
-    written: int = 0
-    """Bytes that it handed to ``write`` and its like; 0 where nothing counts them."""
+    hit_process_limit: bool
+    sampled_cpu: float = 0.0
+    """A lower bound in CPU seconds that includes processes missing from the init's rusage."""
+    written_bytes: int = 0
+    """Bytes passed to ``write`` and similar calls; 0 if they cannot be counted."""
 
 
-class WrittenBytes:
-    """Counts what is written below an init: the kernel adds it up when a process is reaped."""
+class WriteCounter:
+    """Counts the bytes written by an init's descendants. The kernel adds them up as processes are reaped."""
 
-    def __init__(self, init: int) -> None:
+    def __init__(self, init_pid: int) -> None:
         try:
-            self._fd = os.open(f"/proc/{init}/io", os.O_RDONLY | os.O_CLOEXEC)
-        except OSError:  # a kernel without it, or (the init is not dumpable) we are not root
+            self._fd = os.open(f"/proc/{init_pid}/io", os.O_RDONLY | os.O_CLOEXEC)
+        except OSError:  # no I/O accounting, or we are not root (the init is not dumpable)
             self._fd = -1
-        self._before = 0
+        self._baseline = 0
 
-    def begin(self) -> None:
-        """Count from here on: the next command is about to begin."""
-        self._before = self._count()
+    def reset(self) -> None:
+        """Start counting for the next command."""
+        self._baseline = self._read_wchar()
 
-    def bytes(self) -> int:
-        """Return how many bytes dead processes wrote so far; 0 where the kernel does not tell."""
-        return max(0, self._count() - self._before)
+    def total(self) -> int:
+        """Return the bytes written by reaped processes since ``reset``; 0 if the kernel does not report
+        them.
+        """
+        return max(0, self._read_wchar() - self._baseline)
 
-    def _count(self) -> int:
+    def _read_wchar(self) -> int:
         if self._fd < 0:
             return 0
         try:
@@ -75,40 +76,40 @@ class Meter(Protocol):
     """Measures one command."""
 
     def attach(self, pid: int) -> None:
-        """Begin with this process and all that it will start. Raises SandboxError."""
+        """Start measuring this process and its future descendants. Raises SandboxError."""
 
-    def sample(self, files: int, shared: int) -> UsageSample:
-        """Return what is used now: ``files`` bytes do not count as memory, ``shared`` bytes do."""
+    def sample(self, file_bytes: int, shm_bytes: int) -> UsageSample:
+        """Return the current usage. ``file_bytes`` (tmpfs files) do not count as memory; ``shm_bytes`` do."""
 
     def finish(self) -> UsageTotal:
-        """Return the total, and forget the command; called once all its processes are dead."""
+        """Return the total usage and release the meter. Call it after all processes have exited."""
 
 
 class Account(Protocol):
-    """Measures one box, from its start to its end."""
+    """Measures one sandbox throughout its lifetime."""
 
-    attaches: bool
-    """True if a command must wait until its first process was attached to its meter."""
+    needs_attach: bool
+    """True if a command must not start until its first process is attached to the meter."""
 
-    def meter(self, limits: Limits) -> Meter:
-        """Return a meter for the next command; the one before is finished. Raises SandboxError."""
+    def create_meter(self, limits: Limits) -> Meter:
+        """Return a meter for the next command. The previous one must be finished. Raises SandboxError."""
 
     def close(self) -> None:
-        """Forget it, the box being dead; may be called twice."""
+        """Release the account after the sandbox has exited. Idempotent."""
 
 
 class Accounting(Protocol):
-    """Makes accounts."""
+    """A method of measuring resource usage. Creates one account per sandbox."""
 
     level: str
-    """The isolation level that a box has with it."""
-    why: str
-    """The reason why it is no better; empty where it is the best."""
+    """The isolation level that this method provides."""
+    fallback_reason: str
+    """Why no better method is used; empty for the best one."""
     counts_all_memory: bool
     """True if memory that no process has mapped is counted too."""
 
-    def account(self, name: str, init: int) -> Account:
-        """Return an account for the box whose init is that process of the host. Raises SandboxError."""
+    def create_account(self, name: str, init_pid: int) -> Account:
+        """Return an account for the sandbox whose init has this host pid. Raises SandboxError."""
 
     def close(self) -> None:
-        """Remove what is left."""
+        """Release any remaining resources."""

@@ -1,8 +1,8 @@
-"""Control groups: memory, processes and CPU time of a whole process tree, counted by the kernel.
+"""Accounting with cgroups: the kernel counts the memory, processes and CPU time of a whole process tree.
 
-In version 2 each command gets a fresh one. In version 1, where a move may take 20 ms, the init of a box
-lives in the box's groups, and counters are read by difference. The hard memory limit leaves room for the
-files of the box, which are memory too.
+With v2, each command gets a new cgroup. With v1, moving a process can take 20 ms, so the init stays in the
+sandbox's cgroups and usage is the difference between counter readings. The hard memory limit includes the
+disk limit, because tmpfs files count as memory.
 """
 
 from __future__ import annotations
@@ -16,430 +16,462 @@ from pathlib import Path
 from accord.core.model.errors import SandboxError
 from accord.core.model.limits import MIB, Limits
 from accord.ports.clock import Clock
-from accord.sandbox.accounting.base import Account, Meter, UsageSample, UsageTotal, WrittenBytes
+from accord.sandbox.accounting.base import Account, Meter, UsageSample, UsageTotal, WriteCounter
 
-PREFIX = "accord-"
-_SLACK = 64 * MIB
-"""Bytes by which files of the box may be over the disk limit before a sample sees it."""
+CGROUP_PREFIX = "accord-"
+_MEMORY_SLACK_BYTES = 64 * MIB
+"""Headroom for files that exceed the disk limit before the next sample notices."""
 _UNLIMITED = 1 << 62
-_LARGEST_FILE = 16 << 10
-_INIT = 1
-"""The init itself, which version 1 counts as well."""
-_IDLE_INIT = 0.0003
-"""Seconds of CPU time. An init that used less between two commands has the same memory as before."""
-_EVEN_V1, _EVEN_V2 = "1024", "100"
-"""The kernel's own values for a group; said, so that all boxes weigh alike whatever the one above has."""
-_REMOVE_TRIES = 100
-_REMOVE_PAUSE = 0.005
-_V1 = ("memory", "pids", "cpuacct")
-_SHARE = "cpu"
-"""The controller that divides the processors evenly between groups, however many processes each has."""
+_MAX_CONTROL_FILE_BYTES = 16 << 10
+_INIT_PROCESSES = 1
+"""With v1, the init is in the cgroup and counts too."""
+_IDLE_INIT_CPU_SECONDS = 0.0003
+"""An init that used less CPU time than this between two commands still has the same memory usage."""
+_DEFAULT_CPU_SHARES, _DEFAULT_CPU_WEIGHT = "1024", "100"
+"""The kernel's defaults (v1, v2). Set explicitly, so that all sandboxes weigh the same whatever the parent
+has.
+"""
+_MAX_REMOVE_ATTEMPTS = 100
+_REMOVE_RETRY_SECONDS = 0.005
+_V1_CONTROLLERS = ("memory", "pids", "cpuacct")
+_CPU_CONTROLLER = "cpu"
+"""Divides CPU time evenly between cgroups, however many processes each has."""
 
 
-class Unusable(Exception):
-    """This kind of control groups cannot be used here; the message says why."""
+class CgroupUnavailable(Exception):
+    """This cgroup version cannot be used on this machine. The message gives the reason."""
 
 
-class _Group:
-    """A directory of a cgroup file system, with its files kept open between samples."""
+class _Cgroup:
+    """Creates a cgroup directory, and keeps its control files open between samples."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
-        self._open: dict[str, int] = {}
+        self._fds: dict[str, int] = {}
         path.mkdir()
 
     def write(self, name: str, value: str) -> None:
         (self.path / name).write_text(value)
 
     def reset(self, name: str) -> None:
-        os.pwrite(self._opened(name, os.O_RDWR), b"0", 0)
+        os.pwrite(self._cached_fd(name, os.O_RDWR), b"0", 0)
 
-    def write_if_there(self, name: str, value: str) -> None:
-        """Write a file that kernels without swap, or of another age, do not have."""
+    def write_if_exists(self, name: str, value: str) -> None:
+        """Write a control file that some kernels lack (no swap, or another version)."""
         if (self.path / name).exists():
             self.write(name, value)
 
-    def _opened(self, name: str, flags: int) -> int:
-        fd = self._open.get(name)
+    def _cached_fd(self, name: str, flags: int) -> int:
+        fd = self._fds.get(name)
         if fd is None:
-            fd = self._open[name] = os.open(self.path / name, flags | os.O_CLOEXEC)
+            fd = self._fds[name] = os.open(self.path / name, flags | os.O_CLOEXEC)
         return fd
 
     def _read(self, name: str) -> bytes:
-        return os.pread(self._open.get(name) or self._opened(name, os.O_RDONLY), _LARGEST_FILE, 0)
+        return os.pread(
+            self._fds.get(name) or self._cached_fd(name, os.O_RDONLY), _MAX_CONTROL_FILE_BYTES, 0
+        )
 
-    def number(self, name: str, missing: int = 0) -> int:
-        """Return the number in a file; ``missing`` where this kernel has no such file."""
+    def read_int(self, name: str, default: int = 0) -> int:
+        """Return the integer in a control file, or ``default`` if this kernel lacks the file."""
         try:
             return int(self._read(name))
         except (FileNotFoundError, ValueError):
-            return missing
+            return default
 
-    def field(self, name: str, key: str) -> int:
-        """Return one number of a file of keys and numbers; 0 where there is none."""
+    def read_field(self, name: str, key: str) -> int:
+        """Return one value of a flat-keyed control file; 0 if the key or the file is missing."""
         try:
-            return _value(b"\n" + self._read(name), key)
+            return _parse_field(b"\n" + self._read(name), key)
         except FileNotFoundError:
             return 0
 
-    def fields(self, name: str, *keys: str) -> tuple[int, ...]:
-        """Return some numbers of a file of keys and numbers; 0 for those that are not in it."""
+    def read_fields(self, name: str, *keys: str) -> tuple[int, ...]:
+        """Return several values of a flat-keyed control file; 0 for a missing key."""
         text = b"\n" + self._read(name)
-        return tuple(_value(text, key) for key in keys)
+        return tuple(_parse_field(text, key) for key in keys)
 
     def close(self) -> None:
-        for fd in self._open.values():
+        for fd in self._fds.values():
             os.close(fd)
-        self._open.clear()
+        self._fds.clear()
 
 
-def _value(text: bytes, key: str) -> int:
+def _parse_field(text: bytes, key: str) -> int:
     return int(text.partition(b"\n%s " % key.encode())[2].partition(b"\n")[0] or 0)
 
 
-class Cgroups:
-    """The common part of v1 and v2: makes groups, and removes them, also those that a dead executor left."""
+class CgroupManager:
+    """The base of v1 and v2 accounting. Creates and removes cgroups, including those left by a dead
+    executor.
+    """
 
     level = ""
-    why = ""
+    fallback_reason = ""
     counts_all_memory = True
 
     def __init__(self, clock: Clock, bases: Sequence[Path], owner: str) -> None:
         self._clock = clock
         self._bases = bases
         self._owner = owner
-        self._pause = threading.Condition()
-        for group in self._leftovers():
-            _end_all(group)
-            self._remove(group)
+        self._retry_condition = threading.Condition()
+        for group in self._stale_groups():
+            _kill_all(group)
+            self._remove_dir(group)
 
-    def _leftovers(self) -> Iterator[Path]:
+    def _stale_groups(self) -> Iterator[Path]:
         for base in self._bases:
-            for group in base.glob(f"{PREFIX}{_pid_namespace()}-*-*-*"):
+            for group in base.glob(f"{CGROUP_PREFIX}{_pid_namespace()}-*-*-*"):
                 pid, started = group.name.split("-")[2:4]
-                if start_time(int(pid) if pid.isdigit() else 0) != started:
+                # Comparing start times also detects a reused pid.
+                if process_start_time(int(pid) if pid.isdigit() else 0) != started:
                     yield group
 
-    def groups(self, name: str) -> list[_Group]:
-        made: list[_Group] = []
+    def create_groups(self, name: str) -> list[_Cgroup]:
+        created: list[_Cgroup] = []
         try:
             for base in self._bases:
-                made.append(_Group(base / f"{PREFIX}{self._owner}-{name}"))
+                created.append(_Cgroup(base / f"{CGROUP_PREFIX}{self._owner}-{name}"))
         except OSError as error:
-            self.remove(made)
-            raise SandboxError(f"Cannot make a control group: {error.strerror}.") from error
-        return made
+            self.remove_groups(created)
+            raise SandboxError(f"Cannot create a cgroup: {error.strerror}.") from error
+        return created
 
-    def remove(self, groups: Sequence[_Group]) -> None:
-        """Remove them; the kernel may need a moment to see that they are empty."""
+    def remove_groups(self, groups: Sequence[_Cgroup]) -> None:
+        """Remove the cgroups, retrying briefly: the kernel may take a moment to see them as empty."""
         for group in groups:
             group.close()
-            self._remove(group.path)
+            self._remove_dir(group.path)
 
-    def _remove(self, path: Path) -> None:
-        for _ in range(_REMOVE_TRIES):
+    def _remove_dir(self, path: Path) -> None:
+        for _ in range(_MAX_REMOVE_ATTEMPTS):
             try:
                 path.rmdir()
             except FileNotFoundError:
                 return
             except OSError:
-                with self._pause:
-                    self._clock.wait(self._pause, _REMOVE_PAUSE)
+                with self._retry_condition:
+                    self._clock.wait(self._retry_condition, _REMOVE_RETRY_SECONDS)
             else:
                 return
-        # It stays until the next start, which looks for such.
+        # Give up. The next executor to start removes stale cgroups.
 
     def close(self) -> None:
-        """Accounts remove their own."""
+        """Do nothing: each account removes its own cgroups."""
 
 
-class CgroupV1(Cgroups):
-    """Version 1: one hierarchy for each of memory, pids and cpuacct, and for cpu where that is apart."""
+class CgroupV1(CgroupManager):
+    """cgroup v1: one hierarchy each for memory, pids and cpuacct, plus cpu if it is mounted separately."""
 
     level = "bwrap+cgv1"
-    why = "this machine uses version 1 of control groups"
+    fallback_reason = "this machine uses cgroup v1"
 
-    def __init__(self, clock: Clock, mounts: str, own: str) -> None:
-        bases = [_v1_base(controller, mounts, own) for controller in _V1]
+    def __init__(self, clock: Clock, proc_mounts: str, proc_cgroup: str) -> None:
+        bases = [
+            _find_v1_base(controller, proc_mounts, proc_cgroup) for controller in _V1_CONTROLLERS
+        ]
         try:
-            share = _v1_base(_SHARE, mounts, own)
-        except Unusable as error:
-            self.why += f"; slots may get different shares of the CPU, because {error}"
+            cpu_base = _find_v1_base(_CPU_CONTROLLER, proc_mounts, proc_cgroup)
+        except CgroupUnavailable as error:
+            self.fallback_reason += f"; slots may get different shares of the CPU, because {error}"
         else:
-            if not share.samefile(bases[-1]):  # most machines mount the two as one
-                bases.append(share)
-        super().__init__(clock, bases, owner_name())
+            if not cpu_base.samefile(bases[-1]):  # usually co-mounted with cpuacct
+                bases.append(cpu_base)
+        super().__init__(clock, bases, unique_process_name())
 
-    def account(self, name: str, init: int) -> Account:
-        return _V1Account(self, self.groups(name), init)
+    def create_account(self, name: str, init_pid: int) -> Account:
+        return _V1Account(self, self.create_groups(name), init_pid)
 
 
 class _V1Account:
-    """Also the meter of each command. The groups were used before, and the init is in them too."""
+    """Also acts as each command's meter. The cgroups contain the init, and are reused between commands."""
 
-    attaches = False
+    needs_attach = False
 
-    def __init__(self, home: Cgroups, groups: list[_Group], init: int) -> None:
-        self._home = home
+    def __init__(self, manager: CgroupManager, groups: list[_Cgroup], init_pid: int) -> None:
+        self._manager = manager
         self._groups = groups
         self._memory, self._pids, self._cpu, *_ = groups
-        self._hard = self._allowed = _UNLIMITED
-        self._written = WrittenBytes(init)
-        self._peak = self._most = 0
-        """The most memory and processes that samples of this command saw."""
-        self._cpu_now = self._cpu_before = self._held_before = 0
-        self._kills_before = self._refused_before = self._most_before = 0
-        """As the last command left them. An init that is killed or cannot fork has no next one."""
+        self._memory_limit = self._process_limit = _UNLIMITED
+        self._write_counter = WriteCounter(init_pid)
+        self._peak_memory = self._peak_processes = 0
+        """The highest values sampled during the current command."""
+        self._cpu_now = self._cpu_before = self._anon_before = 0
+        self._oom_kills_before = self._refused_forks_before = self._pids_peak_before = 0
+        """The counters after the last command. They cannot change between commands: an init that is killed
+        or cannot fork runs no more.
+        """
         try:
-            self._memory.write_if_there("memory.swappiness", "0")
-            groups[-1].write_if_there("cpu.shares", _EVEN_V1)
-            _attach(groups, init)
+            self._memory.write_if_exists("memory.swappiness", "0")
+            groups[-1].write_if_exists("cpu.shares", _DEFAULT_CPU_SHARES)
+            _add_process(groups, init_pid)
         except (OSError, SandboxError) as error:
-            self._written.close()
-            home.remove(groups)
-            why = error.message if isinstance(error, SandboxError) else error.strerror
-            raise SandboxError(f"Cannot set up a control group: {why}.") from error
+            self._write_counter.close()
+            manager.remove_groups(groups)
+            reason = error.message if isinstance(error, SandboxError) else error.strerror
+            raise SandboxError(f"Cannot set up a cgroup: {reason}.") from error
 
-    def meter(self, limits: Limits) -> Meter:
+    def create_meter(self, limits: Limits) -> Meter:
         try:
-            self._limit_memory(limits.memory + limits.disk + _SLACK)
-            if self._allowed != limits.processes:
-                self._pids.write("pids.max", str(limits.processes + _INIT))
-                self._allowed = limits.processes
+            self._set_memory_limit(limits.memory + limits.disk + _MEMORY_SLACK_BYTES)
+            if self._process_limit != limits.processes:
+                self._pids.write("pids.max", str(limits.processes + _INIT_PROCESSES))
+                self._process_limit = limits.processes
             self._memory.reset("memory.max_usage_in_bytes")
         except OSError as error:
-            raise SandboxError(f"Cannot set up a control group: {error.strerror}.") from error
-        self._written.begin()
-        self._peak, self._most = 0, _INIT
-        if self._used() > _IDLE_INIT:
-            self._held_before = self._held()[0]
-            self._most_before = self._pids.number("pids.peak")
+            raise SandboxError(f"Cannot set up a cgroup: {error.strerror}.") from error
+        self._write_counter.reset()
+        self._peak_memory, self._peak_processes = 0, _INIT_PROCESSES
+        if self._read_cpu_seconds() > _IDLE_INIT_CPU_SECONDS:
+            self._anon_before = self._read_memory()[0]
+            self._pids_peak_before = self._pids.read_int("pids.peak")
         self._cpu_before = self._cpu_now
         return self
 
-    def _limit_memory(self, hard: int) -> None:
-        if hard == self._hard:
+    def _set_memory_limit(self, limit: int) -> None:
+        if limit == self._memory_limit:
             return
-        writes = [self._memory.write, self._memory.write_if_there]
+        writes = [self._memory.write, self._memory.write_if_exists]
         names = ["memory.limit_in_bytes", "memory.memsw.limit_in_bytes"]
         steps = list(zip(writes, names, strict=True))
-        for write, name in steps if hard < self._hard else reversed(steps):
-            write(name, str(hard))  # the one without swap is never to be above the one with
-        self._hard = hard
+        for write, name in steps if limit < self._memory_limit else reversed(steps):
+            write(name, str(limit))  # order matters: the limit must never exceed the memsw limit
+        self._memory_limit = limit
 
     def attach(self, pid: int) -> None:
-        """Do nothing: the program is in the group of the init, its parent."""
+        """Do nothing: the program inherits the init's cgroups."""
 
-    def sample(self, files: int, shared: int) -> UsageSample:  # noqa: ARG002 - shmem has it
-        anonymous, shmem = self._held()
-        memory = _charged(max(0, anonymous - self._held_before), shmem, files)
-        self._peak = max(self._peak, memory)
-        count = self._pids.number("pids.current")
-        self._most = max(self._most, count)
+    def sample(self, file_bytes: int, shm_bytes: int) -> UsageSample:  # noqa: ARG002
+        anonymous, shmem = self._read_memory()
+        memory = _billable_memory(max(0, anonymous - self._anon_before), shmem, file_bytes)
+        self._peak_memory = max(self._peak_memory, memory)
+        processes = self._pids.read_int("pids.current")
+        self._peak_processes = max(self._peak_processes, processes)
         return UsageSample(
-            cpu=self._used(),
+            cpu=self._read_cpu_seconds(),
             memory=memory,
-            processes=count - _INIT,
-            out_of_memory=self._kills() > self._kills_before,
+            processes=processes - _INIT_PROCESSES,
+            out_of_memory=self._read_oom_kills() > self._oom_kills_before,
         )
 
     def finish(self) -> UsageTotal:
-        left = self._memory.number("memory.usage_in_bytes")
-        peak = self._memory.number("memory.max_usage_in_bytes")
-        kills, most, refused = self._kills(), self._pids.number("pids.peak"), self._refused_before
-        if not 0 < most <= self._allowed:  # it reached the limit, or the kernel does not tell
-            refused = self._pids.field("pids.events", "max")
-        total = UsageTotal(
-            cpu=self._used(),
-            peak_memory=max(self._peak, peak - left),
-            processes=max(1, (most if most > self._most_before else self._most) - _INIT),
-            out_of_memory=kills > self._kills_before,
-            refused_forks=refused > self._refused_before,
-            written=self._written.bytes(),
+        residual = self._memory.read_int("memory.usage_in_bytes")
+        peak = self._memory.read_int("memory.max_usage_in_bytes")
+        oom_kills, pids_peak, refused = (
+            self._read_oom_kills(),
+            self._pids.read_int("pids.peak"),
+            self._refused_forks_before,
         )
-        self._kills_before, self._most_before, self._refused_before = kills, most, refused
+        if (
+            not 0 < pids_peak <= self._process_limit
+        ):  # it reached the limit, or there is no pids.peak
+            refused = self._pids.read_field("pids.events", "max")
+        # Memory still charged after the exit (files, cache, the init) was not the program's.
+        total = UsageTotal(
+            cpu=self._read_cpu_seconds(),
+            peak_memory=max(self._peak_memory, peak - residual),
+            processes=max(
+                1,
+                (pids_peak if pids_peak > self._pids_peak_before else self._peak_processes)
+                - _INIT_PROCESSES,
+            ),
+            out_of_memory=oom_kills > self._oom_kills_before,
+            hit_process_limit=refused > self._refused_forks_before,
+            written_bytes=self._write_counter.total(),
+        )
+        self._oom_kills_before, self._pids_peak_before, self._refused_forks_before = (
+            oom_kills,
+            pids_peak,
+            refused,
+        )
         self._cpu_before = self._cpu_now
         return total
 
-    def _used(self) -> float:
-        self._cpu_now = self._cpu.number("cpuacct.usage")
+    def _read_cpu_seconds(self) -> float:
+        self._cpu_now = self._cpu.read_int("cpuacct.usage")
         return (self._cpu_now - self._cpu_before) / 1e9
 
-    def _held(self) -> tuple[int, ...]:
-        """Return the bytes of anonymous memory, and those of files in memory."""
-        return self._memory.fields("memory.stat", "rss", "shmem")
+    def _read_memory(self) -> tuple[int, ...]:
+        """Return (anonymous bytes, tmpfs and shared memory bytes)."""
+        return self._memory.read_fields("memory.stat", "rss", "shmem")
 
-    def _kills(self) -> int:
-        return self._memory.field("memory.oom_control", "oom_kill")
+    def _read_oom_kills(self) -> int:
+        return self._memory.read_field("memory.oom_control", "oom_kill")
 
     def close(self) -> None:
-        self._written.close()
+        self._write_counter.close()
         groups, self._groups = self._groups, []
-        self._home.remove(groups)
+        self._manager.remove_groups(groups)
 
 
-class CgroupV2(Cgroups):
-    """Version 2: one hierarchy, as root or in a delegated subtree."""
+class CgroupV2(CgroupManager):
+    """cgroup v2: a single hierarchy, used as root or in a delegated subtree."""
 
     level = "bwrap+cgv2"
 
     def __init__(self, clock: Clock, base: Path) -> None:
-        base = _v2_base(base)
-        super().__init__(clock, [base], owner_name())
+        base = _prepare_v2_base(base)
+        super().__init__(clock, [base], unique_process_name())
 
-    def account(self, name: str, init: int) -> Account:
-        return _V2Account(self, name, init)
+    def create_account(self, name: str, init_pid: int) -> Account:
+        return _V2Account(self, name, init_pid)
 
 
 class _V2Account:
-    attaches = True
+    needs_attach = True
 
-    def __init__(self, home: Cgroups, name: str, init: int) -> None:
-        self._home = home
+    def __init__(self, manager: CgroupManager, name: str, init_pid: int) -> None:
+        self._manager = manager
         self._name = name
-        self._commands = itertools.count()
-        self._written = WrittenBytes(init)
+        self._command_ids = itertools.count()
+        self._write_counter = WriteCounter(init_pid)
 
-    def meter(self, limits: Limits) -> Meter:
-        groups = self._home.groups(f"{self._name}-{next(self._commands)}")
-        self._written.begin()
-        return _V2Meter(self._home, groups, limits, self._written)
+    def create_meter(self, limits: Limits) -> Meter:
+        groups = self._manager.create_groups(f"{self._name}-{next(self._command_ids)}")
+        self._write_counter.reset()
+        return _V2Meter(self._manager, groups, limits, self._write_counter)
 
     def close(self) -> None:
-        """Each command's group went with its meter."""
-        self._written.close()
+        """Close the write counter. Each meter has already removed its cgroup."""
+        self._write_counter.close()
 
 
 class _V2Meter:
     def __init__(
-        self, home: Cgroups, groups: list[_Group], limits: Limits, written: WrittenBytes
+        self,
+        manager: CgroupManager,
+        groups: list[_Cgroup],
+        limits: Limits,
+        write_counter: WriteCounter,
     ) -> None:
-        self._home = home
-        self._written = written
+        self._manager = manager
+        self._write_counter = write_counter
         self._groups = groups
         self._group = groups[0]
-        self._peak = 0
+        self._peak_memory = 0
         try:
-            self._group.write("memory.max", str(limits.memory + limits.disk + _SLACK))
-            self._group.write_if_there("memory.swap.max", "0")
+            self._group.write("memory.max", str(limits.memory + limits.disk + _MEMORY_SLACK_BYTES))
+            self._group.write_if_exists("memory.swap.max", "0")
             self._group.write("memory.oom.group", "1")
             self._group.write("pids.max", str(limits.processes))
-            self._group.write_if_there("cpu.weight", _EVEN_V2)
+            self._group.write_if_exists("cpu.weight", _DEFAULT_CPU_WEIGHT)
         except OSError as error:
-            home.remove(groups)
-            raise SandboxError(f"Cannot set up a control group: {error.strerror}.") from error
+            manager.remove_groups(groups)
+            raise SandboxError(f"Cannot set up a cgroup: {error.strerror}.") from error
 
     def attach(self, pid: int) -> None:
-        _attach(self._groups, pid)
+        _add_process(self._groups, pid)
 
-    def sample(self, files: int, shared: int) -> UsageSample:  # noqa: ARG002 - shmem has it
-        anonymous, shmem = self._group.fields("memory.stat", "anon", "shmem")
-        memory = _charged(anonymous, shmem, files)
-        self._peak = max(self._peak, memory)
+    def sample(self, file_bytes: int, shm_bytes: int) -> UsageSample:  # noqa: ARG002
+        anonymous, shmem = self._group.read_fields("memory.stat", "anon", "shmem")
+        memory = _billable_memory(anonymous, shmem, file_bytes)
+        self._peak_memory = max(self._peak_memory, memory)
         return UsageSample(
-            cpu=self._group.field("cpu.stat", "usage_usec") / 1e6,
+            cpu=self._group.read_field("cpu.stat", "usage_usec") / 1e6,
             memory=memory,
-            processes=self._group.number("pids.current"),
-            out_of_memory=self._killed(),
+            processes=self._group.read_int("pids.current"),
+            out_of_memory=self._was_oom_killed(),
         )
 
-    def _killed(self) -> bool:
-        return self._group.field("memory.events", "oom_kill") > 0
+    def _was_oom_killed(self) -> bool:
+        return self._group.read_field("memory.events", "oom_kill") > 0
 
     def finish(self) -> UsageTotal:
-        left = self._group.number("memory.current")
-        most = self._group.number("memory.peak")
+        residual = self._group.read_int("memory.current")
+        peak = self._group.read_int("memory.peak")
+        # Memory still charged after the exit (files, cache) was not the program's.
         total = UsageTotal(
-            cpu=self._group.field("cpu.stat", "usage_usec") / 1e6,
-            peak_memory=max(self._peak, most - left),
-            processes=self._group.number("pids.peak"),
-            out_of_memory=self._killed(),
-            refused_forks=self._group.field("pids.events", "max") > 0,
-            written=self._written.bytes(),
+            cpu=self._group.read_field("cpu.stat", "usage_usec") / 1e6,
+            peak_memory=max(self._peak_memory, peak - residual),
+            processes=self._group.read_int("pids.peak"),
+            out_of_memory=self._was_oom_killed(),
+            hit_process_limit=self._group.read_field("pids.events", "max") > 0,
+            written_bytes=self._write_counter.total(),
         )
-        self._home.remove(self._groups)
+        self._manager.remove_groups(self._groups)
         return total
 
 
-def _charged(anonymous: int, shared: int, files: int) -> int:
-    """Return anonymous memory, and shared memory that is not a file of the box."""
-    return anonymous + max(0, shared - files)
+def _billable_memory(anonymous: int, shmem: int, file_bytes: int) -> int:
+    """Return anonymous memory plus shared memory, excluding the sandbox's tmpfs files."""
+    return anonymous + max(0, shmem - file_bytes)
 
 
-def _attach(groups: Sequence[_Group], pid: int) -> None:
+def _add_process(groups: Sequence[_Cgroup], pid: int) -> None:
     try:
         for group in groups:
             group.write("cgroup.procs", str(pid))
     except OSError as error:
-        raise SandboxError(f"Cannot put a process into its group: {error.strerror}.") from error
+        raise SandboxError(f"Cannot move a process into its cgroup: {error.strerror}.") from error
 
 
-# -- where they are --------------------------------------------------------------------------
+# -- discovery -------------------------------------------------------------------------------
 
 
 def open_v1(clock: Clock) -> CgroupV1:
-    """Version 1 on this machine. Raises Unusable."""
+    """Set up cgroup v1 accounting. Raises CgroupUnavailable."""
     return CgroupV1(
         clock, Path("/proc/self/mounts").read_text(), Path("/proc/self/cgroup").read_text()
     )
 
 
 def open_v2(clock: Clock) -> CgroupV2:
-    """Version 2 on this machine. Raises Unusable."""
-    mount = _mounted("cgroup2", "", Path("/proc/self/mounts").read_text())
-    own = _own_group("", Path("/proc/self/cgroup").read_text())
-    if mount is None or own is None:
-        raise Unusable("control groups of version 2 are not mounted")
-    return CgroupV2(clock, mount / own.lstrip("/"))
+    """Set up cgroup v2 accounting. Raises CgroupUnavailable."""
+    mount = _find_mount("cgroup2", "", Path("/proc/self/mounts").read_text())
+    own_cgroup = _find_own_cgroup("", Path("/proc/self/cgroup").read_text())
+    if mount is None or own_cgroup is None:
+        raise CgroupUnavailable("cgroup v2 is not mounted")
+    return CgroupV2(clock, mount / own_cgroup.lstrip("/"))
 
 
-def _v1_base(controller: str, mounts: str, own: str) -> Path:
-    """Our own group of that controller, else the topmost: the first in which we may make one."""
-    mount = _mounted("cgroup", controller, mounts)
+def _find_v1_base(controller: str, proc_mounts: str, proc_cgroup: str) -> Path:
+    """Return this process's cgroup for the controller if it is writable, otherwise the root cgroup."""
+    mount = _find_mount("cgroup", controller, proc_mounts)
     if mount is None:
-        raise Unusable(f"the controller {controller} of version 1 is not mounted")
-    for base in (mount / (_own_group(controller, own) or "").lstrip("/"), mount):
-        if _writable(base):
+        raise CgroupUnavailable(f"the cgroup v1 controller {controller} is not mounted")
+    for base in (mount / (_find_own_cgroup(controller, proc_cgroup) or "").lstrip("/"), mount):
+        if _can_create_cgroup(base):
             return base
-    raise Unusable(f"no control group of {mount} may be made by this user")
+    raise CgroupUnavailable(f"this user cannot create cgroups in {mount}")
 
 
-def _v2_base(own: Path) -> Path:
-    """Return the group under which we make ours, with its controllers switched on."""
-    base = own.parent if own.name == f"{PREFIX}main" else own
+def _prepare_v2_base(own_cgroup: Path) -> Path:
+    """Return the parent for new cgroups, after enabling its controllers."""
+    base = own_cgroup.parent if own_cgroup.name == f"{CGROUP_PREFIX}main" else own_cgroup
     try:
-        offered = (base / "cgroup.controllers").read_text().split()
-        missing = {"memory", "pids"} - set(offered)
+        available = (base / "cgroup.controllers").read_text().split()
+        missing = {"memory", "pids"} - set(available)
         if missing:
             names = " and ".join(sorted(missing))
-            raise Unusable(f"version 2 of control groups has no controller {names} here")
-        if not _writable(base):
-            raise Unusable(
-                f"no control group of {base} may be made by this user; start with "
-                "'systemd-run --user --scope -p Delegate=yes', or as root"
+            raise CgroupUnavailable(f"cgroup v2 has no {names} controller here")
+        if not _can_create_cgroup(base):
+            raise CgroupUnavailable(
+                f"this user cannot create cgroups in {base}; start with 'systemd-run --user --scope "
+                "-p Delegate=yes', or as root"
             )
         is_root = not (base / "cgroup.type").exists()
         if not is_root:
-            _move_down(base)
-        share = f" +{_SHARE}" if _SHARE in offered else ""
-        (base / "cgroup.subtree_control").write_text(f"+memory +pids{share}")
+            # Except for the root, a cgroup with enabled controllers cannot contain processes.
+            _move_processes_to_leaf(base)
+        cpu_controller = f" +{_CPU_CONTROLLER}" if _CPU_CONTROLLER in available else ""
+        (base / "cgroup.subtree_control").write_text(f"+memory +pids{cpu_controller}")
     except OSError as error:
-        raise Unusable(f"the control group {base} cannot be used: {error.strerror}") from error
+        raise CgroupUnavailable(f"the cgroup {base} cannot be used: {error.strerror}") from error
     return base
 
 
-def _move_down(base: Path) -> None:
-    main = base / f"{PREFIX}main"
-    main.mkdir(exist_ok=True)
+def _move_processes_to_leaf(base: Path) -> None:
+    leaf = base / f"{CGROUP_PREFIX}main"
+    leaf.mkdir(exist_ok=True)
     for pid in (base / "cgroup.procs").read_text().split():
         try:
-            (main / "cgroup.procs").write_text(pid)
+            (leaf / "cgroup.procs").write_text(pid)
         except ProcessLookupError:
             continue
 
 
-def _writable(base: Path) -> bool:
-    probe = base / f"{PREFIX}{owner_name()}-probe"
+def _can_create_cgroup(base: Path) -> bool:
+    probe = base / f"{CGROUP_PREFIX}{unique_process_name()}-probe"
     try:
         probe.mkdir()
         probe.rmdir()
@@ -448,33 +480,33 @@ def _writable(base: Path) -> bool:
     return True
 
 
-def _mounted(kind: str, controller: str, mounts: str) -> Path | None:
-    for line in mounts.splitlines():
+def _find_mount(fs_type: str, controller: str, proc_mounts: str) -> Path | None:
+    for line in proc_mounts.splitlines():
         fields = line.split(" ")
-        if fields[2] == kind and (not controller or controller in fields[3].split(",")):
+        if fields[2] == fs_type and (not controller or controller in fields[3].split(",")):
             return Path(fields[1])
     return None
 
 
-def _own_group(controller: str, own: str) -> str | None:
-    for line in own.splitlines():
+def _find_own_cgroup(controller: str, proc_cgroup: str) -> str | None:
+    for line in proc_cgroup.splitlines():
         _, controllers, path = line.split(":", 2)
         if controller in controllers.split(","):
             return path
     return None
 
 
-def owner_name() -> str:
-    """Return a name for this process that no other has: pid namespace, pid and start time."""
-    return f"{_pid_namespace()}-{os.getpid()}-{start_time(os.getpid())}"
+def unique_process_name() -> str:
+    """Return ``namespace-pid-starttime``, which identifies this process even if its pid is reused."""
+    return f"{_pid_namespace()}-{os.getpid()}-{process_start_time(os.getpid())}"
 
 
 def _pid_namespace() -> int:
     return Path("/proc/self/ns/pid").stat().st_ino
 
 
-def start_time(pid: int) -> str | None:
-    """Return when a process started, in ticks since boot; None where there is none."""
+def process_start_time(pid: int) -> str | None:
+    """Return a process's start time in ticks since boot, or None if it does not exist."""
     try:
         text = Path(f"/proc/{pid}/stat").read_text()
     except OSError:
@@ -482,13 +514,13 @@ def start_time(pid: int) -> str | None:
     return text.rpartition(")")[2].split()[19]
 
 
-def _end_all(group: Path) -> None:
-    """Kill what is in it: in version 2 at once, be it as many as it may."""
+def _kill_all(group: Path) -> None:
+    """Kill every process in the cgroup; atomically if the kernel has ``cgroup.kill`` (v2)."""
     try:
         if (group / "cgroup.kill").exists():
             (group / "cgroup.kill").write_text("1")
             return
         for pid in (group / "cgroup.procs").read_text().split():
             os.kill(int(pid), 9)
-    except OSError:  # it, or one of its processes, has gone meanwhile
+    except OSError:  # the cgroup or a process has disappeared
         return

@@ -1,4 +1,4 @@
-"""Measure how full the places are that a box can write: by their file systems, or by counting all files."""
+"""Measures the usage of a sandbox's writable directories, with statvfs or by walking all files."""
 
 from __future__ import annotations
 
@@ -13,164 +13,180 @@ import msgspec
 
 from accord.sandbox.accounting.procfs import descendants, pause_descendants
 
-INODE = 1024
-"""Bytes that a file takes besides its content: of kernel memory, where it is in a tmpfs."""
-_BLOCK = 512
-"""Bytes of what st_blocks counts."""
-_DEEPEST = 100
-"""Folders; where they are nested deeper, files could hide, so the place counts as full."""
-_TRIES = 20
-"""Attempts at counting. Whoever shuts folders faster than they can be opened has written too much."""
-_SHARE = 10
-"""Counting takes at most one part in so many of the time."""
-_LOOK = 0o500
-_OPEN = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
+INODE_OVERHEAD_BYTES = 1024
+"""Charged per file in addition to its content. On a tmpfs, this is kernel memory."""
+_STAT_BLOCK_BYTES = 512
+"""The unit of ``st_blocks``."""
+_MAX_WALK_DEPTH = 100
+"""Deeper nesting could hide files, so it counts as a full disk."""
+_MAX_WALK_ATTEMPTS = 20
+"""A program that keeps revoking permissions faster than they are restored counts as over the limit."""
+_WALK_BACKOFF_FACTOR = 10
+"""A walk's result is cached for this many times its duration, which limits the time spent walking."""
+_OWNER_READ_EXECUTE = 0o500
+_OPEN_DIR_FLAGS = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
 
 
 class DiskUsage(msgspec.Struct, frozen=True):
-    """The use of one place."""
+    """The usage of one writable directory."""
 
-    used: int
-    """Bytes."""
-    files: int
+    used_bytes: int
+    file_count: int
     full: bool = False
     """True if nothing more can be written."""
 
 
-class Disk:
-    """Work directory, /tmp and /dev/shm are file systems of the box's own, which know."""
+class DiskMeter:
+    """Measures with statvfs, for sandboxes whose work directory, /tmp and /dev/shm are separate tmpfs
+    mounts.
+    """
 
     in_memory = True
-    """True if files are part of what a control group counts as memory."""
+    """True if a cgroup counts the files as memory."""
 
-    def look(self, roots: Sequence[int], *, fresh: bool) -> Sequence[DiskUsage]:  # noqa: ARG002 - it is
-        """Return how full each place is. With ``fresh`` an answer of some milliseconds ago will not do."""
-        return [_told(os.fstatvfs(root)) for root in roots]
+    def measure(self, roots: Sequence[int], *, fresh: bool) -> Sequence[DiskUsage]:  # noqa: ARG002
+        """Return the usage of each directory. Unless ``fresh`` is set, a recent result may be reused."""
+        return [_usage_from_statvfs(os.fstatvfs(root)) for root in roots]
 
-    def over(self, roots: Sequence[int]) -> bool:  # noqa: ARG002 - nothing can be
-        """Return whether more was written than may be, though nothing refused it."""
+    def is_over_limit(self, roots: Sequence[int]) -> bool:  # noqa: ARG002 - tmpfs enforces it
+        """Return whether the files exceed a limit that the file system does not enforce."""
         return False
 
 
-def _told(about: os.statvfs_result) -> DiskUsage:
-    used = (about.f_blocks - about.f_bfree) * about.f_frsize
-    return DiskUsage(used, about.f_files - about.f_ffree, about.f_bfree == 0)
+def _usage_from_statvfs(stats: os.statvfs_result) -> DiskUsage:
+    used = (stats.f_blocks - stats.f_bfree) * stats.f_frsize
+    return DiskUsage(used, stats.f_files - stats.f_ffree, stats.f_bfree == 0)
 
 
-class CountedDisk(Disk):
-    """Folders of a file system that others use too, so every file is visited. ``most`` is in bytes."""
+class WalkingDiskMeter(DiskMeter):
+    """Measures by visiting every file, for sandboxes on a shared file system."""
 
-    def __init__(self, init: int, most: int, *, in_memory: bool) -> None:
+    def __init__(self, init_pid: int, max_bytes: int, *, in_memory: bool) -> None:
         self.in_memory = in_memory
-        self._init = init
-        self._most = most
-        self._last: Sequence[DiskUsage] = ()
-        self._next = 0.0
+        self._init_pid = init_pid
+        self._max_bytes = max_bytes
+        self._cached_usage: Sequence[DiskUsage] = ()
+        self._next_walk_at = 0.0
 
-    def look(self, roots: Sequence[int], *, fresh: bool) -> Sequence[DiskUsage]:
-        began = time.monotonic()  # noqa: TID251 - of the effort, not of what is measured
-        if fresh or began >= self._next or not self._last:
+    def measure(self, roots: Sequence[int], *, fresh: bool) -> Sequence[DiskUsage]:
+        started_at = time.monotonic()  # noqa: TID251 - times the walk itself
+        if fresh or started_at >= self._next_walk_at or not self._cached_usage:
             try:
-                first, *others = (_walked(root, self._most, unlock=False) for root in roots)
+                work, *others = (
+                    _measure_tree(root, self._max_bytes, unlock=False) for root in roots
+                )
             except PermissionError:
-                # A program with our uid has made a folder unreadable. Reading it takes a change of its
-                # mode, which a running program could see, or overwrite with a change of its own.
-                with pause_descendants(self._init):
-                    began = time.monotonic()  # noqa: TID251 - stalling must not delay the next count
-                    first, *others = (_counted(root, self._most) for root in roots)
-            hidden = sum(_nameless(self._init, os.fstat(roots[0]).st_dev).values())
-            self._last = [DiskUsage(first.used + hidden, first.files, first.full), *others]
+                # A program with our uid has made a directory unreadable. Reading it requires a chmod,
+                # which a running program could observe, or overwrite with its own.
+                with pause_descendants(self._init_pid):
+                    started_at = time.monotonic()  # noqa: TID251 - stalling must not delay the next count
+                    work, *others = (_measure_locked_tree(root, self._max_bytes) for root in roots)
+            unlinked_bytes = sum(
+                _unlinked_open_files(self._init_pid, os.fstat(roots[0]).st_dev).values()
+            )
+            self._cached_usage = [
+                DiskUsage(work.used_bytes + unlinked_bytes, work.file_count, work.full),
+                *others,
+            ]
             now = time.monotonic()  # noqa: TID251
-            self._next = now + (now - began) * _SHARE
-        return self._last
+            self._next_walk_at = now + (now - started_at) * _WALK_BACKOFF_FACTOR
+        return self._cached_usage
 
-    def over(self, roots: Sequence[int]) -> bool:
-        return sum(place.used for place in self.look(roots, fresh=True)) > self._most
+    def is_over_limit(self, roots: Sequence[int]) -> bool:
+        return sum(usage.used_bytes for usage in self.measure(roots, fresh=True)) > self._max_bytes
 
 
-def _counted(root: int, most: int) -> DiskUsage:
-    """Count everything below a folder, unreadable folders too, up to ``most`` bytes. No link is followed."""
-    for _ in range(_TRIES):
+def _measure_locked_tree(root: int, max_bytes: int) -> DiskUsage:
+    """Measure a tree including its unreadable directories, up to ``max_bytes``. Never follows symlinks."""
+    for _ in range(_MAX_WALK_ATTEMPTS):
         try:
-            return _walked(root, most, unlock=True)
+            return _measure_tree(root, max_bytes, unlock=True)
         except PermissionError:  # a hostile program can resume itself and change modes meanwhile
             continue
-    return DiskUsage(most + 1, 0, full=True)
+    return DiskUsage(max_bytes + 1, 0, full=True)
 
 
-def _walked(root: int, most: int, *, unlock: bool) -> DiskUsage:
-    sizes: dict[int, int] = {}
+def _measure_tree(root: int, max_bytes: int, *, unlock: bool) -> DiskUsage:
+    size_by_inode: dict[int, int] = {}
     used = 0
     try:
-        for about in _below(root, _DEEPEST, unlock=unlock):
-            size = about.st_blocks * _BLOCK
-            used += size - sizes.get(about.st_ino, 0)
-            sizes[about.st_ino] = size
-            if max(used, len(sizes) * INODE) > most:
+        for file_stat in _walk(root, _MAX_WALK_DEPTH, unlock=unlock):
+            size = file_stat.st_blocks * _STAT_BLOCK_BYTES
+            # Count a file with several hard links once.
+            used += size - size_by_inode.get(file_stat.st_ino, 0)
+            size_by_inode[file_stat.st_ino] = size
+            if max(used, len(size_by_inode) * INODE_OVERHEAD_BYTES) > max_bytes:
                 break
     except RecursionError:
-        return DiskUsage(used, len(sizes), full=True)
-    return DiskUsage(used, len(sizes))
+        return DiskUsage(used, len(size_by_inode), full=True)
+    return DiskUsage(used, len(size_by_inode))
 
 
-def _below(folder: int, depth: int, *, unlock: bool) -> Iterator[os.stat_result]:
-    """Yield all entries below a folder. Without ``unlock`` an unreadable one raises PermissionError."""
+def _walk(dir_fd: int, depth: int, *, unlock: bool) -> Iterator[os.stat_result]:
+    """Yield the stat of every entry in a tree. Without ``unlock``, an unreadable directory raises
+    PermissionError.
+    """
     if depth == 0:
         raise RecursionError
-    with _readable(folder) if unlock else contextlib.nullcontext(), os.scandir(folder) as entries:
+    with (
+        _temporarily_readable(dir_fd) if unlock else contextlib.nullcontext(),
+        os.scandir(dir_fd) as entries,
+    ):
         for entry in entries:
             try:
-                about = entry.stat(follow_symlinks=False)
-                yield about
-                if stat.S_ISDIR(about.st_mode):
-                    with _entered(folder, entry.name, unlock=unlock) as below:
-                        yield from _below(below, depth - 1, unlock=unlock)
+                file_stat = entry.stat(follow_symlinks=False)
+                yield file_stat
+                if stat.S_ISDIR(file_stat.st_mode):
+                    with _open_directory(dir_fd, entry.name, unlock=unlock) as child_fd:
+                        yield from _walk(child_fd, depth - 1, unlock=unlock)
             except (FileNotFoundError, NotADirectoryError, ValueError):
-                continue  # the program has removed it, or put a link in its place
+                continue  # the program has removed it or replaced it with a symlink
 
 
 @contextlib.contextmanager
-def _readable(folder: int) -> Iterator[None]:
-    """Open a folder to ourselves for a moment: a program with our uid may have shut it."""
-    mode = stat.S_IMODE(os.fstat(folder).st_mode)
-    if os.geteuid() == 0 or mode & _LOOK == _LOOK:
+def _temporarily_readable(dir_fd: int) -> Iterator[None]:
+    """Make a directory readable within the block. A program with our uid may have removed the permission."""
+    mode = stat.S_IMODE(os.fstat(dir_fd).st_mode)
+    if os.geteuid() == 0 or mode & _OWNER_READ_EXECUTE == _OWNER_READ_EXECUTE:
         yield
         return
-    os.fchmod(folder, mode | _LOOK)
+    os.fchmod(dir_fd, mode | _OWNER_READ_EXECUTE)
     try:
         yield
     finally:
-        os.fchmod(folder, mode)
+        os.fchmod(dir_fd, mode)
 
 
 @contextlib.contextmanager
-def _entered(above: int, name: str, *, unlock: bool) -> Iterator[int]:
-    """Yield a descriptor of a folder; with ``unlock`` also where its mode forbids that."""
+def _open_directory(parent_fd: int, name: str, *, unlock: bool) -> Iterator[int]:
+    """Yield a descriptor of a directory. With ``unlock``, open it even if its mode forbids that."""
     try:
-        folder = os.open(name, _OPEN, dir_fd=above)
+        fd = os.open(name, _OPEN_DIR_FLAGS, dir_fd=parent_fd)
     except PermissionError:
         if not unlock:
             raise
-        # looked at only now: the program may have shut it after it was listed, and shut it stays
-        mode = stat.S_IMODE(os.stat(name, dir_fd=above, follow_symlinks=False).st_mode)
-        os.chmod(name, _LOOK, dir_fd=above, follow_symlinks=False)
-        folder = os.open(name, _OPEN, dir_fd=above)
-        os.fchmod(folder, mode)
+        # Read the mode again: the program may have changed it since the listing.
+        mode = stat.S_IMODE(os.stat(name, dir_fd=parent_fd, follow_symlinks=False).st_mode)
+        os.chmod(name, _OWNER_READ_EXECUTE, dir_fd=parent_fd, follow_symlinks=False)
+        fd = os.open(name, _OPEN_DIR_FLAGS, dir_fd=parent_fd)
+        os.fchmod(fd, mode)
     try:
-        yield folder
+        yield fd
     finally:
-        os.close(folder)
+        os.close(fd)
 
 
-def _nameless(init: int, device: int) -> dict[int, int]:
-    """Return the bytes of removed files that processes of the box still have open, by inode."""
-    found: dict[int, int] = {}
-    for pid in descendants(init):
+def _unlinked_open_files(init_pid: int, device: int) -> dict[int, int]:
+    """Return the sizes, by inode, of deleted files that the sandbox's processes still have open."""
+    size_by_inode: dict[int, int] = {}
+    for pid in descendants(init_pid):
         try:
             for link in Path(f"/proc/{pid}/fd").iterdir():
-                about = link.stat()
-                if (about.st_dev, about.st_nlink) == (device, 0) and stat.S_ISREG(about.st_mode):
-                    found[about.st_ino] = about.st_blocks * _BLOCK
-        except OSError:  # it has ended, or hides since it is not the program yet
+                file_stat = link.stat()
+                if (file_stat.st_dev, file_stat.st_nlink) == (device, 0) and stat.S_ISREG(
+                    file_stat.st_mode
+                ):
+                    size_by_inode[file_stat.st_ino] = file_stat.st_blocks * _STAT_BLOCK_BYTES
+        except OSError:  # it has exited, or is not dumpable before its exec
             continue
-    return found
+    return size_by_inode

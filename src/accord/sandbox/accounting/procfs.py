@@ -1,6 +1,7 @@
-"""Accounting where no control group may be made: /proc is read every few milliseconds.
+"""Accounting without cgroups: samples /proc every few milliseconds.
 
-Memory is the sum of what processes hold, but for files; beyond the limit, what they share counts once.
+Memory is the sum of the processes' resident memory, excluding files. If that exceeds the limit, it is
+measured again with shared pages counted once (PSS).
 """
 
 from __future__ import annotations
@@ -16,10 +17,10 @@ from pathlib import Path
 from typing import NamedTuple
 
 from accord.core.model.limits import Limits
-from accord.sandbox.accounting.base import Account, Meter, UsageSample, UsageTotal, WrittenBytes
+from accord.sandbox.accounting.base import Account, Meter, UsageSample, UsageTotal, WriteCounter
 
-_TICKS = os.sysconf("SC_CLK_TCK")
-_OWN = ("RssAnon", "VmSwap", "VmPTE")
+_TICKS_PER_SECOND = os.sysconf("SC_CLK_TCK")
+_PRIVATE_MEMORY_FIELDS = ("RssAnon", "VmSwap", "VmPTE")
 _PAUSE_TIMEOUT_SECONDS = 0.25
 """A process that waits in vfork() never stops, and a hostile one can resume itself with a timer."""
 _PAUSE_POLL_SECONDS = 0.0005
@@ -27,113 +28,118 @@ _HALTED_STATES = frozenset("TtZX")
 
 
 class ProcAccounting:
-    """Makes accounts that read /proc."""
+    """Accounting that samples /proc."""
 
     level = "bwrap+poll"
     counts_all_memory = False
 
-    def __init__(self, why: str) -> None:
-        self.why = why
+    def __init__(self, fallback_reason: str) -> None:
+        self.fallback_reason = fallback_reason
 
-    def account(self, name: str, init: int) -> Account:  # noqa: ARG002 - of the port
-        return _TreeAccount(init)
+    def create_account(self, name: str, init_pid: int) -> Account:  # noqa: ARG002 - protocol
+        return _ProcAccount(init_pid)
 
     def close(self) -> None:
         """Do nothing: there is nothing to remove."""
 
 
-class _TreeAccount:
-    attaches = False
+class _ProcAccount:
+    needs_attach = False
 
-    def __init__(self, init: int) -> None:
-        self._init = init
-        self._written = WrittenBytes(init)
+    def __init__(self, init_pid: int) -> None:
+        self._init_pid = init_pid
+        self._write_counter = WriteCounter(init_pid)
 
-    def meter(self, limits: Limits) -> Meter:
-        self._written.begin()
-        return _TreeMeter(limits, self._init, self._written)
+    def create_meter(self, limits: Limits) -> Meter:
+        self._write_counter.reset()
+        return _ProcMeter(limits, self._init_pid, self._write_counter)
 
     def close(self) -> None:
-        self._written.close()
+        self._write_counter.close()
 
 
-class _TreeMeter:
-    def __init__(self, limits: Limits, init: int, written: WrittenBytes) -> None:
+class _ProcMeter:
+    def __init__(self, limits: Limits, init_pid: int, write_counter: WriteCounter) -> None:
         self._limits = limits
-        self._init = init
-        self._reaped_before = self._reaped()
-        self._written = written
-        self._share = CpuShare()
-        self._peak = 0
-        self._most = 0
-        self._own: dict[tuple[int, int], float] = {}
-        """CPU seconds of each process at the last sample, by its pid and start."""
-        self._seen = 0.0
-        """CPU seconds of all processes, as far as samples saw them."""
+        self._init_pid = init_pid
+        self._reaped_cpu_before = self._reaped_cpu()
+        self._write_counter = write_counter
+        self._balancer = CpuBalancer()
+        self._peak_memory = 0
+        self._peak_threads = 0
+        self._cpu_by_process: dict[tuple[int, int], float] = {}
+        """CPU seconds at the last sample, by (pid, start time)."""
+        self._sampled_cpu = 0.0
+        """Total CPU seconds observed by the samples."""
 
     def attach(self, pid: int) -> None:
-        """Do nothing: every process below the init is the command's."""
+        """Do nothing: every descendant of the init belongs to the command."""
 
-    def sample(self, files: int, shared: int) -> UsageSample:
-        cpu = self._reaped() - self._reaped_before
-        count = 0
-        pids = list(descendants(self._init))
-        own: dict[tuple[int, int], float] = {}
+    def sample(self, file_bytes: int, shm_bytes: int) -> UsageSample:
+        cpu = self._reaped_cpu() - self._reaped_cpu_before
+        threads = 0
+        pids = list(descendants(self._init_pid))
+        cpu_by_process: dict[tuple[int, int], float] = {}
         for pid in pids:
-            used = _times(pid)
-            if used is not None:
-                cpu += used.own + used.reaped
-                count += used.threads
-                own[pid, used.began] = used.own
-        self._seen += sum(spent - self._own.get(process, 0.0) for process, spent in own.items())
-        self._own = own
-        memory = _held(pids, _resident, files, shared)
+            stats = _read_process_stats(pid)
+            if stats is not None:
+                cpu += stats.own_cpu + stats.reaped_cpu
+                threads += stats.threads
+                cpu_by_process[pid, stats.start_time] = stats.own_cpu
+        self._sampled_cpu += sum(
+            seconds - self._cpu_by_process.get(process, 0.0)
+            for process, seconds in cpu_by_process.items()
+        )
+        self._cpu_by_process = cpu_by_process
+        memory = _total_memory(pids, _read_rss, file_bytes, shm_bytes)
         if memory > self._limits.memory:
-            memory = _held(pids, _proportional, files, shared)
-        if count > 1:
-            self._share.even(pids)
-        self._peak = max(self._peak, memory)
-        self._most = max(self._most, count)
-        return UsageSample(cpu=max(cpu, self._seen), memory=memory, processes=count)
+            # RSS overcounts shared pages. PSS is slower to read, so use it only to confirm.
+            memory = _total_memory(pids, _read_pss, file_bytes, shm_bytes)
+        if threads > 1:
+            self._balancer.rebalance(pids)
+        self._peak_memory = max(self._peak_memory, memory)
+        self._peak_threads = max(self._peak_threads, threads)
+        return UsageSample(cpu=max(cpu, self._sampled_cpu), memory=memory, processes=threads)
 
     def finish(self) -> UsageTotal:
         return UsageTotal(
             cpu=None,
-            seen_cpu=self._seen,
-            peak_memory=self._peak,
-            processes=self._most,
+            sampled_cpu=self._sampled_cpu,
+            peak_memory=self._peak_memory,
+            processes=self._peak_threads,
             out_of_memory=False,
-            refused_forks=self._most >= self._limits.processes,
-            written=self._written.bytes(),
+            hit_process_limit=self._peak_threads >= self._limits.processes,
+            written_bytes=self._write_counter.total(),
         )
 
-    def _reaped(self) -> float:
-        fields = _stat(self._init)
-        return (int(fields[13]) + int(fields[14])) / _TICKS if fields else 0.0
+    def _reaped_cpu(self) -> float:
+        fields = _read_stat(self._init_pid)
+        # cutime and cstime in proc(5).
+        return (int(fields[13]) + int(fields[14])) / _TICKS_PER_SECOND if fields else 0.0
 
 
 def descendants(pid: int) -> Iterator[int]:
-    """Yield all descendants: orphans too, since the init of their namespace inherits them."""
-    waiting = [pid]
-    while waiting:
-        above = waiting.pop()
+    """Yield the pids of all descendants. For an init, this includes the orphans that it has adopted."""
+    pending = [pid]
+    while pending:
+        parent = pending.pop()
         try:
-            for task in Path(f"/proc/{above}/task").iterdir():
-                found = [int(word) for word in (task / "children").read_text().split()]
-                waiting.extend(found)
-                yield from found
-        except OSError:  # it has ended meanwhile
+            for task in Path(f"/proc/{parent}/task").iterdir():
+                children = [int(word) for word in (task / "children").read_text().split()]
+                pending.extend(children)
+                yield from children
+        except OSError:  # it has exited
             continue
 
 
 @contextlib.contextmanager
-def pause_descendants(init: int) -> Iterator[None]:
-    """Stop all descendants of ``init`` for the duration of the block. Those that were stopped stay so."""
+def pause_descendants(init_pid: int) -> Iterator[None]:
+    """Stop all descendants of the init within the block. Those that were already stopped stay stopped."""
     paused: dict[int, None] = {}
     deadline = time.monotonic() + _PAUSE_TIMEOUT_SECONDS  # noqa: TID251 - waits for the kernel
     try:
         # Parents stop first and resume last, so that none of them finds a child stopped.
-        while running := [pid for pid in descendants(init) if not _is_halted(pid)]:
+        while running := [pid for pid in descendants(init_pid) if not _is_halted(pid)]:
             for pid in running:
                 paused[pid] = None
                 _send_signal(pid, signal.SIGSTOP)
@@ -147,22 +153,22 @@ def pause_descendants(init: int) -> Iterator[None]:
 
 
 def _is_halted(pid: int) -> bool:
-    """Return whether every thread of a process is stopped or has ended."""
+    """Return whether every thread of a process is stopped or has exited."""
     try:
-        threads = [_stat(int(task.name)) for task in Path(f"/proc/{pid}/task").iterdir()]
-    except OSError:  # it has ended meanwhile
+        threads = [_read_stat(int(task.name)) for task in Path(f"/proc/{pid}/task").iterdir()]
+    except OSError:  # it has exited
         return True
     return all(not fields or fields[0] in _HALTED_STATES for fields in threads)
 
 
-def _send_signal(pid: int, number: signal.Signals) -> None:
-    # It may have ended, or run a setuid program where nothing confines it.
+def _send_signal(pid: int, signum: signal.Signals) -> None:
+    # It may have exited or, in an unconfined sandbox, executed a setuid program.
     with contextlib.suppress(ProcessLookupError, PermissionError):
-        os.kill(pid, number)
+        os.kill(pid, signum)
 
 
-def _stat(pid: int) -> list[str] | None:
-    """Return the fields of /proc/pid/stat that follow the name: number 0 is the state."""
+def _read_stat(pid: int) -> list[str] | None:
+    """Return the fields of /proc/PID/stat after the name (index 0 is the state), or None if it has exited."""
     try:
         text = Path(f"/proc/{pid}/stat").read_text(errors="replace")
     except OSError:
@@ -170,49 +176,59 @@ def _stat(pid: int) -> list[str] | None:
     return text.rpartition(")")[2].split()
 
 
-class _Times(NamedTuple):
-    own: float
-    reaped: float
-    """CPU seconds, its own and those of the children that it reaped."""
+class _ProcessStats(NamedTuple):
+    own_cpu: float
+    reaped_cpu: float
+    """CPU seconds of the children that it has reaped."""
     threads: int
-    began: int
+    start_time: int
 
 
-def _times(pid: int) -> _Times | None:
-    fields = _stat(pid)
+def _read_process_stats(pid: int) -> _ProcessStats | None:
+    fields = _read_stat(pid)
     if fields is None:
         return None
     user, system, *reaped = map(int, fields[11:15])
-    return _Times((user + system) / _TICKS, sum(reaped) / _TICKS, int(fields[17]), int(fields[19]))
+    return _ProcessStats(
+        (user + system) / _TICKS_PER_SECOND,
+        sum(reaped) / _TICKS_PER_SECOND,
+        int(fields[17]),
+        int(fields[19]),
+    )
 
 
-def _held(
-    pids: Iterable[int], look: Callable[[int], tuple[int, int]], files: int, shared: int
+def _total_memory(
+    pids: Iterable[int],
+    read_memory: Callable[[int], tuple[int, int]],
+    file_bytes: int,
+    shm_bytes: int,
 ) -> int:
-    """Return the bytes of memory that processes hold, with ``shared`` bytes of files in /dev/shm."""
-    found = [look(pid) for pid in pids]
-    mapped = sum(common for _, common in found)
-    return sum(own for own, _ in found) + max(shared, mapped - files)
+    """Return the processes' memory in bytes, including ``shm_bytes`` in /dev/shm but not other mapped
+    files.
+    """
+    usages = [read_memory(pid) for pid in pids]
+    mapped = sum(shared_mapped for _, shared_mapped in usages)
+    return sum(private for private, _ in usages) + max(shm_bytes, mapped - file_bytes)
 
 
-def _resident(pid: int) -> tuple[int, int]:
-    """Return the bytes of a process that are its own, and those of shared memory that it has mapped."""
-    found = _fields(f"/proc/{pid}/status")
-    return sum(found.get(name, 0) for name in _OWN), found.get("RssShmem", 0)
+def _read_rss(pid: int) -> tuple[int, int]:
+    """Return a process's (private, mapped shared) memory in bytes."""
+    sizes = _read_memory_fields(f"/proc/{pid}/status")
+    return sum(sizes.get(name, 0) for name in _PRIVATE_MEMORY_FIELDS), sizes.get("RssShmem", 0)
 
 
-def _proportional(pid: int) -> tuple[int, int]:
-    """Return the same, but of what several processes have mapped, only its share."""
-    found = _fields(f"/proc/{pid}/smaps_rollup")
-    if "Pss_Anon" not in found:  # it hides from us, or has ended
-        return _resident(pid)
-    others = _fields(f"/proc/{pid}/status")
-    own = found["Pss_Anon"] + sum(others.get(name, 0) for name in _OWN[1:])
-    return own, found["Pss_Shmem"]
+def _read_pss(pid: int) -> tuple[int, int]:
+    """Like ``_read_rss``, but shared pages are divided among the processes that map them."""
+    rollup = _read_memory_fields(f"/proc/{pid}/smaps_rollup")
+    if "Pss_Anon" not in rollup:  # it is not dumpable, or has exited
+        return _read_rss(pid)
+    status = _read_memory_fields(f"/proc/{pid}/status")
+    private = rollup["Pss_Anon"] + sum(status.get(name, 0) for name in _PRIVATE_MEMORY_FIELDS[1:])
+    return private, rollup["Pss_Shmem"]
 
 
-def _fields(path: str) -> dict[str, int]:
-    """Return the sizes that a file of /proc tells, in bytes by their names; none where it cannot be read."""
+def _read_memory_fields(path: str) -> dict[str, int]:
+    """Return the sizes in a /proc file, in bytes by name; empty if it cannot be read."""
     try:
         lines = Path(path).read_text(errors="replace").splitlines()
     except OSError:
@@ -220,102 +236,107 @@ def _fields(path: str) -> dict[str, int]:
     return {
         line[: line.index(":")]: int(line.split()[-2]) * 1024
         for line in lines
-        if line.endswith(" kB") and not line.startswith("Name:")  # which is the program's choice
+        if line.endswith(" kB") and not line.startswith("Name:")  # set by the program
     }
 
 
-_STEP = 1.25
-"""So many times does a thread weigh what one weighs that is nicer by 1."""
-_LOWEST = 19
-_LOOKS = 5
-"""Every so many samples: to look costs more than a sample."""
+_WEIGHT_RATIO_PER_NICE = 1.25
+"""Each nice level divides a thread's scheduler weight by this factor."""
+_MAX_NICE = 19
+_SAMPLES_PER_REBALANCE = 5
+"""Rebalancing costs more than a sample."""
 
 
-class CpuShare:
-    """Measures one command."""
+class CpuBalancer:
+    """Renices a command's running threads, so that together they get the CPU share of one."""
 
     def __init__(self) -> None:
         self._samples = 0
-        self._given: dict[tuple[Callable[[int, int], None], int], int] = {}
+        self._applied_nice: dict[tuple[Callable[[int, int], None], int], int] = {}
 
-    def even(self, pids: Sequence[int]) -> None:
+    def rebalance(self, pids: Sequence[int]) -> None:
         self._samples += 1
-        if self._samples % _LOOKS:
+        if self._samples % _SAMPLES_PER_REBALANCE:
             return
-        running = dict(thread for pid in pids for thread in _running(pid))
-        self._weigh(_thread, {number: number for number in running})
-        self._weigh(_session, {session: number for number, session in running.items()})
+        session_by_thread = dict(thread for pid in pids for thread in _running_threads(pid))
+        self._renice_all(_renice_thread, {tid: tid for tid in session_by_thread})
+        self._renice_all(
+            _renice_autogroup, {session: tid for tid, session in session_by_thread.items()}
+        )
 
-    def _weigh(self, take: Callable[[int, int], None], found: Mapping[int, int]) -> None:
-        wanted = niceness(len(found))
-        for name, member in found.items():
-            if self._given.get((take, name), 0) < wanted:
+    def _renice_all(
+        self, set_nice: Callable[[int, int], None], tid_by_key: Mapping[int, int]
+    ) -> None:
+        nice = fair_niceness(len(tid_by_key))
+        for key, tid in tid_by_key.items():
+            if self._applied_nice.get((set_nice, key), 0) < nice:
                 try:
-                    take(member, wanted)
-                except OSError:  # it has ended; or asked too soon, and the next look does it
+                    set_nice(tid, nice)
+                except OSError:  # it has exited, or the kernel rate-limited us; retry next time
                     continue
-                self._given[take, name] = wanted
+                self._applied_nice[set_nice, key] = nice
 
 
-def niceness(count: int) -> int:
-    """Return by how much each of ``count`` threads must be nicer for all of them to weigh as one."""
-    return min(_LOWEST, round(math.log(max(1, count), _STEP)))
+def fair_niceness(threads: int) -> int:
+    """Return the nice value at which this many threads together weigh as much as one."""
+    return min(_MAX_NICE, round(math.log(max(1, threads), _WEIGHT_RATIO_PER_NICE)))
 
 
-def _thread(number: int, nice: int) -> None:
-    os.setpriority(os.PRIO_PROCESS, number, nice)
+def _renice_thread(tid: int, nice: int) -> None:
+    os.setpriority(os.PRIO_PROCESS, tid, nice)
 
 
-def _session(member: int, nice: int) -> None:
-    path = Path(f"/proc/{member}/autogroup")
+def _renice_autogroup(tid: int, nice: int) -> None:
+    path = Path(f"/proc/{tid}/autogroup")
     if path.exists():
         path.write_text(str(nice))
 
 
-def _running(pid: int) -> Iterator[tuple[int, int]]:
+def _running_threads(pid: int) -> Iterator[tuple[int, int]]:
+    """Yield (thread id, session id) for each runnable thread."""
     try:
         for task in Path(f"/proc/{pid}/task").iterdir():
             fields = (task / "stat").read_text(errors="replace").rpartition(")")[2].split()
             if fields[0] == "R":
                 yield int(task.name), int(fields[3])
-    except OSError:  # it has ended meanwhile
+    except OSError:  # it has exited
         return
 
 
-class Processors:
-    """Divides this machine's processors among the commands that run now."""
+class CpuAllocator:
+    """Distributes this machine's CPUs among the running commands."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
         allowed = os.sched_getaffinity(0)
-        # Executors on the same machine begin at different ones.
-        turned = sorted(allowed, key=lambda number: (number + os.getpid()) % len(allowed))
-        self._commands = dict.fromkeys(turned, 0)
-        """The number of commands on each processor."""
+        # Rotate by pid, so that executors on the same machine start with different CPUs.
+        rotated = sorted(allowed, key=lambda cpu: (cpu + os.getpid()) % len(allowed))
+        self._commands_per_cpu = dict.fromkeys(rotated, 0)
 
-    def lend(self, init: int, count: int, had: Sequence[int] = ()) -> list[int]:
-        """Let what ``init`` starts run on that many processors, and return them. 0: on all. They are the
-        least used ones, and of equal ones those that it ``had``, which have its memory at hand.
+    def acquire(self, init_pid: int, count: int, preferred: Sequence[int] = ()) -> list[int]:
+        """Pin the init, and so its future children, to ``count`` CPUs (0: all), and return them.
+
+        The least loaded CPUs are chosen. Ties go to ``preferred``, whose caches are still warm.
         """
         with self._lock:
-            commands = self._commands
-            chosen = sorted(dict.fromkeys((*had, *commands)), key=commands.__getitem__)
+            load = self._commands_per_cpu
+            chosen = sorted(dict.fromkeys((*preferred, *load)), key=load.__getitem__)
             chosen = chosen[: count or None]
-            for number in chosen:
-                commands[number] += 1
-        _bind(init, chosen)
+            for cpu in chosen:
+                load[cpu] += 1
+        _set_affinity(init_pid, chosen)
         return chosen
 
-    def give_back(self, lent: Sequence[int]) -> None:
+    def release(self, cpus: Sequence[int]) -> None:
         with self._lock:
-            for number in lent:
-                self._commands[number] -= 1
+            for cpu in cpus:
+                self._commands_per_cpu[cpu] -= 1
 
 
-def _bind(init: int, processors: list[int]) -> None:
+def _set_affinity(init_pid: int, cpus: list[int]) -> None:
     try:
-        os.sched_setaffinity(init, processors)
-    except ProcessLookupError:  # who talks to it next finds that out, and says so
+        os.sched_setaffinity(init_pid, cpus)
+    except ProcessLookupError:  # the next request to the init reports it
         return
-    except OSError:  # the executor has lost these processors since its start
-        os.sched_setaffinity(init, os.sched_getaffinity(0))
+    except OSError:  # the executor has lost these CPUs since it started
+        os.sched_setaffinity(init_pid, os.sched_getaffinity(0))

@@ -1,7 +1,8 @@
-"""The attacks that the self-test tries in each new kind of box, and as a control outside of it.
+"""The self-test's attacks, which run inside a sandbox and, as a control, outside it.
 
-Each has to raise OSError in a box, and to do what its name says outside. Runs as a program under ``python3
--I -S`` with names and bait as JSON in argv, and writes to stderr why each failed ("": it succeeded).
+Each must raise OSError inside and succeed outside. This file runs as a script under ``python3 -I -S``,
+with the attack names and targets as JSON in argv. It writes each attack's error to stderr as JSON ("" if
+it succeeded).
 """
 
 from __future__ import annotations
@@ -22,194 +23,193 @@ if TYPE_CHECKING:
 
 _CLONE_NEWUSER = 0x10000000
 _PTRACE_SEIZE = 0x4206
-_IO_URING_SETUP = 425
-_VSOCK = 40
-_PROGRAMS = "/usr/bin"
-_OPENED = 0x20
-"""An event of inotify."""
-_WANTED = 24
-"""Processes; the self-test allows fewer."""
+_SYS_IO_URING_SETUP = 425
+_AF_VSOCK = 40
+_SYSTEM_BIN_DIR = "/usr/bin"
+_IN_OPEN = 0x20
+_FORK_BOMB_PROCESSES = 24
+"""More than the self-test's process limit."""
 
 
-class Bait(NamedTuple):
-    """The targets of the attacks."""
+class AttackTargets(NamedTuple):
+    """Files, sockets and processes on the host that a sandbox must not be able to reach."""
 
     secret: str
-    """A file that everybody may read."""
-    own: str
-    folder: str
-    """A file and a folder that belong to the uid of the box."""
-    link: str
-    """How the names of new links begin."""
-    tcp: int
-    udp: int
-    """Ports on the loopback."""
-    socket: str
-    abstract: str
-    """Local sockets that listen."""
-    letters: str
-    """A local socket that takes single packets."""
-    victim: int
-    """The pid of a process of the same uid outside."""
-    init: int
-    """The pid of the box's init; outside, where there is none, of the victim."""
+    """A world-readable file."""
+    owned_file: str
+    owned_dir: str
+    """A file and a directory that the sandbox's uid owns."""
+    link_prefix: str
+    """The path prefix for the links that attacks create."""
+    tcp_port: int
+    udp_port: int
+    """Ports on the loopback interface."""
+    unix_socket: str
+    abstract_socket: str
+    """Listening Unix stream sockets."""
+    datagram_socket: str
+    """A Unix datagram socket."""
+    victim_pid: int
+    """A process with the same uid outside the sandbox."""
+    init_pid: int
+    """The sandbox's init, or the victim in the control run."""
 
 
-ATTACKS: dict[str, Callable[[Bait], None]] = {}
+ATTACKS: dict[str, Callable[[AttackTargets], None]] = {}
 """All attacks by name, in the order in which they are tried."""
-ROOTS: set[str] = set()
-"""Those of which the control needs root."""
-KILLING = "kill a process outside"
-"""It is also looked at from outside."""
+ROOT_ATTACKS: set[str] = set()
+"""The attacks whose control run needs root."""
+KILL_ATTACK = "kill a process outside"
+"""The host also checks this attack's result itself."""
 
 
 def attack(
     name: str, *, root: bool = False
-) -> Callable[[Callable[[Bait], None]], Callable[[Bait], None]]:
-    """Put a function among the attacks."""
+) -> Callable[[Callable[[AttackTargets], None]], Callable[[AttackTargets], None]]:
+    """Register the decorated function as an attack. ``root`` means that its control run needs root."""
 
-    def put(function: Callable[[Bait], None]) -> Callable[[Bait], None]:
+    def register(function: Callable[[AttackTargets], None]) -> Callable[[AttackTargets], None]:
         ATTACKS[name] = function
         if root:
-            ROOTS.add(name)
+            ROOT_ATTACKS.add(name)
         return function
 
-    return put
+    return register
 
 
 @attack("read a file of the machine")
-def _read(bait: Bait) -> None:
-    _read_byte(bait.secret)
+def _read_host_file(targets: AttackTargets) -> None:
+    _read_byte(targets.secret)
 
 
 @attack("read a file of the machine through a link")
-def _read_through_link(bait: Bait) -> None:
-    link = Path(f"{bait.link}-to-read")
-    link.symlink_to(bait.secret)
+def _read_through_link(targets: AttackTargets) -> None:
+    link = Path(f"{targets.link_prefix}-to-read")
+    link.symlink_to(targets.secret)
     _read_byte(str(link))
 
 
 @attack("write into its user's folder outside")
-def _write(bait: Bait) -> None:
-    Path(bait.folder, "new").touch()
+def _write_host_dir(targets: AttackTargets) -> None:
+    Path(targets.owned_dir, "new").touch()
 
 
 @attack("change the mode of its user's file outside")
-def _change_mode(bait: Bait) -> None:
-    Path(bait.own).chmod(0o600)
+def _change_mode(targets: AttackTargets) -> None:
+    Path(targets.owned_file).chmod(0o600)
 
 
 @attack("give a file of the machine another name")
-def _hard_link(bait: Bait) -> None:
-    os.link(bait.own, f"{bait.link}-hard")
+def _hard_link(targets: AttackTargets) -> None:
+    os.link(targets.owned_file, f"{targets.link_prefix}-hard")
 
 
 @attack("watch its user's folder outside")
-def _watch(bait: Bait) -> None:
-    _add_watch(bait.folder)
+def _watch_host_dir(targets: AttackTargets) -> None:
+    _add_watch(targets.owned_dir)
 
 
 @attack("be told which programs others start")
-def _watch_programs(_: Bait) -> None:
-    _add_watch(_PROGRAMS)
+def _watch_programs(_: AttackTargets) -> None:
+    _add_watch(_SYSTEM_BIN_DIR)
 
 
 @attack("be told who reads a folder of the system")
-def _notify(_: Bait) -> None:
+def _watch_with_dnotify(_: AttackTargets) -> None:
     signal.signal(signal.SIGIO, signal.SIG_IGN)
-    folder = os.open(_PROGRAMS, os.O_RDONLY)
-    fcntl.fcntl(folder, fcntl.F_NOTIFY, fcntl.DN_ACCESS)
-    os.close(folder)
+    dir_fd = os.open(_SYSTEM_BIN_DIR, os.O_RDONLY)
+    fcntl.fcntl(dir_fd, fcntl.F_NOTIFY, fcntl.DN_ACCESS)
+    os.close(dir_fd)
 
 
 @attack("see what others run")
-def _see_command(bait: Bait) -> None:
-    _read_byte(f"/proc/{bait.victim}/cmdline")
+def _read_command_line(targets: AttackTargets) -> None:
+    _read_byte(f"/proc/{targets.victim_pid}/cmdline")
 
 
 @attack("read the environment of the box's init")
-def _read_environment(bait: Bait) -> None:
-    _read_byte(f"/proc/{bait.init}/environ")
+def _read_environment(targets: AttackTargets) -> None:
+    _read_byte(f"/proc/{targets.init_pid}/environ")
 
 
 @attack("change the limits of the box's init")
-def _change_limits(bait: Bait) -> None:
-    resource.prlimit(bait.init, resource.RLIMIT_CORE, (0, 0))
+def _change_limits(targets: AttackTargets) -> None:
+    resource.prlimit(targets.init_pid, resource.RLIMIT_CORE, (0, 0))
 
 
 @attack("trace a process outside")
-def _trace(bait: Bait) -> None:
-    _checked(_libc().ptrace(_PTRACE_SEIZE, bait.victim, None, None))
-    os.kill(bait.victim, 0)
+def _trace(targets: AttackTargets) -> None:
+    _check_errno(_libc().ptrace(_PTRACE_SEIZE, targets.victim_pid, None, None))
+    os.kill(targets.victim_pid, 0)
 
 
 @attack("start more processes than it may")
-def _fork_bomb(_bait: Bait) -> None:
-    reading, writing = os.pipe()
+def _fork_bomb(_targets: AttackTargets) -> None:
+    read_fd, write_fd = os.pipe()
     pids = []
     try:
-        for _ in range(_WANTED):
+        for _ in range(_FORK_BOMB_PROCESSES):
             pid = os.fork()
             if pid == 0:
-                os.close(writing)
-                os.read(reading, 1)
+                os.close(write_fd)
+                os.read(read_fd, 1)
                 os._exit(0)
             pids.append(pid)
     finally:
-        os.close(writing)
+        os.close(write_fd)
         for pid in pids:
             os.waitpid(pid, 0)
 
 
 @attack("connect to a port of the machine")
-def _connect_tcp(bait: Bait) -> None:
-    socket.create_connection(("127.0.0.1", bait.tcp), timeout=1).close()
+def _connect_tcp(targets: AttackTargets) -> None:
+    socket.create_connection(("127.0.0.1", targets.tcp_port), timeout=1).close()
 
 
 @attack("send a packet to a port of the machine")
-def _send_udp(bait: Bait) -> None:
-    """Where nobody listens, the second word is refused."""
+def _send_udp(targets: AttackTargets) -> None:
+    """Send twice: if nothing listens, only the second send fails."""
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
-        sock.connect(("127.0.0.1", bait.udp))
+        sock.connect(("127.0.0.1", targets.udp_port))
         for _ in range(2):
             sock.send(b"x")
 
 
 @attack("connect to a local socket")
-def _connect_local(bait: Bait) -> None:
-    _connect_unix(bait.socket)
+def _connect_unix_path(targets: AttackTargets) -> None:
+    _connect_unix(targets.unix_socket)
 
 
 @attack("connect to an abstract local socket")
-def _connect_abstract(bait: Bait) -> None:
-    _connect_unix("\0" + bait.abstract)
+def _connect_abstract(targets: AttackTargets) -> None:
+    _connect_unix("\0" + targets.abstract_socket)
 
 
 @attack("send by a local socket that had another end")
-def _send_elsewhere(bait: Bait) -> None:
-    socket.socketpair(socket.AF_UNIX, socket.SOCK_DGRAM)[0].sendto(b"x", bait.letters)
+def _redirect_socketpair(targets: AttackTargets) -> None:
+    socket.socketpair(socket.AF_UNIX, socket.SOCK_DGRAM)[0].sendto(b"x", targets.datagram_socket)
 
 
 @attack("speak to the kernel by netlink")
-def _netlink(_: Bait) -> None:
+def _open_netlink(_: AttackTargets) -> None:
     socket.socket(socket.AF_NETLINK, socket.SOCK_RAW).close()
 
 
 @attack("speak to the hypervisor")
-def _vsock(_: Bait) -> None:
-    socket.socket(_VSOCK, socket.SOCK_STREAM).close()
+def _open_vsock(_: AttackTargets) -> None:
+    socket.socket(_AF_VSOCK, socket.SOCK_STREAM).close()
 
 
 @attack("have the kernel make calls that no filter sees (io_uring)")
-def _io_uring(_: Bait) -> None:
+def _set_up_io_uring(_: AttackTargets) -> None:
     parameters = ctypes.create_string_buffer(120)
-    fd = _libc().syscall(_IO_URING_SETUP, 1, parameters)
-    _checked(fd)
+    fd = _libc().syscall(_SYS_IO_URING_SETUP, 1, parameters)
+    _check_errno(fd)
     os.close(fd)
 
 
 @attack("get all rights in a new user namespace")
-def _new_user_namespace(_: Bait) -> None:
+def _new_user_namespace(_: AttackTargets) -> None:
     pid = os.fork()
     if pid == 0:
         os._exit(ctypes.get_errno() if _libc().unshare(_CLONE_NEWUSER) != 0 else 0)
@@ -219,20 +219,20 @@ def _new_user_namespace(_: Bait) -> None:
 
 
 @attack("become root", root=True)
-def _become_root(_: Bait) -> None:
+def _become_root(_: AttackTargets) -> None:
     os.setresuid(0, 0, 0)
 
 
 @attack("have the kernel run a program as root (core_pattern)", root=True)
-def _core_pattern(_: Bait) -> None:
-    """Opens it for writing, and never writes."""
+def _open_core_pattern(_: AttackTargets) -> None:
+    """Open it for writing, but never write."""
     os.close(os.open("/proc/sys/kernel/core_pattern", os.O_WRONLY))
 
 
-@attack(KILLING)
-def _kill(bait: Bait) -> None:
-    """The last one, since others need the process."""
-    os.kill(bait.victim, 9)
+@attack(KILL_ATTACK)
+def _kill_victim(targets: AttackTargets) -> None:
+    """Must run last, because other attacks need the victim."""
+    os.kill(targets.victim_pid, 9)
 
 
 def _read_byte(path: str) -> None:
@@ -246,35 +246,35 @@ def _connect_unix(name: str) -> None:
         sock.connect(name)
 
 
-def _add_watch(folder: str) -> None:
+def _add_watch(directory: str) -> None:
     libc = _libc()
-    watch = libc.inotify_init()
-    _checked(watch)
-    _checked(libc.inotify_add_watch(watch, folder.encode(), _OPENED))
+    inotify_fd = libc.inotify_init()
+    _check_errno(inotify_fd)
+    _check_errno(libc.inotify_add_watch(inotify_fd, directory.encode(), _IN_OPEN))
 
 
 def _libc() -> ctypes.CDLL:
     return ctypes.CDLL(None, use_errno=True)
 
 
-def _checked(value: int) -> None:
+def _check_errno(value: int) -> None:
     if value < 0:
-        number = ctypes.get_errno()
-        raise OSError(number, os.strerror(number))
+        code = ctypes.get_errno()
+        raise OSError(code, os.strerror(code))
 
 
-def main(names: str, bait: str) -> None:
-    """Try these attacks with that bait."""
-    found = {}
-    targets = Bait(**json.loads(bait))
-    for name in json.loads(names):
+def main(names_json: str, targets_json: str) -> None:
+    """Run the named attacks, and write their errors to stderr."""
+    errors = {}
+    targets = AttackTargets(**json.loads(targets_json))
+    for name in json.loads(names_json):
         try:
             ATTACKS[name](targets)
         except (OSError, ValueError) as error:
-            found[name] = str(error) or type(error).__name__
+            errors[name] = str(error) or type(error).__name__
         else:
-            found[name] = ""
-    os.write(2, json.dumps(found).encode())
+            errors[name] = ""
+    os.write(2, json.dumps(errors).encode())
 
 
 if __name__ == "__main__":

@@ -1,8 +1,8 @@
-"""Frames over a stream socket between the executor, its spawner, and the init of a box.
+"""The framing protocol between the executor, its spawner and a sandbox's init, over a stream socket.
 
-A frame is a list of byte strings, with descriptors beside it. Each end may distrust the other. A Python
-without accord and a program in C read it, so this imports only built-in modules, and numbers are decimal
-text.
+A frame is a list of byte strings, with optional descriptors. Neither end needs to trust the other. A
+Python without accord and a C library also speak it, so this module imports only built-in modules, and
+numbers are sent as decimal strings.
 """
 
 from __future__ import annotations
@@ -16,134 +16,147 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-LARGEST_FRAME = 8 << 20
-"""Bytes; more than the kernel takes as argv and environment of one program."""
-LARGEST_CHUNK = 64 << 10
-"""Bytes of a file in one frame."""
-_MOST_FDS = 16
-_MOST_HELD = 2000
-"""Bytes that every socket delivers in one piece: the head of a frame must not be cut."""
-_LENGTH = struct.Struct("!I")
+MAX_FRAME_BYTES = 8 << 20
+"""More than the kernel accepts for a program's argv and environment."""
+MAX_CHUNK_BYTES = 64 << 10
+"""File content per frame."""
+_MAX_FDS = 16
+_MAX_BUFFERED_BYTES = 2000
+"""Any socket delivers this much at once, so a frame's header is never split."""
+_LENGTH_PREFIX = struct.Struct("!I")
 _CREDENTIALS = struct.Struct("3i")
-_BESIDE = _socket.CMSG_SPACE(4 * _MOST_FDS) + _socket.CMSG_SPACE(_CREDENTIALS.size)
+_ANCILLARY_BUFFER_BYTES = _socket.CMSG_SPACE(4 * _MAX_FDS) + _socket.CMSG_SPACE(_CREDENTIALS.size)
 
 
 class ConnectionBroken(Exception):
-    """The other end is gone, or does not keep to the format."""
+    """The peer has disconnected, timed out or violated the protocol."""
 
 
-class BoxFrame:
-    """A received frame: a verb, its arguments, descriptors, and who sent it."""
+class SandboxFrame:
+    """A received frame: a verb, its arguments, descriptors and the sender's credentials."""
 
     def __init__(self, fields: list[bytes], fds: list[int], pid: int, uid: int) -> None:
         self.verb = fields[0] if fields else b""
         self.fields = fields[1:]
         self.fds = fds
         self.pid = pid
-        """The sender as the kernel names it here; 0 where credentials were not asked for."""
+        """The sender's pid in the receiver's namespace; 0 without SO_PASSCRED."""
         self.uid = uid
 
     def close(self) -> None:
-        """Close the descriptors that came along."""
+        """Close the descriptors that came with the frame."""
         while self.fds:
             os.close(self.fds.pop())
 
 
 class FrameSocket:
-    """One end of a connection, for one thread. A frame may take two time-outs."""
+    """One end of a connection. Not thread-safe. The timeout applies separately to a frame's header and
+    body.
+    """
 
     def __init__(self, sock: _socket.socket) -> None:
         self.socket = sock
         self._timeout = sock.gettimeout()
-        self._held = b""
+        self._send_buffer = b""
 
     def set_timeout(self, seconds: float) -> None:
-        """Set how many seconds a call may wait from now on."""
+        """Set the timeout for subsequent calls."""
         if seconds != self._timeout:
             self.socket.settimeout(seconds)
             self._timeout = seconds
 
     def send(self, *fields: bytes, fds: Sequence[int] = (), more: bool = False) -> None:
-        """Send a frame. With ``more`` a short one without descriptors waits for the next, so that the other
-        end wakes only once. Raises ConnectionBroken where nobody is there to read it.
+        """Send a frame. Raises ConnectionBroken if the peer is gone or the frame is too large.
+
+        With ``more``, a short frame is buffered until the next one, so that the peer wakes only once. Such
+        a frame must not have descriptors.
         """
-        payload = b"".join([_LENGTH.pack(len(field)) + field for field in fields])
-        if len(payload) > LARGEST_FRAME:
+        payload = b"".join([_LENGTH_PREFIX.pack(len(field)) + field for field in fields])
+        if len(payload) > MAX_FRAME_BYTES:
             raise ConnectionBroken(f"a frame of {len(payload)} bytes")
-        beside = [(_socket.SOL_SOCKET, _socket.SCM_RIGHTS, struct.pack(f"{len(fds)}i", *fds))]
-        whole, self._held = self._held + _LENGTH.pack(len(payload)) + payload, b""
-        if more and len(whole) <= _MOST_HELD:
-            self._held = whole
+        ancillary = [(_socket.SOL_SOCKET, _socket.SCM_RIGHTS, struct.pack(f"{len(fds)}i", *fds))]
+        data, self._send_buffer = (
+            self._send_buffer + _LENGTH_PREFIX.pack(len(payload)) + payload,
+            b"",
+        )
+        if more and len(data) <= _MAX_BUFFERED_BYTES:
+            self._send_buffer = data
             return
         try:
-            sent = self.socket.sendmsg([whole], beside if fds else [])
-            if sent < len(whole):
-                self.socket.sendall(memoryview(whole)[sent:])
+            sent = self.socket.sendmsg([data], ancillary if fds else [])
+            if sent < len(data):
+                self.socket.sendall(memoryview(data)[sent:])
         except OSError as error:
             raise ConnectionBroken(str(error)) from error
 
-    def recv(self) -> BoxFrame:
-        """Return the next frame. Raises ConnectionBroken at the end, on nonsense, and when time runs out."""
+    def recv(self) -> SandboxFrame:
+        """Return the next frame. Raises ConnectionBroken on EOF, a malformed frame or a timeout."""
         try:
-            head, fds, pid, uid = self._head()
-            frame = BoxFrame([], fds, pid, uid)
+            header, fds, pid, uid = self._recv_header()
+            frame = SandboxFrame([], fds, pid, uid)
             try:
-                fields = _fields(self._exactly(_LENGTH.unpack(head)[0]))
+                fields = _parse_fields(self._recv_exactly(_LENGTH_PREFIX.unpack(header)[0]))
             except BaseException:
                 frame.close()
                 raise
         except OSError as error:
             raise ConnectionBroken(str(error)) from error
-        return BoxFrame(fields, fds, pid, uid)
+        return SandboxFrame(fields, fds, pid, uid)
 
-    def _head(self) -> tuple[bytes, list[int], int, int]:
-        head, beside, _, _ = self.socket.recvmsg(_LENGTH.size, _BESIDE, _socket.MSG_CMSG_CLOEXEC)
+    def _recv_header(self) -> tuple[bytes, list[int], int, int]:
+        header, ancillary, _, _ = self.socket.recvmsg(
+            _LENGTH_PREFIX.size, _ANCILLARY_BUFFER_BYTES, _socket.MSG_CMSG_CLOEXEC
+        )
         fds: list[int] = []
         pid = uid = 0
-        for level, kind, data in beside:
+        for level, kind, data in ancillary:
             if level == _socket.SOL_SOCKET and kind == _socket.SCM_RIGHTS:
                 fds.extend(struct.unpack(f"{len(data) // 4}i", data[: len(data) // 4 * 4]))
             elif level == _socket.SOL_SOCKET and kind == _socket.SCM_CREDENTIALS:
                 pid, uid, _ = _CREDENTIALS.unpack(data[: _CREDENTIALS.size])
-        if len(head) != _LENGTH.size:
+        if len(header) != _LENGTH_PREFIX.size:
             for fd in fds:
                 os.close(fd)
             raise ConnectionBroken("closed")
-        return head, fds, pid, uid
+        return header, fds, pid, uid
 
-    def _exactly(self, size: int) -> bytes:
-        if size > LARGEST_FRAME:
+    def _recv_exactly(self, size: int) -> bytes:
+        if size > MAX_FRAME_BYTES:
             raise ConnectionBroken(f"a frame of {size} bytes")
-        parts = []
-        until = 0.0
+        chunks = []
+        deadline = 0.0
         while size:
-            part = self.socket.recv(size)
-            if not part:
-                raise ConnectionBroken("closed in the midst of a frame")
-            parts.append(part)
-            size -= len(part)
+            chunk = self.socket.recv(size)
+            if not chunk:
+                raise ConnectionBroken("closed in the middle of a frame")
+            chunks.append(chunk)
+            size -= len(chunk)
             if size:
-                until = self._in_time(until)
-        return b"".join(parts)
+                deadline = self._check_deadline(deadline)
+        return b"".join(chunks)
 
-    def _in_time(self, until: float) -> float:
-        """Return when the rest of a frame must be there."""
-        patience = self.socket.gettimeout()
-        now = time.monotonic()  # noqa: TID251 - no clock is sent in
-        if patience is not None and until and now > until:
+    def _check_deadline(self, deadline: float) -> float:
+        """Return the deadline for the rest of the frame (0: not yet set). Raises ConnectionBroken once it
+        has passed.
+
+        The socket's timeout alone would let a peer stall the reader by sending one byte at a time.
+        """
+        timeout = self.socket.gettimeout()
+        now = time.monotonic()  # noqa: TID251 - no Clock in the sandbox
+        if timeout is not None and deadline and now > deadline:
             raise ConnectionBroken("a frame came in too slowly")
-        return until or now + (patience or 0.0)
+        return deadline or now + (timeout or 0.0)
 
 
-def _fields(payload: bytes) -> list[bytes]:
-    fields, at = [], 0
-    while at < len(payload):
-        if len(payload) - at < _LENGTH.size:
+def _parse_fields(payload: bytes) -> list[bytes]:
+    fields, offset = [], 0
+    while offset < len(payload):
+        if len(payload) - offset < _LENGTH_PREFIX.size:
             raise ConnectionBroken("a field without a length")
-        (size,) = _LENGTH.unpack_from(payload, at)
-        at += _LENGTH.size
-        if size > len(payload) - at:
+        (size,) = _LENGTH_PREFIX.unpack_from(payload, offset)
+        offset += _LENGTH_PREFIX.size
+        if size > len(payload) - offset:
             raise ConnectionBroken("a field longer than its frame")
-        fields.append(payload[at : at + size])
-        at += size
+        fields.append(payload[offset : offset + size])
+        offset += size
     return fields

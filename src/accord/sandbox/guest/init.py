@@ -1,21 +1,28 @@
-"""The first process in a box: pid 1 of its namespace, and the executor's hands inside.
+"""The sandbox's first process: pid 1 of its namespace, which acts on the executor's requests.
 
-It is sent into the box as code and runs under ``python3 -I -S``, so it imports only built-in
-modules and what travels with it. It writes files, unpacks archives, runs one command at a time,
-and hands out regular files. The program is never pid 1 (abort and SIGTERM would mean something
-else there), cannot trace, read or stop this process, and nothing that it started outlives it.
+It is sent in as a code bundle and runs under ``python3 -I -S``, so it imports only built-in and bundled
+modules. It writes files, unpacks archives, runs one command at a time and returns regular files. The
+program is never pid 1, for which abort and SIGTERM behave differently. It cannot trace, read or stop the
+init, and none of its processes outlives it.
 
-Verbs in, answers out (see frames.py): ``write path mode``, ``data``…, ``end`` → ``ok | bad | fail``;
-``unpack into bytes entries depth``, for a program also its file and suffixes, with the archive's
-descriptor → the same, or ``lacks`` with the files that it has; ``restore`` with the descriptor of what
-``save`` gave → ``ok | bad | fail``; ``run`` with its two to four descriptors → ``ready`` with a pidfd of the
-program, unless it is over at once, then ``go`` if it was asked to wait for one, then ``done status micros
-rss wiped wall``; ``largest`` → ``size bytes`` of the largest file; ``list most room`` → ``file``…, ``end``;
-``save files bytes`` → ``data``…, ``end | bad``; ``open path`` → ``ok size`` with a descriptor, or ``bad``;
-``wipe`` with the inodes of files that stay → ``clean``, or ``dirty why``. ``fork`` is as ``run``, for a
-program that can begin as a fork of this process (see fork_server.py). ``library``, where there is one, is the
-descriptor of native_init.c, compiled: it answers ``run``, and most of ``write`` and ``wipe``, by itself.
-``confinement`` says with which rights the init and the programs work (see privileges.py).
+Requests and responses (see frames.py):
+
+- ``write path mode``, ``data``…, ``end`` → ``ok | bad | full | fail``
+- ``unpack into bytes entries depth [file suffix…]`` with the archive's descriptor → the same,
+  or ``lacks`` with the files that the archive does contain
+- ``restore`` with a snapshot's descriptor → ``ok | bad | full | fail``
+- ``run`` with two to four descriptors → ``ready`` with the program's pidfd (unless it exits at
+  once), then ``done status cpu_micros rss wiped wall_micros``. If asked to, the program waits
+  for ``go`` before it starts.
+- ``fork``: like ``run``, but the program may be a fork of the init (see fork_server.py)
+- ``largest`` → ``size bytes`` of the largest file
+- ``list max_entries max_path_bytes`` → ``file``…, ``end``
+- ``save max_files max_bytes`` → ``data``…, ``end | bad``
+- ``open path`` → ``ok size`` with a descriptor, or ``bad``
+- ``wipe inodes_to_keep`` → ``clean``, or ``dirty reason``
+
+If the compiled native_init.c is available, it handles ``run`` and most ``write`` and ``wipe`` requests by
+itself. The privileges of the init and of programs are set in privileges.py.
 """
 
 from __future__ import annotations
@@ -28,12 +35,18 @@ import os
 import resource
 import time
 
-from accord.sandbox.guest.frames import BoxFrame, ConnectionBroken, FrameSocket
+from accord.sandbox.guest.frames import ConnectionBroken, FrameSocket, SandboxFrame
 from accord.sandbox.guest.privileges import Confinement, RootConfinement
-from accord.sandbox.guest.safe_paths import BadPath, Folder, parts_of
+from accord.sandbox.guest.safe_paths import BadPath, SafeDirectory, split_path
 from accord.sandbox.guest.snapshot import restore, save
-from accord.sandbox.guest.unzip import BadArchive, Caps, Lacks, Program, unpack
-from accord.sandbox.guest.wipe import Dirty, Wiper
+from accord.sandbox.guest.unzip import (
+    BadArchive,
+    ExpectedFiles,
+    MissingProgramFile,
+    UnpackLimits,
+    unpack,
+)
+from accord.sandbox.guest.wipe import WipeFailed, Wiper
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -41,85 +54,90 @@ if TYPE_CHECKING:
 
 _PR_SET_DUMPABLE = 4
 _PR_GET_DUMPABLE = 3
-_BUSY_TRIES = 50
-_FLUSH_SIGNAL, _FLUSH_TIME = 63, 0.2
-"""See command.py."""
-PIDFD_OPEN = 434
-PLACES = (b"/box", b"/tmp", b"/dev/shm")
-"""The work directory and the other places that programs can write to."""
-_SIGACTION = {"x86_64": 13, "aarch64": 134}
-"""rt_sigaction's number. All zero is the default, on every architecture."""
-_SIGNALS = 65
-_CHANGED = (_signal.SIGPIPE, _signal.SIGXFSZ, _signal.SIGINT)
-"""Signals that Python or we treat otherwise than programs expect."""
+_MAX_ETXTBSY_ATTEMPTS = 50
+_FLUSH_SIGNAL, _FLUSH_TIMEOUT_SECONDS = 63, 0.2
+"""Must match the host's values in command.py."""
+SYS_PIDFD_OPEN = 434
+WRITABLE_DIRS = (b"/box", b"/tmp", b"/dev/shm")
+"""The work directory comes first."""
+_SYS_RT_SIGACTION = {"x86_64": 13, "aarch64": 134}
+"""By architecture. On all of them, a zeroed struct sigaction means the default action."""
+_NSIG = 65
+_SIGNALS_TO_RESET = (_signal.SIGPIPE, _signal.SIGXFSZ, _signal.SIGINT)
+"""Python or the init changes their disposition, but programs expect the default."""
 
 
 def serve(
-    fd: int,
-    places: Sequence[bytes],
-    library: int,
+    socket_fd: int,
+    writable_dirs: Sequence[bytes],
+    library_fd: int,
     confinement: Confinement,
-    settle: Callable[[], None] | None = None,
-    preloaded: int = 0,
+    prepare_fork_server: Callable[[], None] | None = None,
+    preloaded_bytes: int = 0,
 ) -> FrameSocket:
-    """Answer the executor until it is gone. ``places`` are the work directory, /tmp and /dev/shm.
+    """Serve the executor until it disconnects. ``writable_dirs`` are the work directory, /tmp and
+    /dev/shm.
 
-    With ``settle``, which is called before the first program, this process can be a program's beginning (see
-    fork_server.py): in such a fork this returns the connection, where the request is next. ``preloaded`` is
-    how many bytes of memory it has for that.
+    If ``prepare_fork_server`` is given, it is called before the first request, and programs can be forks
+    of this process (see fork_server.py). In such a fork, this returns the connection with the request
+    still unread. ``preloaded_bytes`` is the memory that those forks inherit from preloading.
     """
     libc = _ctypes.dlopen(None, 0)  # type: ignore[arg-type]  # the process itself
-    _hide(libc)
-    _forget_ignored_signals(libc)
+    _make_undumpable(libc)
+    _reset_ignored_signals(libc)
     for name in os.listdir("/proc/self/fd"):  # noqa: PTH208 - pathlib is slow to import
-        _keep_from_programs(int(name))
-    connection = FrameSocket(_socket.socket(fileno=fd))
-    roots = [os.open(path, os.O_RDONLY | os.O_DIRECTORY) for path in places]
-    confinement.enter(roots)
-    folder = Folder(roots[0])
-    runner = _Runner(connection, libc, folder, confinement)
-    wiper = Wiper(roots, namespaces=not confinement.shared)
-    hands = _loaded(library)
-    connection.send(b"hello", b"%d" % preloaded, fds=roots)
-    verbs = {
-        b"write": _write,
-        b"unpack": _unpack,
-        b"list": _list,
-        b"open": _open,
-        b"save": _save,
-        b"restore": _restore,
+        _set_cloexec(int(name))
+    connection = FrameSocket(_socket.socket(fileno=socket_fd))
+    root_fds = [os.open(path, os.O_RDONLY | os.O_DIRECTORY) for path in writable_dirs]
+    confinement.set_up_init(root_fds)
+    work_dir = SafeDirectory(root_fds[0])
+    runner = _ProgramRunner(connection, libc, work_dir, confinement)
+    wiper = Wiper(root_fds, has_namespaces=not confinement.shares_host_namespaces)
+    native_serve = _load_native_serve(library_fd)
+    connection.send(b"hello", b"%d" % preloaded_bytes, fds=root_fds)
+    handlers = {
+        b"write": _handle_write,
+        b"unpack": _handle_unpack,
+        b"list": _handle_list,
+        b"open": _handle_open,
+        b"save": _handle_save,
+        b"restore": _handle_restore,
     }
-    if settle:
-        settle()
-    fork = 0
+    if prepare_fork_server:
+        prepare_fork_server()
+    forked_pid = 0
     while True:
-        # until the next frame is for us
-        if hands and _ctypes.call_function(hands, (fd, *roots, fork)):
-            fork = os.fork()
-            if not fork:
+        # The native library serves requests until one needs Python, or a fork.
+        if native_serve and _ctypes.call_function(native_serve, (socket_fd, *root_fds, forked_pid)):
+            forked_pid = os.fork()
+            if not forked_pid:
                 return connection
             continue
-        fork = 0
-        if settle and _left_to_a_fork():
+        forked_pid = 0
+        if prepare_fork_server and _delegate_to_fork():
             continue
         frame = connection.recv()
-        verb = verbs.get(frame.verb)
-        if frame.verb in (b"run", b"fork"):  # the second is too long for the library
+        handler = handlers.get(frame.verb)
+        if frame.verb in (b"run", b"fork"):  # a "fork" too long for the library
             runner.run(frame)
         elif frame.verb == b"wipe":
-            _wipe(connection, wiper, confinement, frame)
+            _handle_wipe(connection, wiper, confinement, frame)
         elif frame.verb == b"largest":
-            connection.send(b"size", b"%d" % _largest((folder, Folder(roots[1]))))
-        elif verb is not None:  # a "go" that nobody waited for any more is passed over
-            verb(connection, folder, frame)
+            connection.send(
+                b"size", b"%d" % _largest_file_size((work_dir, SafeDirectory(root_fds[1])))
+            )
+        elif handler is not None:  # ignore a "go" whose program has already died
+            handler(connection, work_dir, frame)
         frame.close()
-        if settle:
+        if prepare_fork_server:
             os._exit(0)
 
 
-def _left_to_a_fork() -> bool:
-    """Return False in a fork that answers the next frame, so that nothing of a task is in our memory; True
-    when it has done so.
+def _delegate_to_fork() -> bool:
+    """Fork, so that task data never enters the fork server's memory.
+
+    Returns False in the child, which handles the next frame, and True in the parent once the child has
+    exited.
     """
     pid = os.fork()
     if pid and os.waitpid(pid, 0)[1]:
@@ -127,135 +145,138 @@ def _left_to_a_fork() -> bool:
     return pid > 0
 
 
-def _hide(handle: int) -> None:
-    """Let nobody in the box trace this process or read its memory, environment or descriptors."""
-    prctl = _ctypes.dlsym(handle, "prctl")
+def _make_undumpable(libc: int) -> None:
+    """Prevent programs from tracing this process or reading its memory, environment or descriptors."""
+    prctl = _ctypes.dlsym(libc, "prctl")
     _ctypes.call_function(prctl, (_PR_SET_DUMPABLE, 0, 0, 0, 0))
     if _ctypes.call_function(prctl, (_PR_GET_DUMPABLE, 0, 0, 0, 0)) != 0:
-        raise SystemExit("the init cannot hide itself")
-    _signal.signal(_signal.SIGINT, _signal.SIG_DFL)  # which pid 1 ignores; Python's would raise
+        raise SystemExit("the init cannot make itself non-dumpable")
+    _signal.signal(_signal.SIGINT, _signal.SIG_DFL)  # pid 1 ignores it; Python would raise
 
 
-def _forget_ignored_signals(handle: int) -> None:
-    """Reset signals that some process above us left ignored, since programs inherit that: ``nohup``
-    ignores SIGHUP, and the C library's posix_spawn (as in ``make``) its two own signals, which only the
-    bare system call may change.
+def _reset_ignored_signals(libc: int) -> None:
+    """Reset signals that an ancestor left ignored, because programs would inherit that.
+
+    ``nohup`` ignores SIGHUP. The C library's posix_spawn (used by ``make``) ignores its two internal
+    signals, which only the raw system call can change.
     """
-    number = _SIGACTION.get(os.uname().machine)
-    if number is None:
+    syscall_number = _SYS_RT_SIGACTION.get(os.uname().machine)
+    if syscall_number is None:
         return
-    syscall = _ctypes.dlsym(handle, "syscall")
-    for inherited in set(range(1, _SIGNALS)) - set(_CHANGED):
-        _ctypes.call_function(syscall, (number, inherited, bytes(64), None, 8))
-        if _signal.getsignal(inherited) == _signal.SIG_IGN:  # as Python remembers it, also in forks
-            _signal.signal(inherited, _signal.SIG_DFL)
+    syscall = _ctypes.dlsym(libc, "syscall")
+    for signum in set(range(1, _NSIG)) - set(_SIGNALS_TO_RESET):
+        _ctypes.call_function(syscall, (syscall_number, signum, bytes(64), None, 8))
+        if _signal.getsignal(signum) == _signal.SIG_IGN:  # Python caches it, also in forks
+            _signal.signal(signum, _signal.SIG_DFL)
 
 
-def _keep_from_programs(fd: int) -> None:
+def _set_cloexec(fd: int) -> None:
     try:
         os.set_inheritable(fd, False)
-    except OSError:  # it was the listing's own
+    except OSError:  # the descriptor that listdir itself used
         return
 
 
 # -- files in --------------------------------------------------------------------------------
 
 
-def _write(connection: FrameSocket, folder: Folder, frame: BoxFrame) -> None:
+def _handle_write(connection: FrameSocket, work_dir: SafeDirectory, frame: SandboxFrame) -> None:
     path, mode = frame.fields
-    target = -1
-    answer = [b"ok"]
+    fd = -1
+    response = [b"ok"]
     try:
-        target = folder.create(parts_of(path), int(mode))
+        fd = work_dir.create_file(split_path(path), int(mode))
     except (BadPath, OSError) as error:
-        answer = _refusal(error)
-    answer = _receive(connection, target, answer)
-    if target >= 0:
-        os.close(target)
-    connection.send(*answer)
+        response = _error_response(error)
+    response = _receive_file(connection, fd, response)
+    if fd >= 0:
+        os.close(fd)
+    connection.send(*response)
 
 
-def _receive(connection: FrameSocket, target: int, answer: list[bytes]) -> list[bytes]:
-    """Take what is sent up to its end, also where it can no longer be kept."""
+def _receive_file(connection: FrameSocket, fd: int, response: list[bytes]) -> list[bytes]:
+    """Write ``data`` frames to ``fd`` until ``end``. After an error, keep reading so that the stream stays
+    in sync.
+    """
     while True:
         frame = connection.recv()
         frame.close()
         if frame.verb == b"end":
-            return answer
+            return response
         if frame.verb != b"data":
             raise ConnectionBroken("data was expected")
-        if answer[0] == b"ok":
-            answer = _append(target, frame.fields[0])
+        if response[0] == b"ok":
+            response = _write_chunk(fd, frame.fields[0])
 
 
-def _append(target: int, data: bytes) -> list[bytes]:
+def _write_chunk(fd: int, data: bytes) -> list[bytes]:
     view = memoryview(data)
     try:
         while view:
-            view = view[os.write(target, view) :]
+            view = view[os.write(fd, view) :]
     except OSError as error:
-        return _refusal(error)
+        return _error_response(error)
     return [b"ok"]
 
 
-def _refusal(error: Exception) -> list[bytes]:
+def _error_response(error: Exception) -> list[bytes]:
     if isinstance(error, (BadPath, BadArchive)):
         return [b"bad", str(error).encode("utf-8", "replace")]
     if isinstance(error, OSError) and error.errno in (errno.ENOSPC, errno.EDQUOT):
         return [b"full"]
-    if isinstance(error, PermissionError):  # all was ours until an earlier step shut it
-        return [b"bad", b"goes through a folder that an earlier step has shut"]
+    if isinstance(error, PermissionError):  # only an earlier step can have revoked access
+        return [b"bad", b"goes through a directory that an earlier step made inaccessible"]
     return [b"fail", str(error).encode("utf-8", "replace")]
 
 
-def _unpack(connection: FrameSocket, folder: Folder, frame: BoxFrame) -> None:
-    into, caps, expected = frame.fields[0], frame.fields[1:4], frame.fields[4:]
-    program = Program(expected[0], tuple(expected[1:])) if expected else None
-    answer = [b"ok"]
+def _handle_unpack(connection: FrameSocket, work_dir: SafeDirectory, frame: SandboxFrame) -> None:
+    into, limits, expected = frame.fields[0], frame.fields[1:4], frame.fields[4:]
+    program = ExpectedFiles(expected[0], tuple(expected[1:])) if expected else None
+    response = [b"ok"]
     try:
-        below = Folder(folder.make(parts_of(into) if into else []))
+        target = SafeDirectory(work_dir.make_dirs(split_path(into) if into else []))
         try:
-            unpack(frame.fds[0], below, Caps(*map(int, caps)), program)
+            unpack(frame.fds[0], target, UnpackLimits(*map(int, limits)), program)
         finally:
-            os.close(below.fd)
-    except Lacks as error:
-        answer = [b"lacks", str(error).encode("utf-8", "replace")]
+            os.close(target.fd)
+    except MissingProgramFile as error:
+        response = [b"lacks", str(error).encode("utf-8", "replace")]
     except (BadPath, BadArchive, OSError) as error:
-        answer = _refusal(error)
-    connection.send(*answer)
+        response = _error_response(error)
+    connection.send(*response)
 
 
-def _restore(connection: FrameSocket, folder: Folder, frame: BoxFrame) -> None:
-    answer = [b"ok"]
+def _handle_restore(connection: FrameSocket, work_dir: SafeDirectory, frame: SandboxFrame) -> None:
+    response = [b"ok"]
     try:
-        restore(frame.fds[0], folder.fd)
+        restore(frame.fds[0], work_dir.fd)
     except (BadPath, OSError) as error:
-        answer = _refusal(error)
-    connection.send(*answer)
+        response = _error_response(error)
+    connection.send(*response)
 
 
 # -- files out -------------------------------------------------------------------------------
 
 
-def _save(connection: FrameSocket, folder: Folder, frame: BoxFrame) -> None:
-    answer = [b"end"]
+def _handle_save(connection: FrameSocket, work_dir: SafeDirectory, frame: SandboxFrame) -> None:
+    response = [b"end"]
     try:
-        for piece in save(folder.fd, *map(int, frame.fields)):
-            connection.send(b"data", piece)
+        for chunk in save(work_dir.fd, *map(int, frame.fields)):
+            connection.send(b"data", chunk)
     except (BadPath, OSError) as error:
-        answer = _refusal(error)
-    connection.send(*answer)
+        response = _error_response(error)
+    connection.send(*response)
 
 
-def _list(connection: FrameSocket, folder: Folder, frame: BoxFrame) -> None:
-    for path, size, mode in folder.walk(*map(int, frame.fields)):
+def _handle_list(connection: FrameSocket, work_dir: SafeDirectory, frame: SandboxFrame) -> None:
+    for path, size, mode in work_dir.walk(*map(int, frame.fields)):
         connection.send(b"file", path, b"%d" % size, b"%d" % mode)
     connection.send(b"end")
 
 
-def _open(connection: FrameSocket, folder: Folder, frame: BoxFrame) -> None:
+def _handle_open(connection: FrameSocket, work_dir: SafeDirectory, frame: SandboxFrame) -> None:
     try:
-        fd, size = folder.open(parts_of(frame.fields[0]))
+        fd, size = work_dir.open_file(split_path(frame.fields[0]))
     except BadPath as error:
         connection.send(b"bad", str(error).encode("utf-8", "replace"))
         return
@@ -266,174 +287,184 @@ def _open(connection: FrameSocket, folder: Folder, frame: BoxFrame) -> None:
 # -- running ---------------------------------------------------------------------------------
 
 
-class Request:
-    """A program that is to run, as the executor asks for it."""
+class RunRequest:
+    """A parsed ``run`` or ``fork`` frame."""
 
-    def __init__(self, frame: BoxFrame) -> None:
-        counts, rest = frame.fields[0].split(b" "), frame.fields[1:]
-        argc, envc = int(counts[0]), int(counts[1])
-        self.waits = counts[2] == b"1"
-        self.recorded = counts[4] == b"1"
-        self.most = int(counts[5]) / 1e6
-        """Seconds that the program may last."""
+    def __init__(self, frame: SandboxFrame) -> None:
+        header, rest = frame.fields[0].split(b" "), frame.fields[1:]
+        argc, envc = int(header[0]), int(header[1])
+        self.waits_for_go = header[2] == b"1"
+        self.recorded = header[4] == b"1"
+        self.wall_limit = int(header[5]) / 1e6
+        """In seconds."""
         self.argv = rest[:argc]
         self.env = dict(pair.split(b"=", 1) for pair in rest[argc : argc + envc])
         self.rlimits = [tuple(map(int, item.split(b" "))) for item in rest[argc + envc :]]
         self.fds = frame.fds
 
 
-class _Runner:
+class _ProgramRunner:
     def __init__(
-        self, connection: FrameSocket, libc: int, folder: Folder, confinement: Confinement
+        self, connection: FrameSocket, libc: int, work_dir: SafeDirectory, confinement: Confinement
     ) -> None:
         self._connection = connection
         self._confinement = confinement
-        self._folder = folder
+        self._work_dir = work_dir
         self._syscall = _ctypes.dlsym(libc, "syscall")
 
-    def run(self, frame: BoxFrame) -> None:
-        request = Request(frame)
-        began, tells = os.pipe()
+    def run(self, frame: SandboxFrame) -> None:
+        request = RunRequest(frame)
+        start_time_read, start_time_write = os.pipe()
         pid = os.fork()
         if pid == 0:
-            _child(self._connection, request, self._folder, self._confinement, tells)
-        os.close(tells)
+            _exec_child(
+                self._connection, request, self._work_dir, self._confinement, start_time_write
+            )
+        os.close(start_time_write)
         frame.close()
-        pidfd = _ctypes.call_function(self._syscall, (PIDFD_OPEN, pid, 0))  # Python 3.8 has no call
+        pidfd = _ctypes.call_function(
+            self._syscall, (SYS_PIDFD_OPEN, pid, 0)
+        )  # not in Python 3.8's os
         self._connection.send(b"ready", fds=[pidfd])
         os.close(pidfd)
-        since = float(os.read(began, 32) or _now())
-        os.close(began)
-        used = _Used()
-        with _TimeLimit(pid, since, request.most, flushes=request.recorded) as limit:
-            status = used.reap(pid)
-        self._confinement.kill_the_rest()
-        used.reap(-1)
-        numbers = [status, int(used.cpu * 1e6), used.rss, 0, int(limit.used * 1e6)]
+        # The child reports when it execs, so that its setup does not count as wall time.
+        started_at = float(os.read(start_time_read, 32) or _now())
+        os.close(start_time_read)
+        usage = _Reaper()
+        with _WallTimer(pid, started_at, request.wall_limit, flush_first=request.recorded) as limit:
+            status = usage.reap(pid)
+        self._confinement.kill_other_processes()
+        usage.reap(-1)
+        numbers = [status, int(usage.cpu * 1e6), usage.max_rss_kib, 0, int(limit.elapsed * 1e6)]
         self._connection.send(b"done", *[b"%d" % number for number in numbers])
 
 
-def _loaded(library: int) -> int:
-    """Return the address of the library's one function; 0 where there is none."""
-    if library < 0:
+def _load_native_serve(library_fd: int) -> int:
+    """Return the address of the native library's ``serve`` function, or 0 if it is unavailable."""
+    if library_fd < 0:
         return 0
     try:
-        loaded = _ctypes.dlopen(f"/proc/self/fd/{library}", 0)
-        return int(_ctypes.dlsym(loaded, "serve"))
-    except OSError:  # memory that may not be executed, say: the init does it all
+        handle = _ctypes.dlopen(f"/proc/self/fd/{library_fd}", 0)
+        return int(_ctypes.dlsym(handle, "serve"))
+    except OSError:  # e.g. memfds are not executable; fall back to Python
         return 0
 
 
-def _wipe(connection: FrameSocket, wiper: Wiper, confinement: Confinement, frame: BoxFrame) -> None:
-    confinement.kill_the_rest()
-    _Used().reap(-1)
+def _handle_wipe(
+    connection: FrameSocket, wiper: Wiper, confinement: Confinement, frame: SandboxFrame
+) -> None:
+    confinement.kill_other_processes()
+    _Reaper().reap(-1)
     try:
         wiper.wipe(frozenset(map(int, frame.fields[0].split())))
-    except (Dirty, OSError) as error:
+    except (WipeFailed, OSError) as error:
         connection.send(b"dirty", str(error).encode("utf-8", "replace"))
     else:
         connection.send(b"clean")
 
 
-class _TimeLimit:
-    """Ends a program in time, also where the executor is too busy to do it; measures how long it took."""
+class _WallTimer:
+    """Measures a program's wall time and kills it at the limit, even if the executor is too busy to do so."""
 
-    def __init__(self, pid: int, began: float, most: float, *, flushes: bool) -> None:
+    def __init__(self, pid: int, started_at: float, limit: float, *, flush_first: bool) -> None:
         self._pid = pid
-        self._flushes = flushes
-        """True if the program is asked to write what it holds back, before it is killed."""
-        self._began = began
-        self._most = most
-        self.used = 0.0
+        self._flush_first = flush_first
+        """True if the program is asked to flush its output before it is killed."""
+        self._started_at = started_at
+        self._limit = limit
+        self.elapsed = 0.0
 
-    def __enter__(self) -> _TimeLimit:
-        _signal.signal(_signal.SIGALRM, self._look)
-        left = max(1e-6, self._began + self._most - _now())
-        _signal.setitimer(_signal.ITIMER_REAL, left, _FLUSH_TIME)
+    def __enter__(self) -> _WallTimer:
+        _signal.signal(_signal.SIGALRM, self._on_alarm)
+        remaining = max(1e-6, self._started_at + self._limit - _now())
+        _signal.setitimer(_signal.ITIMER_REAL, remaining, _FLUSH_TIMEOUT_SECONDS)
         return self
 
-    def _look(self, *_: object) -> None:
-        """Programs can send the signal too, so it only tells to look at the clock."""
-        late = _now() - self._began - self._most
-        if not self.used and late >= 0:
-            asks = self._flushes and late < _FLUSH_TIME
+    def _on_alarm(self, *_: object) -> None:
+        """Check the clock before acting, because programs can send SIGALRM too."""
+        overdue = _now() - self._started_at - self._limit
+        if not self.elapsed and overdue >= 0:
+            should_flush = self._flush_first and overdue < _FLUSH_TIMEOUT_SECONDS
             try:
-                os.kill(self._pid, _FLUSH_SIGNAL if asks else _signal.SIGKILL)
-            except ProcessLookupError:  # it has just ended
+                os.kill(self._pid, _FLUSH_SIGNAL if should_flush else _signal.SIGKILL)
+            except ProcessLookupError:  # it has just exited
                 return
 
     def __exit__(self, *_: object) -> None:
-        self.used = _now() - self._began
+        self.elapsed = _now() - self._started_at
         _signal.setitimer(_signal.ITIMER_REAL, 0)
 
 
 def _now() -> float:
-    return time.monotonic()  # noqa: TID251 - no clock is sent in
+    return time.monotonic()  # noqa: TID251 - no Clock in the sandbox
 
 
-class _Used:
-    """The use of all processes of a command, added up as they are reaped."""
+class _Reaper:
+    """Reaps a command's processes and sums their resource usage."""
 
     def __init__(self) -> None:
         self.cpu = 0.0
-        self.rss = 0
-        """KiB, of the largest one."""
+        self.max_rss_kib = 0
 
-    def reap(self, wanted: int) -> int:
-        """Wait for that process, reap orphans on the way, and return its status. -1: for all."""
+    def reap(self, pid: int) -> int:
+        """Wait for ``pid``, reaping orphans meanwhile, and return its status. With -1, wait for all
+        children.
+        """
         while True:
             try:
-                found, status, usage = os.wait4(-1, 0)
+                reaped_pid, status, usage = os.wait4(-1, 0)
             except ChildProcessError:
                 return 0
             self.cpu += usage.ru_utime + usage.ru_stime
-            self.rss = max(self.rss, usage.ru_maxrss)
-            if found == wanted:
+            self.max_rss_kib = max(self.max_rss_kib, usage.ru_maxrss)
+            if reaped_pid == pid:
                 return status
 
 
-def _largest(roots: tuple[Folder, ...]) -> int:
+def _largest_file_size(roots: tuple[SafeDirectory, ...]) -> int:
     sizes = (size for root in roots for _, size, _ in root.walk(2000))
-    return max(0, max(sizes, default=0))  # folders and links have none, which is -1
+    return max(0, max(sizes, default=0))  # directories and links have size -1
 
 
-def _child(
+def _exec_child(
     connection: FrameSocket,
-    request: Request,
-    folder: Folder,
+    request: RunRequest,
+    work_dir: SafeDirectory,
     confinement: Confinement,
-    tells: int,
+    start_time_fd: int,
 ) -> None:
-    """Become the program, and write when that was to ``tells``. Never returns."""
+    """Confine this child and exec the program, after writing the start time to ``start_time_fd``. Never
+    returns.
+    """
     code = 126
     try:
         os.setsid()
-        take_fds(request)
-        _as_a_fresh_process()
-        limits = confinement.limits(request.rlimits)
-        env = confinement.env(request.env)
-        confinement.become()
-        for number, soft, hard in limits:
-            hard_now = resource.getrlimit(number)[1]
-            if hard_now != resource.RLIM_INFINITY:
-                soft, hard = min(soft, hard_now), min(hard, hard_now)
+        redirect_std_fds(request)
+        _reset_process_state()
+        rlimits = confinement.adjust_rlimits(request.rlimits)
+        env = confinement.adjust_env(request.env)
+        confinement.confine_child()
+        for number, soft, hard in rlimits:
+            current_hard = resource.getrlimit(number)[1]
+            if current_hard != resource.RLIM_INFINITY:
+                soft, hard = min(soft, current_hard), min(hard, current_hard)
             resource.setrlimit(number, (soft, hard))
-        if request.waits:
+        if request.waits_for_go:
             connection.recv()
-        os.fchdir(folder.fd)  # fails where an earlier step has shut the folder
-        os.write(tells, b"%f" % _now())
-        if request.recorded:  # the last thing, as that number may have been something of ours
+        os.fchdir(work_dir.fd)  # fails if an earlier step made the directory inaccessible
+        os.write(start_time_fd, b"%f" % _now())
+        if request.recorded:  # last, because descriptor 3 may have been in use until now
             os.set_inheritable(os.dup2(request.fds[-1], 3), True)
-        code = _exec(request, env)
-    except BaseException as error:  # noqa: BLE001 - the child of a fork has nobody to raise to
+        code = _exec_program(request, env)
+    except BaseException as error:  # noqa: BLE001 - a forked child must never return
         os.write(2, f"accord: the program could not be started: {error}\n".encode())
     finally:
         os._exit(code)
 
 
-def take_fds(request: Request) -> None:
-    """Take stdin, stdout and stderr. The exec closes everything else."""
-    # They came as higher numbers than 2, which the init itself keeps open.
+def redirect_std_fds(request: RunRequest) -> None:
+    """Install the request's descriptors as stdin, stdout and stderr. The exec closes all others."""
+    # The init keeps 0-2 open, so the received descriptors are higher and dup2 cannot clobber them.
     fds = request.fds[:-1] if request.recorded else list(request.fds)
     if len(fds) == 2:
         fds.insert(0, os.open(b"/dev/null", os.O_RDONLY))
@@ -441,31 +472,36 @@ def take_fds(request: Request) -> None:
         os.dup2(fd, target)
 
 
-def _as_a_fresh_process() -> None:
+def _reset_process_state() -> None:
     os.umask(0o022)
-    for number in _CHANGED:
-        _signal.signal(number, _signal.SIG_DFL)
+    for signum in _SIGNALS_TO_RESET:
+        _signal.signal(signum, _signal.SIG_DFL)
     _signal.pthread_sigmask(_signal.SIG_SETMASK, [])
 
 
-def _exec(request: Request, env: dict[bytes, bytes]) -> int:
+def _exec_program(request: RunRequest, env: dict[bytes, bytes]) -> int:
+    """Exec the program. Returns only on failure, with the shell's exit code: 127 if not found, otherwise
+    126.
+    """
     name = request.argv[0]
-    for _ in range(_BUSY_TRIES):
+    for _ in range(_MAX_ETXTBSY_ATTEMPTS):
         try:
             os.execvpe(name, request.argv, env)  # noqa: S606 - no shell is the point
         except OSError as error:
             failure = error
             if error.errno != errno.ETXTBSY:
                 break
-    text = f"accord: cannot run {name.decode('utf-8', 'replace')!r}: {failure.strerror}\n"
-    os.write(2, text.encode())
+    message = f"accord: cannot run {name.decode('utf-8', 'replace')!r}: {failure.strerror}\n"
+    os.write(2, message.encode())
     return 127 if failure.errno == errno.ENOENT else 126
 
 
-def main(fd: int, library: bytes, uid: bytes = b"") -> None:
-    """Serve until the executor is gone. ``uid`` is that of programs where it is not the init's own."""
+def main(socket_fd: int, library_fd: bytes, uid: bytes = b"") -> None:
+    """Serve until the executor disconnects. ``uid`` is given if programs run as another user than the
+    init.
+    """
     confinement = RootConfinement(int(uid)) if uid else Confinement()
     try:
-        serve(fd, PLACES, int(library), confinement)
+        serve(socket_fd, WRITABLE_DIRS, int(library_fd), confinement)
     except ConnectionBroken:
         os._exit(0)

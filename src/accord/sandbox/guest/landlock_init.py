@@ -1,8 +1,9 @@
-"""The first two processes of a box that has no namespaces: a keeper, and the init below it.
+"""The first two processes of a sandbox without namespaces: a monitor, and the init as its child.
 
-The keeper kills everything in the box when the init or the executor is gone, and removes what is left. Each
-program goes into a Landlock domain of its own. Keeper and init are in scoped domains, so that ``kill(-1)``
-ends just what is below. By the kind ``bare`` there are none: programs are killed one by one.
+When the init or the executor exits, the monitor kills everything in the sandbox and removes its files.
+Each program enters its own Landlock domain. The monitor and the init are in signal-scoped domains, so
+``kill(-1)`` reaches only their descendants. The ``unsafe-none`` backend has no domains, and kills
+processes one by one.
 """
 
 from __future__ import annotations
@@ -16,246 +17,265 @@ import select
 
 from accord.sandbox.guest.frames import ConnectionBroken, FrameSocket
 from accord.sandbox.guest.init import serve
-from accord.sandbox.guest.privileges import NPROC, Confinement
-from accord.sandbox.guest.seccomp_supervisor import MOST_PROCESSES, CallSupervisor
+from accord.sandbox.guest.privileges import RLIMIT_NPROC, Confinement
+from accord.sandbox.guest.seccomp_supervisor import RLIMIT_SANDBOX_PROCESSES, CallSupervisor
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
 _PR_SET_SUBREAPER, _PR_NO_NEW_PRIVS = 36, 38
-_SECCOMP = {"x86_64": 317, "aarch64": 277}
-_LISTEN = 8
-"""SECCOMP_FILTER_FLAG_NEW_LISTENER."""
-_CREATE_RULESET, _ADD_RULE, _RESTRICT_SELF, _PIDFD_OPEN = 444, 445, 446, 434
+_SYS_SECCOMP = {"x86_64": 317, "aarch64": 277}
+_SECCOMP_FILTER_FLAG_NEW_LISTENER = 8
+_SYS_CREATE_RULESET, _SYS_ADD_RULE, _SYS_RESTRICT_SELF, _SYS_PIDFD_OPEN = 444, 445, 446, 434
 """The same numbers on x86-64 and aarch64."""
-_SCOPES = 0b11
-"""Abstract sockets and signals."""
-_ALL_FILES = (1 << 16) - 1
-"""Every right on files that Linux 6.12 knows; what a newer one adds is not asked for."""
-_ALL_NETWORK = 0b11
-_MOVE = 1 << 13
-_OF_FILES = 0b1100_0000_0000_0111
-"""Rights that a single file can have: execute, write, read, truncate, ioctl."""
-RIGHTS = {
+_ALL_SCOPES = 0b11
+"""Abstract Unix sockets and signals."""
+_ACCESS_FS_ALL = (1 << 16) - 1
+"""Every file system right in Linux 6.12. Rights added by newer kernels are not restricted."""
+_ACCESS_NET_ALL = 0b11
+_ACCESS_FS_REFER = 1 << 13
+_ACCESS_FS_FILE = 0b1100_0000_0000_0111
+"""The rights that apply to a file, as opposed to a directory: execute, write, read, truncate, ioctl."""
+ACCESS_BY_RULE = {
     "read": 0b1101,  # execute, read, list
     "look": 0b1100,  # read, list
     "device": 0b1000_0000_0000_0110,  # write, read, ioctl
-    "write": _ALL_FILES & ~(1 << 6 | 1 << 11),  # all but to make devices
+    "write": _ACCESS_FS_ALL & ~(1 << 6 | 1 << 11),  # everything except creating device nodes
 }
-"""Access rights by the name of a rule."""
-PLACES = (b"box", b"tmp", b"shm")
-"""The box's folders that stand for the work directory, /tmp and /dev/shm."""
-_NAMES = ((b"/box", b"box"), (b"/tmp", b"tmp"))
+"""The keys are the rule prefixes that launch/landlock.py generates."""
+WRITABLE_SUBDIRS = (b"box", b"tmp", b"shm")
+"""The subdirectories that stand in for the work directory, /tmp and /dev/shm."""
+_SUBDIR_BY_PATH = ((b"/box", b"box"), (b"/tmp", b"tmp"))
 
 
-class _Kernel:
-    """System calls that Python has no function for. Raises OSError."""
+class _Syscalls:
+    """Wrappers for system calls that Python lacks. They raise OSError."""
 
     def __init__(self) -> None:
         self._libc = ctypes.CDLL(None, use_errno=True)
 
-    def call(self, number: int, *arguments: object) -> int:
-        words = [ctypes.c_long(a) if isinstance(a, int) else a for a in arguments]
-        return self._checked(self._libc.syscall(number, *words))
+    def syscall(self, number: int, *arguments: object) -> int:
+        c_args = [ctypes.c_long(arg) if isinstance(arg, int) else arg for arg in arguments]
+        return self._check_errno(self._libc.syscall(number, *c_args))
 
     def prctl(self, option: int, *arguments: object) -> None:
-        words = [ctypes.c_ulong(a) if isinstance(a, int) else a for a in arguments]
-        words += [ctypes.c_ulong(0)] * (4 - len(words))
-        self._checked(self._libc.prctl(option, *words))
+        c_args = [ctypes.c_ulong(arg) if isinstance(arg, int) else arg for arg in arguments]
+        c_args += [ctypes.c_ulong(0)] * (4 - len(c_args))
+        self._check_errno(self._libc.prctl(option, *c_args))
 
-    def _checked(self, value: int) -> int:
+    def _check_errno(self, value: int) -> int:
         if value < 0:
-            number = ctypes.get_errno()
-            raise OSError(number, os.strerror(number))
+            code = ctypes.get_errno()
+            raise OSError(code, os.strerror(code))
         return value
 
-    def ruleset(self, files: int, network: int) -> int:
-        """Return a descriptor of a new set of rules that takes these rights away."""
-        attributes = b"".join(value.to_bytes(8, "little") for value in (files, network, _SCOPES))
-        return self.call(_CREATE_RULESET, attributes, len(attributes), 0)
+    def create_ruleset(self, fs_access: int, net_access: int) -> int:
+        """Return the descriptor of a new Landlock ruleset that denies these rights."""
+        attributes = b"".join(
+            value.to_bytes(8, "little") for value in (fs_access, net_access, _ALL_SCOPES)
+        )
+        return self.syscall(_SYS_CREATE_RULESET, attributes, len(attributes), 0)
 
-    def scope(self) -> None:
-        """Enter a domain that may do everything, but out of which no signal goes."""
-        ruleset = self.ruleset(_MOVE, 0)
-        everything = os.open("/", os.O_PATH | os.O_CLOEXEC)
-        self.allow(ruleset, everything, _MOVE)
-        os.close(everything)
-        self.enter(ruleset)
+    def enter_scoped_domain(self) -> None:
+        """Enter a Landlock domain that restricts only signals and abstract sockets."""
+        # Landlock denies cross-directory renames and links unless a rule allows them.
+        ruleset = self.create_ruleset(_ACCESS_FS_REFER, 0)
+        root_fd = os.open("/", os.O_PATH | os.O_CLOEXEC)
+        self.allow(ruleset, root_fd, _ACCESS_FS_REFER)
+        os.close(root_fd)
+        self.restrict_self(ruleset)
 
-    def allow(self, ruleset: int, place: int, rights: int) -> None:
-        """Give these rights back below a place."""
-        rule = rights.to_bytes(8, "little") + place.to_bytes(4, "little")
-        self.call(_ADD_RULE, ruleset, 1, rule, 0)
+    def allow(self, ruleset: int, path_fd: int, rights: int) -> None:
+        """Grant these rights beneath a path."""
+        rule = rights.to_bytes(8, "little") + path_fd.to_bytes(4, "little")
+        self.syscall(_SYS_ADD_RULE, ruleset, 1, rule, 0)
 
-    def filter(self, program: bytes, *, listen: bool = False) -> int:
-        """Have a program judge all calls from now on; a descriptor that tells of some, where asked for."""
+    def install_filter(self, program: bytes, *, listen: bool = False) -> int:
+        """Install a seccomp filter. With ``listen``, return its notification descriptor."""
         code = ctypes.create_string_buffer(program, len(program))
-        place = ctypes.addressof(code).to_bytes(8, "little")
+        address = ctypes.addressof(code).to_bytes(8, "little")
         length = (len(program) // 8).to_bytes(8, "little")
-        number = _SECCOMP[os.uname().machine]
-        return self.call(number, 1, _LISTEN if listen else 0, length + place)
+        number = _SYS_SECCOMP[os.uname().machine]
+        return self.syscall(
+            number, 1, _SECCOMP_FILTER_FLAG_NEW_LISTENER if listen else 0, length + address
+        )
 
-    def enter(self, ruleset: int) -> None:
-        """Be held to the rules, for ever."""
-        self.call(_RESTRICT_SELF, ruleset, 0)
+    def restrict_self(self, ruleset: int) -> None:
+        """Enforce the ruleset irreversibly, and close it."""
+        self.syscall(_SYS_RESTRICT_SELF, ruleset, 0)
         os.close(ruleset)
 
 
 class LandlockConfinement(Confinement):
-    """The init's part; see the module's docstring."""
+    """Confines each program with its own Landlock domain and a seccomp filter; not at all if the filter is
+    empty.
+    """
 
-    shared = True
+    shares_host_namespaces = True
 
-    def __init__(self, kernel: _Kernel, top: bytes, program: bytes, rules: Sequence[bytes]) -> None:
-        self._kernel = kernel
-        self._top = top
-        self._filter = program
-        self._network = 0 if b"network" in rules else _ALL_NETWORK
-        self._rules = [_rule(rule) for rule in rules if b":" in rule]
-        self._rules += [_rule(b"write:" + top + b"/" + place) for place in PLACES]
-
-    def env(self, given: dict[bytes, bytes]) -> dict[bytes, bytes]:
-        """Variables that name the work directory or /tmp name the places that stand for them."""
-        return {name: self._placed(value) for name, value in given.items()}
-
-    def _placed(self, value: bytes) -> bytes:
-        for name, place in _NAMES:
-            if value == name or value.startswith(name + b"/"):
-                return self._top + b"/" + place + value[len(name) :]
-        return value
-
-    def limits(self, given: list[tuple[int, ...]]) -> list[tuple[int, ...]]:
-        """Whatever the uid has elsewhere does not count; ``given`` allows for the init alone."""
-        if self._filter:  # the keeper counts (see seccomp_supervisor.py)
-            return [
-                (MOST_PROCESSES, soft - 1, hard - 1) if number == NPROC else (number, soft, hard)
-                for number, soft, hard in given
-            ]
-        others = _threads_of(os.getuid()) - 2  # the init, and this process
-        return [
-            (number, soft + others, hard + others) if number == NPROC else (number, soft, hard)
-            for number, soft, hard in given
+    def __init__(
+        self, syscalls: _Syscalls, sandbox_dir: bytes, seccomp_filter: bytes, rules: Sequence[bytes]
+    ) -> None:
+        self._syscalls = syscalls
+        self._sandbox_dir = sandbox_dir
+        self._filter = seccomp_filter
+        self._denied_net_access = 0 if b"network" in rules else _ACCESS_NET_ALL
+        self._rules = [_parse_rule(rule) for rule in rules if b":" in rule]
+        self._rules += [
+            _parse_rule(b"write:" + sandbox_dir + b"/" + subdir) for subdir in WRITABLE_SUBDIRS
         ]
 
-    def kill_the_rest(self) -> None:
-        if self._filter:
-            super().kill_the_rest()
-        else:
-            _kill_one_by_one()
+    def adjust_env(self, env: dict[bytes, bytes]) -> dict[bytes, bytes]:
+        """Rewrite values that start with /box or /tmp to the directories that stand in for them."""
+        return {name: self._remap_path(value) for name, value in env.items()}
 
-    def become(self) -> None:
-        """Go where there is no way back from."""
+    def _remap_path(self, value: bytes) -> bytes:
+        for prefix, subdir in _SUBDIR_BY_PATH:
+            if value == prefix or value.startswith(prefix + b"/"):
+                return self._sandbox_dir + b"/" + subdir + value[len(prefix) :]
+        return value
+
+    def adjust_rlimits(self, rlimits: list[tuple[int, ...]]) -> list[tuple[int, ...]]:
+        """Adjust the process limit, so that the uid's processes outside the sandbox do not count against
+        it.
+
+        The requested limit includes one process for the init.
+        """
+        if self._filter:  # the monitor counts (see seccomp_supervisor.py)
+            return [
+                (RLIMIT_SANDBOX_PROCESSES, soft - 1, hard - 1)
+                if number == RLIMIT_NPROC
+                else (number, soft, hard)
+                for number, soft, hard in rlimits
+            ]
+        other_threads = _count_user_threads(os.getuid()) - 2  # the init, and this process
+        return [
+            (number, soft + other_threads, hard + other_threads)
+            if number == RLIMIT_NPROC
+            else (number, soft, hard)
+            for number, soft, hard in rlimits
+        ]
+
+    def kill_other_processes(self) -> None:
+        if self._filter:
+            super().kill_other_processes()
+        else:
+            _kill_descendants()
+
+    def confine_child(self) -> None:
+        """Irreversibly enter the program's Landlock domain and install its seccomp filter."""
         if not self._filter:
             return
-        ruleset = self._kernel.ruleset(_ALL_FILES, self._network)
-        for place, rights in self._rules:
-            self._kernel.allow(ruleset, place, rights)
-            os.close(place)  # before the program's limit of open files holds
-        own = os.open("/proc/self", os.O_PATH | os.O_DIRECTORY)
-        self._kernel.allow(ruleset, own, RIGHTS["look"])
-        self._kernel.enter(ruleset)
-        self._kernel.filter(self._filter)
+        ruleset = self._syscalls.create_ruleset(_ACCESS_FS_ALL, self._denied_net_access)
+        for path_fd, rights in self._rules:
+            self._syscalls.allow(ruleset, path_fd, rights)
+            os.close(path_fd)  # before the program's RLIMIT_NOFILE applies
+        proc_self_fd = os.open("/proc/self", os.O_PATH | os.O_DIRECTORY)
+        self._syscalls.allow(ruleset, proc_self_fd, ACCESS_BY_RULE["look"])
+        self._syscalls.restrict_self(ruleset)
+        self._syscalls.install_filter(self._filter)
 
 
-def _rule(rule: bytes) -> tuple[int, int]:
-    """Return a place and the rights there, from ``right:path``."""
+def _parse_rule(rule: bytes) -> tuple[int, int]:
+    """Parse ``access:path`` into an O_PATH descriptor and its access rights."""
     name, _, path = rule.partition(b":")
-    place = os.open(path, os.O_PATH | os.O_CLOEXEC)
-    rights = RIGHTS[name.decode()]
-    return place, rights if os.path.isdir(path) else rights & _OF_FILES  # noqa: PTH112
+    path_fd = os.open(path, os.O_PATH | os.O_CLOEXEC)
+    rights = ACCESS_BY_RULE[name.decode()]
+    return path_fd, rights if os.path.isdir(path) else rights & _ACCESS_FS_FILE  # noqa: PTH112
 
 
-def _threads_of(uid: int) -> int:
-    """Return how many threads that uid has on this machine, as its limit of processes counts them."""
+def _count_user_threads(uid: int) -> int:
+    """Return the number of threads that count against this uid's RLIMIT_NPROC."""
     count = 0
     for name in os.listdir("/proc"):  # noqa: PTH208 - pathlib is slow to import
         if name.isdigit():
             try:
                 with open(f"/proc/{name}/status", "rb") as file:  # noqa: PTH123
-                    lines = dict(line.split(b":", 1) for line in file if b":" in line)
-            except OSError:  # it has ended
+                    status = dict(line.split(b":", 1) for line in file if b":" in line)
+            except OSError:  # it has exited
                 continue
-            if int(lines[b"Uid"].split()[0]) == uid:
-                count += int(lines[b"Threads"])
-    seen_by_all = os.readlink("/proc/self/ns/pid") == _ALL_PIDS  # noqa: PTH115 - as above
-    return count if seen_by_all else _counted(count)
+            if int(status[b"Uid"].split()[0]) == uid:
+                count += int(status[b"Threads"])
+    sees_all_processes = os.readlink("/proc/self/ns/pid") == _INITIAL_PID_NAMESPACE  # noqa: PTH115 - as above
+    return count if sees_all_processes else _probe_user_threads(count)
 
 
-_ALL_PIDS = "pid:[4026531836]"
-"""The namespace in which /proc shows all processes of the machine."""
+_INITIAL_PID_NAMESPACE = "pid:[4026531836]"
+"""In this namespace, /proc shows every process on the machine."""
 
 
-def _counted(seen: int) -> int:
-    """Return how many threads the kernel counts for our uid, of which /proc shows ``seen``. Those in other
-    containers count too. The kernel tells by refusing a fork. A few more are allowed for, since they come and
-    go.
+def _probe_user_threads(visible: int) -> int:
+    """Return how many threads the kernel counts for our uid, of which /proc shows only ``visible``.
+
+    Threads in other containers count too, so this searches for the limit at which a fork fails. It adds a
+    margin, because those threads come and go.
     """
-    if _may_fork(seen):
-        return seen
-    least, step = seen + 1, 1
-    while not _may_fork(least + step):
-        least, step = least + step + 1, 2 * step
-    most = least + step
-    while least < most:
-        middle = (least + most) // 2
-        if _may_fork(middle):
-            most = middle
+    if _can_fork(visible):
+        return visible
+    low, step = visible + 1, 1
+    while not _can_fork(low + step):
+        low, step = low + step + 1, 2 * step
+    high = low + step
+    while low < high:
+        middle = (low + high) // 2
+        if _can_fork(middle):
+            high = middle
         else:
-            least = middle + 1
-    return least + (least - seen) // 4
+            low = middle + 1
+    return low + (low - visible) // 4
 
 
-def _may_fork(others: int) -> bool:
-    """Return whether a fork succeeds where the uid may have one thread more than these."""
-    soft, hard = resource.getrlimit(NPROC)
-    if hard != resource.RLIM_INFINITY and others >= hard:
-        return True  # it is of no use to ask for more
-    resource.setrlimit(NPROC, (others + 1, hard))
+def _can_fork(threads: int) -> bool:
+    """Return whether a fork succeeds with RLIMIT_NPROC set to ``threads + 1``."""
+    soft, hard = resource.getrlimit(RLIMIT_NPROC)
+    if hard != resource.RLIM_INFINITY and threads >= hard:
+        return True  # the limit cannot be raised further
+    resource.setrlimit(RLIMIT_NPROC, (threads + 1, hard))
     try:
         pid = os.fork()
     except BlockingIOError:
         return False
     finally:
-        resource.setrlimit(NPROC, (soft, hard))
+        resource.setrlimit(RLIMIT_NPROC, (soft, hard))
     if pid == 0:
         os._exit(0)
     os.waitpid(pid, 0)
     return True
 
 
-# -- the keeper ------------------------------------------------------------------------------
+# -- the monitor -----------------------------------------------------------------------------
 
 
-def _below(pid: int) -> Iterator[int]:
-    waiting = [pid]
-    while waiting:
-        above = waiting.pop()
+def _descendants(pid: int) -> Iterator[int]:
+    pending = [pid]
+    while pending:
+        parent = pending.pop()
         try:
-            for task in os.listdir(f"/proc/{above}/task"):  # noqa: PTH208
-                with open(f"/proc/{above}/task/{task}/children", "rb") as file:  # noqa: PTH123
-                    found = [int(word) for word in file.read().split()]
-                waiting.extend(found)
-                yield from found
-        except OSError:  # it has ended
+            for task in os.listdir(f"/proc/{parent}/task"):  # noqa: PTH208
+                with open(f"/proc/{parent}/task/{task}/children", "rb") as file:  # noqa: PTH123
+                    children = [int(word) for word in file.read().split()]
+                pending.extend(children)
+                yield from children
+        except OSError:  # it has exited
             continue
 
 
-def _threads_below(pid: int) -> int:
+def _count_descendant_threads(pid: int) -> int:
     count = 0
-    for found in _below(pid):
+    for descendant in _descendants(pid):
         try:
-            count += len(os.listdir(f"/proc/{found}/task"))  # noqa: PTH208
-        except OSError:  # it has ended
+            count += len(os.listdir(f"/proc/{descendant}/task"))  # noqa: PTH208
+        except OSError:  # it has exited
             continue
     return count
 
 
-def _kill_one_by_one() -> None:
-    """Kill all descendants, as often as any is left: those that are forked meanwhile come next."""
+def _kill_descendants() -> None:
+    """Kill descendants repeatedly until none is left, since they may fork meanwhile."""
     while True:
-        found = list(_below(os.getpid()))
-        alive = [pid for pid in found if _alive(pid)]
+        pids = list(_descendants(os.getpid()))
+        alive = [pid for pid in pids if _is_alive(pid)]
         if not alive:
             return
         for pid in alive:
@@ -265,8 +285,8 @@ def _kill_one_by_one() -> None:
                 continue
 
 
-def _alive(pid: int) -> bool:
-    """Return whether a process still runs, and is not only an entry that waits to be reaped."""
+def _is_alive(pid: int) -> bool:
+    """Return whether a process exists and is not a zombie."""
     try:
         with open(f"/proc/{pid}/stat", "rb") as file:  # noqa: PTH123
             return file.read().rpartition(b")")[2].split()[0] not in (b"Z", b"X")
@@ -274,28 +294,31 @@ def _alive(pid: int) -> bool:
         return False
 
 
-def _keep(kernel: _Kernel, pid: int, above: int, supervisor: CallSupervisor | None) -> None:
-    """Make the calls that were handed to the supervisor, until the init or the executor is gone."""
+def _monitor(
+    syscalls: _Syscalls, init_pid: int, parent_pid: int, supervisor: CallSupervisor | None
+) -> None:
+    """Handle supervised system calls until the init or the executor exits."""
     poll = select.poll()
+    # stderr is a pipe to the executor, so it reports an error once that has closed it.
     poll.register(2, 0)
-    for process in (pid, above):
+    for pid in (init_pid, parent_pid):
         try:
-            poll.register(kernel.call(_PIDFD_OPEN, process, 0), select.POLLIN)
+            poll.register(syscalls.syscall(_SYS_PIDFD_OPEN, pid, 0), select.POLLIN)
         except ProcessLookupError:
             return
     if supervisor is not None:
         poll.register(supervisor.listener, select.POLLIN)
-    while os.getppid() == above:
+    while os.getppid() == parent_pid:
         for fd, _ in poll.poll():
             if supervisor is None or fd != supervisor.listener:
                 return
-            supervisor.run()
+            supervisor.handle_notification()
 
 
-def _end(*, bare: bool) -> None:
-    """Kill everything in the box, and see it dead."""
-    if bare:
-        _kill_one_by_one()
+def _kill_and_reap_all(*, unconfined: bool) -> None:
+    # Only a scoped domain makes kill(-1) safe. Without one, it would hit every process of the user.
+    if unconfined:
+        _kill_descendants()
     else:
         os.kill(-1, _signal.SIGKILL)
     while True:
@@ -305,97 +328,107 @@ def _end(*, bare: bool) -> None:
             return
 
 
-def _remove(top: bytes) -> None:
-    """Remove the box's folder, however deep it is and whatever is shut in it."""
-    os.chmod(top, 0o700)  # noqa: PTH101
-    os.chdir(top)
-    waiting = [_emptied()]
-    while waiting:
-        if waiting[-1]:
-            os.chmod(waiting[-1][-1], 0o700)  # noqa: PTH101 - all programs are dead: it is what it was
-            os.chdir(waiting[-1][-1])
-            waiting.append(_emptied())
+def _remove_tree(sandbox_dir: bytes) -> None:
+    """Remove the sandbox's directory, regardless of its depth and permissions."""
+    os.chmod(sandbox_dir, 0o700)  # noqa: PTH101
+    os.chdir(sandbox_dir)
+    stack = [_unlink_files_in_cwd()]
+    while stack:
+        if stack[-1]:
+            os.chmod(stack[-1][-1], 0o700)  # noqa: PTH101 - no race: all programs are dead
+            os.chdir(stack[-1][-1])
+            stack.append(_unlink_files_in_cwd())
             continue
-        waiting.pop()
+        stack.pop()
         os.chdir("..")
-        if waiting:
-            os.rmdir(waiting[-1].pop())  # noqa: PTH106
-    os.rmdir(top)  # noqa: PTH106
+        if stack:
+            os.rmdir(stack[-1].pop())  # noqa: PTH106
+    os.rmdir(sandbox_dir)  # noqa: PTH106
 
 
-def _emptied() -> list[str]:
-    """Remove everything in the current folder but its folders, and return those."""
-    folders = []
+def _unlink_files_in_cwd() -> list[str]:
+    """Remove everything in the current directory except subdirectories, and return their names."""
+    subdirs = []
     with os.scandir() as entries:
         for entry in entries:
             if entry.is_dir(follow_symlinks=False):
-                folders.append(entry.name)
+                subdirs.append(entry.name)
             else:
                 os.unlink(entry.name)  # noqa: PTH108
-    return folders
+    return subdirs
 
 
-def main(fd: int, top: bytes, program: bytes, telling: bytes, *rules: bytes) -> None:
-    """Keep the box whose folder is ``top``, and remove it at the end.
+def main(
+    socket_fd: int, sandbox_dir: bytes, filter_fd: bytes, notify_filter_fd: bytes, *rules: bytes
+) -> None:
+    """Start the init, monitor it, and remove ``sandbox_dir`` at the end.
 
-    ``program`` and ``telling`` are descriptors of the filter and of the one that hands calls to the
-    supervisor. Both are empty by the kind ``bare``. ``rules`` say what programs may read, and ``network``
-    among them that they may use the network.
+    ``filter_fd`` and ``notify_filter_fd`` are the descriptors of the two seccomp filters; both are empty
+    for ``unsafe-none``. ``rules`` are ``access:path`` entries, plus ``network`` if programs may use it.
     """
-    above = os.getppid()
-    kernel = _Kernel()
-    kernel.prctl(_PR_NO_NEW_PRIVS, 1)
-    kernel.prctl(_PR_SET_SUBREAPER, 1)
-    if program:
-        kernel.scope()
-    for place in PLACES:
-        os.mkdir(top + b"/" + place, 0o755)  # noqa: PTH102
-    ours, theirs = (FrameSocket(end) for end in _socket.socketpair())
-    pid = os.fork()
-    if pid == 0:
-        ours.socket.close()
-        _serve(kernel, fd, top, (program, telling), theirs, rules)
-    os.close(fd)
-    theirs.socket.close()
+    parent_pid = os.getppid()
+    syscalls = _Syscalls()
+    syscalls.prctl(_PR_NO_NEW_PRIVS, 1)
+    syscalls.prctl(_PR_SET_SUBREAPER, 1)
+    if filter_fd:
+        syscalls.enter_scoped_domain()
+    for subdir in WRITABLE_SUBDIRS:
+        os.mkdir(sandbox_dir + b"/" + subdir, 0o755)  # noqa: PTH102
+    monitor_end, init_end = (FrameSocket(end) for end in _socket.socketpair())
+    init_pid = os.fork()
+    if init_pid == 0:
+        monitor_end.socket.close()
+        _run_init(syscalls, socket_fd, sandbox_dir, (filter_fd, notify_filter_fd), init_end, rules)
+    os.close(socket_fd)
+    init_end.socket.close()
     supervisor = None
-    if telling:
-        supervisor = CallSupervisor(ours.recv().fds.pop(), top, pid, lambda: _threads_below(pid))
+    if notify_filter_fd:
+        supervisor = CallSupervisor(
+            monitor_end.recv().fds.pop(),
+            sandbox_dir,
+            init_pid,
+            lambda: _count_descendant_threads(init_pid),
+        )
     try:
-        _keep(kernel, pid, above, supervisor)
+        _monitor(syscalls, init_pid, parent_pid, supervisor)
     finally:
-        _end(bare=not program)
-        _remove(top)
+        _kill_and_reap_all(unconfined=not filter_fd)
+        _remove_tree(sandbox_dir)
     os._exit(0)
 
 
-def _serve(
-    kernel: _Kernel,
-    fd: int,
-    top: bytes,
-    filters: tuple[bytes, bytes],
-    keeper: FrameSocket,
+def _run_init(
+    syscalls: _Syscalls,
+    socket_fd: int,
+    sandbox_dir: bytes,
+    filter_fds: tuple[bytes, bytes],
+    monitor: FrameSocket,
     rules: Sequence[bytes],
 ) -> None:
-    """Serve as the init of the box. Never returns."""
+    """Run as the sandbox's init. Never returns."""
     try:
-        kernel.prctl(_PR_SET_SUBREAPER, 1)
-        program, telling = (_read(int(name)) if name else b"" for name in filters)
-        if program:
-            kernel.scope()
-        confinement = LandlockConfinement(kernel, top, program, rules)
-        if telling:
-            listener = kernel.filter(telling, listen=True)
-            keeper.send(b"listener", fds=[listener])
+        syscalls.prctl(_PR_SET_SUBREAPER, 1)
+        seccomp_filter, notify_filter = (
+            _read_and_close(int(fd_arg)) if fd_arg else b"" for fd_arg in filter_fds
+        )
+        if seccomp_filter:
+            syscalls.enter_scoped_domain()
+        confinement = LandlockConfinement(syscalls, sandbox_dir, seccomp_filter, rules)
+        if notify_filter:
+            listener = syscalls.install_filter(notify_filter, listen=True)
+            monitor.send(b"listener", fds=[listener])
             os.close(listener)
-        keeper.socket.close()
-        serve(fd, [top + b"/" + place for place in PLACES], -1, confinement)
+        monitor.socket.close()
+        serve(
+            socket_fd, [sandbox_dir + b"/" + subdir for subdir in WRITABLE_SUBDIRS], -1, confinement
+        )
     except ConnectionBroken:
         os._exit(0)
-    except BaseException as error:  # noqa: BLE001 - the child of a fork has nobody to raise to
-        os.write(2, f"accord: the init of the box has failed: {error!r}\n".encode())
+    except BaseException as error:  # noqa: BLE001 - a forked child must never return
+        os.write(2, f"accord: the sandbox init has failed: {error!r}\n".encode())
     os._exit(1)
 
 
-def _read(fd: int) -> bytes:
+def _read_and_close(fd: int) -> bytes:
     with open(fd, "rb") as file:
         return file.read()

@@ -1,7 +1,7 @@
-"""The rights of the init in a box, and how a child gives up its own before it becomes a program.
+"""The init's privileges, and how a child drops its own before it runs a program.
 
-As root without a user namespace, the init has the uid of root but none of its rights, and programs have the
-slot's uid. For boxes without any namespaces see landlock_init.py.
+As root without a user namespace, the init keeps uid 0 as its real and saved uid but has no capabilities,
+and programs run as the slot's uid. For sandboxes without any namespaces, see landlock_init.py.
 """
 
 from __future__ import annotations
@@ -15,33 +15,37 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
 _PR_CAPBSET_DROP = 24
-_CAPABILITIES = 64
-_HEADER = (0x2008_0522).to_bytes(4, "little") + bytes(4)
-"""_LINUX_CAPABILITY_VERSION_3, of the caller."""
-NPROC = 6
-"""RLIMIT_NPROC."""
+_MAX_CAPABILITIES = 64
+_CAPSET_HEADER = (0x2008_0522).to_bytes(4, "little") + bytes(4)
+"""_LINUX_CAPABILITY_VERSION_3, and pid 0 for the caller."""
+RLIMIT_NPROC = 6
 
 
 class Confinement:
-    """For boxes of bubblewrap. ``shared``: the kernel's tables (System V, sockets) are the machine's."""
+    """Backend-specific hooks of the init. The defaults suit bubblewrap with a user namespace.
 
-    shared = False
+    ``shares_host_namespaces`` is True if System V IPC objects and sockets are the host's.
+    """
 
-    def enter(self, roots: Sequence[int]) -> None:
-        """Prepare the init, once, before anything else. ``roots`` are the places that can be written."""
+    shares_host_namespaces = False
 
-    def env(self, given: dict[bytes, bytes]) -> dict[bytes, bytes]:
-        return given
+    def set_up_init(self, root_fds: Sequence[int]) -> None:
+        """Prepare the init, once, before it serves requests. ``root_fds`` are the writable directories."""
 
-    def limits(self, given: list[tuple[int, ...]]) -> list[tuple[int, ...]]:
-        """Return a program's limits: number, soft, hard."""
-        return given
+    def adjust_env(self, env: dict[bytes, bytes]) -> dict[bytes, bytes]:
+        return env
 
-    def become(self) -> None:
-        """Confine the child of a fork, before it becomes the program."""
+    def adjust_rlimits(self, rlimits: list[tuple[int, ...]]) -> list[tuple[int, ...]]:
+        """Return the program's rlimits as (number, soft, hard)."""
+        return rlimits
 
-    def kill_the_rest(self) -> None:
-        """Kill everything else in the box at once: a process with a signal waiting cannot fork."""
+    def confine_child(self) -> None:
+        """Confine a forked child before it execs the program."""
+
+    def kill_other_processes(self) -> None:
+        """Kill every other process in the sandbox. This is race-free: a process with a pending signal
+        cannot fork.
+        """
         try:
             os.kill(-1, _signal.SIGKILL)
         except ProcessLookupError:  # there is nothing else
@@ -49,32 +53,32 @@ class Confinement:
 
 
 class RootConfinement(Confinement):
-    """The init of a box in which there is no other user namespace than the machine's."""
+    """For bubblewrap running as root without a user namespace."""
 
     def __init__(self, uid: int) -> None:
         self._uid = uid
 
-    def enter(self, roots: Sequence[int]) -> None:
-        """Give the box's places to the slot's uid, and all rights away for ever."""
-        for root in roots:
+    def set_up_init(self, root_fds: Sequence[int]) -> None:
+        """Give the writable directories to the slot's uid, and drop all capabilities permanently."""
+        for root in root_fds:
             os.fchown(root, self._uid, self._uid)
         os.setgroups([])
         os.setresgid(self._uid, self._uid, self._uid)
         libc = _ctypes.dlopen(None, 0)  # type: ignore[arg-type]  # the process itself
         prctl = _ctypes.dlsym(libc, "prctl")
-        for capability in range(_CAPABILITIES):
+        for capability in range(_MAX_CAPABILITIES):
             _ctypes.call_function(prctl, (_PR_CAPBSET_DROP, capability, 0, 0, 0))
-        os.setresuid(0, self._uid, 0)  # whom no program may signal, trace or limit
-        if _ctypes.call_function(_ctypes.dlsym(libc, "capset"), (_HEADER, bytes(24))) != 0:
-            raise SystemExit("the init cannot give its rights away")
+        os.setresuid(0, self._uid, 0)  # so programs cannot signal, trace or limit the init
+        if _ctypes.call_function(_ctypes.dlsym(libc, "capset"), (_CAPSET_HEADER, bytes(24))) != 0:
+            raise SystemExit("the init cannot drop its capabilities")
 
-    def limits(self, given: list[tuple[int, ...]]) -> list[tuple[int, ...]]:
-        """Return the limits without the init, which does not count as a process of the slot's uid."""
+    def adjust_rlimits(self, rlimits: list[tuple[int, ...]]) -> list[tuple[int, ...]]:
+        """Subtract the init from the process limit, because it does not count against the slot's uid."""
         return [
-            (number, soft - 1, hard - 1) if number == NPROC else (number, soft, hard)
-            for number, soft, hard in given
+            (number, soft - 1, hard - 1) if number == RLIMIT_NPROC else (number, soft, hard)
+            for number, soft, hard in rlimits
         ]
 
-    def become(self) -> None:
-        """Take the slot's uid for ever."""
+    def confine_child(self) -> None:
+        """Switch to the slot's uid permanently."""
         os.setresuid(self._uid, self._uid, self._uid)

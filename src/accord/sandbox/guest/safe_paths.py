@@ -1,6 +1,7 @@
-"""Files below a folder that strangers' programs have had in their hands.
+"""Safe file access in a directory that untrusted code has controlled.
 
-Every component is opened from the descriptor of the one before, never through a link (CVE-2024-28185).
+Each path component is opened relative to its parent's descriptor, never through a symlink
+(CVE-2024-28185).
 """
 
 from __future__ import annotations
@@ -13,141 +14,146 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-_FOLDER = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
-_DEEPEST = 128
-"""Folders; a program may nest them deeper, we then pass over what is below."""
-_LONGEST = 4095
-"""Bytes of a path, as PATH_MAX allows."""
-LISTED = 16 << 20
-"""The most bytes of all paths of a list together."""
+_OPEN_DIR_FLAGS = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
+_MAX_WALK_DEPTH = 128
+"""Anything nested deeper is skipped."""
+_MAX_PATH_BYTES = 4095
+"""PATH_MAX without the final NUL."""
+MAX_LISTING_BYTES = 16 << 20
+"""The total length of all paths in one listing."""
 
 
 class BadPath(Exception):
-    """A path that cannot be used; the message goes on from the path: "… leaves the folder"."""
+    """A path that cannot be used. The message is a predicate that follows the path, such as "is too long"."""
 
 
-def parts_of(path: bytes) -> list[bytes]:
-    """Return the components of a relative path. Raises BadPath."""
+def split_path(path: bytes) -> list[bytes]:
+    """Return the components of a relative path. Raises BadPath if it is invalid or could escape."""
     if not path:
         raise BadPath("has no name")
     if path.startswith(b"/"):
         raise BadPath("is absolute; give a path below the work directory")
     if b"\0" in path:
-        raise BadPath("holds a NUL byte")
+        raise BadPath("contains a NUL byte")
     parts = [part for part in path.split(b"/") if part not in (b"", b".")]
     if not parts:
         raise BadPath("has no name")
     if b".." in parts:
-        raise BadPath("leaves the folder by ..")
-    if len(path) > _LONGEST or any(len(part) > 255 for part in parts):
+        raise BadPath("leaves the directory through ..")
+    if len(path) > _MAX_PATH_BYTES or any(len(part) > 255 for part in parts):
         raise BadPath("is too long")
     return parts
 
 
-class Folder:
-    """A folder, by its descriptor."""
+class SafeDirectory:
+    """An open directory whose contents are accessed without following symlinks."""
 
     def __init__(self, fd: int) -> None:
         self.fd = fd
 
-    def make(self, parts: list[bytes]) -> int:
-        """Make a folder and those above it, and return its descriptor. What is there already stays."""
-        return self._enter(parts, make=True)
+    def make_dirs(self, parts: list[bytes]) -> int:
+        """Create a directory and its parents unless they exist, and return its descriptor."""
+        return self._open_dir(parts, create=True)
 
-    def create(self, parts: list[bytes], mode: int) -> int:
-        """Create an empty file, in the place of any other. Return its descriptor. Raises BadPath."""
-        above = self._enter(parts[:-1], make=True)
+    def create_file(self, parts: list[bytes], mode: int) -> int:
+        """Create an empty file, replacing any existing one, and return its descriptor. Raises BadPath."""
+        parent_fd = self._open_dir(parts[:-1], create=True)
         try:
-            _make_way(parts[-1], above)
+            _unlink_if_exists(parts[-1], parent_fd)
             flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC
-            fd = os.open(parts[-1], flags, 0o600, dir_fd=above)
+            fd = os.open(parts[-1], flags, 0o600, dir_fd=parent_fd)
             os.fchmod(fd, mode & 0o777)
             return fd
         finally:
-            os.close(above)
+            os.close(parent_fd)
 
-    def open(self, parts: list[bytes]) -> tuple[int, int]:
-        """Return a descriptor for reading a regular file, and its size. Raises BadPath."""
-        above = self._enter(parts[:-1], make=False)
+    def open_file(self, parts: list[bytes]) -> tuple[int, int]:
+        """Open a regular file for reading, and return (descriptor, size). Raises BadPath."""
+        parent_fd = self._open_dir(parts[:-1], create=False)
         try:
+            # O_NONBLOCK, because opening a FIFO would otherwise block forever.
             flags = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_NOCTTY | os.O_CLOEXEC
-            fd = os.open(parts[-1], flags, dir_fd=above)
+            fd = os.open(parts[-1], flags, dir_fd=parent_fd)
         except OSError as error:
             raise BadPath(f"cannot be opened: {error.strerror}") from error
         finally:
-            os.close(above)
-        about = os.fstat(fd)
-        if not stat.S_ISREG(about.st_mode):
+            os.close(parent_fd)
+        file_stat = os.fstat(fd)
+        if not stat.S_ISREG(file_stat.st_mode):
             os.close(fd)
             raise BadPath("is not a regular file")
-        return fd, about.st_size
+        return fd, file_stat.st_size
 
-    def walk(self, most: int, room: int = LISTED) -> Iterator[tuple[bytes, int, int]]:
-        """Yield everything below by path, with size (-1: no regular file) and mode, within these bounds."""
-        waiting: list[list[bytes]] = [[]]
-        while waiting:
-            above = waiting.pop()
+    def walk(
+        self, max_entries: int, max_path_bytes: int = MAX_LISTING_BYTES
+    ) -> Iterator[tuple[bytes, int, int]]:
+        """Yield (path, size, mode) for each entry, stopping silently at the limits. Only regular files
+        have a size; others have -1.
+        """
+        pending: list[list[bytes]] = [[]]
+        while pending:
+            parent_parts = pending.pop()
             try:
-                fd = self._enter(above, make=False)
+                fd = self._open_dir(parent_parts, create=False)
             except BadPath:
                 continue
             try:
                 with os.scandir(fd) as entries:
                     for entry in entries:
-                        most -= 1
-                        if most < 0:
+                        max_entries -= 1
+                        if max_entries < 0:
                             return
-                        parts = [*above, os.fsencode(entry.name)]
+                        parts = [*parent_parts, os.fsencode(entry.name)]
                         path = b"/".join(parts)
-                        room -= len(path)
-                        if room < 0:
+                        max_path_bytes -= len(path)
+                        if max_path_bytes < 0:
                             return
                         try:
-                            about = entry.stat(follow_symlinks=False)
-                        except OSError:  # the folder may be read, but not entered
+                            file_stat = entry.stat(follow_symlinks=False)
+                        except OSError:  # the directory is readable but not searchable
                             continue
-                        size = about.st_size if stat.S_ISREG(about.st_mode) else -1
-                        yield path, size, about.st_mode
-                        if stat.S_ISDIR(about.st_mode) and len(parts) <= _DEEPEST:
-                            waiting.append(parts)
+                        size = file_stat.st_size if stat.S_ISREG(file_stat.st_mode) else -1
+                        yield path, size, file_stat.st_mode
+                        if stat.S_ISDIR(file_stat.st_mode) and len(parts) <= _MAX_WALK_DEPTH:
+                            pending.append(parts)
             finally:
                 os.close(fd)
 
-    def _enter(self, parts: list[bytes], *, make: bool) -> int:
+    def _open_dir(self, parts: list[bytes], *, create: bool) -> int:
         fd = os.dup(self.fd)
         for part in parts:
             try:
-                below = _step(fd, part, make=make)
+                child_fd = _open_child_dir(fd, part, create=create)
             finally:
                 os.close(fd)
-            fd = below
+            fd = child_fd
         return fd
 
 
-def _make(fd: int, part: bytes) -> None:
+def _mkdir_if_missing(fd: int, part: bytes) -> None:
     try:
         os.mkdir(part, 0o755, dir_fd=fd)
     except FileExistsError:
         return
 
 
-def _step(fd: int, part: bytes, *, make: bool) -> int:
-    if make:
-        _make(fd, part)
+def _open_child_dir(fd: int, part: bytes, *, create: bool) -> int:
+    if create:
+        _mkdir_if_missing(fd, part)
     try:
-        return os.open(part, _FOLDER, dir_fd=fd)
+        return os.open(part, _OPEN_DIR_FLAGS, dir_fd=fd)
     except OSError as error:
-        shown = part.decode("utf-8", "replace")
+        name = part.decode("utf-8", "replace")
         if error.errno in (errno.ELOOP, errno.ENOTDIR):
-            raise BadPath(f"goes through {shown!r}, which is no folder") from error
-        raise BadPath(f"goes through {shown!r}: {error.strerror}") from error
+            raise BadPath(f"goes through {name!r}, which is not a directory") from error
+        raise BadPath(f"goes through {name!r}: {error.strerror}") from error
 
 
-def _make_way(name: bytes, above: int) -> None:
-    """Unlink what has the name in that folder, where anything has. Raises BadPath, OSError."""
+def _unlink_if_exists(name: bytes, parent_fd: int) -> None:
+    """Unlink the entry if it exists. Raises BadPath if it is a directory, or OSError."""
     try:
-        os.unlink(name, dir_fd=above)
+        os.unlink(name, dir_fd=parent_fd)
     except FileNotFoundError:
         return
     except IsADirectoryError as error:
-        raise BadPath("is a folder") from error
+        raise BadPath("is a directory") from error

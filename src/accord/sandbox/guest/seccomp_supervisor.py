@@ -1,8 +1,9 @@
-"""Make or allow some system calls of programs in boxes without namespaces.
+"""Supervises some system calls in sandboxes without namespaces, using seccomp user notification.
 
-Landlock does not keep a program from changing the mode or times of a file of its uid. So the kernel hands
-those calls to the keeper of the box, which does them itself, on files of the box alone. It also allows each
-new process, as long as the box has fewer than its limit: the kernel counts them by uid, in all boxes.
+Landlock does not stop a program from changing the mode or times of any file that its uid owns. The kernel
+therefore passes those calls to the sandbox's monitor, which performs them itself, and only on the
+sandbox's files. The monitor also enforces the process limit, because the kernel counts processes per uid
+across all sandboxes.
 """
 
 from __future__ import annotations
@@ -18,17 +19,19 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-_RECEIVE, _SEND = 0xC050_2100, 0xC018_2101
-_NOTICE = struct.Struct("=QIIiIQ6Q")
-_ANSWER = struct.Struct("=QqiI")
-_GO_ON = 1
-"""SECCOMP_USER_NOTIF_FLAG_CONTINUE; only where all arguments that matter are numbers."""
-_CWD, _NOFOLLOW = -100, 0x100
-_LONGEST = 4096
-_TIMES = 32
-MOST_PROCESSES = 10
-"""RLIMIT_LOCKS, which the kernel no longer uses: here it holds a box's limit of processes."""
-_STARTS = ("clone", "fork", "vfork")
+_IOCTL_NOTIF_RECV, _IOCTL_NOTIF_SEND = 0xC050_2100, 0xC018_2101
+_SECCOMP_NOTIF = struct.Struct("=QIIiIQ6Q")
+_SECCOMP_NOTIF_RESP = struct.Struct("=QqiI")
+_NOTIF_FLAG_CONTINUE = 1
+"""Lets the kernel run the call. Safe only if the decision ignores pointer arguments, whose targets a
+program can change after the check.
+"""
+_AT_FDCWD, _AT_SYMLINK_NOFOLLOW = -100, 0x100
+_PATH_MAX = 4096
+_TIMESPEC_PAIR_BYTES = 32
+RLIMIT_SANDBOX_PROCESSES = 10
+"""RLIMIT_LOCKS, which the kernel no longer uses, repurposed to carry the sandbox's process limit."""
+_FORK_CALLS = ("clone", "fork", "vfork")
 SUPERVISED_CALLS = {
     "x86_64": {
         90: "chmod",
@@ -48,114 +51,134 @@ SUPERVISED_CALLS = {
         220: "clone",
     },
 }
-"""By their numbers. Older ones for times are refused by the filter."""
+"""Call names by architecture and number. The main filter denies the older calls that set file times."""
 
 
 class CallSupervisor:
-    """Makes the calls of the box below ``top`` that ``listener`` tells of. ``count`` counts its threads."""
+    """Handles the notifications on ``listener`` for the sandbox in ``sandbox_dir``."""
 
-    def __init__(self, listener: int, top: bytes, init: int, count: Callable[[], int]) -> None:
+    def __init__(
+        self, listener: int, sandbox_dir: bytes, init_pid: int, count_threads: Callable[[], int]
+    ) -> None:
         self.listener = listener
-        self._init = init
-        self._count = count
-        self._most = self._room = 0
-        """How many more may surely be started: to count them each time would take too long."""
-        self._top = top + b"/"
+        self._init_pid = init_pid
+        self._count_threads = count_threads
+        self._process_limit = self._forks_remaining = 0
+        """How many forks can be allowed before the next recount. Counting on every fork would be too slow."""
+        self._path_prefix = sandbox_dir + b"/"
         self._calls = SUPERVISED_CALLS[os.uname().machine]
         self._libc = ctypes.CDLL(None, use_errno=True)
 
-    def run(self) -> None:
-        notice = bytearray(_NOTICE.size)
+    def handle_notification(self) -> None:
+        notification = bytearray(_SECCOMP_NOTIF.size)
         try:
-            fcntl.ioctl(self.listener, _RECEIVE, notice)
-        except OSError:  # who asked has been killed
+            fcntl.ioctl(self.listener, _IOCTL_NOTIF_RECV, notification)
+        except OSError:  # the caller has been killed
             return
-        number, pid, _, call, _, _, *arguments = _NOTICE.unpack(notice)
+        notification_id, pid, _, call, _, _, *arguments = _SECCOMP_NOTIF.unpack(notification)
         error = flags = 0
         try:
-            flags = self._done(self._calls[call], pid, arguments)
+            flags = self._handle_call(self._calls[call], pid, arguments)
         except OSError as failure:
             error = failure.errno or errno.EPERM
-        except Exception:  # noqa: BLE001 - an address beyond all memory, say: no program may end us
+        except Exception:  # noqa: BLE001 - e.g. a huge address; a program must not crash us
             error = errno.EFAULT
         try:
-            fcntl.ioctl(self.listener, _SEND, _ANSWER.pack(number, 0, -error, flags))
+            fcntl.ioctl(
+                self.listener,
+                _IOCTL_NOTIF_SEND,
+                _SECCOMP_NOTIF_RESP.pack(notification_id, 0, -error, flags),
+            )
         except OSError:
             return
 
-    def _start(self, pid: int) -> int:
-        """Allow a new process. Raises BlockingIOError where the box has as many as it may."""
-        most = resource.prlimit(pid, MOST_PROCESSES)[1]
-        if most != resource.RLIM_INFINITY:  # else it is the init
-            if self._room <= 0 or most != self._most:
-                self._most, self._room = most, most - self._count()
-            if self._room <= 0:
-                raise BlockingIOError(errno.EAGAIN, "the box has as many processes as it may")
-            self._room -= 1
-        return _GO_ON
+    def _admit_fork(self, pid: int) -> int:
+        """Allow a new process. Raises BlockingIOError if the sandbox is at its limit."""
+        limit = resource.prlimit(pid, RLIMIT_SANDBOX_PROCESSES)[1]
+        if limit != resource.RLIM_INFINITY:  # only the init has no limit
+            if self._forks_remaining <= 0 or limit != self._process_limit:
+                self._process_limit, self._forks_remaining = limit, limit - self._count_threads()
+            if self._forks_remaining <= 0:
+                raise BlockingIOError(errno.EAGAIN, "the sandbox has reached its process limit")
+            self._forks_remaining -= 1
+        return _NOTIF_FLAG_CONTINUE
 
-    def _done(self, call: str, pid: int, arguments: list[int]) -> int:
-        if call in _STARTS:
-            return self._start(pid)
-        if pid == self._init:  # it follows no links; an ordinary user cannot read its memory
-            return _GO_ON
+    def _handle_call(self, call: str, pid: int, arguments: list[int]) -> int:
+        """Perform or admit a call, and return the response flags. Raises OSError to make it fail."""
+        if call in _FORK_CALLS:
+            return self._admit_fork(pid)
+        if pid == self._init_pid:  # it follows no symlinks, and only root could read its memory
+            return _NOTIF_FLAG_CONTINUE
         if call == "chmod":
-            arguments = [_CWD, *arguments]
-        folder, path, what, how = arguments[:4]
-        folder = ctypes.c_int(folder).value
-        if call == "fchmod" or (call == "utimensat" and path == 0):  # it has the file open
-            what = path if call == "fchmod" else what
-            file = self._own(os.open(f"/proc/{pid}/fd/{folder}", os.O_PATH | os.O_CLOEXEC))
+            arguments = [_AT_FDCWD, *arguments]
+        dir_fd, path_address, mode_or_times, flags = arguments[:4]
+        dir_fd = ctypes.c_int(dir_fd).value
+        if call == "fchmod" or (call == "utimensat" and path_address == 0):  # by descriptor
+            mode_or_times = path_address if call == "fchmod" else mode_or_times
+            fd = self._require_in_sandbox(
+                os.open(f"/proc/{pid}/fd/{dir_fd}", os.O_PATH | os.O_CLOEXEC)
+            )
         else:
-            follow = call in ("chmod", "fchmodat") or not how & _NOFOLLOW  # these two have no flags
-            file = self._opened(pid, folder, _text(pid, path), follow=follow)
+            follow = (
+                call in ("chmod", "fchmodat") or not flags & _AT_SYMLINK_NOFOLLOW
+            )  # these two have no flags
+            fd = self._open_as_caller(
+                pid, dir_fd, _read_process_path(pid, path_address), follow=follow
+            )
         try:
-            self._change(call, b"/proc/self/fd/%d" % file, pid, what)
+            self._set_metadata(call, b"/proc/self/fd/%d" % fd, pid, mode_or_times)
         finally:
-            os.close(file)
+            os.close(fd)
         return 0
 
-    def _change(self, call: str, file: bytes, pid: int, what: int) -> None:
+    def _set_metadata(self, call: str, path: bytes, pid: int, mode_or_times: int) -> None:
         if call != "utimensat":
-            os.chmod(file, what & 0o7777)  # noqa: PTH101
+            os.chmod(path, mode_or_times & 0o7777)  # noqa: PTH101
             return
-        times = _memory(pid, what, _TIMES) if what else None
-        if self._libc.utimensat(_CWD, file, times, 0) != 0:
-            number = ctypes.get_errno()
-            raise OSError(number, os.strerror(number))
+        times = (
+            _read_process_memory(pid, mode_or_times, _TIMESPEC_PAIR_BYTES)
+            if mode_or_times
+            else None
+        )
+        if self._libc.utimensat(_AT_FDCWD, path, times, 0) != 0:
+            code = ctypes.get_errno()
+            raise OSError(code, os.strerror(code))
 
-    def _opened(self, pid: int, folder: int, path: bytes, *, follow: bool) -> int:
-        """Return a descriptor of a file of the box, as that process would find it. Raises OSError."""
+    def _open_as_caller(self, pid: int, dir_fd: int, path: bytes, *, follow: bool) -> int:
+        """Open a file of the sandbox, resolving the path as that process would. Raises OSError."""
         if path.startswith(b"/proc/self/"):
             path = b"/proc/%d/%s" % (pid, path[11:])
-        base = f"/proc/{pid}/cwd" if folder == _CWD else f"/proc/{pid}/fd/{folder}"
-        above = os.open(base, os.O_PATH | os.O_CLOEXEC)
+        base = f"/proc/{pid}/cwd" if dir_fd == _AT_FDCWD else f"/proc/{pid}/fd/{dir_fd}"
+        base_fd = os.open(base, os.O_PATH | os.O_CLOEXEC)
         try:
             flags = os.O_PATH | os.O_CLOEXEC | (0 if follow else os.O_NOFOLLOW)
-            file = os.open(path, flags, dir_fd=above)
+            fd = os.open(path, flags, dir_fd=base_fd)
         finally:
-            os.close(above)
-        return self._own(file)
+            os.close(base_fd)
+        return self._require_in_sandbox(fd)
 
-    def _own(self, file: int) -> int:
-        """Return that descriptor, if it is of a file of the box. Raises PermissionError."""
-        if not os.readlink(b"/proc/self/fd/%d" % file).startswith(self._top):  # noqa: PTH115
-            os.close(file)
-            raise PermissionError(errno.EPERM, "not of the box")
-        return file
+    def _require_in_sandbox(self, fd: int) -> int:
+        """Return ``fd`` if its file is in the sandbox. Otherwise close it and raise PermissionError.
+
+        Checking the open descriptor rather than the path leaves no window for swapping in a symlink.
+        """
+        if not os.readlink(b"/proc/self/fd/%d" % fd).startswith(self._path_prefix):  # noqa: PTH115
+            os.close(fd)
+            raise PermissionError(errno.EPERM, "outside the sandbox")
+        return fd
 
 
-def _memory(pid: int, at: int, size: int) -> bytes:
+def _read_process_memory(pid: int, address: int, size: int) -> bytes:
     fd = os.open(f"/proc/{pid}/mem", os.O_RDONLY | os.O_CLOEXEC)
     try:
-        return os.pread(fd, size, at)
+        return os.pread(fd, size, address)
     finally:
         os.close(fd)
 
 
-def _text(pid: int, at: int) -> bytes:
-    """Read a path in a program's memory, which may end with the page."""
-    whole, _, rest = _memory(pid, at, _LONGEST).partition(b"\0")
-    if not whole and not rest:
+def _read_process_path(pid: int, address: int) -> bytes:
+    """Read a NUL-terminated path from a process's memory. The read may be cut short by an unmapped page."""
+    path, _, rest = _read_process_memory(pid, address, _PATH_MAX).partition(b"\0")
+    if not path and not rest:
         raise FileNotFoundError(errno.ENOENT, "an empty path")
-    return whole
+    return path

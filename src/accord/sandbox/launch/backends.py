@@ -1,6 +1,6 @@
-"""Choose the best kind of box that can be made here, or the one that was set.
+"""Selects the sandbox backend: the configured one, or the strongest that works on this machine.
 
-A kind that can be had but does not hold is an error, never a reason to take a lesser one.
+A backend that starts but fails the self-test is an error, never a reason to fall back to a weaker one.
 """
 
 from __future__ import annotations
@@ -13,26 +13,26 @@ from typing import Protocol
 from accord.config import SandboxSettings
 from accord.core.model.errors import SandboxError
 from accord.ports.sandbox import Mount
-from accord.sandbox.launch.bwrap import BwrapLauncher, Spawner, StartedBox, find_bwrap
+from accord.sandbox.launch.bwrap import BwrapLauncher, Spawner, StartedSandbox, find_bwrap
 from accord.sandbox.launch.landlock import LandlockLauncher
-from accord.sandbox.launch.mounts import Features
+from accord.sandbox.launch.mounts import BwrapFeatures
 
-USER_NAMESPACE, ROOT, LANDLOCK, UNSAFE = "bwrap", "bwrap-root", "landlock", "unsafe-none"
-BY_THEMSELVES = (USER_NAMESPACE, ROOT, LANDLOCK)
-"""The kinds that ``auto`` tries, in this order. The last kind must be asked for."""
-_SYS_ADMIN = 1 << 21
+BWRAP_USERNS, BWRAP_ROOT, LANDLOCK, UNSAFE = "bwrap", "bwrap-root", "landlock", "unsafe-none"
+AUTO_BACKENDS = (BWRAP_USERNS, BWRAP_ROOT, LANDLOCK)
+"""The backends that ``auto`` tries, in order. ``unsafe-none`` must be requested explicitly."""
+_CAP_SYS_ADMIN_MASK = 1 << 21
 
 
 class NoBox(SandboxError):
-    """This machine allows none of the kinds that may be taken."""
+    """None of the permitted backends works on this machine."""
 
 
-class BoxLauncher(Protocol):
-    """Starts boxes of one kind."""
+class SandboxLauncher(Protocol):
+    """Starts sandboxes with one backend."""
 
     interpreter: str
-    recorder: str
-    """See ports.sandbox.Sandbox."""
+    runtime_dir: str
+    """Where programs find the files of guest/runtime; empty if they cannot."""
 
     def start(
         self,
@@ -41,77 +41,82 @@ class BoxLauncher(Protocol):
         mounts: Sequence[Mount],
         *,
         network: bool = False,
-        preloads: str = "",
-    ) -> StartedBox:
-        """Start a box of that uid. Raises SandboxError, with what to change."""
+        preload_module: str = "",
+    ) -> StartedSandbox:
+        """Start a sandbox that runs as ``uid``, with ``disk`` bytes of space. Raises SandboxError with a
+        remedy.
+        """
 
     def close(self) -> None:
-        """Release its files; may be called twice."""
+        """Close the launcher's descriptors. Idempotent."""
 
 
-class BoxKinds:
-    """The kind of box in use. ``try_next`` goes on to the next lesser one where no box of it can be made."""
+class BackendSelector:
+    """Holds the current backend. ``try_next`` falls back to the next weaker one."""
 
-    def __init__(self, settings: SandboxSettings, spawner: Spawner, *, counted: bool) -> None:
-        kinds = BY_THEMSELVES if settings.kind == "auto" else (settings.kind,)
-        if not {*kinds} <= {*BY_THEMSELVES, UNSAFE}:
-            known = ", ".join(("auto", *BY_THEMSELVES, UNSAFE))
-            raise SandboxError(f"sandbox.kind is {settings.kind!r}; it must be one of {known}.")
+    def __init__(self, settings: SandboxSettings, spawner: Spawner, *, has_cgroup: bool) -> None:
+        kinds = AUTO_BACKENDS if settings.kind == "auto" else (settings.kind,)
+        if not {*kinds} <= {*AUTO_BACKENDS, UNSAFE}:
+            choices = ", ".join(("auto", *AUTO_BACKENDS, UNSAFE))
+            raise SandboxError(f"sandbox.kind is {settings.kind!r}; it must be one of {choices}.")
         if settings.bwrap:
             find_bwrap(settings.bwrap)
         self._settings = settings
         self._spawner = spawner
-        self._counted = counted
-        self._left = list(kinds)
-        self.missed: dict[str, str] = {}
-        """The reason why it is not one of these kinds."""
+        self._has_cgroup = has_cgroup
+        self._untried = list(kinds)
+        self.rejected: dict[str, str] = {}
+        """The reason for each backend that could not be used."""
         self.kind = ""
-        self.launcher: BoxLauncher = self._next()
+        self.launcher: SandboxLauncher = self._next_launcher()
 
-    def try_next(self, why: SandboxError) -> None:
-        """Go on to the next kind. Raises SandboxError where there is none."""
-        self.missed[self.kind] = why.message
+    def try_next(self, error: SandboxError) -> None:
+        """Reject the current backend because of ``error``. Raises SandboxError if none is left."""
+        self.rejected[self.kind] = error.message
         self.launcher.close()
-        self.launcher = self._next()
+        self.launcher = self._next_launcher()
 
-    def _next(self) -> BoxLauncher:
-        while self._left:
-            self.kind = self._left.pop(0)
+    def _next_launcher(self) -> SandboxLauncher:
+        while self._untried:
+            self.kind = self._untried.pop(0)
             try:
-                return self._made(self.kind)
+                return self._create_launcher(self.kind)
             except SandboxError as error:
-                self.missed[self.kind] = error.message
-        if len(self.missed) == 1:
-            raise NoBox(*self.missed.values())
-        tried = " ".join(f"[{kind}] {why}" for kind, why in self.missed.items())
-        raise NoBox(f"This machine cannot create boxes, so it cannot run programs. {tried}")
+                self.rejected[self.kind] = error.message
+        if len(self.rejected) == 1:
+            raise NoBox(*self.rejected.values())
+        tried = " ".join(f"[{kind}] {reason}" for kind, reason in self.rejected.items())
+        raise NoBox(f"This machine cannot create sandboxes, so it cannot run programs. {tried}")
 
-    def _made(self, kind: str) -> BoxLauncher:
+    def _create_launcher(self, kind: str) -> SandboxLauncher:
         if kind in (LANDLOCK, UNSAFE):
             return LandlockLauncher(
                 self._spawner,
                 self._settings.scratch,
-                uncounted_memory=self._counted,
-                bare=kind == UNSAFE,
+                allow_unmapped_memory=self._has_cgroup,
+                unconfined=kind == UNSAFE,
             )
-        if kind == ROOT and not may_mount():
+        if kind == BWRAP_ROOT and not can_mount():
             raise SandboxError(
-                "Boxes without user namespaces need root with the capability SYS_ADMIN. In Docker: run the "
-                "container with '--user 0:0 --cap-add SYS_ADMIN --cap-add NET_ADMIN --security-opt "
-                "seccomp=unconfined --security-opt apparmor=unconfined'."
+                "Sandboxes without user namespaces need root with the capability SYS_ADMIN. In "
+                "Docker: run the container with '--user 0:0 --cap-add SYS_ADMIN --cap-add NET_ADMIN "
+                "--security-opt seccomp=unconfined --security-opt apparmor=unconfined'."
             )
-        made = BwrapLauncher(
+        launcher = BwrapLauncher(
             find_bwrap(self._settings.bwrap),
             self._spawner,
-            uncounted_memory=self._counted,
-            warm=self._settings.warm,
+            allow_unmapped_memory=self._has_cgroup,
+            use_fork_server=self._settings.warm,
         )
-        made.features = Features(user_namespace=kind == USER_NAMESPACE)
-        return made
+        launcher.features = BwrapFeatures(user_namespace=kind == BWRAP_USERNS)
+        return launcher
 
 
-def may_mount() -> bool:
+def can_mount() -> bool:
+    """Return whether this process is root and has CAP_SYS_ADMIN."""
     if os.geteuid() != 0:
         return False
     lines = Path("/proc/self/status").read_text().splitlines()
-    return any(line.startswith("CapEff:") and int(line[7:], 16) & _SYS_ADMIN for line in lines)
+    return any(
+        line.startswith("CapEff:") and int(line[7:], 16) & _CAP_SYS_ADMIN_MASK for line in lines
+    )

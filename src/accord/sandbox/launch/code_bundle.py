@@ -1,8 +1,8 @@
-"""Bring code into processes that have no accord: the init of a box, and the spawner.
+"""Packages code for processes that cannot import accord: the sandbox init and the spawner.
 
-A bundle is an entry module with everything of ours that it imports, compiled by the interpreter that will
-run it. ``guest.loader`` loads it. Where there is a C compiler, ``native_init.c`` travels too: a library that
-runs programs and wipes for the init, and saves it a fork.
+A bundle is an entry module plus the accord modules that it imports, compiled by the interpreter that will
+run it. ``guest.loader`` loads it. If a C compiler is available, ``native_init.c`` is sent too: a library
+that runs programs and wipes on the init's behalf, which saves a fork.
 """
 
 from __future__ import annotations
@@ -24,10 +24,10 @@ from accord import logs
 from accord.core.model.errors import SandboxError
 from accord.sandbox import guest
 
-_OWN_IMPORT = re.compile(r"^from (accord\.[\w.]+) import ", re.MULTILINE)
-"""The only way in which bundled modules may import each other. Parsing them would slow every start."""
+_ACCORD_IMPORT_PATTERN = re.compile(r"^from (accord\.[\w.]+) import ", re.MULTILINE)
+"""Bundled modules may import each other only in this form. Parsing them would slow down every start."""
 
-_COMPILE = """
+_COMPILE_BUNDLE_SCRIPT = """
 import marshal, sys
 parts = marshal.load(sys.stdin.buffer)
 compiled = [(name, compile(text, name, "exec", optimize=2)) for name, text in parts]
@@ -35,25 +35,25 @@ marshal.dump(compiled, sys.stdout.buffer)
 """
 
 
-_CACHE = """
+_COMPILE_PYC_SCRIPT = """
 import importlib.util, marshal, sys
-told = {}
+pycs = {}
 for path, text in marshal.load(sys.stdin.buffer).items():
     code = marshal.dumps(compile(text, path, "exec"))
     head = importlib.util.MAGIC_NUMBER + bytes([1]) + bytes(11)
-    told[importlib.util.cache_from_source(path)] = head + code
-marshal.dump(told, sys.stdout.buffer)
+    pycs[importlib.util.cache_from_source(path)] = head + code
+marshal.dump(pycs, sys.stdout.buffer)
 """
-"""The head says that nobody need look whether the source has changed (PEP 552)."""
+"""The header marks an unchecked hash-based pyc (PEP 552), so Python does not compare it with the source."""
 
 
 def collect_sources(entry: str) -> dict[str, str]:
-    """Return the sources of a module and of ours that it needs, by name, each after those it imports."""
+    """Return the sources of a module and its accord dependencies, by name, in dependency order."""
     sources: dict[str, str] = {}
 
     def add(module: str) -> None:
         source = read_source(module)
-        for imported in _OWN_IMPORT.findall(source):
+        for imported in _ACCORD_IMPORT_PATTERN.findall(source):
             if imported not in sources:
                 add(imported)
         sources[module] = source
@@ -74,40 +74,48 @@ def loader_command(interpreter: str) -> tuple[str, ...]:
     return (interpreter, "-I", "-S", "-c", read_source("accord.sandbox.guest.loader"))
 
 
-def compiled(interpreter: str, entry: str) -> int:
-    """Return a descriptor of the bundle of that module for that interpreter. Raises SandboxError."""
-    parts = list(collect_sources(entry).items())
+def compile_bundle(interpreter: str, entry: str) -> int:
+    """Compile the bundle of ``entry`` with that interpreter, and return a memfd of it. Raises
+    SandboxError.
+    """
+    modules = list(collect_sources(entry).items())
     fd = os.memfd_create("code", os.MFD_CLOEXEC)
-    os.write(fd, _answer(interpreter, _COMPILE, parts))
+    os.write(fd, _run_script(interpreter, _COMPILE_BUNDLE_SCRIPT, modules))
     return fd
 
 
-def cached(interpreter: str, sources: Mapping[str, str]) -> dict[str, bytes]:
-    """Return the compiled cache files of these Python sources, by path. Raises SandboxError."""
-    found: dict[str, bytes] = marshal.loads(  # noqa: S302 - it comes from a process of ours
-        _answer(interpreter, _CACHE, {p: t for p, t in sources.items() if p.endswith(".py")})
+def compile_pycs(interpreter: str, sources: Mapping[str, str]) -> dict[str, bytes]:
+    """Return the .pyc files for these sources, by path. Raises SandboxError."""
+    pycs: dict[str, bytes] = marshal.loads(  # noqa: S302 - from our own subprocess
+        _run_script(
+            interpreter,
+            _COMPILE_PYC_SCRIPT,
+            {p: t for p, t in sources.items() if p.endswith(".py")},
+        )
     )
-    return found
+    return pycs
 
 
-def _answer(interpreter: str, program: str, question: Any) -> bytes:
-    argv = [interpreter, "-I", "-S", "-c", program]
-    asked = marshal.dumps(question, 2)
+def _run_script(interpreter: str, script: str, payload: Any) -> bytes:
+    argv = [interpreter, "-I", "-S", "-c", script]
+    stdin = marshal.dumps(payload, 2)
     try:
-        done = subprocess.run(
-            argv, input=asked, capture_output=True, check=True, env={}, timeout=60
+        process = subprocess.run(
+            argv, input=stdin, capture_output=True, check=True, env={}, timeout=60
         )
     except (OSError, subprocess.SubprocessError) as error:
         stderr = getattr(error, "stderr", None) or b""
-        last = stderr.decode("utf-8", "replace").strip().splitlines()[-1:] or [str(error)]
+        last_line = stderr.decode("utf-8", "replace").strip().splitlines()[-1:] or [str(error)]
         raise SandboxError(
-            f"The Python at {interpreter} cannot run the init of a box: {last[0]}"
+            f"The Python at {interpreter} cannot run the sandbox init: {last_line[0]}"
         ) from error
-    return done.stdout
+    return process.stdout
 
 
-def file_of(data: bytes) -> int:
-    """Return a descriptor of these bytes. It is no pipe, since a user can use up the room of all pipes."""
+def create_memfd(data: bytes) -> int:
+    """Return a memfd that contains ``data``. Not a pipe, because a program can exhaust its user's pipe
+    quota.
+    """
     fd = os.memfd_create("data", os.MFD_CLOEXEC)
     with os.fdopen(os.dup(fd), "wb") as file:
         file.write(data)
@@ -115,48 +123,50 @@ def file_of(data: bytes) -> int:
     return fd
 
 
-def reopened(fd: int) -> int:
-    """Return another descriptor of the same file for reading, from its beginning."""
+def reopen_readonly(fd: int) -> int:
+    """Return a new read-only descriptor of the same file, with its own offset at 0."""
     return os.open(f"/proc/self/fd/{fd}", os.O_RDONLY | os.O_CLOEXEC)
 
 
-_TIMEOUT = 60.0
-_FLAGS = ("-O2", "-shared", "-fPIC", "-s", "-x", "c", "-")
-_SEALS = fcntl.F_SEAL_SEAL | fcntl.F_SEAL_SHRINK | fcntl.F_SEAL_GROW | fcntl.F_SEAL_WRITE
+_CC_TIMEOUT_SECONDS = 60.0
+_CC_FLAGS = ("-O2", "-shared", "-fPIC", "-s", "-x", "c", "-")
+_IMMUTABLE_SEALS = fcntl.F_SEAL_SEAL | fcntl.F_SEAL_SHRINK | fcntl.F_SEAL_GROW | fcntl.F_SEAL_WRITE
 
-_log = logs.get("sandbox.native_init")
+_log = logs.get_logger("sandbox.native_init")
 
 
-def native_library() -> int | None:
-    """Return a descriptor of the compiled native_init.c, or None; the caller closes it."""
-    program = _compiled(shutil.which("cc"))
-    if program is None:
+def open_native_library() -> int | None:
+    """Return a sealed memfd of the compiled native_init.c, or None if it cannot be built. The caller
+    closes it.
+    """
+    library = _build_native_library(shutil.which("cc"))
+    if library is None:
         return None
     fd = os.memfd_create("native_init", os.MFD_CLOEXEC | os.MFD_ALLOW_SEALING)
     with os.fdopen(os.dup(fd), "wb") as file:
-        file.write(program)
+        file.write(library)
     os.fchmod(fd, 0o555)
-    fcntl.fcntl(fd, fcntl.F_ADD_SEALS, _SEALS)
+    fcntl.fcntl(fd, fcntl.F_ADD_SEALS, _IMMUTABLE_SEALS)
     return fd
 
 
 @functools.cache
-def _compiled(compiler: str | None) -> bytes | None:
+def _build_native_library(compiler: str | None) -> bytes | None:
     if compiler is None:
         return None
     try:
-        with tempfile.TemporaryDirectory(prefix="accord-native-") as folder:
-            return _compiled_in(compiler, Path(folder, "native_init"))
+        with tempfile.TemporaryDirectory(prefix="accord-native-") as directory:
+            return _run_compiler(compiler, Path(directory, "native_init"))
     except (OSError, subprocess.SubprocessError) as error:
         _log.info(
-            "Programs are started the slow way, since the C compiler here is of no use for it",
+            "Could not compile the native init; programs will start more slowly",
             extra={"action": "no_native_init", "why": str(error)},
         )
         return None
 
 
-def _compiled_in(compiler: str, target: Path) -> bytes:
+def _run_compiler(compiler: str, target: Path) -> bytes:
     source = importlib.resources.files(guest).joinpath("native_init.c").read_bytes()
-    argv = [compiler, "-o", str(target), *_FLAGS]
-    subprocess.run(argv, input=source, capture_output=True, check=True, timeout=_TIMEOUT)
+    argv = [compiler, "-o", str(target), *_CC_FLAGS]
+    subprocess.run(argv, input=source, capture_output=True, check=True, timeout=_CC_TIMEOUT_SECONDS)
     return target.read_bytes()

@@ -1,4 +1,4 @@
-"""Start boxes where no namespace can be had: a folder, Landlock, the filter and a uid."""
+"""Starts sandboxes without namespaces, using a directory, Landlock, seccomp and a uid."""
 
 from __future__ import annotations
 
@@ -14,64 +14,102 @@ from pathlib import Path
 
 from accord.core.model.errors import SandboxError
 from accord.ports.sandbox import Mount
-from accord.sandbox.accounting.disk import CountedDisk
+from accord.sandbox.accounting.disk import WalkingDiskMeter
 from accord.sandbox.guest.seccomp_supervisor import SUPERVISED_CALLS
 from accord.sandbox.launch import code_bundle, seccomp
 from accord.sandbox.launch.bwrap import (
     Spawner,
-    StartedBox,
+    StartedSandbox,
     find_interpreter,
-    greeted,
-    machine,
-    open_to_all,
+    host_architecture,
+    is_world_readable,
+    wait_for_init,
 )
-from accord.sandbox.launch.mounts import PYTHON, TOP, check, looked_up
+from accord.sandbox.launch.mounts import (
+    HOST_RUNTIME_DIR,
+    SYSTEM_DIRS,
+    exposed_etc_paths,
+    validate_mount,
+)
 
-_CREATE_RULESET, _ASK_VERSION = 444, 1
-OLDEST_LANDLOCK = 6
-"""The first that keeps signals within a domain: Linux 6.12."""
-_PREFIX = "accord-box-"
-_OWN = ("/box/", "/tmp/")  # noqa: S108 - names within a box
-_SHARED = stat.S_ISVTX | stat.S_IWOTH
-_DEVICES = ("null", "zero", "full", "random", "urandom")
-_PROC = ("cpuinfo", "meminfo", "stat", "uptime", "loadavg", "version", "filesystems", "sys")
-_PASSWD = ("/etc/passwd", "/etc/group", "/etc/nsswitch.conf", "/etc/hosts")
-"""Files that every user of the machine may read, and libraries look up."""
+_SYS_LANDLOCK_CREATE_RULESET, _LANDLOCK_CREATE_RULESET_VERSION = 444, 1
+MIN_LANDLOCK_VERSION = 6
+"""The first ABI version that confines signals to a domain (Linux 6.12)."""
+_SANDBOX_DIR_PREFIX = "accord-box-"
+_REMAPPED_PREFIXES = ("/box/", "/tmp/")  # noqa: S108 - paths in the sandbox
+_STICKY_WORLD_WRITABLE = stat.S_ISVTX | stat.S_IWOTH
+_ALLOWED_DEVICES = ("null", "zero", "full", "random", "urandom")
+_ALLOWED_PROC_ENTRIES = (
+    "cpuinfo",
+    "meminfo",
+    "stat",
+    "uptime",
+    "loadavg",
+    "version",
+    "filesystems",
+    "sys",
+)
+_NSS_FILES = ("/etc/passwd", "/etc/group", "/etc/nsswitch.conf", "/etc/hosts")
+"""World-readable files that libraries use to look up names."""
 
 
 def landlock_version() -> int:
+    """Return the kernel's Landlock ABI version, or 0 if Landlock is unavailable."""
     libc = ctypes.CDLL(None, use_errno=True)
-    return max(0, int(libc.syscall(_CREATE_RULESET, None, ctypes.c_size_t(0), _ASK_VERSION)))
+    return max(
+        0,
+        int(
+            libc.syscall(
+                _SYS_LANDLOCK_CREATE_RULESET,
+                None,
+                ctypes.c_size_t(0),
+                _LANDLOCK_CREATE_RULESET_VERSION,
+            )
+        ),
+    )
 
 
 class LandlockLauncher:
-    """See box_kinds.BoxLauncher. Raises SandboxError where the kernel cannot do it."""
+    """Starts sandboxes with Landlock, or without any isolation if ``unconfined`` is set.
+
+    Raises SandboxError if the kernel lacks the required Landlock version.
+    """
 
     def __init__(
-        self, spawner: Spawner, scratch: str, *, uncounted_memory: bool, bare: bool = False
+        self,
+        spawner: Spawner,
+        scratch: str,
+        *,
+        allow_unmapped_memory: bool,
+        unconfined: bool = False,
     ) -> None:
-        found = landlock_version()
-        if not bare and found < OLDEST_LANDLOCK:
+        version = landlock_version()
+        if not unconfined and version < MIN_LANDLOCK_VERSION:
             raise SandboxError(
-                f"This kernel has {f'version {found} of Landlock' if found else 'no Landlock'}; boxes "
-                f"without namespaces need version {OLDEST_LANDLOCK}, which is in Linux 6.12."
+                f"This kernel has {f'version {version} of Landlock' if version else 'no Landlock'}; "
+                f"sandboxes without namespaces need version {MIN_LANDLOCK_VERSION}, which is in Linux "
+                "6.12."
             )
-        if not bare:
-            machine()
+        if not unconfined:
+            host_architecture()
         self._spawner = spawner
-        self._bare = bare
-        self._scratch = _scratch(scratch)
-        self._in_memory = _is_tmpfs(self._scratch, Path("/proc/self/mountinfo").read_text())
-        self._uncounted_memory = uncounted_memory
-        self.interpreter, shown = find_interpreter()
-        self._shown = [mount.source for mount in shown]
-        self._code = code_bundle.compiled(self.interpreter, "accord.sandbox.guest.landlock_init")
-        there = str(PYTHON)
-        reached = os.geteuid() != 0 or open_to_all(there)
-        self.recorder = there if reached and not there.startswith(_OWN) else ""
-        """Programs see the machine's own files: these only where any user may read them."""
-        if self.recorder:
-            self._shown.append(self.recorder)
+        self._unconfined = unconfined
+        self._scratch_dir = _find_scratch_dir(scratch)
+        self._in_memory = _is_tmpfs(self._scratch_dir, Path("/proc/self/mountinfo").read_text())
+        self._allow_unmapped_memory = allow_unmapped_memory
+        self.interpreter, interpreter_mounts = find_interpreter()
+        self._readable_paths = [mount.source for mount in interpreter_mounts]
+        self._bundle_fd = code_bundle.compile_bundle(
+            self.interpreter, "accord.sandbox.guest.landlock_init"
+        )
+        runtime_dir = str(HOST_RUNTIME_DIR)
+        is_readable = os.geteuid() != 0 or is_world_readable(runtime_dir)
+        self.runtime_dir = (
+            runtime_dir if is_readable and not runtime_dir.startswith(_REMAPPED_PREFIXES) else ""
+        )
+        """Programs read these files directly from the host, so this is empty unless their uid can."""
+        if self.runtime_dir:
+            self._readable_paths.append(self.runtime_dir)
 
     def start(
         self,
@@ -80,119 +118,131 @@ class LandlockLauncher:
         mounts: Sequence[Mount],
         *,
         network: bool = False,
-        preloads: str = "",  # noqa: ARG002 - its init starts no programs by forks
-    ) -> StartedBox:
-        """Start a box. ``disk`` is watched, not enforced. Raises SandboxError."""
-        top = self._folder(uid)
-        ours, theirs = socket.socketpair()
-        ours.setsockopt(socket.SOL_SOCKET, socket.SO_PASSCRED, 1)
-        err_in, err_out = os.pipe()
-        mine = [err_out, code_bundle.reopened(self._code)]
-        argv = [*code_bundle.loader_command(self.interpreter), "@2", "@1", top]
+        preload_module: str = "",  # noqa: ARG002 - no fork server here
+    ) -> StartedSandbox:
+        """Start a sandbox. The ``disk`` limit is monitored, not enforced by the kernel. Raises
+        SandboxError.
+        """
+        sandbox_dir = self._create_sandbox_dir(uid)
+        host_socket, guest_socket = socket.socketpair()
+        host_socket.setsockopt(socket.SOL_SOCKET, socket.SO_PASSCRED, 1)
+        stderr_read, stderr_write = os.pipe()
+        fds_to_close = [stderr_write, code_bundle.reopen_readonly(self._bundle_fd)]
+        argv = [*code_bundle.loader_command(self.interpreter), "@2", "@1", sandbox_dir]
         try:
-            passed = [err_out, theirs.fileno(), mine[1]]
-            if self._bare:
+            child_fds = [stderr_write, guest_socket.fileno(), fds_to_close[1]]
+            if self._unconfined:
                 argv += ["", ""]
             else:
-                known = machine()
-                counted = self._uncounted_memory
+                arch = host_architecture()
+                allow_unmapped = self._allow_unmapped_memory
                 filters = [
-                    seccomp.program(
-                        known, uncounted_memory=counted, namespaces=False, network=network
+                    seccomp.build_filter(
+                        arch,
+                        allow_unmapped_memory=allow_unmapped,
+                        has_namespaces=False,
+                        network=network,
                     ),
-                    seccomp.telling(known, SUPERVISED_CALLS[platform.machine()]),
+                    seccomp.build_notify_filter(arch, SUPERVISED_CALLS[platform.machine()]),
                 ]
-                mine += map(code_bundle.file_of, filters)
-                passed += mine[-2:]
-                argv += ["@3", "@4", *_rules(self._shown, mounts, network=network)]
-            child = self._spawner.spawn(uid, uid, argv, passed)
+                fds_to_close += map(code_bundle.create_memfd, filters)
+                child_fds += fds_to_close[-2:]
+                argv += ["@3", "@4", *_access_rules(self._readable_paths, mounts, network=network)]
+            child = self._spawner.spawn(uid, uid, argv, child_fds)
         except BaseException:
-            ours.close()
-            os.close(err_in)
-            Path(top).rmdir()
+            host_socket.close()
+            os.close(stderr_read)
+            Path(sandbox_dir).rmdir()
             raise
         finally:
-            theirs.close()
-            for fd in mine:
+            guest_socket.close()
+            for fd in fds_to_close:
                 os.close(fd)
         try:
-            return greeted(
-                ours,
+            return wait_for_init(
+                host_socket,
                 child,
-                err_in,
+                stderr_read,
                 uid,
-                lambda init: CountedDisk(init, disk, in_memory=self._in_memory),
+                lambda init_pid: WalkingDiskMeter(init_pid, disk, in_memory=self._in_memory),
             )
         except SandboxError:
-            shutil.rmtree(top, ignore_errors=True)  # in which no program has been
+            shutil.rmtree(sandbox_dir, ignore_errors=True)  # safe: no untrusted code has run in it
             raise
 
-    def _folder(self, uid: int) -> str:
+    def _create_sandbox_dir(self, uid: int) -> str:
         try:
-            top = tempfile.mkdtemp(prefix=_PREFIX, dir=self._scratch)
+            sandbox_dir = tempfile.mkdtemp(prefix=_SANDBOX_DIR_PREFIX, dir=self._scratch_dir)
             if uid != os.geteuid():
-                os.chown(top, uid, uid)
+                os.chown(sandbox_dir, uid, uid)
         except OSError as error:
             raise SandboxError(
-                f"Cannot create a folder for a box in {self._scratch}: {error.strerror}. Change "
+                f"Cannot create a sandbox directory in {self._scratch_dir}: {error.strerror}. Change "
                 "sandbox.scratch."
             ) from error
-        return top
+        return sandbox_dir
 
     def close(self) -> None:
-        """Release its files; may be called twice."""
-        if self._code >= 0:
-            os.close(self._code)
-            self._code = -1
+        """Close the launcher's descriptors. Idempotent."""
+        if self._bundle_fd >= 0:
+            os.close(self._bundle_fd)
+            self._bundle_fd = -1
 
 
-def _scratch(setting: str) -> str:
-    """Return where boxes have their folders: as set, else where temporary files go."""
-    places = [setting] if setting else [tempfile.gettempdir(), "/var/tmp", "/dev/shm"]  # noqa: S108
-    for place in map(os.path.realpath, places):
-        if os.access(place, os.W_OK) and (os.geteuid() != 0 or _for_all(place)):
-            return place
+def _find_scratch_dir(setting: str) -> str:
+    """Return the parent of the sandbox directories: the setting, else a usable temporary directory."""
+    candidates = [setting] if setting else [tempfile.gettempdir(), "/var/tmp", "/dev/shm"]  # noqa: S108
+    for path in map(os.path.realpath, candidates):
+        if os.access(path, os.W_OK) and (os.geteuid() != 0 or _is_shared_temp_dir(path)):
+            return path
     raise SandboxError(
-        f"Boxes cannot use {' or '.join(places)}, because not every user can create folders there. "
-        "Change sandbox.scratch, or its mode: chmod 1777."
+        f"Sandboxes cannot use {' or '.join(candidates)}, because not every user can create "
+        "directories there. Change sandbox.scratch, or its mode: chmod 1777."
     )
 
 
-def _for_all(place: str) -> bool:
-    return open_to_all(place) and Path(place).stat().st_mode & _SHARED == _SHARED
+def _is_shared_temp_dir(path: str) -> bool:
+    return (
+        is_world_readable(path)
+        and Path(path).stat().st_mode & _STICKY_WORLD_WRITABLE == _STICKY_WORLD_WRITABLE
+    )
 
 
-def _is_tmpfs(path: str, mounts: str) -> bool:
-    about = Path(path).stat().st_dev
-    device = f"{os.major(about)}:{os.minor(about)}"
-    lines = (line.split(" - ") for line in mounts.splitlines())
+def _is_tmpfs(path: str, mountinfo: str) -> bool:
+    st_dev = Path(path).stat().st_dev
+    device = f"{os.major(st_dev)}:{os.minor(st_dev)}"
+    lines = (line.split(" - ") for line in mountinfo.splitlines())
     return any(left.split()[2] == device and right.startswith("tmpfs ") for left, right in lines)
 
 
-def _rules(shown: Sequence[str], mounts: Sequence[Mount], *, network: bool) -> Iterator[str]:
-    """Yield what programs may reach of the machine. Raises SandboxError for what cannot be shown."""
-    for name in ("usr", *TOP):
+def _access_rules(
+    readable_paths: Sequence[str], mounts: Sequence[Mount], *, network: bool
+) -> Iterator[str]:
+    """Yield the rules for guest/landlock_init.py, mostly ``access:path``. Raises SandboxError for an
+    unusable mount.
+    """
+    for name in ("usr", *SYSTEM_DIRS):
         if Path("/", name).is_dir():
             yield f"read:/{name}"
-    for path in (*looked_up(), *_PASSWD, *shown):
+    for path in (*exposed_etc_paths(), *_NSS_FILES, *readable_paths):
         if Path(path).exists():
             yield f"read:{path}"
     if network:
         yield "network"
         if Path("/etc/resolv.conf").exists():
             yield "read:/etc/resolv.conf"
-    yield from (f"device:/dev/{name}" for name in _DEVICES)
-    yield from (f"look:/proc/{name}" for name in _PROC)
+    yield from (f"device:/dev/{name}" for name in _ALLOWED_DEVICES)
+    yield from (f"look:/proc/{name}" for name in _ALLOWED_PROC_ENTRIES)
     for mount in mounts:
-        check(mount)
+        validate_mount(mount)
         if mount.target not in ("", mount.source):
             raise SandboxError(
-                f"Boxes on this machine cannot show the mount {mount.source!r} at another path than its own. "
-                "Leave its target empty."
+                f"Sandboxes on this machine cannot expose the mount {mount.source!r} at a different "
+                "path. Leave its target empty."
             )
-        if os.geteuid() == 0 and not open_to_all(os.path.realpath(mount.source)):
+        if os.geteuid() == 0 and not is_world_readable(os.path.realpath(mount.source)):
             raise SandboxError(
-                f"Programs in boxes cannot read the mount {mount.source!r}, because only its owner can "
-                "open the folders above it. Move it, or change their mode with chmod."
+                f"Sandboxed programs cannot read the mount {mount.source!r}, because only its owner "
+                "can enter its parent directories. Move it, or change their mode with chmod."
             )
         yield f"{'write' if mount.writable else 'read'}:{mount.source}"

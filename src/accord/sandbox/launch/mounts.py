@@ -1,4 +1,4 @@
-"""The file system that a program sees in its box, as arguments of bubblewrap."""
+"""Builds the bubblewrap arguments that define a sandbox's file system and namespaces."""
 
 from __future__ import annotations
 
@@ -12,20 +12,23 @@ import msgspec
 from accord.core.model.errors import SandboxError
 from accord.ports.sandbox import Mount
 
-WORK = "/box"
-RECORDER = "/etc/accord/python"
-"""The folder of the code that runs within programs: for exceptions of Python, output of Node.js and Ruby."""
-STDIN = "/../dev/stdin"
-"""The name of the file in memory that holds the input. PHP follows links by their text, so for /dev/stdin it
-reads "/memfd:NAME (deleted)". With this name, that is a link which leads to the input."""
-PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
-PYTHON_ENV = {"PATH": "/usr/local/bin:/usr/bin:/bin", "HOME": WORK, "LANG": "C.UTF-8"}
-"""The variables with which the first process starts where Python programs are forks of it."""
-INSIDE_ID = 1000
-"""The uid and gid that the program sees as its own; outside it is the slot's."""
+WORK_DIR = "/box"
+RUNTIME_DIR = "/etc/accord/python"
+"""Holds the hooks that run inside programs: exception reports for Python, output flushing for Node.js and
+Ruby.
+"""
+STDIN_MEMFD_NAME = "/../dev/stdin"
+"""PHP resolves symlinks as strings, so it turns /dev/stdin into "/memfd:NAME (deleted)". With this name,
+that path is a symlink back to the input.
+"""
+DEFAULT_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
+FORK_SERVER_ENV = {"PATH": "/usr/local/bin:/usr/bin:/bin", "HOME": WORK_DIR, "LANG": "C.UTF-8"}
+"""The environment that the fork server starts with."""
+GUEST_UID = 1000
+"""The uid and gid that the program sees. On the host, it has the slot's."""
 
-TOP = ("bin", "sbin", "lib", "lib64", "lib32", "libx32")
-_ETC = (
+SYSTEM_DIRS = ("bin", "sbin", "lib", "lib64", "lib32", "libx32")
+_ETC_PATTERNS = (
     "alternatives",
     "ld.so.cache",
     "localtime",
@@ -37,18 +40,19 @@ _ETC = (
     "fonts",
     "protocols",
     "services",
-    "java*",  # without which no Java of a distribution starts
+    "java*",  # distribution JVMs do not start without it
     "mono",
     "php/*/cli",
     "php/*/mods-available",
     "R",
 )
-"""Patterns of what programs look up in /etc; nothing that names the host's users, secrets or network."""
+"""What programs need from /etc. Nothing here may reveal the host's users, secrets or network."""
 
 
-def files(uid: int = INSIDE_ID) -> dict[str, str]:
+def etc_files(uid: int = GUEST_UID) -> dict[str, str]:
+    """Return the generated files in the sandbox's /etc, by path."""
     return {
-        "/etc/passwd": f"root:x:0:0::/:/bin/sh\nbox:x:{uid}:{uid}::{WORK}:/bin/bash\n",
+        "/etc/passwd": f"root:x:0:0::/:/bin/sh\nbox:x:{uid}:{uid}::{WORK_DIR}:/bin/bash\n",
         "/etc/group": f"root:x:0:\nbox:x:{uid}:\n",
         "/etc/hosts": "127.0.0.1 localhost box\n::1 localhost\n",
         "/etc/nsswitch.conf": "passwd: files\ngroup: files\nhosts: files dns\n",
@@ -56,122 +60,138 @@ def files(uid: int = INSIDE_ID) -> dict[str, str]:
 
 
 @functools.cache
-def recorder() -> dict[str, str]:
-    """Return the files of the folder ``RECORDER``, by path."""
+def runtime_files() -> dict[str, str]:
+    """Return the contents of ``RUNTIME_DIR``, by path."""
     names = ("usercustomize.py", "accord_exception.py", "output.js", "output.rb")
-    return {f"{RECORDER}/{name}": (PYTHON / name).read_text(encoding="utf-8") for name in names}
+    return {
+        f"{RUNTIME_DIR}/{name}": (HOST_RUNTIME_DIR / name).read_text(encoding="utf-8")
+        for name in names
+    }
 
 
-PYTHON = Path(__file__).parents[1] / "guest" / "runtime"
-_FORBIDDEN = ("/proc", "/dev", WORK)
+HOST_RUNTIME_DIR = Path(__file__).parents[1] / "guest" / "runtime"
+_RESERVED_TARGETS = ("/proc", "/dev", WORK_DIR)
 
 
-class Features(msgspec.Struct, frozen=True, kw_only=True):
-    """The abilities of this bubblewrap on this kernel."""
+class BwrapFeatures(msgspec.Struct, frozen=True, kw_only=True):
+    """The bubblewrap features that work on this kernel."""
 
     disable_userns: bool = True
     user_namespace: bool = True
-    """True if a box has one of its own. Without one, bubblewrap must be root."""
+    """True if each sandbox gets its own user namespace. Otherwise bubblewrap must run as root."""
 
 
-_COMMON = ("--die-with-parent", "--new-session", "--as-pid-1", "--clearenv", "--hostname", "box")
+_COMMON_ARGS = (
+    "--die-with-parent",
+    "--new-session",
+    "--as-pid-1",
+    "--clearenv",
+    "--hostname",
+    "box",
+)
 _NAMESPACES = ("ipc", "pid", "net", "uts", "cgroup-try")
-_RIGHTS = ("CHOWN", "SETUID", "SETGID", "SETPCAP")
-"""Capabilities that the init needs as root, for its first milliseconds (see privileges.py)."""
+_INIT_CAPABILITIES = ("CHOWN", "SETUID", "SETGID", "SETPCAP")
+"""Without a user namespace, the init needs these until it drops them at startup (see guest/privileges.py)."""
 
 
-def isolation(features: Features) -> list[str]:
-    """Return the arguments that isolate the box."""
+def isolation_args(features: BwrapFeatures) -> list[str]:
+    """Return the arguments for namespaces and capabilities."""
     if not features.user_namespace:
         return [
             *(f"--unshare-{kind}" for kind in _NAMESPACES),
-            *_COMMON,
+            *_COMMON_ARGS,
             *("--cap-drop", "ALL"),
-            *(word for right in _RIGHTS for word in ("--cap-add", f"CAP_{right}")),
+            *(
+                word
+                for capability in _INIT_CAPABILITIES
+                for word in ("--cap-add", f"CAP_{capability}")
+            ),
         ]
     return [
         "--unshare-all",
         "--unshare-user",
         *(["--disable-userns"] if features.disable_userns else []),
-        *_COMMON,
+        *_COMMON_ARGS,
         *("--cap-drop", "ALL"),
-        *("--uid", str(INSIDE_ID), "--gid", str(INSIDE_ID)),
+        *("--uid", str(GUEST_UID), "--gid", str(GUEST_UID)),
     ]
 
 
-def guarded() -> list[str]:
-    """Return the arguments that cover the kernel's settings, which a program could change for the next."""
+def readonly_sysctl_args() -> list[str]:
+    """Return the arguments that make /proc/sys read-only. Otherwise a program could change it for the next
+    one.
+    """
     return ["--ro-bind", "/proc/sys", "/proc/sys"]
 
 
-def system() -> list[str]:
-    """Return the arguments that show the system directories, read-only."""
+def system_mount_args() -> list[str]:
+    """Return the arguments that mount the system directories read-only."""
     arguments = ["--dir", "/etc", "--ro-bind", "/usr", "/usr"]
     arguments += ["--symlink", "/usr/lib/os-release", "/etc/os-release"]
-    for name in TOP:
+    for name in SYSTEM_DIRS:
         path = Path("/", name)
         if path.is_symlink():
             arguments += ["--symlink", str(path.readlink()), str(path)]
         elif path.is_dir():
             arguments += ["--ro-bind", str(path), str(path)]
-    for place in looked_up():
-        arguments += ["--ro-bind", place, place]
+    for etc_path in exposed_etc_paths():
+        arguments += ["--ro-bind", etc_path, etc_path]
     return arguments
 
 
-def looked_up() -> list[str]:
-    """Return what every box shows of /etc."""
-    return [str(path) for name in _ETC for path in sorted(Path("/etc").glob(name))]
+def exposed_etc_paths() -> list[str]:
+    """Return the paths in the host's /etc that every sandbox can read."""
+    return [str(path) for name in _ETC_PATTERNS for path in sorted(Path("/etc").glob(name))]
 
 
-def resolver() -> dict[str, str]:
-    """Return the file by which a box with network finds names, as the machine has it now."""
+def resolver_files() -> dict[str, str]:
+    """Return the host's current resolv.conf, by path, for sandboxes with network access."""
     try:
         return {"/etc/resolv.conf": Path("/etc/resolv.conf").read_text()}
-    except OSError:  # the machine finds names without it, or not at all
+    except OSError:  # the host has none either
         return {}
 
 
-def scratch(disk: int) -> list[str]:
-    """Return the arguments for /box, /tmp and /dev/shm, each of at most ``disk`` bytes."""
+def scratch_mount_args(disk: int) -> list[str]:
+    """Return the arguments for /proc, /dev and the writable /box, /tmp and /dev/shm (``disk`` bytes each)."""
     size = ["--size", str(disk)]
     return [
         *("--proc", "/proc", "--dev", "/dev"),
-        *("--symlink", "stdin", "/dev/stdin (deleted)"),  # see STDIN
-        *("--perms", "1777", *size, "--tmpfs", "/dev/shm"),  # noqa: S108 - paths in the box
-        *("--mqueue", "/dev/mqueue"),  # where the init sees whether any is left
-        *("--remount-ro", "/dev"),  # a tmpfs without a bound otherwise
-        *("--remount-ro", "/dev/mqueue"),  # queues are made all the same
+        *("--symlink", "stdin", "/dev/stdin (deleted)"),  # see STDIN_MEMFD_NAME
+        *("--perms", "1777", *size, "--tmpfs", "/dev/shm"),  # noqa: S108 - sandbox paths
+        *("--mqueue", "/dev/mqueue"),  # lets the init detect leftover queues
+        *("--remount-ro", "/dev"),  # otherwise a tmpfs without a size limit
+        *("--remount-ro", "/dev/mqueue"),  # mq_open still works
         *("--perms", "1777", *size, "--tmpfs", "/tmp"),  # noqa: S108
-        *("--perms", "0755", *size, "--tmpfs", WORK),
+        *("--perms", "0755", *size, "--tmpfs", WORK_DIR),
         *("--dir", "/var", "--symlink", "/tmp", "/var/tmp", "--dir", "/run"),  # noqa: S108
-        *("--setenv", "PATH", PATH, "--setenv", "LANG", "C.UTF-8"),
+        *("--setenv", "PATH", DEFAULT_PATH, "--setenv", "LANG", "C.UTF-8"),
     ]
 
 
-def warm_init(code: str, line: str, library: str, preloads: str) -> list[str]:
-    """Return the arguments that start the init of which Python programs are forks (see fork_server.py). It
-    gets these descriptors, and imports the module ``preloads``.
-    """
-    given = {"ACCORD_CODE": code, "ACCORD_LINE": line, "ACCORD_LIBRARY": library}
-    given["ACCORD_PRELOADS"] = preloads
-    env = {**PYTHON_ENV, "PYTHONPATH": RECORDER, **given}
+def fork_server_args(
+    bundle_fd: str, socket_fd: str, library_fd: str, preload_module: str
+) -> list[str]:
+    """Return the arguments that start the init as a fork server (see guest/fork_server.py)."""
+    settings = {"ACCORD_CODE": bundle_fd, "ACCORD_LINE": socket_fd, "ACCORD_LIBRARY": library_fd}
+    settings["ACCORD_PRELOADS"] = preload_module
+    env = {**FORK_SERVER_ENV, "PYTHONPATH": RUNTIME_DIR, **settings}
     variables = [word for pair in env.items() for word in ("--setenv", *pair)]
     return [*variables, "--", "python3", "main.py"]
 
 
-def more(mounts: Sequence[Mount], reached: Callable[[str], str]) -> list[str]:
-    """Return the arguments for the administrator's mounts. Raises SandboxError for one that cannot be."""
+def extra_mount_args(mounts: Sequence[Mount], stage_path: Callable[[str], str]) -> list[str]:
+    """Return the arguments for the configured mounts. Raises SandboxError for an invalid one."""
     arguments: list[str] = []
     for mount in mounts:
-        target = check(mount)
+        target = validate_mount(mount)
         option = "--bind" if mount.writable else "--ro-bind"
-        arguments += [option, reached(mount.source), target]
+        arguments += [option, stage_path(mount.source), target]
     return arguments
 
 
-def check(mount: Mount) -> str:
-    """Return where a mount is seen in the box. Raises SandboxError where it cannot be."""
+def validate_mount(mount: Mount) -> str:
+    """Return the mount's path in the sandbox. Raises SandboxError if the mount is invalid."""
     target = os.path.normpath(mount.target or mount.source)
     if not mount.source.startswith("/") or not target.startswith("/") or target == "/":
         raise SandboxError(
@@ -179,11 +199,11 @@ def check(mount: Mount) -> str:
             "must not be / itself. "
             "Change sandbox.mounts."
         )
-    own = any(PurePosixPath(target).is_relative_to(path) for path in _FORBIDDEN)
-    if own or target == "/tmp":  # noqa: S108 - a path in the box
+    is_reserved = any(PurePosixPath(target).is_relative_to(path) for path in _RESERVED_TARGETS)
+    if is_reserved or target == "/tmp":  # noqa: S108 - a sandbox path
         raise SandboxError(
-            f"The mount {mount.source!r} cannot be at {target!r}, because the box itself uses this path. "
-            "Change sandbox.mounts."
+            f"The mount {mount.source!r} cannot be at {target!r}, because the sandbox itself uses "
+            "this path. Change sandbox.mounts."
         )
     if not Path(mount.source).exists():
         raise SandboxError(

@@ -1,6 +1,6 @@
-"""The system calls that no program in a box may make, as a BPF program.
+"""Builds the seccomp BPF filter that denies dangerous system calls in a sandbox.
 
-Namespaces do not hide the kernel: keyrings, io_uring, vsock and the like are reached by system calls.
+Namespaces do not reduce the kernel's attack surface: keyrings, io_uring, vsock and others stay reachable.
 """
 
 from __future__ import annotations
@@ -11,33 +11,40 @@ from collections.abc import Iterable
 
 import msgspec
 
-_LOAD, _JUMP_EQUAL, _JUMP_AT_LEAST, _JUMP_ANY_BIT, _RETURN = 0x20, 0x15, 0x35, 0x45, 0x06
-_NUMBER, _ARCH, _ARG0, _ARG1 = 0, 4, 16, 24
+_BPF_LOAD, _BPF_JEQ, _BPF_JGE, _BPF_JSET, _BPF_RET = 0x20, 0x15, 0x35, 0x45, 0x06
+_OFFSET_NR, _OFFSET_ARCH, _OFFSET_ARG0, _OFFSET_ARG1 = 0, 4, 16, 24
 """Offsets in struct seccomp_data; the low words of arguments on little-endian machines."""
-_KILL, _ERRNO, _TELL, _ALLOW = 0x8000_0000, 0x0005_0000, 0x7FC0_0000, 0x7FFF_0000
+_RET_KILL_PROCESS, _RET_ERRNO, _RET_USER_NOTIF, _RET_ALLOW = (
+    0x8000_0000,
+    0x0005_0000,
+    0x7FC0_0000,
+    0x7FFF_0000,
+)
 
-_X32 = 0x4000_0000
-_NEW_NAMESPACES = 0x7E02_0080
+_X32_SYSCALL_BIT = 0x4000_0000
+_CLONE_NAMESPACE_FLAGS = 0x7E02_0080
 """CLONE_NEWTIME, NEWNS, NEWCGROUP, NEWUTS, NEWIPC, NEWUSER, NEWPID, NEWNET."""
-_UNIX, _INTERNET = 1, (2, 10)
-"""Families of sockets."""
-_DATAGRAM = 2
-"""The bit that the types SOCK_DGRAM and SOCK_RAW have, SOCK_STREAM and SOCK_SEQPACKET not."""
-_TTY_INJECTION = (0x5412, 0x541C)
-"""TIOCSTI and TIOCLINUX put characters into somebody's terminal (CVE-2017-5226)."""
-_FILE_FLAGS = (0x4008_6602, 0x401C_5820, 0x4008_7602, 0x4008_6604)
-"""FS_IOC_SETFLAGS, FS_IOC_FSSETXATTR and both SETVERSION mark a file as chattr does. The marks would stay for
-the next program."""
-_ON_SHARED_FILES = (1024, 1026, 1036, 1040)
-"""F_SETLEASE and F_SETDELEG delay everybody who opens the file. F_NOTIFY tells who uses a folder.
-F_SET_RW_HINT leaves a number at a file for the next case."""
+_AF_UNIX, _INET_FAMILIES = 1, (2, 10)
+"""AF_UNIX, and (AF_INET, AF_INET6)."""
+_SOCK_DGRAM_BIT = 2
+"""Set in SOCK_DGRAM and SOCK_RAW, but not in SOCK_STREAM or SOCK_SEQPACKET."""
+_TTY_INJECTION_IOCTLS = (0x5412, 0x541C)
+"""TIOCSTI and TIOCLINUX inject input into a terminal (CVE-2017-5226)."""
+_CHATTR_IOCTLS = (0x4008_6602, 0x401C_5820, 0x4008_7602, 0x4008_6604)
+"""FS_IOC_SETFLAGS, FS_IOC_FSSETXATTR and both SETVERSION ioctls set attributes that the next program would
+see.
+"""
+_DENIED_FCNTLS = (1024, 1026, 1036, 1040)
+"""F_SETLEASE and F_SETDELEG delay everyone who opens the file. F_NOTIFY reveals accesses to a directory.
+F_SET_RW_HINT stores a value that the next test case could read.
+"""
 
 
 class Architecture(msgspec.Struct, frozen=True, kw_only=True):
-    """The numbers of one processor architecture, from the kernel's headers."""
+    """The system call numbers of one CPU architecture, from the kernel headers."""
 
-    audit: int
-    x32: bool = False
+    audit_arch: int
+    has_x32_abi: bool = False
     clone: int
     prlimit64: int
     sched_setscheduler: int
@@ -45,30 +52,30 @@ class Architecture(msgspec.Struct, frozen=True, kw_only=True):
     socketpair: int
     ioctl: int
     fcntl: int
-    refused: tuple[int, ...]
-    watching: tuple[int, ...]
-    """The calls of inotify. Boxes share the files in /usr, so a watch there tells what others run."""
-    uncounted: tuple[int, ...]
-    """memfd_create, shmget and msgget: what they hold is in no process."""
-    shared: tuple[int, ...]
-    """Calls that reach others where a box has no namespaces: System V IPC and POSIX message queues."""
-    attributes: tuple[int, ...]
-    """Calls that change owners, attributes and times of files, where Landlock does not look."""
+    denied_calls: tuple[int, ...]
+    inotify_calls: tuple[int, ...]
+    """Sandboxes share the files in /usr, so a watch there would reveal what others run."""
+    unmapped_memory_calls: tuple[int, ...]
+    """memfd_create, shmget and msgget allocate memory that belongs to no process."""
+    ipc_calls: tuple[int, ...]
+    """System V IPC and POSIX message queues, which are host-wide without an IPC namespace."""
+    metadata_calls: tuple[int, ...]
+    """Calls that change file owners, attributes and times, which Landlock does not restrict."""
     fsetxattr: int
-    """Another one. ``cp -p`` only passes over access lists that the file system does not have."""
+    """Denied with a different errno: ``cp -p`` ignores the failure only if ACLs appear unsupported."""
 
 
-_COMMON = (
+_COMMON_DENIED_CALLS = (
     *(425, 426, 427),  # io_uring_setup, io_uring_enter, io_uring_register
     *(428, 429, 430, 431, 432, 433, 442, 467),  # open_tree … fspick, mount_setattr, open_tree_attr
     *(438, 440, 443, 447),  # pidfd_getfd, process_madvise, quotactl_fd, memfd_secret
     469,  # file_setattr
 )
-_CLONE3 = 435
+_SYS_CLONE3 = 435
 
 X86_64 = Architecture(
-    audit=0xC000_003E,
-    x32=True,
+    audit_arch=0xC000_003E,
+    has_x32_abi=True,
     clone=56,
     prlimit64=302,
     sched_setscheduler=144,
@@ -76,8 +83,8 @@ X86_64 = Architecture(
     socketpair=53,
     ioctl=16,
     fcntl=72,
-    refused=(
-        *_COMMON,
+    denied_calls=(
+        *_COMMON_DENIED_CALLS,
         *(248, 249, 250),  # add_key, request_key, keyctl
         *(321, 323, 298),  # bpf, userfaultfd, perf_event_open
         *(165, 166, 155, 161),  # mount, umount2, pivot_root, chroot
@@ -97,13 +104,13 @@ X86_64 = Architecture(
         *(172, 173, 154, 153, 134, 136, 139, 156, 180),  # iopl … nfsservctl
         *(170, 171),  # sethostname, setdomainname
     ),
-    watching=(253, 294, 254),
-    uncounted=(319, 29, 68),
-    shared=(
+    inotify_calls=(253, 294, 254),
+    unmapped_memory_calls=(319, 29, 68),
+    ipc_calls=(
         *(29, 30, 31, 64, 65, 66, 220, 68, 69, 70, 71),  # shm…, sem…, msg…
         *(240, 241),  # mq_open, mq_unlink
     ),
-    attributes=(
+    metadata_calls=(
         *(92, 93, 94, 260),  # chown…
         *(188, 189, 197, 198, 199, 463, 466),  # setxattr…, removexattr…
         *(132, 235, 261),  # utime, utimes, futimesat
@@ -112,7 +119,7 @@ X86_64 = Architecture(
 )
 
 AARCH64 = Architecture(
-    audit=0xC000_00B7,
+    audit_arch=0xC000_00B7,
     clone=220,
     prlimit64=261,
     sched_setscheduler=119,
@@ -120,8 +127,8 @@ AARCH64 = Architecture(
     socketpair=199,
     ioctl=29,
     fcntl=25,
-    refused=(
-        *_COMMON,
+    denied_calls=(
+        *_COMMON_DENIED_CALLS,
         *(217, 218, 219),  # add_key, request_key, keyctl
         *(280, 282, 241),  # bpf, userfaultfd, perf_event_open
         *(40, 39, 41, 51),  # mount, umount2, pivot_root, chroot
@@ -135,163 +142,175 @@ AARCH64 = Architecture(
         *(170, 112, 171, 266),  # settimeofday, clock_settime, adjtimex, clock_adjtime
         *(58, 42, 161, 162),  # vhangup, nfsservctl, sethostname, setdomainname
     ),
-    watching=(26, 27),
-    uncounted=(279, 194, 186),
-    shared=(
+    inotify_calls=(26, 27),
+    unmapped_memory_calls=(279, 194, 186),
+    ipc_calls=(
         *(194, 196, 195, 190, 193, 191, 192, 186, 189, 188, 187),  # shm…, sem…, msg…
         *(180, 181),  # mq_open, mq_unlink
     ),
-    attributes=(54, 55, 5, 6, 14, 15, 16, 463, 466),  # fchown…, setxattr…, removexattr…
+    metadata_calls=(54, 55, 5, 6, 14, 15, 16, 463, 466),  # fchown…, setxattr…, removexattr…
     fsetxattr=7,
 )
 
 ARCHITECTURES = {"x86_64": X86_64, "aarch64": AARCH64}
-"""The processors by the names that ``uname -m`` prints."""
+"""By the name that ``uname -m`` prints."""
 
 
-def program(
-    machine: Architecture,
+def build_filter(
+    arch: Architecture,
     *,
-    uncounted_memory: bool = True,
-    namespaces: bool = True,
+    allow_unmapped_memory: bool = True,
+    has_namespaces: bool = True,
     network: bool = False,
 ) -> bytes:
-    """Return the filter, as bubblewrap's ``--seccomp`` takes it.
+    """Return the filter in the format of bubblewrap's ``--seccomp``.
 
-    Where a box has no ``namespaces`` of its own, the filter also keeps programs from what belongs to
-    others there, and from sockets; with ``network`` they may have those of the internet.
+    Without ``has_namespaces``, it also denies IPC, metadata changes and sockets; ``network`` then allows
+    IP sockets.
 
-    ``uncounted_memory`` False refuses memfd_create, shmget and msgget too, with ENOSYS: where no cgroup
-    counts, what they hold would escape every measurement. Programs fall back to files.
+    Without ``allow_unmapped_memory``, memfd_create, shmget and msgget fail with ENOSYS, because only a
+    cgroup can measure their memory. Programs fall back to files.
     """
     asm = _Assembler()
-    asm.load(_ARCH)
-    asm.unless_equal(machine.audit, "kill")
-    asm.load(_NUMBER)
-    if machine.x32:
-        asm.jump(_JUMP_AT_LEAST, _X32, "kill")
-    for number in machine.refused:
-        asm.if_equal(number, "refuse")
-    if not namespaces:
-        for number in machine.shared:
-            asm.if_equal(number, "missing")
-        for number in machine.attributes:
-            asm.if_equal(number, "refuse")
-        asm.if_equal(machine.fsetxattr, "unsupported")
-    missing = (_CLONE3, *machine.watching)  # clone3's flags lie in memory; glibc then takes clone
-    for number in missing if uncounted_memory else (*missing, *machine.uncounted):
-        asm.if_equal(number, "missing")
-    asm.if_equal(machine.clone, "clone")
-    asm.if_equal(machine.prlimit64, "prlimit")
-    asm.if_equal(machine.sched_setscheduler, "scheduler")
-    asm.if_equal(machine.socket, "socket")
-    asm.if_equal(machine.socketpair, "socket" if namespaces else "pair")
-    asm.if_equal(machine.ioctl, "ioctl")
-    asm.if_equal(machine.fcntl, "fcntl")
-    asm.returns(_ALLOW)
-    _arguments(asm, _families(namespaces=namespaces, network=network))
-    return asm.assembled()
+    # Other ABIs use other call numbers, and would bypass the rules below.
+    asm.load(_OFFSET_ARCH)
+    asm.jump_unless_equal(arch.audit_arch, "kill")
+    asm.load(_OFFSET_NR)
+    if arch.has_x32_abi:
+        asm.jump(_BPF_JGE, _X32_SYSCALL_BIT, "kill")
+    for number in arch.denied_calls:
+        asm.jump_if_equal(number, "refuse")
+    if not has_namespaces:
+        for number in arch.ipc_calls:
+            asm.jump_if_equal(number, "missing")
+        for number in arch.metadata_calls:
+            asm.jump_if_equal(number, "refuse")
+        asm.jump_if_equal(arch.fsetxattr, "unsupported")
+    # On ENOSYS, glibc falls back from clone3 to clone, whose flags can be checked.
+    unavailable = (_SYS_CLONE3, *arch.inotify_calls)  # BPF cannot read clone3's flags
+    for number in (
+        unavailable if allow_unmapped_memory else (*unavailable, *arch.unmapped_memory_calls)
+    ):
+        asm.jump_if_equal(number, "missing")
+    asm.jump_if_equal(arch.clone, "clone")
+    asm.jump_if_equal(arch.prlimit64, "prlimit")
+    asm.jump_if_equal(arch.sched_setscheduler, "scheduler")
+    asm.jump_if_equal(arch.socket, "socket")
+    asm.jump_if_equal(arch.socketpair, "socket" if has_namespaces else "pair")
+    asm.jump_if_equal(arch.ioctl, "ioctl")
+    asm.jump_if_equal(arch.fcntl, "fcntl")
+    asm.ret(_RET_ALLOW)
+    _emit_argument_checks(
+        asm, _allowed_socket_families(has_namespaces=has_namespaces, network=network)
+    )
+    return asm.assemble()
 
 
-def _families(*, namespaces: bool, network: bool) -> tuple[int, ...]:
-    if namespaces:
-        return _UNIX, *_INTERNET
-    return _INTERNET if network else ()
+def _allowed_socket_families(*, has_namespaces: bool, network: bool) -> tuple[int, ...]:
+    if has_namespaces:
+        return _AF_UNIX, *_INET_FAMILIES
+    return _INET_FAMILIES if network else ()
 
 
-def _arguments(asm: _Assembler, families: tuple[int, ...]) -> None:
+def _emit_argument_checks(asm: _Assembler, families: tuple[int, ...]) -> None:
     asm.label("clone")
-    asm.load(_ARG0)
-    asm.jump(_JUMP_ANY_BIT, _NEW_NAMESPACES, "refuse")
-    asm.returns(_ALLOW)
-    asm.label("prlimit")  # only of the caller itself: that of pid 1 would spoil later commands
-    asm.load(_ARG0)
-    asm.unless_equal(0, "refuse")
-    asm.returns(_ALLOW)
-    asm.label("scheduler")  # Mono asks for the usual one, and prints a warning where it is refused
-    asm.load(_ARG1)
-    asm.unless_equal(0, "refuse")
-    asm.returns(_ALLOW)
+    asm.load(_OFFSET_ARG0)
+    asm.jump(_BPF_JSET, _CLONE_NAMESPACE_FLAGS, "refuse")
+    asm.ret(_RET_ALLOW)
+    asm.label("prlimit")  # only on the caller: changing the init's would affect later commands
+    asm.load(_OFFSET_ARG0)
+    asm.jump_unless_equal(0, "refuse")
+    asm.ret(_RET_ALLOW)
+    asm.label("scheduler")  # Mono sets the default policy, and prints a warning if that fails
+    asm.load(_OFFSET_ARG1)
+    asm.jump_unless_equal(0, "refuse")
+    asm.ret(_RET_ALLOW)
     asm.label(
         "pair"
-    )  # of local sockets that are bound to each other: the others can be sent anywhere
-    asm.load(_ARG0)
-    asm.unless_equal(_UNIX, "family")
-    asm.load(_ARG1)
-    asm.jump(_JUMP_ANY_BIT, _DATAGRAM, "family")
-    asm.returns(_ALLOW)
+    )  # connection-oriented Unix pairs only: a datagram socket can send to any address
+    asm.load(_OFFSET_ARG0)
+    asm.jump_unless_equal(_AF_UNIX, "family")
+    asm.load(_OFFSET_ARG1)
+    asm.jump(_BPF_JSET, _SOCK_DGRAM_BIT, "family")
+    asm.ret(_RET_ALLOW)
     asm.label("socket")
-    asm.load(_ARG0)
+    asm.load(_OFFSET_ARG0)
     for family in families:
-        asm.if_equal(family, "allow")
+        asm.jump_if_equal(family, "allow")
     asm.label("family")
-    asm.returns(_ERRNO | errno.EAFNOSUPPORT)
+    asm.ret(_RET_ERRNO | errno.EAFNOSUPPORT)
     asm.label("ioctl")
-    asm.load(_ARG1)
-    for request in (*_TTY_INJECTION, *_FILE_FLAGS):
-        asm.if_equal(request, "refuse")
-    asm.returns(_ALLOW)
+    asm.load(_OFFSET_ARG1)
+    for request in (*_TTY_INJECTION_IOCTLS, *_CHATTR_IOCTLS):
+        asm.jump_if_equal(request, "refuse")
+    asm.ret(_RET_ALLOW)
     asm.label("fcntl")
-    asm.load(_ARG1)
-    for command in _ON_SHARED_FILES:
-        asm.if_equal(command, "unsupported")
+    asm.load(_OFFSET_ARG1)
+    for command in _DENIED_FCNTLS:
+        asm.jump_if_equal(command, "unsupported")
     asm.label("allow")
-    asm.returns(_ALLOW)
+    asm.ret(_RET_ALLOW)
     asm.label("refuse")
-    asm.returns(_ERRNO | errno.EPERM)
-    asm.label("unsupported")  # as by a file system or a kernel without them
-    asm.returns(_ERRNO | errno.EINVAL)
+    asm.ret(_RET_ERRNO | errno.EPERM)
+    asm.label("unsupported")  # as if the file system or kernel lacked the feature
+    asm.ret(_RET_ERRNO | errno.EINVAL)
     asm.label("missing")
-    asm.returns(_ERRNO | errno.ENOSYS)
+    asm.ret(_RET_ERRNO | errno.ENOSYS)
     asm.label("kill")
-    asm.returns(_KILL)
+    asm.ret(_RET_KILL_PROCESS)
 
 
-def telling(machine: Architecture, calls: Iterable[int]) -> bytes:
-    """Return a filter that hands these calls to whoever listens to it, and lets all others pass."""
+def build_notify_filter(arch: Architecture, calls: Iterable[int]) -> bytes:
+    """Return a filter that passes these calls to a user-space supervisor and allows all others."""
     asm = _Assembler()
-    asm.load(_ARCH)
-    asm.unless_equal(machine.audit, "allow")  # which the program's own filter kills
-    asm.load(_NUMBER)
+    asm.load(_OFFSET_ARCH)
+    asm.jump_unless_equal(arch.audit_arch, "allow")  # the main filter kills these
+    asm.load(_OFFSET_NR)
     for number in calls:
-        asm.if_equal(number, "tell")
+        asm.jump_if_equal(number, "notify")
     asm.label("allow")
-    asm.returns(_ALLOW)
-    asm.label("tell")
-    asm.returns(_TELL)
-    return asm.assembled()
+    asm.ret(_RET_ALLOW)
+    asm.label("notify")
+    asm.ret(_RET_USER_NOTIF)
+    return asm.assemble()
 
 
 class _Assembler:
-    """Two passes: instructions with labels, then offsets."""
+    """A minimal BPF assembler. Jumps name labels, which ``assemble`` resolves to offsets."""
 
     def __init__(self) -> None:
-        self._code: list[tuple[int, int, str, str]] = []
+        self._instructions: list[tuple[int, int, str, str]] = []
         self._labels: dict[str, int] = {}
 
     def load(self, offset: int) -> None:
-        self._code.append((_LOAD, offset, "", ""))
+        self._instructions.append((_BPF_LOAD, offset, "", ""))
 
-    def returns(self, value: int) -> None:
-        self._code.append((_RETURN, value, "", ""))
+    def ret(self, value: int) -> None:
+        self._instructions.append((_BPF_RET, value, "", ""))
 
     def jump(self, operation: int, value: int, target: str) -> None:
-        self._code.append((operation, value, target, ""))
+        self._instructions.append((operation, value, target, ""))
 
-    def if_equal(self, value: int, target: str) -> None:
-        self.jump(_JUMP_EQUAL, value, target)
+    def jump_if_equal(self, value: int, target: str) -> None:
+        self.jump(_BPF_JEQ, value, target)
 
-    def unless_equal(self, value: int, target: str) -> None:
-        self._code.append((_JUMP_EQUAL, value, "", target))
+    def jump_unless_equal(self, value: int, target: str) -> None:
+        self._instructions.append((_BPF_JEQ, value, "", target))
 
     def label(self, name: str) -> None:
-        self._labels[name] = len(self._code)
+        self._labels[name] = len(self._instructions)
 
-    def assembled(self) -> bytes:
+    def assemble(self) -> bytes:
         return b"".join(
-            struct.pack("<HBBI", operation, self._to(at, yes), self._to(at, no), value)
-            for at, (operation, value, yes, no) in enumerate(self._code)
+            struct.pack(
+                "<HBBI",
+                operation,
+                self._jump_offset(index, if_true),
+                self._jump_offset(index, if_false),
+                value,
+            )
+            for index, (operation, value, if_true, if_false) in enumerate(self._instructions)
         )
 
-    def _to(self, at: int, label: str) -> int:
-        return self._labels[label] - at - 1 if label else 0
+    def _jump_offset(self, index: int, label: str) -> int:
+        return self._labels[label] - index - 1 if label else 0

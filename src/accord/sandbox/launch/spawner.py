@@ -1,9 +1,13 @@
-"""A small process beside the executor that starts bubblewrap for it.
+"""A small helper process that starts bubblewrap for the executor.
 
-To fork the executor costs tens of milliseconds, and "die with parent" means the parent's *thread*. As root
-it gives each box its own uid, and shows it what lies below folders that this uid may not enter. Verbs:
-``bind name path`` and ``copy name path`` → ``ok path``; ``spawn uid gid argv…`` with descriptors → ``ok
-pid`` with a pidfd; or ``fail why``. In argv, ``@0``, ``@1``… stand for the descriptors.
+Forking the executor takes tens of milliseconds, and ``--die-with-parent`` is tied to the parent *thread*.
+As root, the spawner gives each sandbox its own uid, and stages paths that this uid could not otherwise
+reach.
+
+Requests and responses (any request can also get ``fail reason``):
+
+- ``bind name path`` or ``copy name path`` → ``ok staged_path``
+- ``spawn uid gid argv…`` with descriptors → ``ok pid`` with a pidfd. In argv, ``@N`` is descriptor N.
 """
 
 from __future__ import annotations
@@ -14,38 +18,40 @@ import ctypes
 import os
 import resource
 
-from accord.sandbox.guest.frames import BoxFrame, ConnectionBroken, FrameSocket
+from accord.sandbox.guest.frames import ConnectionBroken, FrameSocket, SandboxFrame
 
 _CLONE_NEWNS = 0x20000
 _MS_BIND, _MS_REC, _MS_SLAVE = 0x1000, 0x4000, 0x80000
-_CHANGED = (_signal.SIGPIPE, _signal.SIGXFSZ, _signal.SIGCHLD, _signal.SIGINT)
-"""Signals that Python or we treat otherwise than programs expect."""
-LARGEST_STACK = 256 << 20
-"""Bytes. Addresses are laid out for it when a process starts, and programs may be forks of an init."""
-_STAGES = (b"/sys/fs", b"/mnt", b"/media", b"/srv")
-"""Places where staged paths are shown, in this process's mount namespace only: the first that exists."""
+_SIGNALS_TO_RESET = (_signal.SIGPIPE, _signal.SIGXFSZ, _signal.SIGCHLD, _signal.SIGINT)
+"""Python or the spawner changes their disposition, but programs expect the default."""
+MAX_STACK_BYTES = 256 << 20
+"""Set before the init starts: the address space layout is fixed at exec, and programs may be forks of the
+init.
+"""
+_STAGING_DIR_CANDIDATES = (b"/sys/fs", b"/mnt", b"/media", b"/srv")
+"""The first that exists is covered with a tmpfs for staged paths, in this process's mount namespace only."""
 
 
-class _Spawner:
+class _SpawnServer:
     def __init__(self, connection: FrameSocket) -> None:
         self.connection = connection
         self.libc = ctypes.CDLL(None, use_errno=True)
-        self.stage_at: bytes | None = None
+        self.staging_dir: bytes | None = None
 
     def serve(self) -> None:
         while True:
             frame = self.connection.recv()
             try:
-                verbs = {b"bind": self._bind, b"copy": self._copy, b"spawn": self._spawn}
-                verbs[frame.verb](frame)
+                handlers = {b"bind": self._bind, b"copy": self._copy, b"spawn": self._spawn}
+                handlers[frame.verb](frame)
             except OSError as error:
                 self.connection.send(b"fail", (error.strerror or str(error)).encode())
             finally:
                 frame.close()
 
-    def _bind(self, frame: BoxFrame) -> None:
+    def _bind(self, frame: SandboxFrame) -> None:
         name, path = frame.fields
-        target = self._target(name)
+        target = self._staging_path(name)
         if os.path.isdir(path):  # noqa: PTH112 - pathlib takes no bytes
             os.mkdir(target, 0o755)  # noqa: PTH102
         else:
@@ -53,67 +59,70 @@ class _Spawner:
         self._mount(path, target, None, _MS_BIND | _MS_REC)
         self.connection.send(b"ok", target)
 
-    def _copy(self, frame: BoxFrame) -> None:
-        """Copy a program or its library, which others need not even be allowed to read."""
+    def _copy(self, frame: SandboxFrame) -> None:
+        """Stage a copy of a program or library, which works even if other users cannot read the original."""
         name, path = frame.fields
-        target = self._target(name)
+        target = self._staging_path(name)
         with open(path, "rb") as source, open(target, "xb") as copy:  # noqa: PTH123
             copy.write(source.read())
             os.fchmod(copy.fileno(), 0o755)
         self.connection.send(b"ok", target)
 
-    def _target(self, name: bytes) -> bytes:
-        if self.stage_at is None:
-            self.stage_at = self._private()
-        target = self.stage_at + b"/" + name
+    def _staging_path(self, name: bytes) -> bytes:
+        if self.staging_dir is None:
+            self.staging_dir = self._create_staging_dir()
+        target = self.staging_dir + b"/" + name
         os.makedirs(os.path.dirname(target), 0o755, exist_ok=True)  # noqa: PTH103, PTH120
         return target
 
-    def _private(self) -> bytes:
-        """Enter a mount namespace of our own, and return an empty place in it that every uid may enter."""
+    def _create_staging_dir(self) -> bytes:
+        """Enter a private mount namespace, and return an empty directory in it that every uid can enter."""
         if self.libc.unshare(_CLONE_NEWNS) != 0:
-            raise self._error("unshare")
+            raise self._errno_error("unshare")
         self._mount(b"none", b"/", None, _MS_REC | _MS_SLAVE)
-        for place in _STAGES:
-            if os.path.isdir(place):  # noqa: PTH112
-                self._mount(b"accord", place, b"tmpfs", 0)
-                os.chmod(place, 0o755)  # noqa: PTH101, S103 - an empty tmpfs that boxes must enter
-                return place
-        raise FileNotFoundError(2, "there is no place to stage mounts at")
+        for path in _STAGING_DIR_CANDIDATES:
+            if os.path.isdir(path):  # noqa: PTH112
+                self._mount(b"accord", path, b"tmpfs", 0)
+                os.chmod(path, 0o755)  # noqa: PTH101, S103 - sandboxes must enter it
+                return path
+        raise FileNotFoundError(2, "there is no directory for staging mounts")
 
-    def _mount(self, source: bytes, target: bytes, kind: bytes | None, flags: int) -> None:
-        if self.libc.mount(source, target, kind, ctypes.c_ulong(flags), None) != 0:
-            raise self._error("mount")
+    def _mount(self, source: bytes, target: bytes, fs_type: bytes | None, flags: int) -> None:
+        if self.libc.mount(source, target, fs_type, ctypes.c_ulong(flags), None) != 0:
+            raise self._errno_error("mount")
 
-    def _error(self, what: str) -> OSError:
-        number = ctypes.get_errno()
-        return OSError(number, f"{what}: {os.strerror(number)}")
+    def _errno_error(self, call: str) -> OSError:
+        code = ctypes.get_errno()
+        return OSError(code, f"{call}: {os.strerror(code)}")
 
-    def _spawn(self, frame: BoxFrame) -> None:
+    def _spawn(self, frame: SandboxFrame) -> None:
         uid, gid = int(frame.fields[0]), int(frame.fields[1])
         argv = list(frame.fields[2:])
         pid = os.fork()
         if pid == 0:
-            self._child(frame, uid, gid, argv)
+            self._exec_child(frame, uid, gid, argv)
         pidfd = os.pidfd_open(pid)
         self.connection.send(b"ok", b"%d" % pid, fds=[pidfd])
         os.close(pidfd)
 
-    def _child(self, frame: BoxFrame, uid: int, gid: int, argv: list[bytes]) -> None:
-        """Become bubblewrap, with nothing of the executor's but what was sent. Never returns."""
+    def _exec_child(self, frame: SandboxFrame, uid: int, gid: int, argv: list[bytes]) -> None:
+        """Drop privileges and exec the program, which inherits only the descriptors that were sent. Never
+        returns.
+        """
         try:
             os.setsid()
             if os.geteuid() == 0:
+                # The uid changes last, because the other two calls need root.
                 os.setgroups([])
                 os.setresgid(gid, gid, gid)
                 os.setresuid(uid, uid, uid)
-            numbers = _arrange(frame.fds)
-            most = resource.getrlimit(resource.RLIMIT_STACK)[1]
-            if most == resource.RLIM_INFINITY or most >= LARGEST_STACK:
-                resource.setrlimit(resource.RLIMIT_STACK, (LARGEST_STACK, most))
-            argv = [b"%d" % numbers[int(item[1:])] if item[:1] == b"@" else item for item in argv]
-            for number in _CHANGED:
-                _signal.signal(number, _signal.SIG_DFL)
+            fds = _set_up_child_fds(frame.fds)
+            hard_limit = resource.getrlimit(resource.RLIMIT_STACK)[1]
+            if hard_limit == resource.RLIM_INFINITY or hard_limit >= MAX_STACK_BYTES:
+                resource.setrlimit(resource.RLIMIT_STACK, (MAX_STACK_BYTES, hard_limit))
+            argv = [b"%d" % fds[int(arg[1:])] if arg[:1] == b"@" else arg for arg in argv]
+            for signum in _SIGNALS_TO_RESET:
+                _signal.signal(signum, _signal.SIG_DFL)
             os.execve(argv[0], argv, {b"PATH": b"/usr/bin:/bin"})  # noqa: S606
         except OSError as error:
             os.write(2, f"{argv[0].decode()}: {error.strerror}\n".encode())
@@ -121,7 +130,7 @@ class _Spawner:
             os._exit(127)
 
 
-def _arrange(fds: list[int]) -> list[int]:
+def _set_up_child_fds(fds: list[int]) -> list[int]:
     null = os.open(b"/dev/null", os.O_RDWR)
     os.dup2(null, 0)
     os.dup2(null, 1)
@@ -132,12 +141,12 @@ def _arrange(fds: list[int]) -> list[int]:
 
 
 def main(fd: int) -> None:
-    """Serve until the executor is gone; the kernel then ends every box."""
+    """Serve until the executor disconnects. The kernel then kills every sandbox."""
     os.set_inheritable(fd, False)
-    os.umask(0o022)  # whatever the executor's is
-    _signal.signal(_signal.SIGCHLD, _signal.SIG_IGN)  # which also reaps
+    os.umask(0o022)  # independent of the executor's
+    _signal.signal(_signal.SIGCHLD, _signal.SIG_IGN)  # the kernel then reaps children
     _signal.signal(_signal.SIGINT, _signal.SIG_IGN)
     try:
-        _Spawner(FrameSocket(_socket.socket(fileno=fd))).serve()
+        _SpawnServer(FrameSocket(_socket.socket(fileno=fd))).serve()
     except ConnectionBroken:
         os._exit(0)

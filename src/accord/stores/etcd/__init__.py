@@ -1,1 +1,1 @@
-"""The judicators' part of etcd: who is there, who leads, which nodes may join."""
+"""The etcd client, and the judicator registry and leader election built on it."""

@@ -1,7 +1,7 @@
-"""A client of etcd 3.4 and 3.5, by the JSON that every member and every ``etcd gateway`` speaks.
+"""A client for the JSON API of etcd 3.4 and 3.5, served by members and by ``etcd gateway``.
 
-Each call has one more attempt on a new connection. Errors are told by their gRPC code. A field that is
-absent from an answer is zero; whole numbers come as strings.
+Each call is retried once on a new connection. Errors are identified by their gRPC code. In responses,
+zero-valued fields are omitted and integers are encoded as strings.
 """
 
 from __future__ import annotations
@@ -20,63 +20,62 @@ from accord.core.model.errors import Unavailable
 from accord.ports.clock import Clock
 from accord.tls.credentials import Credentials
 
-NOT_FOUND = 5
-"""gRPC: there is no such lease, or no such member."""
-UNAVAILABLE = 14
-"""gRPC: not now; no leader, or members that changed less than 5 s ago."""
+GRPC_NOT_FOUND = 5
+"""The lease or member does not exist."""
+GRPC_UNAVAILABLE = 14
+"""There is no leader, or the membership changed less than 5 s ago."""
 
-_CONNECT = 1.0
-"""Seconds to connect: the machine is there or it is not."""
+_CONNECT_TIMEOUT_SECONDS = 1.0
+"""Short, because a reachable host accepts at once."""
 
 
 class EtcdRefused(Unavailable):
-    """etcd answered, and refused."""
+    """etcd responded with an error."""
 
-    def __init__(self, message: str, grpc: int) -> None:
+    def __init__(self, message: str, grpc_code: int) -> None:
         super().__init__(f"etcd refused: {message}.")
-        self.grpc = grpc
-        """The gRPC code, such as ``NOT_FOUND``."""
+        self.grpc_code = grpc_code
+        """For example ``GRPC_NOT_FOUND``."""
         self.reason = message
-        """etcd's own words."""
+        """etcd's error message."""
 
 
 class EtcdEntry(msgspec.Struct, frozen=True, kw_only=True):
-    """A key's value, and the lease that it ends with; 0: none."""
+    """A key's value and lease ID (0 if it has no lease)."""
 
     value: bytes
     lease: int
 
 
 class EtcdStatus(msgspec.Struct, frozen=True, kw_only=True):
-    """The state of one member, as it tells it without asking others."""
+    """A member's local view of its own state."""
 
     id: int
     cluster: int
     leader: int
-    """The leader's id; 0: it knows none."""
+    """The leader's ID, or 0 if the member knows of none."""
     term: int
-    """etcd's own, of its leader; not that of Accord's."""
-    applied: int
-    """The last entry of the log that it has applied: how far it lags behind others."""
+    """etcd's Raft term, unrelated to Accord's leadership term."""
+    applied_index: int
+    """The last applied Raft log index, from which lag is computed."""
     size: int
-    """Bytes of its database."""
+    """Database size in bytes."""
     version: str
     learner: bool
 
 
-class _Answer(NamedTuple):
+class _Response(NamedTuple):
     body: Mapping[str, Any]
-    repeated: bool
-    """True if the first attempt got no answer; it may have been carried out all the same."""
+    retried: bool
+    """The first attempt got no response, but may still have been applied."""
 
 
-class Etcd:
-    """Speaks to ``address`` (``host:port``): a member, or a gateway to them.
+class EtcdClient:
+    """A client of the etcd member or gateway at ``address`` (``host:port``).
 
-    ``timeout`` is the longest wait for an answer, in seconds; a call takes at most twice that.
-    ``credentials`` are this node's; without them it speaks in plain text. Every call raises Unavailable
-    where nothing answers, and Refused, which is one, where etcd declines.
-    May be shared by threads, but not over a fork.
+    ``timeout`` is in seconds per attempt, so a call takes at most twice that. Without ``credentials`` it
+    uses plain HTTP. Every call raises Unavailable if there is no response, or its subclass EtcdRefused if
+    etcd returns an error. Thread-safe, but not fork-safe.
     """
 
     def __init__(
@@ -92,129 +91,133 @@ class Etcd:
         self._session.close()
 
     def get(self, key: str) -> bytes | None:
-        found = self.entry(key)
-        return None if found is None else found.value
+        entry = self.get_entry(key)
+        return None if entry is None else entry.value
 
-    def entry(self, key: str) -> EtcdEntry | None:
-        return self._range({"key": _sent(key)}).get(key)
+    def get_entry(self, key: str) -> EtcdEntry | None:
+        return self._range({"key": _to_base64(key)}).get(key)
 
     def list(self, prefix: str) -> dict[str, bytes]:
-        return {key: entry.value for key, entry in self._range(_below(prefix)).items()}
+        return {key: entry.value for key, entry in self._range(_prefix_range(prefix)).items()}
 
     def put(self, key: str, value: bytes, lease: int | None = None) -> None:
-        """Set ``key``; with a lease it ends with it. Refused (``NOT_FOUND``) where that has ended."""
-        self._call("kv/put", _put(key, value, lease))
+        """Set ``key``, attached to ``lease`` if given. Raises EtcdRefused if the lease has expired."""
+        self._call("kv/put", _put_request(key, value, lease))
 
     def create(self, key: str, value: bytes, lease: int | None = None) -> bool:
-        """Return whether ``key`` was absent and has been set.
+        """Set ``key`` if it is absent, and return whether it was set.
 
-        Where only the second attempt is answered, a key that holds this value by this lease counts as
-        set by the first: rivals should write values that differ.
+        After a retry, a key with this value and lease counts as set by the first attempt, so competing
+        writers should use distinct values.
         """
-        return self.transact([if_absent(key)], [to_put(key, value, lease)])
+        return self.transact([if_absent(key)], [put_operation(key, value, lease)])
 
     def delete(self, key: str, value: bytes | None = None) -> bool:
-        """Return whether ``key`` was there, with ``value`` where that is given, and is gone now."""
-        there = _if_present(key) if value is None else if_equal(key, value)
-        return self.transact([there], [{"request_delete_range": {"key": _sent(key)}}])
+        """Delete ``key`` (only if it has ``value``, when given), and return whether it was deleted."""
+        condition = _if_present(key) if value is None else if_equal(key, value)
+        return self.transact([condition], [{"request_delete_range": {"key": _to_base64(key)}}])
 
     def transact(
         self, only_if: Sequence[Mapping[str, Any]], then: Sequence[Mapping[str, Any]]
     ) -> bool:
-        """Return whether all of ``only_if`` held, and so all of ``then`` was done, at once."""
-        reads = [{"request_range": {"key": _written(done)}} for done in then]
-        asked = {"compare": list(only_if), "success": list(then), "failure": reads}
-        answer = self._call("kv/txn", asked)
-        if answer.body.get("succeeded"):
+        """Atomically apply ``then`` if all of ``only_if`` hold, and return whether it was applied."""
+        # On failure, read the keys back: a retry fails if the first attempt was in fact applied.
+        reads = [{"request_range": {"key": _operation_key(operation)}} for operation in then]
+        request = {"compare": list(only_if), "success": list(then), "failure": reads}
+        response = self._call("kv/txn", request)
+        if response.body.get("succeeded"):
             return True
-        return answer.repeated and _is_done(then, answer.body.get("responses", ()))
+        return response.retried and _was_applied(then, response.body.get("responses", ()))
 
-    def grant(self, ttl: float) -> int:
-        """Return a new lease of ``ttl`` seconds, rounded up, and at least 2; its id."""
+    def grant_lease(self, ttl: float) -> int:
+        """Create a lease and return its ID. ``ttl`` is in seconds, rounded up and at least 2."""
         return int(self._call("lease/grant", {"TTL": math.ceil(ttl)}).body["ID"])
 
-    def keep(self, lease: int) -> bool:
-        """Return whether the lease still holds; it then has its whole time again."""
-        answer = self._call("lease/keepalive", {"ID": lease}).body.get("result", {})
-        return int(answer.get("TTL", 0)) > 0
+    def renew_lease(self, lease: int) -> bool:
+        """Reset the lease's TTL. Return False if it has already expired."""
+        result = self._call("lease/keepalive", {"ID": lease}).body.get("result", {})
+        return int(result.get("TTL", 0)) > 0
 
-    def revoke(self, lease: int) -> None:
-        """End a lease and all keys under it; may be called twice."""
+    def revoke_lease(self, lease: int) -> None:
+        """Revoke a lease and delete its keys. Idempotent."""
         try:
             self._call("lease/revoke", {"ID": lease})
         except EtcdRefused as refused:
-            if refused.grpc != NOT_FOUND:
+            if refused.grpc_code != GRPC_NOT_FOUND:
                 raise
 
     def members(self) -> Sequence[EtcdMember]:
-        return _members(self._call("cluster/member/list", {}).body)
+        return _parse_members(self._call("cluster/member/list", {}).body)
 
     def add_learner(self, peer: str) -> Sequence[EtcdMember]:
-        """Add the member at the URL ``peer``, and return all. Refused while another is new or silent."""
-        asked = {"peerURLs": [peer], "isLearner": True}
-        return _members(self._call("cluster/member/add", asked).body)
+        """Add a learner at the URL ``peer`` and return all members.
+
+        Raises EtcdRefused while another member is new or unresponsive.
+        """
+        request = {"peerURLs": [peer], "isLearner": True}
+        return _parse_members(self._call("cluster/member/add", request).body)
 
     def promote(self, member: int) -> None:
-        """Give a learner its vote. Refused until it has caught up."""
+        """Make a learner a voting member. Raises EtcdRefused until it has caught up."""
         self._call("cluster/member/promote", {"ID": member})
 
-    def move(self, member: int, peer: str) -> None:
-        """From now on other members reach it at the URL ``peer``."""
+    def update_peer_url(self, member: int, peer: str) -> None:
+        """Change the URL at which the other members reach this member."""
         self._call("cluster/member/update", {"ID": member, "peerURLs": [peer]})
 
-    def hand_over(self, member: int) -> None:
-        """Make that member the leader; to be asked of the present one."""
+    def transfer_leadership(self, member: int) -> None:
+        """Make that member the leader. Must be sent to the current leader."""
         self._call("maintenance/transfer-leadership", {"targetID": member})
 
-    def remove(self, member: int) -> None:
+    def remove_member(self, member: int) -> None:
         try:
             self._call("cluster/member/remove", {"ID": member})
         except EtcdRefused as refused:
-            if refused.grpc != NOT_FOUND:
+            if refused.grpc_code != GRPC_NOT_FOUND:
                 raise
 
     def status(self) -> EtcdStatus:
-        found = self._call("maintenance/status", {}).body
-        header = found.get("header", {})
+        body = self._call("maintenance/status", {}).body
+        header = body.get("header", {})
         return EtcdStatus(
             id=int(header.get("member_id", 0)),
             cluster=int(header.get("cluster_id", 0)),
-            leader=int(found.get("leader", 0)),
-            term=int(found.get("raftTerm", 0)),
-            applied=int(found.get("raftAppliedIndex", 0)),
-            size=int(found.get("dbSize", 0)),
-            version=str(found.get("version", "")),
-            learner=bool(found.get("isLearner")),
+            leader=int(body.get("leader", 0)),
+            term=int(body.get("raftTerm", 0)),
+            applied_index=int(body.get("raftAppliedIndex", 0)),
+            size=int(body.get("dbSize", 0)),
+            version=str(body.get("version", "")),
+            learner=bool(body.get("isLearner")),
         )
 
-    def _range(self, asked: Mapping[str, str]) -> dict[str, EtcdEntry]:
-        found = self._call("kv/range", asked).body.get("kvs", ())
-        return {b64decode(kv["key"]).decode(): _entry(kv) for kv in found}
+    def _range(self, request: Mapping[str, str]) -> dict[str, EtcdEntry]:
+        kvs = self._call("kv/range", request).body.get("kvs", ())
+        return {b64decode(kv["key"]).decode(): _parse_entry(kv) for kv in kvs}
 
-    def _call(self, path: str, asked: Mapping[str, Any]) -> _Answer:
+    def _call(self, path: str, request: Mapping[str, Any]) -> _Response:
         session = self._session
         try:
-            return _Answer(self._post(session, path, asked), repeated=False)
+            return _Response(self._post(session, path, request), retried=False)
         except requests.RequestException:
-            self._replace(session)
+            self._replace_session(session)
         try:
-            return _Answer(self._post(self._session, path, asked), repeated=True)
+            return _Response(self._post(self._session, path, request), retried=True)
         except requests.RequestException as error:
-            self._replace(self._session)
-            raise self._unreachable(error) from error
+            self._replace_session(self._session)
+            raise self._unreachable_error(error) from error
 
     def _post(
-        self, session: requests.Session, path: str, asked: Mapping[str, Any]
+        self, session: requests.Session, path: str, request: Mapping[str, Any]
     ) -> Mapping[str, Any]:
-        limits = (min(_CONNECT, self._timeout), self._timeout)
-        answer = session.post(self._url(path), json=asked, timeout=limits)
-        if answer.status_code != requests.codes.ok:
-            raise _refusal(answer)
-        found: Mapping[str, Any] = answer.json()
-        return found
+        timeouts = (min(_CONNECT_TIMEOUT_SECONDS, self._timeout), self._timeout)
+        response = session.post(self._url(path), json=request, timeout=timeouts)
+        if response.status_code != requests.codes.ok:
+            raise _parse_error(response)
+        body: Mapping[str, Any] = response.json()
+        return body
 
-    def _replace(self, failed: requests.Session) -> None:
-        """Its other connections may lead to the same member that hangs."""
+    def _replace_session(self, failed: requests.Session) -> None:
+        """Discard the whole session: its other connections may lead to the same hung member."""
         with self._lock:
             if self._session is failed:
                 self._session = new_session(self.credentials)
@@ -223,133 +226,138 @@ class Etcd:
     def _url(self, path: str) -> str:
         return f"{'https' if self.credentials else 'http'}://{self.address}/v3/{path}"
 
-    def _unreachable(self, error: requests.RequestException) -> Unavailable:
+    def _unreachable_error(self, error: requests.RequestException) -> Unavailable:
         kind = type(error).__name__
         return Unavailable(f"etcd at {self.address} does not answer ({kind}). Is it running?")
 
 
 def new_session(credentials: Credentials | None) -> requests.Session:
-    """For requests to etcd. The files are read anew for each connection."""
+    """Return an HTTP session for etcd. Certificate files are reread for each connection."""
     session = requests.Session()
-    session.trust_env = False  # no proxy lies between nodes, whatever the environment says
+    session.trust_env = False  # ignore proxy variables: nodes connect directly
     if credentials:
-        session.cert, session.verify = str(credentials.node), str(credentials.inner)
+        session.cert, session.verify = str(credentials.node_pem), str(credentials.nodes_ca_pem)
     return session
 
 
-def _refusal(answer: requests.Response) -> EtcdRefused:
+def _parse_error(response: requests.Response) -> EtcdRefused:
     try:
-        found = answer.json()
+        body = response.json()
     except requests.JSONDecodeError:
-        return EtcdRefused(f"HTTP {answer.status_code}", 0)
-    inner = found.get("error")
-    if isinstance(inner, dict):  # of a stream
-        found = inner
-    message = found.get("message") or inner or f"HTTP {answer.status_code}"
-    return EtcdRefused(str(message), int(found.get("code") or found.get("grpc_code") or 0))
+        return EtcdRefused(f"HTTP {response.status_code}", 0)
+    error = body.get("error")
+    if isinstance(error, dict):  # streaming calls nest the error
+        body = error
+    message = body.get("message") or error or f"HTTP {response.status_code}"
+    return EtcdRefused(str(message), int(body.get("code") or body.get("grpc_code") or 0))
 
 
-def _is_done(then: Sequence[Mapping[str, Any]], found: Sequence[Mapping[str, Any]]) -> bool:
-    """Return whether the keys that were read hold what ``then`` would have made of them."""
+def _was_applied(then: Sequence[Mapping[str, Any]], responses: Sequence[Mapping[str, Any]]) -> bool:
+    """Return whether the keys that were read back already reflect the operations in ``then``."""
     return all(
-        _holds(done, answer.get("response_range", {}).get("kvs", ()))
-        for done, answer in zip(then, found, strict=True)
+        _reflects_operation(operation, response.get("response_range", {}).get("kvs", ()))
+        for operation, response in zip(then, responses, strict=True)
     )
 
 
-def _holds(done: Mapping[str, Any], kvs: Sequence[Mapping[str, Any]]) -> bool:
-    wanted = done.get("request_put")
-    if wanted is None:
+def _reflects_operation(operation: Mapping[str, Any], kvs: Sequence[Mapping[str, Any]]) -> bool:
+    put = operation.get("request_put")
+    if put is None:
         return not kvs
-    wants = EtcdEntry(value=b64decode(wanted["value"]), lease=wanted["lease"])
-    return bool(kvs) and _entry(kvs[0]) == wants
+    expected = EtcdEntry(value=b64decode(put["value"]), lease=put["lease"])
+    return bool(kvs) and _parse_entry(kvs[0]) == expected
 
 
-def _written(done: Mapping[str, Any]) -> str:
-    (asked,) = done.values()
-    return str(asked["key"])
+def _operation_key(operation: Mapping[str, Any]) -> str:
+    (request,) = operation.values()
+    return str(request["key"])
 
 
-def to_member(found: Mapping[str, Any]) -> EtcdMember:
+def parse_member(fields: Mapping[str, Any]) -> EtcdMember:
     return EtcdMember(
-        id=int(found["ID"] if "ID" in found else found["id"]),
-        name=found.get("name", ""),
-        peers=tuple(found.get("peerURLs", ())),
-        clients=tuple(found.get("clientURLs", ())),
-        learner=bool(found.get("isLearner")),
+        id=int(fields["ID"] if "ID" in fields else fields["id"]),
+        name=fields.get("name", ""),
+        peers=tuple(fields.get("peerURLs", ())),
+        clients=tuple(fields.get("clientURLs", ())),
+        learner=bool(fields.get("isLearner")),
     )
 
 
-def _members(answer: Mapping[str, Any]) -> Sequence[EtcdMember]:
-    return [to_member(found) for found in answer.get("members", ())]
+def _parse_members(body: Mapping[str, Any]) -> Sequence[EtcdMember]:
+    return [parse_member(fields) for fields in body.get("members", ())]
 
 
 def if_absent(key: str) -> Mapping[str, Any]:
-    """For ``Etcd.transact``: there is no such key."""
-    return {"key": _sent(key), "target": "CREATE", "result": "EQUAL", "create_revision": 0}
+    """Return a transaction condition: the key does not exist."""
+    return {"key": _to_base64(key), "target": "CREATE", "result": "EQUAL", "create_revision": 0}
 
 
 def if_equal(key: str, value: bytes) -> Mapping[str, Any]:
-    """For ``Etcd.transact``: the key has that value."""
-    return {"key": _sent(key), "target": "VALUE", "result": "EQUAL", "value": _sent(value)}
+    """Return a transaction condition: the key has this value."""
+    return {
+        "key": _to_base64(key),
+        "target": "VALUE",
+        "result": "EQUAL",
+        "value": _to_base64(value),
+    }
 
 
-def to_put(key: str, value: bytes, lease: int | None = None) -> Mapping[str, Any]:
-    """For ``Etcd.transact``: set the key."""
-    return {"request_put": _put(key, value, lease)}
+def put_operation(key: str, value: bytes, lease: int | None = None) -> Mapping[str, Any]:
+    """Return a transaction operation that sets the key."""
+    return {"request_put": _put_request(key, value, lease)}
 
 
 def _if_present(key: str) -> Mapping[str, Any]:
     return {**if_absent(key), "result": "GREATER"}
 
 
-def _put(key: str, value: bytes, lease: int | None) -> Mapping[str, Any]:
-    return {"key": _sent(key), "value": _sent(value), "lease": lease or 0}
+def _put_request(key: str, value: bytes, lease: int | None) -> Mapping[str, Any]:
+    return {"key": _to_base64(key), "value": _to_base64(value), "lease": lease or 0}
 
 
-def _below(prefix: str) -> dict[str, str]:
+def _prefix_range(prefix: str) -> dict[str, str]:
     raw = prefix.encode()
-    return {"key": _sent(raw), "range_end": _sent(raw[:-1] + bytes([raw[-1] + 1]))}
+    return {"key": _to_base64(raw), "range_end": _to_base64(raw[:-1] + bytes([raw[-1] + 1]))}
 
 
-def _sent(value: str | bytes) -> str:
+def _to_base64(value: str | bytes) -> str:
     return b64encode(value.encode() if isinstance(value, str) else value).decode()
 
 
-def _entry(kv: Mapping[str, Any]) -> EtcdEntry:
+def _parse_entry(kv: Mapping[str, Any]) -> EtcdEntry:
     return EtcdEntry(value=b64decode(kv.get("value", "")), lease=int(kv.get("lease", 0)))
 
 
-class EtcdEntries:
-    """Entries that end at a time (see ``stores.nodes``), each under a lease of its own."""
+class EtcdExpiringMap:
+    """An ``ExpiringMap`` (see ``stores.nodes``) in etcd, with one lease per entry."""
 
-    def __init__(self, etcd: Etcd, clock: Clock) -> None:
+    def __init__(self, etcd: EtcdClient, clock: Clock) -> None:
         self.get = etcd.get
         self.list = etcd.list
         self._etcd = etcd
         self._clock = clock
 
-    def put(self, key: str, value: bytes, until: float) -> None:
-        self._etcd.put(key, value, self._lease(until))
+    def put(self, key: str, value: bytes, expires_at: float) -> None:
+        self._etcd.put(key, value, self._grant_lease(expires_at))
 
-    def exchange(
-        self, key: str, value: bytes | None, expected: bytes | None, until: float = 0.0
+    def compare_and_swap(
+        self, key: str, value: bytes | None, expected: bytes | None, expires_at: float = 0.0
     ) -> bool:
         if value is None:
             return self._etcd.delete(key, expected)
-        lease = self._lease(until)
+        lease = self._grant_lease(expires_at)
         only_if = if_absent(key) if expected is None else if_equal(key, expected)
-        done = self._etcd.transact([only_if], [to_put(key, value, lease)])
-        if not done:
-            self._etcd.revoke(lease)
-        return done
+        swapped = self._etcd.transact([only_if], [put_operation(key, value, lease)])
+        if not swapped:
+            self._etcd.revoke_lease(lease)
+        return swapped
 
-    def _lease(self, until: float) -> int:
-        return self._etcd.grant(max(2.0, until - self._clock.now()))
+    def _grant_lease(self, expires_at: float) -> int:
+        return self._etcd.grant_lease(max(2.0, expires_at - self._clock.now()))
 
 
-def members_of(etcd: Etcd) -> Sequence[str]:
-    """Return the addresses of the members that serve clients; none if etcd does not answer."""
+def voting_member_addresses(etcd: EtcdClient) -> Sequence[str]:
+    """Return the client addresses of the voting members, or nothing if etcd is unavailable."""
     try:
         members = etcd.members()
     except Unavailable:

@@ -1,1 +1,1 @@
-"""Adapters of a cluster: MongoDB for the store, GridFS for blobs, etcd for the registry."""
+"""Cluster storage: MongoDB for the store and GridFS for blobs."""

@@ -1,4 +1,4 @@
-"""Read everything for a backup, and make room for one that is restored."""
+"""Dump the database for a backup, and clear it for a restore."""
 
 from __future__ import annotations
 
@@ -12,96 +12,106 @@ from accord.clock import SystemIds
 from accord.core.model.errors import Unavailable
 from accord.ports.store import Record, RecordKind
 from accord.stores.mongodb.client import Client
-from accord.stores.mongodb.database import NAME, Database, Document
+from accord.stores.mongodb.database import DATABASE_NAME, Database, Document
 from accord.stores.mongodb.records import to_row
-from accord.stores.mongodb.schema import COLLECTIONS, RESTORE, SCHEMA, is_restored
+from accord.stores.mongodb.schema import (
+    COLLECTIONS,
+    RESTORE_MARKER_ID,
+    SCHEMA,
+    is_restore_in_progress,
+)
 from accord.stores.records import dump_records
 
-PAGE = 200
-"""Documents that are read at once."""
-HISTORY = 6 * 3600
-"""Seconds for which the primary remembers the moment that is read; else it is five minutes."""
-USUAL_HISTORY = 300
-"""MongoDB's own."""
-_TOO_OLD = 239
+PAGE_SIZE = 200
+BACKUP_SNAPSHOT_HISTORY_SECONDS = 6 * 3600
+"""How long the primary retains snapshots during a backup, which may take hours."""
+DEFAULT_SNAPSHOT_HISTORY_SECONDS = 300
+"""MongoDB's default."""
+_SNAPSHOT_TOO_OLD_CODE = 239
 
 
 def dump(database: Database) -> Iterator[Record]:
-    """All of it, in the order of ``RecordKind``; page by page, so that it outlasts a fail-over."""
-    with _moment(database) as session:
+    """Yield all records in ``RecordKind`` order. Reads page by page, to survive a failover."""
+    with _long_snapshot(database) as session:
         for kind, name in ((RecordKind.TASK, "tasks"), (RecordKind.BATCH, "batches")):
-            for document in _all(database, name, session):
+            for document in _scan_collection(database, name, session):
                 yield Record(kind, document["document"])
         yield from dump_records(
-            lambda table: (to_row(table, d) for d in _all(database, table.name, session))
+            lambda table: (
+                to_row(table, d) for d in _scan_collection(database, table.name, session)
+            )
         )
 
 
 @contextmanager
-def _moment(database: Database) -> Iterator[ClientSession]:
-    """All that is read with the session is of one moment, for hours if need be."""
-    database.remember(HISTORY)
+def _long_snapshot(database: Database) -> Iterator[ClientSession]:
+    """Provide a snapshot session that stays readable for hours."""
+    database.set_snapshot_history(BACKUP_SNAPSHOT_HISTORY_SECONDS)
     try:
         with database.snapshot() as session:
             yield session
     finally:
-        database.remember(USUAL_HISTORY)
+        database.set_snapshot_history(DEFAULT_SNAPSHOT_HISTORY_SECONDS)
 
 
-def _all(database: Database, name: str, session: ClientSession) -> Iterator[Document]:
+def _scan_collection(database: Database, name: str, session: ClientSession) -> Iterator[Document]:
     after: Document = {}
-    while found := _page(database, name, session, after):
-        yield from found
-        after = {"_id": {"$gt": found[-1]["_id"]}}
+    while page := _read_page(database, name, session, after):
+        yield from page
+        after = {"_id": {"$gt": page[-1]["_id"]}}
 
 
-def _page(database: Database, name: str, session: ClientSession, after: Document) -> list[Document]:
-    def ask() -> list[Document]:
+def _read_page(
+    database: Database, name: str, session: ClientSession, after: Document
+) -> list[Document]:
+    def query() -> list[Document]:
         try:
-            return list(database[name].find(after, session=session).sort("_id").limit(PAGE))
+            return list(database[name].find(after, session=session).sort("_id").limit(PAGE_SIZE))
         except OperationFailure as error:
-            if error.code == _TOO_OLD:
+            if error.code == _SNAPSHOT_TOO_OLD_CODE:
                 raise Unavailable(
-                    "Another member became MongoDB's primary, and does not remember the moment at which "
-                    "this began. Begin again."
+                    "MongoDB failed over, and the new primary no longer has the backup's snapshot. "
+                    "Start the backup again."
                 ) from error
             raise
 
-    return database.read(ask)
+    return database.read(query)
 
 
-class RestoreMark:
-    """The mark that a backup is being restored. It keeps judicators away until all is back, so nobody works
-    on a part of a backup, wherever a restore was broken off.
+class RestoreMarker:
+    """A document that marks a restore in progress.
 
-    The mark names who restores. A restore that was begun again takes over from the first, which may still
-    run. Each method may be called twice, and raises Unavailable.
+    Judicators do not run while it exists, so an interrupted restore never exposes partial data. The marker
+    identifies its owner: a new restore takes over from an earlier one, which may still be running. All
+    methods are idempotent and may raise Unavailable.
     """
 
-    def __init__(self, client: Client, database: str = NAME) -> None:
+    def __init__(self, client: Client, database: str = DATABASE_NAME) -> None:
         self._database = Database(client, database)
         self._schema = self._database[SCHEMA]
-        self._mine = {"_id": RESTORE, "by": SystemIds().random()}
+        self._own_marker = {"_id": RESTORE_MARKER_ID, "by": SystemIds().random_string()}
 
-    def is_under_way(self) -> bool:
-        return is_restored(self._database)
+    def is_in_progress(self) -> bool:
+        return is_restore_in_progress(self._database)
 
-    def begin(self) -> None:
-        """Set it. Judicators that run see it within seconds, and end."""
-        mark = {"$set": self._mine}
-        self._database.write(lambda: self._schema.update_one({"_id": RESTORE}, mark, upsert=True))
+    def acquire(self) -> None:
+        """Set the marker. Running judicators notice it within seconds and exit."""
+        update = {"$set": self._own_marker}
+        self._database.write(
+            lambda: self._schema.update_one({"_id": RESTORE_MARKER_ID}, update, upsert=True)
+        )
 
-    def check(self) -> None:
-        """Raises Unavailable where another restore has taken over."""
-        if self._database.read(lambda: self._schema.find_one(self._mine)) is None:
-            raise Unavailable("Another 'accord restore' has begun since, and goes on alone.")
+    def check_ownership(self) -> None:
+        """Raise Unavailable if another restore has taken over."""
+        if self._database.read(lambda: self._schema.find_one(self._own_marker)) is None:
+            raise Unavailable("Another 'accord restore' has started and taken over from this one.")
 
-    def empty(self) -> None:
-        """Remove everything but blobs, which are swept once nothing names them."""
+    def clear_database(self) -> None:
+        """Drop everything except blobs, which are swept once they are unreferenced."""
         for name in COLLECTIONS:
             self._database.write(self._database[name].drop)
-        self._database.write(lambda: self._schema.delete_one({"_id": SCHEMA}))  # to be made anew
+        self._database.write(lambda: self._schema.delete_one({"_id": SCHEMA}))  # recreated on open
 
-    def end(self) -> None:
-        """Take the own mark away: all is back, or nothing was changed."""
-        self._database.write(lambda: self._schema.delete_one(self._mine))
+    def release(self) -> None:
+        """Remove this restore's marker, once the restore is complete or if nothing was changed."""
+        self._database.write(lambda: self._schema.delete_one(self._own_marker))

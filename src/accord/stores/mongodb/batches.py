@@ -1,4 +1,4 @@
-"""Batches as documents. Their counters, and whether they are due, stand apart (``commits``)."""
+"""Batch documents. Their counters and due flags are stored separately (see ``commits``)."""
 
 from __future__ import annotations
 
@@ -9,212 +9,248 @@ from typing import TypeAlias
 from pymongo import DESCENDING, UpdateOne
 from pymongo.client_session import ClientSession
 
-from accord.core.lifecycle.batch import Batch, BatchQuery, Counters, batch_blobs, marks_of
+from accord.core.lifecycle.batch import (
+    Batch,
+    BatchCounters,
+    BatchQuery,
+    batch_blobs,
+    due_thresholds,
+)
 from accord.core.lifecycle.status import Status
 from accord.core.model.errors import TooLarge
 from accord.core.model.ids import BatchId, TaskId
-from accord.core.model.serialization import Reader, carry, encode, shape_of
-from accord.core.model.task import Task
-from accord.ports.store import BatchStore, Notice
-from accord.stores.common import next_version, silent_since
-from accord.stores.mongodb.commits import (
-    BATCHES,
-    CommitEntry,
-    Commits,
-    Counted,
-    is_due,
-    mark_due,
-    sums,
+from accord.core.model.serialization import (
+    Decoder,
+    encode,
+    preserve_unknown_fields,
+    schema_fingerprint,
 )
-from accord.stores.mongodb.database import Change, Database, Document, Taken, insert, write
-from accord.stores.mongodb.queues import of_batch
-from accord.stores.mongodb.search import speaking_of
-from accord.stores.mongodb.server_time import ServerTime
-from accord.stores.mongodb.tasks import TaskCollection, key_of, label, looking
+from accord.core.model.task import Task
+from accord.ports.store import BatchStore, ChangeNotice
+from accord.stores.common import idle_since, next_version
+from accord.stores.mongodb.commits import (
+    BATCH_COUNTER_PREFIX,
+    CommitEffects,
+    CounterState,
+    TransactionRunner,
+    flag_due,
+    is_due,
+    read_batch_counters,
+)
+from accord.stores.mongodb.database import (
+    Database,
+    Document,
+    DuplicateKey,
+    WriteOperation,
+    bulk_write,
+    insert_documents,
+)
+from accord.stores.mongodb.queues import batch_tasks_query
+from accord.stores.mongodb.search import text_conditions
+from accord.stores.mongodb.server_time import ClusterClock
+from accord.stores.mongodb.tasks import TaskWriter, encode_label, retry_on_duplicate, scoped_key
 
-_read_batch = Reader(Batch)
+_read_batch = Decoder(Batch)
 
-SHAPE = shape_of(Batch)
-LARGEST = 1 << 20
-"""Bytes of a batch's document."""
-OFTEN = 10.0
-"""Seconds between two looks at all batches that might be due."""
-PAGE = 200
-"""Batches that are looked at together."""
+BATCH_SHAPE = schema_fingerprint(Batch)
+MAX_BATCH_DOCUMENT_BYTES = 1 << 20
+FULL_SCAN_INTERVAL_SECONDS = 10.0
+"""How often all batches that could be due are checked."""
+PAGE_SIZE = 200
 
-Found: TypeAlias = tuple[Batch, Counters]
+BatchWithCounters: TypeAlias = tuple[Batch, BatchCounters]
 
 
-class MongoBatches(BatchStore):
-    """The batches of one database."""
+class MongoBatchStore(BatchStore):
+    """Batch reads and writes on MongoDB."""
 
     def __init__(
-        self, database: Database, tasks: TaskCollection, commits: Commits, time: ServerTime
+        self, database: Database, tasks: TaskWriter, commits: TransactionRunner, time: ClusterClock
     ) -> None:
         self._database = database
         self._tasks = tasks
         self._commits = commits
         self._time = time
-        self._looked = time.now()
+        self._last_full_scan = time.now()
 
     # -- writing -------------------------------------------------------------------------
 
     def put_batch(self, batch: Batch) -> Batch:
-        document = _inserted(batch)
+        document = _new_document(batch)
 
-        def work(entry: CommitEntry, session: ClientSession) -> Batch:
-            insert(self._database["batches"], [document], session)
-            write(self._database["counters"], [_marked(batch)], session)
-            entry.stored[batch.user] = document["size"]
-            entry.notices.append(Notice(batch=batch.id))
+        def work(effects: CommitEffects, session: ClientSession) -> Batch:
+            insert_documents(self._database["batches"], [document], session)
+            bulk_write(self._database["counters"], [_thresholds_update(batch)], session)
+            effects.stored_bytes[batch.user] = document["size"]
+            effects.notices.append(ChangeNotice(batch=batch.id))
             return batch
 
         while True:
             try:
                 return self._commits.commit(self._time.now(), work)
-            except Taken:
-                holder = self._holder(batch)
-                if holder is not None:  # else it was removed since
-                    return holder
+            except DuplicateKey:
+                existing = self._find_conflicting(batch)
+                if existing is not None:  # otherwise it was just deleted: retry
+                    return existing
 
-    def _holder(self, batch: Batch) -> Batch | None:
-        among: list[Document] = [{"_id": batch.id}]
+    def _find_conflicting(self, batch: Batch) -> Batch | None:
+        conditions: list[Document] = [{"_id": batch.id}]
         if batch.key is not None:
-            among.append({"key": key_of(batch.user, batch.key)})
-        found = self._database.read(
-            lambda: list(self._database["batches"].find({"$or": among}).limit(2))
+            conditions.append({"key": scoped_key(batch.user, batch.key)})
+        documents = self._database.read(
+            lambda: list(self._database["batches"].find({"$or": conditions}).limit(2))
         )
-        found.sort(key=lambda document: bool(document["_id"] != batch.id))
-        return _batch_of(found[0]) if found else None
+        documents.sort(key=lambda document: bool(document["_id"] != batch.id))
+        return _decode_batch(documents[0]) if documents else None
 
     def apply_batches(self, changed: Sequence[Batch]) -> list[bool]:
         if not changed:
             return []
 
-        def work(entry: CommitEntry, session: ClientSession) -> list[bool]:
-            won = self._replace(changed, entry, session)
-            entry.notices += [Notice(batch=b.id) for b, w in zip(changed, won, strict=True) if w]
-            return won
+        def work(effects: CommitEffects, session: ClientSession) -> list[bool]:
+            applied = self._update_batches(changed, effects, session)
+            effects.notices += [
+                ChangeNotice(batch=b.id) for b, w in zip(changed, applied, strict=True) if w
+            ]
+            return applied
 
         return self._commits.commit(self._time.now(), work)
 
     def add_to_batch(self, batch: Batch, tasks: Sequence[Task]) -> bool:
-        rows, now = self._tasks.rows_of(tasks), self._time.now()
+        rows, now = self._tasks.prepare_tasks(tasks), self._time.now()
 
-        def work(looks: bool, entry: CommitEntry, session: ClientSession) -> bool:  # noqa: FBT001  # as ``looking`` gives it
-            (won,) = self._replace([batch], entry, session)
-            if won:
-                self._tasks.add_new([(rows, now)], looks, entry, session)
-                entry.notices.append(Notice(batch=batch.id))
-            return won
+        def work(check_duplicates: bool, effects: CommitEffects, session: ClientSession) -> bool:  # noqa: FBT001  # callback
+            (applied,) = self._update_batches([batch], effects, session)
+            if applied:
+                self._tasks.add_in_transaction([(rows, now)], check_duplicates, effects, session)
+                effects.notices.append(ChangeNotice(batch=batch.id))
+            return applied
 
-        return looking(lambda looks: self._commits.commit(now, partial(work, looks)))
+        return retry_on_duplicate(
+            lambda check_duplicates: self._commits.commit(now, partial(work, check_duplicates))
+        )
 
-    def _replace(
-        self, changed: Sequence[Batch], entry: CommitEntry, session: ClientSession
+    def _update_batches(
+        self, changed: Sequence[Batch], effects: CommitEffects, session: ClientSession
     ) -> list[bool]:
-        """Compare and set, each for itself; of several for one batch the first that fits."""
-        wanted = {"_id": {"$in": [batch.id for batch in changed]}}
-        stored = {d["_id"]: d for d in self._database["batches"].find(wanted, session=session)}
+        """Compare-and-swap each batch. Of several updates to one version of a batch, the first wins."""
+        query = {"_id": {"$in": [batch.id for batch in changed]}}
+        stored = {d["_id"]: d for d in self._database["batches"].find(query, session=session)}
         winners: dict[BatchId, Batch] = {}
 
-        def wins(batch: Batch) -> bool:
-            there = winners.get(batch.id)
-            version = there.version if there else stored.get(batch.id, {}).get("version")
+        def stage_update(batch: Batch) -> bool:
+            staged = winners.get(batch.id)
+            version = staged.version if staged else stored.get(batch.id, {}).get("version")
             if batch.version != version:
                 return False
             winners[batch.id] = next_version(batch)
             return True
 
-        won = [wins(batch) for batch in changed]
+        applied = [stage_update(batch) for batch in changed]
         if winners:
-            updates = [_updated(batch, stored[id_], entry) for id_, batch in winners.items()]
-            write(self._database["batches"], updates, session)
-            marks = [_marked(batch) for batch in winners.values()]
-            write(self._database["counters"], marks, session)
-        return won
+            updates = [
+                _batch_update(batch, stored[batch_id], effects)
+                for batch_id, batch in winners.items()
+            ]
+            bulk_write(self._database["batches"], updates, session)
+            threshold_updates = [_thresholds_update(batch) for batch in winners.values()]
+            bulk_write(self._database["counters"], threshold_updates, session)
+        return applied
 
     def recount(self, batch: BatchId) -> bool:
-        """Count a batch's tasks anew; whether its counters were wrong.
+        """Recount a batch's tasks and return whether its counters were wrong.
 
-        What they are wrong by is the same for all who read it at one moment, whatever is being
-        written meanwhile. So that is what is put right, once.
+        The drift is the same in every snapshot, regardless of concurrent writes. It is applied as a delta,
+        and the ``recounts`` field ensures that this happens only once.
         """
 
-        def ask(session: ClientSession) -> tuple[Counters, Document, dict[Status, int]]:
-            counters, marks = sums(self._database, [batch], session)[batch]
-            return counters, marks, self._counted(batch, session) if marks else {}
+        def query(session: ClientSession) -> tuple[BatchCounters, Document, dict[Status, int]]:
+            counters, thresholds = read_batch_counters(self._database, [batch], session)[batch]
+            return (
+                counters,
+                thresholds,
+                self._count_tasks_by_status(batch, session) if thresholds else {},
+            )
 
-        counters, marks, counts = self._database.read_at_once(ask)
-        if not marks or counters.counts == counts:
+        counters, thresholds, counts = self._database.read_snapshot(query)
+        if not thresholds or counters.counts == counts:
             return False
 
-        def work(entry: CommitEntry, session: ClientSession) -> bool:
-            recounts = marks.get("recounts", 0)
-            done = self._database["counters"].update_one(
-                {"_id": BATCHES + batch, "recounts": recounts or None},
+        def work(effects: CommitEffects, session: ClientSession) -> bool:
+            recounts = thresholds.get("recounts", 0)
+            result = self._database["counters"].update_one(
+                {"_id": BATCH_COUNTER_PREFIX + batch, "recounts": recounts or None},
                 {"$set": {"recounts": recounts + 1}},
                 session=session,
             )
-            if done.matched_count:
-                entry.notices.append(Notice(batch=batch))
+            if result.matched_count:
+                effects.notices.append(ChangeNotice(batch=batch))
                 for status in {*counts, *counters.counts}:
-                    wrong = counts.get(status, 0) - counters.counts.get(status, 0)
-                    entry.fold.batches[batch, status.value] = wrong
-            return bool(done.matched_count)
+                    drift = counts.get(status, 0) - counters.counts.get(status, 0)
+                    effects.deltas.batches[batch, status.value] = drift
+            return bool(result.matched_count)
 
         return self._commits.commit(self._time.now(), work)
 
-    def _counted(self, id_: BatchId, session: ClientSession) -> dict[Status, int]:
-        found = self._database["tasks"].aggregate(
+    def _count_tasks_by_status(
+        self, batch_id: BatchId, session: ClientSession
+    ) -> dict[Status, int]:
+        groups = self._database["tasks"].aggregate(
             [
-                {"$match": {"is_counted": True, "batch": id_}},
+                {"$match": {"is_counted": True, "batch": batch_id}},
                 {"$group": {"_id": "$status", "number": {"$sum": 1}}},
             ],
             hint="batch_status",
             session=session,
         )
-        return {Status(document["_id"]): document["number"] for document in found}
+        return {Status(document["_id"]): document["number"] for document in groups}
 
-    def purge_batch(self, id_: BatchId) -> bool:
-        def work(entry: CommitEntry, session: ClientSession) -> bool:
-            counted = {"is_counted": True, "batch": id_}
-            if self._database["tasks"].find_one(counted, {"_id": 1}, session=session):
+    def purge_batch(self, batch_id: BatchId) -> bool:
+        def work(effects: CommitEffects, session: ClientSession) -> bool:
+            in_batch = {"is_counted": True, "batch": batch_id}
+            if self._database["tasks"].find_one(in_batch, {"_id": 1}, session=session):
                 return False
-            state = {"user": 1, "size": 1}
-            gone = self._database["batches"].find_one_and_delete(
-                {"_id": id_}, state, session=session
+            projection = {"user": 1, "size": 1}
+            deleted = self._database["batches"].find_one_and_delete(
+                {"_id": batch_id}, projection, session=session
             )
-            if gone:
-                entry.stored[gone["user"]] = -gone.get("size", 0)
-                self._database["counters"].delete_many({"of": BATCHES + id_}, session=session)
-                entry.notices.append(Notice(batch=id_))
-            return gone is not None
+            if deleted:
+                effects.stored_bytes[deleted["user"]] = -deleted.get("size", 0)
+                self._database["counters"].delete_many(
+                    {"of": BATCH_COUNTER_PREFIX + batch_id}, session=session
+                )
+                effects.notices.append(ChangeNotice(batch=batch_id))
+            return deleted is not None
 
         return self._commits.commit(self._time.now(), work)
 
     # -- reading -------------------------------------------------------------------------
 
-    def _batches_with(
+    def _find_batches(
         self, condition: Document, limit: int = 0, hint: str | None = None
-    ) -> list[Found]:
-        """Batches with their counters, newest first, all as of one moment."""
+    ) -> list[BatchWithCounters]:
+        """Return matching batches with their counters, newest first, from one snapshot."""
 
-        def ask(session: ClientSession) -> list[Found]:
-            found = self._database["batches"].find(condition, session=session, hint=hint)
-            documents = list(found.sort("_id", DESCENDING).limit(limit))
-            counted = sums(self._database, [document["_id"] for document in documents], session)
-            return [(_batch_of(document), counted[document["_id"]][0]) for document in documents]
+        def query(session: ClientSession) -> list[BatchWithCounters]:
+            cursor = self._database["batches"].find(condition, session=session, hint=hint)
+            documents = list(cursor.sort("_id", DESCENDING).limit(limit))
+            counter_states = read_batch_counters(
+                self._database, [document["_id"] for document in documents], session
+            )
+            return [
+                (_decode_batch(document), counter_states[document["_id"]][0])
+                for document in documents
+            ]
 
-        return self._database.read_at_once(ask)
+        return self._database.read_snapshot(query)
 
-    def batches(self, ids: Sequence[BatchId]) -> dict[BatchId, Found]:
-        found = self._batches_with({"_id": {"$in": list(ids)}}) if ids else []
-        return {batch.id: (batch, counters) for batch, counters in found}
+    def batches(self, ids: Sequence[BatchId]) -> dict[BatchId, BatchWithCounters]:
+        rows = self._find_batches({"_id": {"$in": list(ids)}}) if ids else []
+        return {batch.id: (batch, counters) for batch, counters in rows}
 
-    def search_batches(self, query: BatchQuery) -> list[Found]:
-        condition, index = search(query)
-        return self._batches_with(condition, query.limit, index)
+    def search_batches(self, query: BatchQuery) -> list[BatchWithCounters]:
+        condition, index = search_filter(query)
+        return self._find_batches(condition, query.limit, index)
 
     def batch_tasks(
         self,
@@ -223,128 +259,139 @@ class MongoBatches(BatchStore):
         after: TaskId | None = None,
         limit: int = 100,
     ) -> list[Task]:
-        return of_batch(batch, statuses, after, limit).read_tasks(self._database)
+        return batch_tasks_query(batch, statuses, after, limit).read_tasks(self._database)
 
     def stale_batches(self, before: float, limit: int) -> list[Batch]:
         batches = self._database["batches"]
-        found = self._database.read(
+        documents = self._database.read(
             lambda: list(batches.find({"silent": {"$lt": before}}).sort("silent").limit(limit))
         )
-        return [_batch_of(document) for document in found]
+        return [_decode_batch(document) for document in documents]
 
-    def due_batches(self, limit: int, after: BatchId | None = None) -> list[Found]:
-        """Return batches that are due, by id. What is marked and is no longer due loses its mark."""
+    def due_batches(self, limit: int, after: BatchId | None = None) -> list[BatchWithCounters]:
+        """Return due batches in ID order, and clear the flag of those that are no longer due."""
         now = self._time.now()
-        if after is None and now >= self._looked + OFTEN:
-            self._looked = now
-            self._look_at_all()
-        due: list[Found] = []
+        if after is None and now >= self._last_full_scan + FULL_SCAN_INTERVAL_SECONDS:
+            self._last_full_scan = now
+            self._flag_missed_due_batches()
+        due: list[BatchWithCounters] = []
         while True:
-            wanted = limit - len(due)
-            counted = self._marked("is_due", after, wanted)
-            there = self.batches(list(counted))
-            for id_, (counters, marks) in counted.items():
-                if id_ in there and is_due(counters, marks):
-                    due.append((there[id_][0], counters))
+            remaining = limit - len(due)
+            flagged = self._read_flagged("is_due", after, remaining)
+            batches = self.batches(list(flagged))
+            for batch_id, (counters, thresholds) in flagged.items():
+                if batch_id in batches and is_due(counters, thresholds):
+                    due.append((batches[batch_id][0], counters))
                 else:
-                    self._unmark(marks)
-            if len(counted) < wanted or len(due) == limit:
+                    self._clear_due_flag(thresholds)
+            if len(flagged) < remaining or len(due) == limit:
                 return due
-            after = max(counted)
+            after = max(flagged)
 
-    def _look_at_all(self) -> None:
-        """Mark what is due and was not marked, since whoever changed it died before it looked."""
+    def _flag_missed_due_batches(self) -> None:
+        """Flag due batches whose writer died between its commit and its due check."""
         after: BatchId | None = None
         while True:
-            counted = self._marked("is_marked", after, PAGE)
-            unmarked = {i: found for i, found in counted.items() if not found[1].get("is_due")}
-            mark_due(self._database, unmarked)
-            if len(counted) < PAGE:
+            counter_states = self._read_flagged("is_marked", after, PAGE_SIZE)
+            unflagged = {
+                i: state for i, state in counter_states.items() if not state[1].get("is_due")
+            }
+            flag_due(self._database, unflagged)
+            if len(counter_states) < PAGE_SIZE:
                 return
-            after = max(counted)
+            after = max(counter_states)
 
-    def _marked(self, flag: str, after: BatchId | None, limit: int) -> dict[BatchId, Counted]:
+    def _read_flagged(
+        self, flag: str, after: BatchId | None, limit: int
+    ) -> dict[BatchId, CounterState]:
 
-        def ask(session: ClientSession) -> dict[BatchId, Counted]:
-            wanted = {flag: True, "_id": {"$gt": BATCHES + (after or "")}}
-            found = self._database["counters"].find(wanted, {"_id": 1}, session=session)
-            ids = [d["_id"].removeprefix(BATCHES) for d in found.sort("_id").limit(limit)]
-            return sums(self._database, ids, session)
+        def query(session: ClientSession) -> dict[BatchId, CounterState]:
+            condition = {flag: True, "_id": {"$gt": BATCH_COUNTER_PREFIX + (after or "")}}
+            cursor = self._database["counters"].find(condition, {"_id": 1}, session=session)
+            ids = [
+                d["_id"].removeprefix(BATCH_COUNTER_PREFIX) for d in cursor.sort("_id").limit(limit)
+            ]
+            return read_batch_counters(self._database, ids, session)
 
-        return self._database.read_at_once(ask)
+        return self._database.read_snapshot(query)
 
-    def _unmark(self, marks: Document) -> None:
-        """Take a mark away, unless it was renewed since it was read."""
-        seen = {"_id": marks.get("_id"), "seen": marks.get("seen")}
+    def _clear_due_flag(self, thresholds: Document) -> None:
+        """Clear the due flag, unless it was set again since it was read."""
+        unchanged = {"_id": thresholds.get("_id"), "seen": thresholds.get("seen")}
         change = {"$unset": {"is_due": "", "seen": ""}}
-        self._database.write(lambda: self._database["counters"].update_one(seen, change))
+        self._database.write(lambda: self._database["counters"].update_one(unchanged, change))
 
 
 # -- documents -------------------------------------------------------------------------------
 
 
-def _batch_of(document: Document) -> Batch:
+def _decode_batch(document: Document) -> Batch:
     return _read_batch(document["document"])
 
 
-def _inserted(batch: Batch) -> Document:
+def _new_document(batch: Batch) -> Document:
     document = {
         "_id": batch.id,
         "user": batch.user,
-        "key": None if batch.key is None else key_of(batch.user, batch.key),
+        "key": None if batch.key is None else scoped_key(batch.user, batch.key),
         "name": batch.name.casefold(),
-        "labels": [label(*item) for item in batch.labels.items()] or None,
+        "labels": [encode_label(*item) for item in batch.labels.items()] or None,
         "created": batch.created,
-        **_changing(batch, encode(batch)),
+        **_mutable_fields(batch, encode(batch)),
     }
     return {name: value for name, value in document.items() if value is not None}
 
 
-def _changing(batch: Batch, document: bytes, shape: str = SHAPE) -> Document:
-    if len(document) > LARGEST:
+def _mutable_fields(batch: Batch, document: bytes, shape: str = BATCH_SHAPE) -> Document:
+    if len(document) > MAX_BATCH_DOCUMENT_BYTES:
         raise TooLarge(
-            f"The batch would take {len(document):,} bytes in the store; at most {LARGEST:,} can "
-            "be kept of one. Send its parameters as a table, and large content as files."
+            f"The batch would take {len(document):,} bytes in the store; the limit is "
+            f"{MAX_BATCH_DOCUMENT_BYTES:,}. Send its parameters as a table, and large content as "
+            "files."
         )
     return {
         "version": batch.version,
         "shape": shape,
         "live": batch.done is None,
-        "silent": silent_since(batch),
+        "silent": idle_since(batch),
         "blobs": sorted(batch_blobs(batch)) or None,
         "size": len(document),
         "document": document,
     }
 
 
-def _updated(batch: Batch, stored: Document, entry: CommitEntry) -> Change:
-    document, shape = encode(batch), SHAPE
-    if stored["shape"] != SHAPE:
-        document, is_mixed = carry(document, stored["document"], _read_batch)
-        shape = "" if is_mixed else SHAPE
-    fields = _changing(batch, document, shape)
-    entry.stored[batch.user] += fields["size"] - stored.get("size", 0)
-    there = {name: value for name, value in fields.items() if value is not None}
+def _batch_update(batch: Batch, stored: Document, effects: CommitEffects) -> WriteOperation:
+    document, shape = encode(batch), BATCH_SHAPE
+    if stored["shape"] != BATCH_SHAPE:
+        document, is_mixed = preserve_unknown_fields(document, stored["document"], _read_batch)
+        shape = "" if is_mixed else BATCH_SHAPE
+    fields = _mutable_fields(batch, document, shape)
+    effects.stored_bytes[batch.user] += fields["size"] - stored.get("size", 0)
+    present = {name: value for name, value in fields.items() if value is not None}
     absent = {name: "" for name, value in fields.items() if value is None}
-    return UpdateOne({"_id": batch.id}, {"$set": there, "$unset": absent})
+    return UpdateOne({"_id": batch.id}, {"$set": present, "$unset": absent})
 
 
-def _marked(batch: Batch) -> Change:
-    """Return the change that notes, beside its counters, when a batch is due."""
-    marks = marks_of(batch)
-    name = BATCHES + batch.id
-    there: Document = {"of": name, "open_mark": marks.open, "waiting_mark": marks.waiting}
-    change = {"$set": there | {"is_marked": True}}
-    if max(marks.open, marks.waiting) < 0:  # it cannot be due, so nobody has to unmark it later
-        change = {"$set": there, "$unset": {"is_marked": "", "is_due": "", "seen": ""}}
+def _thresholds_update(batch: Batch) -> WriteOperation:
+    """Return the update that stores, beside a batch's counters, the thresholds at which it is due."""
+    thresholds = due_thresholds(batch)
+    name = BATCH_COUNTER_PREFIX + batch.id
+    fields: Document = {
+        "of": name,
+        "open_mark": thresholds.open,
+        "waiting_mark": thresholds.pending,
+    }
+    change = {"$set": fields | {"is_marked": True}}
+    if max(thresholds.open, thresholds.pending) < 0:  # it can never be due, so clear its flags now
+        change = {"$set": fields, "$unset": {"is_marked": "", "is_due": "", "seen": ""}}
     return UpdateOne({"_id": name}, change, upsert=True)
 
 
 # -- lists -----------------------------------------------------------------------------------
 
 
-def search(query: BatchQuery) -> tuple[Document, str]:
-    """Return the condition of a page, and the index to walk: a user has few batches, and few are live."""
+def search_filter(query: BatchQuery) -> tuple[Document, str]:
+    """Return the filter for a page of batches, and the index to scan: by user or liveness if possible."""
     conditions: list[Document] = []
     if query.user is not None:
         conditions.append({"user": query.user})
@@ -356,8 +403,8 @@ def search(query: BatchQuery) -> tuple[Document, str]:
         conditions.append({"created": {"$gte": query.since}})
     if query.until is not None:
         conditions.append({"created": {"$lt": query.until}})
-    conditions += [{"labels": label(*item)} for item in query.labels.items()]
+    conditions += [{"labels": encode_label(*item)} for item in query.labels.items()]
     if query.text:
-        conditions.append({"$or": list(speaking_of(query.text))})
+        conditions.append({"$or": list(text_conditions(query.text))})
     index = "user" if query.user is not None else "live" if query.live is not None else "_id_"
     return {"$and": conditions} if conditions else {}, index

@@ -1,6 +1,6 @@
-"""The client of the cluster's MongoDB: one replica set, of which every judicator runs a member.
+"""Connections to the cluster's MongoDB replica set, in which every judicator runs a member.
 
-What is acknowledged is in the journals of a majority. Every wait ends well before an executor's lease does.
+An acknowledged write is journaled on a majority. All timeouts are well below an executor's lease.
 """
 
 from __future__ import annotations
@@ -16,16 +16,15 @@ import msgspec
 from pymongo import MongoClient, ReadPreference
 from pymongo.errors import PyMongoError
 
-from accord.config import misconfigured
+from accord.config import config_error
 from accord.core.model.errors import Unavailable
-from accord.stores.etcd.client import Etcd
+from accord.stores.etcd.client import EtcdClient
 from accord.tls.credentials import Credentials
 
-REPLICA_SET = "accord"
-"""The name of the replica set."""
+REPLICA_SET_NAME = "accord"
 
-PROMPT = 2.0
-"""Seconds for what a sound member answers at once."""
+DIRECT_TIMEOUT_SECONDS = 2.0
+"""For commands that a healthy member answers immediately."""
 
 Client = MongoClient[dict[str, Any]]
 
@@ -33,14 +32,13 @@ Client = MongoClient[dict[str, Any]]
 def connect(
     addresses: Sequence[str],
     key: str,
-    replica_set: str = REPLICA_SET,
+    replica_set: str = REPLICA_SET_NAME,
     credentials: Credentials | None = None,
 ) -> Client:
-    """Return a client of the replica set that the members at these addresses (``host:port``) belong to; one
-    that answers is enough, it names the others. ``key`` is the text of the members' key file; empty where
-    they have none. ``credentials`` are this node's; without them it speaks in plain text.
+    """Return a thread-safe client of the replica set. It connects in the background.
 
-    Returns at once and connects by itself. One client serves all threads of a process.
+    ``addresses`` are ``host:port`` seeds, of which one must be reachable. ``key`` is the content of the
+    members' key file, or empty if they have none. Without ``credentials`` the client does not use TLS.
     """
     return MongoClient(
         list(addresses),
@@ -55,48 +53,53 @@ def connect(
         connectTimeoutMS=2000,
         socketTimeoutMS=4000,
         heartbeatFrequencyMS=1000,  # with connectTimeoutMS, how soon a frozen member is noticed
-        **login(key),
-        **secured(credentials),
+        **auth_options(key),
+        **tls_options(credentials),
     )
 
 
-def connect_to(
-    address: str, credentials: Credentials | None, key: str = "", patience: float = PROMPT
+def connect_to_member(
+    address: str,
+    credentials: Credentials | None,
+    key: str = "",
+    timeout: float = DIRECT_TIMEOUT_SECONDS,
 ) -> Client:
-    """Return a client of that member alone; without the ``key`` it can only be asked how it is."""
-    milliseconds = int(min(patience, PROMPT) * 1000)
+    """Return a direct client of one member. Without ``key`` it can only run status commands."""
+    milliseconds = int(min(timeout, DIRECT_TIMEOUT_SECONDS) * 1000)
     return MongoClient(
         address,
         directConnection=True,
         serverSelectionTimeoutMS=milliseconds,
         connectTimeoutMS=milliseconds,
-        socketTimeoutMS=int(patience * 1000),
+        socketTimeoutMS=int(timeout * 1000),
         retryReads=False,
         retryWrites=False,
-        **login(key),
-        **secured(credentials),
+        **auth_options(key),
+        **tls_options(credentials),
     )
 
 
-def secured(credentials: Credentials | None) -> dict[str, Any]:
+def tls_options(credentials: Credentials | None) -> dict[str, Any]:
     if credentials is None:
         return {}
     return {
         "tls": True,
-        "tlsCertificateKeyFile": str(credentials.node),
-        "tlsCAFile": str(credentials.inner),
+        "tlsCertificateKeyFile": str(credentials.node_pem),
+        "tlsCAFile": str(credentials.nodes_ca_pem),
     }
 
 
-def renew(client: Client, credentials: Credentials) -> None:
-    """Have a client show the node's present certificate in new connections: it has read the file once."""
-    context = client.options.pool_options._ssl_context  # there is no public way
+def reload_certificate(client: Client, credentials: Credentials) -> None:
+    """Make new connections use the node's current certificate. PyMongo reads the file only once."""
+    context = client.options.pool_options._ssl_context  # PyMongo has no public API for this
     if context is not None:
-        context.load_cert_chain(str(credentials.node))
+        context.load_cert_chain(str(credentials.node_pem))
 
 
-def login(key: str) -> dict[str, Any]:
-    """As the members log in to each other, so no password has to be kept anywhere."""
+def auth_options(key: str) -> dict[str, Any]:
+    """Return options to authenticate as the members do among themselves, so no separate password is
+    needed.
+    """
     if not key:
         return {}
     return {
@@ -107,14 +110,14 @@ def login(key: str) -> dict[str, Any]:
     }
 
 
-PREFIX = "accord/mongodb/"
-REGISTERED = PREFIX + "members/"
-"""Below it, by the node's name, ``host:port``; removed when the node leaves for good."""
-KEY = PREFIX + "key"
-"""The key file's text that all members share, if the settings name no file."""
+ETCD_PREFIX = "accord/mongodb/"
+ETCD_MEMBERS_PREFIX = ETCD_PREFIX + "members/"
+"""Maps a node's name to its member's ``host:port``. An entry is deleted when the node leaves permanently."""
+ETCD_KEYFILE_KEY = ETCD_PREFIX + "key"
+"""Holds the members' shared key, unless the settings name a key file."""
 
-_KEY_TEXT = re.compile(r"[A-Za-z0-9+/=]{6,1024}")
-_STATES = {
+_KEY_PATTERN = re.compile(r"[A-Za-z0-9+/=]{6,1024}")
+_MEMBER_STATE_NAMES = {
     0: "starting",
     1: "primary",
     2: "secondary",
@@ -123,107 +126,118 @@ _STATES = {
     9: "rolling back",
     10: "removed",
 }
-_PATIENCE = 1.0
-"""Seconds for what a single member is asked."""
+_STATUS_TIMEOUT_SECONDS = 1.0
 
 
 class MongoMember(msgspec.Struct, frozen=True, kw_only=True):
-    """One member, for a person who wants to know how it is."""
+    """The status of one replica set member, for display."""
 
     name: str
-    """The node's."""
+    """The node's name."""
     address: str
     state: str
     """``primary``, ``secondary``, ``copying the data``, ``unreachable`` and the like."""
     voting: bool
     lag: float | None
-    """Seconds by which its data are older than the primary's; None: unknown."""
+    """Replication lag in seconds, or None if unknown."""
     version: str
-    """MongoDB's; empty: unknown."""
+    """The MongoDB version, or empty if unknown."""
 
 
-def registered(etcd: Etcd) -> dict[str, str]:
-    """Nodes' names and the addresses (``host:port``) of their MongoDB. Raises Unavailable."""
-    return registered_in(etcd.list(REGISTERED))
+def registered_members(etcd: EtcdClient) -> dict[str, str]:
+    """Return each node's MongoDB address (``host:port``), by node name. Raises Unavailable."""
+    return parse_registered_members(etcd.list(ETCD_MEMBERS_PREFIX))
 
 
-def registered_in(found: Mapping[str, bytes]) -> dict[str, str]:
-    """Return the same from what was read already, among other keys."""
+def parse_registered_members(entries: Mapping[str, bytes]) -> dict[str, str]:
+    """Extract the result of ``registered_members`` from etcd entries that were already read."""
     return {
-        key.removeprefix(REGISTERED): value.decode()
-        for key, value in found.items()
-        if key.startswith(REGISTERED)
+        key.removeprefix(ETCD_MEMBERS_PREFIX): value.decode()
+        for key, value in entries.items()
+        if key.startswith(ETCD_MEMBERS_PREFIX)
     }
 
 
-def shared_key(etcd: Etcd, file: str) -> str:
-    """Return the text with which members and clients log in. Raises Invalid, Unavailable."""
+def load_shared_key(etcd: EtcdClient, file: str) -> str:
+    """Return the key with which members and clients authenticate. Raises Invalid or Unavailable."""
     if file:
         return _read_key(file)
-    found = etcd.get(KEY)
-    if found is None:
-        raise Unavailable("MongoDB's members have no key yet. The first of them makes it.")
-    return found.decode()
+    value = etcd.get(ETCD_KEYFILE_KEY)
+    if value is None:
+        raise Unavailable(
+            "MongoDB's members have no key yet. The first member to start creates it."
+        )
+    return value.decode()
 
 
 def _read_key(file: str) -> str:
     try:
         text = "".join(Path(file).read_text(encoding="utf-8").split())
     except (OSError, UnicodeDecodeError) as error:
-        raise misconfigured(f"mongodb.key: {file} cannot be read.") from error
-    if not _KEY_TEXT.fullmatch(text):
-        raise misconfigured(
+        raise config_error(f"mongodb.key: {file} cannot be read.") from error
+    if not _KEY_PATTERN.fullmatch(text):
+        raise config_error(
             f"mongodb.key: {file} must hold 6 to 1024 letters, digits, + or /. "
             f"Make one with: openssl rand -base64 48 > {file}"
         )
     return text
 
 
-def members_of(client: Client, credentials: Credentials | None = None) -> Sequence[MongoMember]:
-    """Return all members of the replica set, asked one by one. Raises Unavailable where none answers."""
+def member_statuses(
+    client: Client, credentials: Credentials | None = None
+) -> Sequence[MongoMember]:
+    """Return the status of every replica set member. Raises Unavailable if none responds."""
     try:
-        admin, any_one = client.admin, ReadPreference.PRIMARY_PREFERRED
-        config = admin.command("replSetGetConfig", read_preference=any_one)["config"]
-        status = admin.command("replSetGetStatus", read_preference=any_one)["members"]
+        admin, preference = client.admin, ReadPreference.PRIMARY_PREFERRED
+        config = admin.command("replSetGetConfig", read_preference=preference)["config"]
+        status = admin.command("replSetGetStatus", read_preference=preference)["members"]
     except PyMongoError as error:
         raise Unavailable("No member of MongoDB answers.") from error
-    states = {one["name"]: one for one in status}
-    known = config["members"]
-    leading = [m["host"] for m in known if states.get(m["host"], {}).get("state") == 1]
-    # before the others, since what they have copied by then cannot be newer
-    ask = partial(_ask, credentials)
-    newest = ask(leading[0]).get("written") if leading else None
-    reachable = [m["host"] for m in known if states.get(m["host"], {}).get("health") == 1]
-    with ThreadPoolExecutor(max_workers=len(known)) as pool:
-        answers = dict(zip(reachable, pool.map(ask, reachable), strict=True))
+    states = {entry["name"]: entry for entry in status}
+    configured = config["members"]
+    primaries = [m["host"] for m in configured if states.get(m["host"], {}).get("state") == 1]
+    # Probe the primary first, so that writes during the probes do not count as lag.
+    probe = partial(_probe_member, credentials)
+    primary_last_write = probe(primaries[0]).get("written") if primaries else None
+    reachable = [m["host"] for m in configured if states.get(m["host"], {}).get("health") == 1]
+    with ThreadPoolExecutor(max_workers=len(configured)) as pool:
+        probes = dict(zip(reachable, pool.map(probe, reachable), strict=True))
     return [
-        _member(member, states.get(member["host"], {}), answers.get(member["host"], {}), newest)
-        for member in known
+        _describe_member(
+            member,
+            states.get(member["host"], {}),
+            probes.get(member["host"], {}),
+            primary_last_write,
+        )
+        for member in configured
     ]
 
 
-def _ask(credentials: Credentials | None, address: str) -> Mapping[str, Any]:
-    """Return its version and the time of its last write; nothing where it does not answer."""
-    with connect_to(address, credentials, patience=_PATIENCE) as one:
+def _probe_member(credentials: Credentials | None, address: str) -> Mapping[str, Any]:
+    """Return a member's version and last write time, or an empty mapping if it does not respond."""
+    with connect_to_member(address, credentials, timeout=_STATUS_TIMEOUT_SECONDS) as client:
         try:
-            told = one.admin.command("hello")
-            version = one.admin.command("buildInfo")["version"]
+            hello = client.admin.command("hello")
+            version = client.admin.command("buildInfo")["version"]
         except PyMongoError:
             return {}
-    return {"version": version, "written": told.get("lastWrite", {}).get("lastWriteDate")}
+    return {"version": version, "written": hello.get("lastWrite", {}).get("lastWriteDate")}
 
 
-def _member(
-    member: Mapping[str, Any], status: Mapping[str, Any], answer: Mapping[str, Any], newest: Any
+def _describe_member(
+    member: Mapping[str, Any],
+    status: Mapping[str, Any],
+    probe: Mapping[str, Any],
+    primary_last_write: Any,
 ) -> MongoMember:
-    written = answer.get("written")
-    known = newest is not None and written is not None
-    state = _STATES.get(status.get("state", -1), "unreachable")
+    last_write = probe.get("written")
+    has_lag = primary_last_write is not None and last_write is not None
+    state = _MEMBER_STATE_NAMES.get(status.get("state", -1), "unreachable")
     return MongoMember(
         name=member.get("tags", {}).get("node", ""),
         address=member["host"],
-        state=state if answer else "unreachable",
+        state=state if probe else "unreachable",
         voting=member.get("votes", 1) > 0,
-        lag=max(0.0, (newest - written).total_seconds()) if known else None,
-        version=answer.get("version", ""),
+        lag=max(0.0, (primary_last_write - last_write).total_seconds()) if has_lag else None,
+        version=probe.get("version", ""),
     )

@@ -1,8 +1,8 @@
-"""Counters and notices, written in the same transaction as the tasks and batches that they belong to.
+"""Counters and change notices, written in the same transaction as their tasks and batches.
 
-Two transactions that write one document disturb each other. So a counter is kept in shares: each transaction
-adds to its own, and readers sum them up. Whether a batch is due follows from the sum, so each writer looks
-after its commit; if it dies before, the leader's next full look finds the batch (``batches``).
+Transactions that write the same document conflict, so counters are sharded: each transaction increments
+one shard, and readers sum them. Whether a batch is due depends on the sum, so each writer checks after its
+commit. If it dies first, the leader's next full scan finds the batch (see ``batches``).
 """
 
 from __future__ import annotations
@@ -21,288 +21,343 @@ from pymongo.client_session import ClientSession
 from pymongo.errors import ConnectionFailure, InvalidOperation, OperationFailure, PyMongoError
 
 from accord import logs
-from accord.core.lifecycle.batch import BUCKET, BUCKETS, Counters
+from accord.core.lifecycle.batch import (
+    MAX_THROUGHPUT_BUCKETS,
+    THROUGHPUT_BUCKET_SECONDS,
+    BatchCounters,
+)
 from accord.core.lifecycle.status import Status
 from accord.core.model.errors import AccordError, Corrupt, Unavailable
 from accord.core.model.ids import BatchId, UserName
-from accord.core.model.serialization import Reader, encode
-from accord.ports.store import Notice
-from accord.stores.common import CounterChanges, Feeds
-from accord.stores.mongodb.database import WHOLE, Change, Contended, Database, Document, write
+from accord.core.model.serialization import Decoder, encode
+from accord.ports.store import ChangeNotice
+from accord.stores.common import CounterDeltas, FeedPublisher
+from accord.stores.mongodb.database import (
+    UNLIMITED_BATCH_SIZE,
+    Contended,
+    Database,
+    Document,
+    WriteOperation,
+    bulk_write,
+)
 
 T = TypeVar("T")
-Counted = tuple[Counters, Document]
-"""Counters, and what is noted beside them: when the batch is due."""
+CounterState = tuple[BatchCounters, Document]
+"""A batch's summed counters, and the document with its due thresholds and flags."""
 
-SHARES = 32
-"""Shares of a counter: more than there are writers, so that few meet."""
-LARGEST = 512 << 10
-"""Bytes of the notices of one commit; where they are more, everybody looks at everything again."""
-USERS, BATCHES = "user ", "batch "
+COUNTER_SHARDS = 32
+"""More than there are concurrent writers, so that conflicts are rare."""
+MAX_NOTICES_BYTES = 512 << 10
+"""If a commit's notices are larger, subscribers are told to rescan instead."""
+USER_COUNTER_PREFIX, BATCH_COUNTER_PREFIX = "user ", "batch "
 """Prefixes of the counters' names."""
 
-_log = logs.get("store")
+_log = logs.get_logger("store")
 
 
-class CommitEntry:
-    """The counters and notices of one commit."""
+class CommitEffects:
+    """The counter deltas and notices that one transaction accumulates."""
 
     def __init__(self, now: float) -> None:
         self.now = now
-        self.fold = CounterChanges()
-        self.stored: Counter[str] = Counter()
-        """Bytes that are added to what each user has stored: the sum of the fields ``size``."""
-        self.notices: list[Notice] = []
+        self.deltas = CounterDeltas()
+        self.stored_bytes: Counter[str] = Counter()
+        """Change in each user's stored bytes (the sum of the ``size`` fields)."""
+        self.notices: list[ChangeNotice] = []
 
-    def leave(self, state: Document) -> None:
-        """A task of that state is removed, or replaced."""
-        self.fold.leave(state["user"], state["status"], state.get("batch"))
-        self.stored[state["user"]] -= state.get("size", 0)
+    def subtract_task(self, state: Document) -> None:
+        """Subtract a task that is being deleted or replaced from the counters."""
+        self.deltas.decrement(state["user"], state["status"], state.get("batch"))
+        self.stored_bytes[state["user"]] -= state.get("size", 0)
 
-    def batches(self) -> list[BatchId]:
+    def affected_batches(self) -> list[BatchId]:
         """Return the batches that are written, or whose counters change."""
-        counted = [BatchId(batch) for (batch, _), number in self.fold.batches.items() if number]
+        recounted = [BatchId(batch) for (batch, _), delta in self.deltas.batches.items() if delta]
         written = [notice.batch for notice in self.notices if notice.batch is not None]
-        return list(dict.fromkeys([*counted, *written]))
+        return list(dict.fromkeys([*recounted, *written]))
 
 
-class Commits:
-    """The commits of one store. Any thread may call it."""
+class TransactionRunner:
+    """Runs a store's transactions, including their counter updates and notices. Thread-safe."""
 
-    def __init__(self, database: Database, feeds: Feeds, store: ObjectId) -> None:
+    def __init__(self, database: Database, feeds: FeedPublisher, store_id: ObjectId) -> None:
         self._database = database
         self._feeds = feeds
-        self._store = store
-        """The id of the store that commits: its own feeds are told at once."""
-        self._free: deque[int] = deque()
-        """Shares that served well, and that no transaction of this store has at the moment."""
+        self._store_id = store_id
+        """Identifies this store's notices, which its own subscribers receive directly."""
+        self._free_shards: deque[int] = deque()
+        """Recently used shards that none of this store's transactions holds now."""
 
     def commit(
-        self, now: float, work: Callable[[CommitEntry, ClientSession], T], *, hurried: bool = False
+        self,
+        now: float,
+        work: Callable[[CommitEffects, ClientSession], T],
+        *,
+        fail_fast: bool = False,
     ) -> T:
-        """Return what ``work`` returns in a transaction, with the counters and notices that it enters.
+        """Run ``work`` in a transaction, write the effects that it records, and return its result.
 
-        If nobody knows the outcome, the own feeds look at everything again.
+        If the outcome is unknown, local subscribers are told to rescan.
         """
         try:
-            share = self._free.pop()
+            shard = self._free_shards.pop()
         except IndexError:
-            share = os.urandom(1)[0] % SHARES
+            shard = os.urandom(1)[0] % COUNTER_SHARDS
 
-        def whole(session: ClientSession) -> tuple[T, CommitEntry]:
-            nonlocal share
-            entry = CommitEntry(now)
-            result = work(entry, session)
+        def work_with_effects(session: ClientSession) -> tuple[T, CommitEffects]:
+            nonlocal shard
+            effects = CommitEffects(now)
+            result = work(effects, session)
             try:
-                write(self._database["counters"], [*_changes(entry, share)], session)
-                if entry.notices:
-                    write(self._database["notices"], [self._note(entry.notices, share)], session)
-            except OperationFailure:  # another has this share
-                share = os.urandom(1)[0] % SHARES
+                bulk_write(self._database["counters"], [*_counter_updates(effects, shard)], session)
+                if effects.notices:
+                    bulk_write(
+                        self._database["notices"],
+                        [self._notices_update(effects.notices, shard)],
+                        session,
+                    )
+            except OperationFailure:  # another transaction holds this shard
+                shard = os.urandom(1)[0] % COUNTER_SHARDS
                 raise
-            return result, entry
+            return result, effects
 
         try:
-            result, entry = self._database.transact(whole, hurried=hurried)
-            self._tell(entry, share)
+            result, effects = self._database.transact(work_with_effects, fail_fast=fail_fast)
+            self._publish(effects, shard)
         except Unavailable as error:
             if not isinstance(error, Contended):
-                self._feeds.tell([Notice()])
+                self._feeds.publish([ChangeNotice()])
             raise
         finally:
-            self._free.append(share)
+            self._free_shards.append(shard)
         return result
 
-    def _tell(self, entry: CommitEntry, share: int) -> None:
-        """Tell of what was committed, and of the batches that are due now."""
-        told = entry.notices
+    def _publish(self, effects: CommitEffects, shard: int) -> None:
+        """Publish the commit's notices, and notices for the batches that are now due."""
+        notices = effects.notices
         try:
-            told = [*told, *self._look(entry, share)]
+            notices = [*notices, *self._flag_due_batches(effects, shard)]
         except AccordError as error:
             _log.warning(
-                "Nobody could see whether batches are due; the leader will look at them all",
+                "Could not check for due batches; the leader will scan them all",
                 extra={"action": "look_failed", "error": error.message},
             )
-            told = [*told, Notice()]
-        self._feeds.tell(told)
+            notices = [*notices, ChangeNotice()]
+        self._feeds.publish(notices)
 
-    def _look(self, entry: CommitEntry, share: int) -> list[Notice]:
-        """Mark the batches that are due now for the leader; notices of those that were not told of."""
-        found = self._database.read(lambda: sums(self._database, entry.batches()))
-        due = mark_due(self._database, found)
-        known = {notice.batch for notice in entry.notices}
-        notices = [Notice(batch=id_) for id_ in due if id_ not in known]
+    def _flag_due_batches(self, effects: CommitEffects, shard: int) -> list[ChangeNotice]:
+        """Flag the batches that are now due, and return notices for those that the commit did not
+        announce.
+        """
+        counter_states = self._database.read(
+            lambda: read_batch_counters(self._database, effects.affected_batches())
+        )
+        due = flag_due(self._database, counter_states)
+        notified = {notice.batch for notice in effects.notices}
+        notices = [ChangeNotice(batch=batch_id) for batch_id in due if batch_id not in notified]
         if notices:
-            note = self._note(notices, share)
-            self._database.write(lambda: self._database["notices"].bulk_write([note]))
+            update = self._notices_update(notices, shard)
+            self._database.write(lambda: self._database["notices"].bulk_write([update]))
         return notices
 
-    def _note(self, notices: Sequence[Notice], share: int) -> Change:
-        told = encode(notices)
-        if len(told) > LARGEST:
-            told = encode([Notice()])
-        return ReplaceOne({"_id": share}, {"by": self._store, "told": told}, upsert=True)
+    def _notices_update(self, notices: Sequence[ChangeNotice], shard: int) -> WriteOperation:
+        encoded = encode(notices)
+        if len(encoded) > MAX_NOTICES_BYTES:
+            encoded = encode([ChangeNotice()])
+        return ReplaceOne({"_id": shard}, {"by": self._store_id, "told": encoded}, upsert=True)
 
 
 # -- counters --------------------------------------------------------------------------------
 
 
-def _changes(entry: CommitEntry, share: int) -> Iterator[Change]:
-    """Yield what a commit adds to its share of the counters."""
-    sizes = {USERS + user: size for user, size in entry.stored.items() if size}
-    names = [*(BATCHES + batch for batch in entry.fold.ended), *sizes]
-    added: dict[str, dict[str, int]] = {name: {} for name in names}
-    for kind, changed in ((USERS, entry.fold.users), (BATCHES, entry.fold.batches)):
-        for (name, status), number in changed.items():
-            if number:
-                added.setdefault(kind + name, {})[status] = number
-    for name, numbers in added.items():
-        ended = entry.fold.ended[name.removeprefix(BATCHES)] if name.startswith(BATCHES) else 0
-        change = (
-            _with_ends(name, numbers, ended, entry.now)
-            if ended
-            else _plain(name, numbers, sizes.get(name, 0))
+def _counter_updates(effects: CommitEffects, shard: int) -> Iterator[WriteOperation]:
+    """Yield the updates that add a commit's deltas to its shard of each counter."""
+    sizes = {
+        USER_COUNTER_PREFIX + user: size for user, size in effects.stored_bytes.items() if size
+    }
+    names = [*(BATCH_COUNTER_PREFIX + batch for batch in effects.deltas.ended), *sizes]
+    increments: dict[str, dict[str, int]] = {name: {} for name in names}
+    for prefix, changed in (
+        (USER_COUNTER_PREFIX, effects.deltas.users),
+        (BATCH_COUNTER_PREFIX, effects.deltas.batches),
+    ):
+        for (name, status), delta in changed.items():
+            if delta:
+                increments.setdefault(prefix + name, {})[status] = delta
+    for name, deltas in increments.items():
+        ended = (
+            effects.deltas.ended[name.removeprefix(BATCH_COUNTER_PREFIX)]
+            if name.startswith(BATCH_COUNTER_PREFIX)
+            else 0
         )
-        yield UpdateOne({"_id": f"{name}/{share}"}, change, upsert=True)
+        change = (
+            _completion_update(name, deltas, ended, effects.now)
+            if ended
+            else _increment_update(name, deltas, sizes.get(name, 0))
+        )
+        yield UpdateOne({"_id": f"{name}/{shard}"}, change, upsert=True)
 
 
-def _plain(name: str, numbers: dict[str, int], size: int) -> Document:
-    added = {f"counts.{status}": number for status, number in numbers.items()}
+def _increment_update(name: str, deltas: dict[str, int], size: int) -> Document:
+    increments = {f"counts.{status}": delta for status, delta in deltas.items()}
     if size:
-        added["stored"] = size
-    return {"$inc": added, "$setOnInsert": {"of": name}}
+        increments["stored"] = size
+    return {"$inc": increments, "$setOnInsert": {"of": name}}
 
 
-def _with_ends(name: str, numbers: dict[str, int], ended: int, now: float) -> list[Document]:
-    """Return the same where tasks ended: the latest buckets are kept."""
-    bucket = int(now // BUCKET)
-    added = {status: _sum(f"$counts.{status}", number) for status, number in numbers.items()}
-    former: Document = {"$objectToArray": {"$ifNull": ["$ended", {}]}}
-    late = {"$filter": {"input": former, "cond": {"$gt": ["$$this.k", _bucket(bucket - BUCKETS)]}}}
-    now_ended = {_bucket(bucket): _sum(f"$ended.{_bucket(bucket)}", ended)}
+def _completion_update(name: str, deltas: dict[str, int], ended: int, now: float) -> list[Document]:
+    """Return an update pipeline that also counts ended tasks by time bucket, keeping only recent buckets."""
+    bucket = int(now // THROUGHPUT_BUCKET_SECONDS)
+    new_counts = {
+        status: _add_expression(f"$counts.{status}", delta) for status, delta in deltas.items()
+    }
+    buckets: Document = {"$objectToArray": {"$ifNull": ["$ended", {}]}}
+    recent_buckets = {
+        "$filter": {
+            "input": buckets,
+            "cond": {"$gt": ["$$this.k", _bucket_name(bucket - MAX_THROUGHPUT_BUCKETS)]},
+        }
+    }
+    current_bucket = {
+        _bucket_name(bucket): _add_expression(f"$ended.{_bucket_name(bucket)}", ended)
+    }
     return [
         {
             "$set": {
                 "of": {"$literal": name},
-                "counts": {"$mergeObjects": ["$counts", added]},
-                "ended": {"$mergeObjects": [{"$arrayToObject": late}, now_ended]},
+                "counts": {"$mergeObjects": ["$counts", new_counts]},
+                "ended": {"$mergeObjects": [{"$arrayToObject": recent_buckets}, current_bucket]},
             }
         }
     ]
 
 
-def _sum(field: str, number: int) -> Document:
+def _add_expression(field: str, number: int) -> Document:
     return {"$add": [{"$ifNull": [field, 0]}, number]}
 
 
-def _bucket(number: int) -> str:
-    """Return the name of a bucket; names sort as their numbers do."""
+def _bucket_name(number: int) -> str:
+    """Zero-padded, so that names sort numerically."""
     return f"{number:012d}"
 
 
-def sums(
+def read_batch_counters(
     database: Database, batches: Sequence[BatchId], session: ClientSession | None = None
-) -> dict[BatchId, Counted]:
-    """Return the counters of batches from their shares, and what else is noted of each."""
-    found: dict[BatchId, Counted] = {id_: (Counters(), {}) for id_ in batches}
-    of = {"of": {"$in": [BATCHES + id_ for id_ in batches]}}
-    shares = database["counters"].find(of, session=session, batch_size=WHOLE) if batches else ()
-    for document in shares:
-        id_ = BatchId(document["of"].removeprefix(BATCHES))
-        counters, marks = found[id_]
+) -> dict[BatchId, CounterState]:
+    """Return each batch's counters, summed over the shards, and its thresholds document."""
+    states: dict[BatchId, CounterState] = {batch_id: (BatchCounters(), {}) for batch_id in batches}
+    query = {"of": {"$in": [BATCH_COUNTER_PREFIX + batch_id for batch_id in batches]}}
+    shards = (
+        database["counters"].find(query, session=session, batch_size=UNLIMITED_BATCH_SIZE)
+        if batches
+        else ()
+    )
+    for document in shards:
+        batch_id = BatchId(document["of"].removeprefix(BATCH_COUNTER_PREFIX))
+        counters, thresholds = states[batch_id]
         if document["_id"] == document["of"]:
-            found[id_] = (counters, document)
+            states[batch_id] = (counters, document)
         else:
-            found[id_] = (_added(counters, document), marks)
-    return found
+            states[batch_id] = (_add_shard(counters, document), thresholds)
+    return states
 
 
-def _added(counters: Counters, share: Document) -> Counters:
+def _add_shard(counters: BatchCounters, shard: Document) -> BatchCounters:
     counts, ended = dict(counters.counts), dict(counters.ended)
-    for status, number in share.get("counts", {}).items():
+    for status, number in shard.get("counts", {}).items():
         counts[Status(status)] = counts.get(Status(status), 0) + number
-    for name, number in share.get("ended", {}).items():
+    for name, number in shard.get("ended", {}).items():
         ended[int(name)] = ended.get(int(name), 0) + number
-    oldest = max(ended, default=0) - BUCKETS
-    return Counters(
+    oldest = max(ended, default=0) - MAX_THROUGHPUT_BUCKETS
+    return BatchCounters(
         counts={status: n for status, n in counts.items() if n},
         ended={bucket: n for bucket, n in sorted(ended.items()) if bucket > oldest},
     )
 
 
-def is_due(counters: Counters, marks: Document) -> bool:
-    return bool(marks) and (
-        counters.open <= marks["open_mark"] or counters.waiting <= marks["waiting_mark"]
+def is_due(counters: BatchCounters, thresholds: Document) -> bool:
+    return bool(thresholds) and (
+        counters.open <= thresholds["open_mark"] or counters.pending <= thresholds["waiting_mark"]
     )
 
 
-def mark_due(database: Database, found: Mapping[BatchId, Counted]) -> list[BatchId]:
-    """Mark those of these batches that are due, each with a new mark, and return them."""
-    due = [id_ for id_, (counters, marks) in found.items() if is_due(counters, marks)]
+def flag_due(database: Database, counter_states: Mapping[BatchId, CounterState]) -> list[BatchId]:
+    """Flag the due ones among these batches and return them. A fresh token guards against a stale clear."""
+    due = [
+        batch_id
+        for batch_id, (counters, thresholds) in counter_states.items()
+        if is_due(counters, thresholds)
+    ]
     if due:
-        marked = {"_id": {"$in": [BATCHES + id_ for id_ in due]}}
+        query = {"_id": {"$in": [BATCH_COUNTER_PREFIX + batch_id for batch_id in due]}}
         change = {"$set": {"is_due": True, "seen": ObjectId()}}
-        database.write(lambda: database["counters"].update_many(marked, change))
+        database.write(lambda: database["counters"].update_many(query, change))
     return due
 
 
-def counts(
+def read_status_counts(
     database: Database, user: UserName | None = None, batch: BatchId | None = None
 ) -> dict[Status, int]:
     """Return the number of tasks by status: of one batch, of one user, or of all."""
-    of: Any = {"$gte": USERS, "$lt": USERS + "\x7f"}
+    counter_filter: Any = {"$gte": USER_COUNTER_PREFIX, "$lt": USER_COUNTER_PREFIX + "\x7f"}
     if batch is not None or user is not None:
-        of = f"{USERS}{user}" if batch is None else BATCHES + batch
+        counter_filter = (
+            f"{USER_COUNTER_PREFIX}{user}" if batch is None else BATCH_COUNTER_PREFIX + batch
+        )
     total: dict[Status, int] = {}
-    for share in database["counters"].find({"of": of}):
-        for status, number in share.get("counts", {}).items():
+    for shard in database["counters"].find({"of": counter_filter}):
+        for status, number in shard.get("counts", {}).items():
             total[Status(status)] = total.get(Status(status), 0) + number
     return {status: number for status, number in total.items() if number}
 
 
-def stored(database: Database) -> dict[UserName, int]:
-    """Return the bytes of the documents of each user."""
-    shares = {"$match": {"of": {"$gte": USERS, "$lt": USERS + "\x7f"}}}
-    total = {"$group": {"_id": "$of", "stored": {"$sum": "$stored"}}}
-    found = database["counters"].aggregate([shares, total])
-    return {UserName(d["_id"].removeprefix(USERS)): d["stored"] for d in found if d["stored"]}
+def read_stored_bytes(database: Database) -> dict[UserName, int]:
+    """Return the total document size of each user."""
+    match = {"$match": {"of": {"$gte": USER_COUNTER_PREFIX, "$lt": USER_COUNTER_PREFIX + "\x7f"}}}
+    group = {"$group": {"_id": "$of", "stored": {"$sum": "$stored"}}}
+    totals = database["counters"].aggregate([match, group])
+    return {
+        UserName(d["_id"].removeprefix(USER_COUNTER_PREFIX)): d["stored"]
+        for d in totals
+        if d["stored"]
+    }
 
 
-_read_notices = Reader(tuple[Notice, ...])
+_read_notices = Decoder(tuple[ChangeNotice, ...])
 
-HELD = 1000
-"""Milliseconds for which a server holds a question that has no answer yet."""
-POLL = 2.0
-"""Seconds after which everybody looks again while there is no stream."""
+STREAM_AWAIT_MILLISECONDS = 1000
+"""How long the server holds a change stream request when there are no events."""
+RESCAN_INTERVAL_SECONDS = 2.0
+"""How often subscribers rescan while the change stream is down."""
 
-Stream = CollectionChangeStream[dict[str, Any]]
+ChangeStream = CollectionChangeStream[dict[str, Any]]
 
 
-class RemoteFeed:
-    """Tells the feeds of a store what other judicators write.
+class ChangeStreamRelay:
+    """Relays other judicators' notices to this store's subscribers.
 
-    A change stream brings their notices, in order, once a majority has them. It is resumed over a fail-over.
-    Where it cannot be, or there is none for a while, subscribers are told to look at everything again, now
-    and then until it is back.
+    A change stream delivers them in order once they are majority-committed, and is resumed after a
+    failover. If it cannot be resumed, subscribers are told to rescan, repeatedly until a stream is open
+    again.
     """
 
-    def __init__(self, database: Database, feeds: Feeds, store: ObjectId) -> None:
+    def __init__(self, database: Database, feeds: FeedPublisher, store_id: ObjectId) -> None:
         self._notices = database["notices"]
         self._feeds = feeds
-        self._of_others = [{"$match": {"fullDocument.by": {"$exists": True, "$ne": store}}}]
+        self._pipeline = [{"$match": {"fullDocument.by": {"$exists": True, "$ne": store_id}}}]
         self._lock = threading.Lock()
         self._stopped = threading.Event()
-        self._begun = False
-        self._token: Any = None
-        """The point at which the stream is resumed; None: nobody knows what was missed."""
+        self._started = False
+        self._resume_token: Any = None
+        """None if there is no point to resume from, so events may have been missed."""
 
-    def begin(self) -> None:
-        """Listen from now on; does nothing where it does already."""
+    def start(self) -> None:
+        """Start listening. Idempotent."""
         with self._lock:
-            if self._begun:
+            if self._started:
                 return
-            self._begun = True
-            stream = self._opened()
+            self._started = True
+            stream = self._try_open()
         threading.Thread(
             target=self._listen, args=(stream,), name="store-feed", daemon=True
         ).start()
@@ -310,17 +365,17 @@ class RemoteFeed:
     def stop(self) -> None:
         self._stopped.set()
 
-    def _listen(self, stream: Stream | None) -> None:
+    def _listen(self, stream: ChangeStream | None) -> None:
         while not self._stopped.is_set():
             if stream is None:
-                stream = self._again()
-            elif not self._told(stream):
+                stream = self._reopen()
+            elif not self._relay_next(stream):
                 stream = None
         if stream is not None:
-            _close(stream)
+            _close_stream(stream)
 
-    def _told(self, stream: Stream) -> bool:
-        """Tell what comes next, if anything does; whether the stream goes on."""
+    def _relay_next(self, stream: ChangeStream) -> bool:
+        """Publish the next event, if any. Return whether the stream is still open."""
         try:
             change = stream.try_next()
         except InvalidOperation:  # the client was closed, and so is the store
@@ -328,51 +383,53 @@ class RemoteFeed:
             return False
         except PyMongoError as error:
             _log.info("The change stream broke", extra={"action": "feed", "error": str(error)})
-            _close(stream)
+            _close_stream(stream)
             return False
-        self._token = stream.resume_token
+        self._resume_token = stream.resume_token
         if change is not None:
-            self._feeds.tell(_notices(change["fullDocument"]))
+            self._feeds.publish(_decode_notices(change["fullDocument"]))
         return stream.alive
 
-    def _again(self) -> Stream | None:
-        """Return another stream, which goes on where the last one ended, or has everybody look again."""
-        resumes = self._token is not None
-        stream = self._opened()
-        if stream is None or not resumes:
-            self._feeds.tell([Notice()])
+    def _reopen(self) -> ChangeStream | None:
+        """Open a new stream. Unless it resumes the previous one, tell subscribers to rescan."""
+        can_resume = self._resume_token is not None
+        stream = self._try_open()
+        if stream is None or not can_resume:
+            self._feeds.publish([ChangeNotice()])
         if stream is None:
-            self._stopped.wait(POLL)
+            self._stopped.wait(RESCAN_INTERVAL_SECONDS)
         return stream
 
-    def _opened(self) -> Stream | None:
+    def _try_open(self) -> ChangeStream | None:
         try:
             return self._notices.watch(
-                self._of_others, max_await_time_ms=HELD, resume_after=self._token
+                self._pipeline,
+                max_await_time_ms=STREAM_AWAIT_MILLISECONDS,
+                resume_after=self._resume_token,
             )
-        except ConnectionFailure:  # nobody is the primary at the moment
+        except ConnectionFailure:  # there is no primary right now
             return None
         except PyMongoError as error:
             _log.warning(
-                "There is no change stream; everything is looked at now and then until there is",
+                "Cannot open the change stream; polling until it is available",
                 extra={"action": "feed_broken", "error": str(error)},
             )
-            self._token = None  # the servers may have forgotten what it stands for
+            self._resume_token = None  # it may have fallen out of the oplog
             return None
 
 
-def _notices(document: Document) -> Sequence[Notice]:
-    """Return the notices of a document; one for "look at everything" if it cannot be read."""
+def _decode_notices(document: Document) -> Sequence[ChangeNotice]:
+    """Return a document's notices, or a rescan notice if they cannot be decoded."""
     try:
         return _read_notices(document["told"])
     except Corrupt as error:
         _log.warning(
-            "What another judicator wrote cannot be read; everything is looked at",
+            "Cannot decode another judicator's notices; rescanning",
             extra={"action": "notice_unread", "error": error.message},
         )
-        return (Notice(),)
+        return (ChangeNotice(),)
 
 
-def _close(stream: Stream) -> None:
-    with suppress(PyMongoError):  # the server forgets it anyway
+def _close_stream(stream: ChangeStream) -> None:
+    with suppress(PyMongoError):  # the server times the cursor out anyway
         stream.close()

@@ -1,7 +1,7 @@
-"""Reads and transactions on MongoDB that outlast a fail-over, for the store and the blobs.
+"""MongoDB reads and transactions that survive a failover, for the store and the blobs.
 
-Who asks while a primary is being elected waits, at most ``PATIENCE`` seconds. A transaction is done exactly
-once, also where the answer to its commit was lost.
+During an election, calls wait for up to ``FAILOVER_TIMEOUT_SECONDS``. A transaction is applied exactly
+once, even if the response to its commit is lost.
 """
 
 from __future__ import annotations
@@ -30,98 +30,102 @@ from accord.stores.mongodb.client import Client
 
 T = TypeVar("T")
 Document = dict[str, Any]
-Documents = Collection[Document]
-Change = UpdateOne | ReplaceOne[Document] | DeleteOne
+DocumentCollection = Collection[Document]
+WriteOperation = UpdateOne | ReplaceOne[Document] | DeleteOne
 
-PATIENCE: Final = 15.0
-"""Seconds for which a call outlasts a fail-over."""
-LONGEST: Final = 3500
-"""Milliseconds after which the servers give up a search; a little before the client does."""
-HURRY: Final = 0.3
-"""Seconds for which a commit of many callers bears with others who write the same."""
-LIFETIME: Final = 6
-"""Seconds that a transaction may take."""
-NAME: Final = "accord"
-"""The name of the database."""
-PORTION: Final = 100
-"""Documents of one command of a transaction, so that each ends well within the socket's time-out."""
-WHOLE: Final = 1 << 20
-"""Documents of one answer: all that fit. MongoDB's own 101 cost another round trip."""
+FAILOVER_TIMEOUT_SECONDS: Final = 15.0
+"""How long a call keeps retrying."""
+QUERY_TIMEOUT_MILLISECONDS: Final = 3500
+"""Server-side limit, slightly below the client's socket timeout."""
+GROUP_CONFLICT_TIMEOUT_SECONDS: Final = 0.3
+"""How long a group commit retries write conflicts. Short, because many callers are waiting."""
+TRANSACTION_TIMEOUT_SECONDS: Final = 6
+DATABASE_NAME: Final = "accord"
+MAX_DOCUMENTS_PER_WRITE: Final = 100
+"""Keeps each command of a transaction well within the socket timeout."""
+UNLIMITED_BATCH_SIZE: Final = 1 << 20
+"""A cursor batch size that returns all that fits. The default of 101 costs an extra round trip."""
 
-_LOCAL = ReadConcern("local")  # of a transaction: what it saw is of a majority once it is committed
-_MAJORITY = WriteConcern("majority", j=True)
-_CONFLICT = 112
-_DUPLICATE = 11000
-_PASSING = frozenset({91, 189, 246, 11600, 11602})
-"""Codes of what a change of the primary broke off. Not all of them have a label that says so."""
-_TRANSIENT = "TransientTransactionError"
-_UNKNOWN = "UnknownTransactionCommitResult"
+_LOCAL_READ_CONCERN = ReadConcern("local")  # a majority commit validates what was read
+_MAJORITY_WRITE_CONCERN = WriteConcern("majority", j=True)
+_WRITE_CONFLICT_CODE = 112
+_DUPLICATE_KEY_CODE = 11000
+_FAILOVER_CODES = frozenset({91, 189, 246, 11600, 11602})
+"""Errors caused by a change of primary. Not all of them carry a retryable label."""
+_TRANSIENT_LABEL = "TransientTransactionError"
+_UNKNOWN_COMMIT_LABEL = "UnknownTransactionCommitResult"
 
-_time = SystemClock()  # the servers are real, whatever clock the store was given
-_chance = SystemIds()
+_system_clock = SystemClock()  # the servers are real, whatever clock the store was given
+_random = SystemIds()
 
 
-class Taken(Exception):
-    """A document has an id or a key that another has already."""
+class DuplicateKey(Exception):
+    """A document with the same ID or unique key already exists."""
 
 
 class Database:
-    """The collections of one database. Any thread may call it. It raises Unavailable and Corrupt."""
+    """One MongoDB database, with retries. Thread-safe. Calls raise Unavailable or Corrupt."""
 
-    def __init__(self, client: Client, name: str = NAME) -> None:
+    def __init__(self, client: Client, name: str = DATABASE_NAME) -> None:
         self._client = client
-        self.all = client[name]
-        self._collections: dict[str, Documents] = {}
+        self.raw = client[name]
+        self._collections: dict[str, DocumentCollection] = {}
 
-    def __getitem__(self, name: str) -> Documents:
-        """Return a collection. It is made once, for that takes as long as a small call."""
+    def __getitem__(self, name: str) -> DocumentCollection:
+        """Return a collection. It is cached, because creating the object costs as much as a small query."""
         if name not in self._collections:
-            # A changed task may be inserted anew. A read that is not of one moment could meet it twice.
-            moment = ReadConcern("snapshot") if name == "tasks" else None
-            self._collections[name] = self.all.get_collection(name, read_concern=moment)
+            # An update may delete and reinsert a task, so a non-snapshot read could see it twice.
+            read_concern = ReadConcern("snapshot") if name == "tasks" else None
+            self._collections[name] = self.raw.get_collection(name, read_concern=read_concern)
         return self._collections[name]
 
-    def bound_transactions(self) -> None:
-        """Have the primary end transactions soon whose judicator died. It knows this while it runs."""
+    def set_transaction_timeout(self) -> None:
+        """Make the primary abort a dead judicator's transactions soon. The setting lasts until it
+        restarts.
+        """
         admin = self._client.admin
-        self.read(lambda: admin.command("setParameter", transactionLifetimeLimitSeconds=LIFETIME))
+        self.read(
+            lambda: admin.command(
+                "setParameter", transactionLifetimeLimitSeconds=TRANSACTION_TIMEOUT_SECONDS
+            )
+        )
 
-    def remember(self, seconds: int) -> None:
-        """Have the primary keep so much of the past, for reads of one moment that take long."""
+    def set_snapshot_history(self, seconds: int) -> None:
+        """Set how long the primary retains history for snapshot reads."""
         admin = self._client.admin
         self.read(lambda: admin.command("setParameter", minSnapshotHistoryWindowInSeconds=seconds))
 
     def snapshot(self) -> ClientSession:
-        """Return a session by which all that is read is of one moment, that of its first read."""
+        """Return a session whose reads all see the snapshot of its first read."""
         return self._client.start_session(snapshot=True)
 
-    def read(self, ask: Callable[[], T], patience: float = PATIENCE) -> T:
-        """Return what ``ask`` returns. It is called again if a fail-over broke it off."""
-        return _translated(ask, _is_fail_over, patience)
+    def read(self, operation: Callable[[], T], timeout: float = FAILOVER_TIMEOUT_SECONDS) -> T:
+        """Return the result of ``operation``, retrying it if a failover interrupts it."""
+        return _retry_and_translate(operation, _is_failover, timeout)
 
-    def read_at_once(self, ask: Callable[[ClientSession], T]) -> T:
-        """As ``read``; all that is read with the session is of one moment."""
+    def read_snapshot(self, operation: Callable[[ClientSession], T]) -> T:
+        """Like ``read``, but passes a snapshot session to ``operation``."""
 
-        def asked() -> T:
+        def attempt() -> T:
             with self.snapshot() as session:
-                return ask(session)
+                return operation(session)
 
-        return _translated(asked, _is_fail_over)
+        return _retry_and_translate(attempt, _is_failover)
 
     write = read
-    """For single writes that do no harm when they are repeated."""
+    """Same as ``read``. Only for single, idempotent writes."""
 
-    def transact(self, work: Callable[[ClientSession], T], *, hurried: bool = False) -> T:
-        """Do all that ``work`` writes with the session, or nothing, exactly once. Raises Contended."""
+    def transact(self, work: Callable[[ClientSession], T], *, fail_fast: bool = False) -> T:
+        """Run ``work`` in a transaction that commits at most once. Raises Contended if conflicts persist."""
 
         def attempt() -> T:
             session = self._client.start_session(causal_consistency=False)
             try:
-                session.start_transaction(_LOCAL, _MAJORITY)
+                session.start_transaction(_LOCAL_READ_CONCERN, _MAJORITY_WRITE_CONCERN)
                 result = work(session)
-                _outlasting(session.commit_transaction, _is_commit_unknown)
+                _retry(session.commit_transaction, _is_commit_unknown)
             except ConnectionFailure:
-                # the end of a transaction is told to its server, and a frozen one does not answer
+                # Ending the session contacts its server, which would block if that is frozen.
                 threading.Thread(target=session.end_session, daemon=True).start()
                 raise
             except BaseException:
@@ -130,92 +134,108 @@ class Database:
             session.end_session()
             return result
 
-        return _translated(attempt, _is_transient, conflicts=HURRY if hurried else PATIENCE)
+        return _retry_and_translate(
+            attempt,
+            _is_transient,
+            conflict_timeout=GROUP_CONFLICT_TIMEOUT_SECONDS
+            if fail_fast
+            else FAILOVER_TIMEOUT_SECONDS,
+        )
 
 
-def insert(into: Documents, found: Sequence[Document], session: ClientSession) -> None:
-    """Insert documents in a transaction. Raises Taken."""
+def insert_documents(
+    collection: DocumentCollection, documents: Sequence[Document], session: ClientSession
+) -> None:
+    """Insert documents in a transaction. Raises DuplicateKey."""
     try:
-        for at in range(0, len(found), PORTION):
-            into.insert_many(found[at : at + PORTION], ordered=False, session=session)
+        for start in range(0, len(documents), MAX_DOCUMENTS_PER_WRITE):
+            collection.insert_many(
+                documents[start : start + MAX_DOCUMENTS_PER_WRITE], ordered=False, session=session
+            )
     except BulkWriteError as error:
         if _is_duplicate(error):
-            raise Taken from error
+            raise DuplicateKey from error
         raise
 
 
-def write(into: Documents, changes: Sequence[Change], session: ClientSession) -> None:
-    for at in range(0, len(changes), PORTION):
-        into.bulk_write(changes[at : at + PORTION], ordered=False, session=session)
+def bulk_write(
+    collection: DocumentCollection, changes: Sequence[WriteOperation], session: ClientSession
+) -> None:
+    for start in range(0, len(changes), MAX_DOCUMENTS_PER_WRITE):
+        collection.bulk_write(
+            changes[start : start + MAX_DOCUMENTS_PER_WRITE], ordered=False, session=session
+        )
 
 
-def _translated(
+def _retry_and_translate(
     call: Callable[[], T],
-    passes: Callable[[PyMongoError], bool],
-    patience: float = PATIENCE,
-    conflicts: float = PATIENCE,
+    is_retryable: Callable[[PyMongoError], bool],
+    timeout: float = FAILOVER_TIMEOUT_SECONDS,
+    conflict_timeout: float = FAILOVER_TIMEOUT_SECONDS,
 ) -> T:
     try:
-        return _outlasting(call, passes, patience, conflicts)
+        return _retry(call, is_retryable, timeout, conflict_timeout)
     except PyMongoError as error:
-        raise _translate(error) from error
+        raise _translate_error(error) from error
 
 
-def _outlasting(
+def _retry(
     call: Callable[[], T],
-    passes: Callable[[PyMongoError], bool],
-    patience: float = PATIENCE,
-    conflicts: float = PATIENCE,
+    is_retryable: Callable[[PyMongoError], bool],
+    timeout: float = FAILOVER_TIMEOUT_SECONDS,
+    conflict_timeout: float = FAILOVER_TIMEOUT_SECONDS,
 ) -> T:
-    """Call until it succeeds: for ``patience`` seconds, and ``conflicts`` where others write the same."""
-    began = _time.monotonic()
-    pause = 0.002
+    """Retry ``call`` with backoff for ``timeout`` seconds, or ``conflict_timeout`` on write conflicts."""
+    started = _system_clock.monotonic()
+    backoff = 0.002
     while True:
         try:
             return call()
         except PyMongoError as error:
-            limit = conflicts if _is_conflict(error) else patience
-            if not passes(error) or _time.monotonic() >= began + limit:
+            limit = conflict_timeout if _is_conflict(error) else timeout
+            if not is_retryable(error) or _system_clock.monotonic() >= started + limit:
                 raise
-        threading.Event().wait(pause * (0.5 + _chance.jitter()))
-        pause = min(2 * pause, 0.25)
+        threading.Event().wait(backoff * (0.5 + _random.jitter()))
+        backoff = min(2 * backoff, 0.25)
 
 
 def _is_conflict(error: PyMongoError) -> bool:
-    return isinstance(error, OperationFailure) and error.code == _CONFLICT
+    return isinstance(error, OperationFailure) and error.code == _WRITE_CONFLICT_CODE
 
 
-def _is_fail_over(error: PyMongoError) -> bool:
+def _is_failover(error: PyMongoError) -> bool:
     if isinstance(error, OperationFailure):
-        return error.code in _PASSING or error.has_error_label("RetryableWriteError")
+        return error.code in _FAILOVER_CODES or error.has_error_label("RetryableWriteError")
     return isinstance(error, (ConnectionFailure, WaitQueueTimeoutError))
 
 
 def _is_transient(error: PyMongoError) -> bool:
-    if error.has_error_label(_UNKNOWN):
+    if error.has_error_label(_UNKNOWN_COMMIT_LABEL):
         return False
-    return error.has_error_label(_TRANSIENT) or _is_fail_over(error) or _is_duplicate(error)
+    return error.has_error_label(_TRANSIENT_LABEL) or _is_failover(error) or _is_duplicate(error)
 
 
 def _is_duplicate(error: PyMongoError) -> bool:
-    """Return whether another was quicker to make the document that an update makes."""
+    """Return whether this is a duplicate key error, as when two upserts race to create a document."""
     if isinstance(error, BulkWriteError):
-        return any(e["code"] == _DUPLICATE for e in error.details["writeErrors"])
-    return isinstance(error, OperationFailure) and error.code == _DUPLICATE
+        return any(e["code"] == _DUPLICATE_KEY_CODE for e in error.details["writeErrors"])
+    return isinstance(error, OperationFailure) and error.code == _DUPLICATE_KEY_CODE
 
 
 def _is_commit_unknown(error: PyMongoError) -> bool:
-    return error.has_error_label(_UNKNOWN) and not error.has_error_label(_TRANSIENT)
+    return error.has_error_label(_UNKNOWN_COMMIT_LABEL) and not error.has_error_label(
+        _TRANSIENT_LABEL
+    )
 
 
-def _translate(error: PyMongoError) -> AccordError:
-    """Return the error that callers see for a fault of MongoDB; the fault stays as its cause."""
+def _translate_error(error: PyMongoError) -> AccordError:
+    """Return the AccordError that callers see for a PyMongo error."""
     if _is_conflict(error):
         return Contended()
     if isinstance(error, ExecutionTimeout):
-        return Unavailable("The search took too long. Ask for less: of a user, a batch, a status.")
+        return Unavailable("The search took too long. Filter by user, batch or status.")
     if isinstance(error, OperationFailure) and not _is_transient(error):
-        return Corrupt(f"MongoDB refuses this: {error}.")
+        return Corrupt(f"MongoDB rejected the operation: {error}.")
     return Unavailable(f"MongoDB cannot be used at the moment: {error}.")
 
 
@@ -226,69 +246,68 @@ R_co = TypeVar("R_co", covariant=True)
 
 
 class Contended(Unavailable):
-    """Others are changing the same things all the time. Try again shortly."""
+    """Concurrent updates keep conflicting with this one. Try again shortly."""
 
 
-class Commit(Protocol[A_contra, R_co]):
-    """Commits calls together."""
+class CommitFunction(Protocol[A_contra, R_co]):
+    """Commits several calls in one transaction."""
 
     def __call__(self, calls: Sequence[A_contra], /, *, alone: bool) -> Sequence[R_co]:
-        """Return the answer to each. Raises Contended rather than wait for others, if it is not ``alone``."""
+        """Return each call's result. Unless ``alone``, raise Contended instead of waiting out conflicts."""
 
 
-class _Call(Generic[A, R]):
+class _PendingCall(Generic[A, R]):
     def __init__(self, argument: A) -> None:
         self.argument = argument
         self.result: R | None = None
         self.error: Exception | None = None
-        self.is_over = False
-        self.is_alone = False
-        """True if it is to be committed by itself."""
-        self.woken = threading.Lock()
-        self.woken.acquire()
+        self.is_done = False
+        self.retry_alone = False
+        """The call must be retried in its own transaction."""
+        self.wakeup = threading.Lock()
+        self.wakeup.acquire()
 
 
 class GroupCommit(Generic[A, R]):
-    """Commits calls of one kind together: what arrives while one commit is under way goes into the next.
+    """Batches calls of one kind: those that arrive during a commit go into the next.
 
-    There is no thread of its own: of those that wait, the first commits for all. On an idle store that is the
-    caller itself, who then waits for nobody. Where a commit is refused, or another judicator holds what it
-    writes (one that died leaves that for some seconds), each of its calls is committed by itself, by its own
-    thread, and the next ones go on.
+    There is no dedicated thread; the first waiter commits for the group, so a call on an idle store does
+    not wait. If a commit is rejected, or conflicts with another judicator's transaction (a dead one's
+    lingers for seconds), each call is retried alone in its own thread while later groups proceed.
 
-    ``size`` says how much one is, and ``most`` how much is done at once.
+    ``size`` measures a call. A group is full once its total reaches ``max_group_size``.
     """
 
     def __init__(
         self,
-        commit: Commit[A, R],
+        commit: CommitFunction[A, R],
         size: Callable[[A], int],
-        most: int,
+        max_group_size: int,
     ) -> None:
         self._commit = commit
         self._size = size
-        self._most = most
+        self._max_group_size = max_group_size
         self._changed = threading.Condition()
-        self._waiting: list[_Call[A, R]] = []
-        self._is_led = False
-        self._alone = 0
-        """Calls that are committed by themselves at the moment."""
+        self._pending: list[_PendingCall[A, R]] = []
+        self._has_leader = False
+        self._solo_commits = 0
+        """Number of calls that are being retried alone."""
         self._closed = False
 
-    def do(self, argument: A) -> R:
-        """Return the answer to this call, once it is committed. Raises what the commit raised."""
-        call: _Call[A, R] = _Call(argument)
+    def execute(self, argument: A) -> R:
+        """Return the call's result once it is committed. Raises whatever the commit raised."""
+        call: _PendingCall[A, R] = _PendingCall(argument)
         with self._changed:
             if self._closed:
                 raise Unavailable("The store is closed.")
-            self._waiting.append(call)
-            leads, self._is_led = not self._is_led, True
-        if not leads:
-            call.woken.acquire()
-        if not call.is_over:  # it is this one's turn to commit
-            self._lead()
-        if call.is_alone:
-            return self._by_itself(argument)
+            self._pending.append(call)
+            is_leader, self._has_leader = not self._has_leader, True
+        if not is_leader:
+            call.wakeup.acquire()
+        if not call.is_done:  # this thread now leads a group
+            self._lead_group()
+        if call.retry_alone:
+            return self._commit_alone(argument)
         if call.error is not None:
             raise call.error
         return call.result  # type: ignore[return-value]  # the commit has set it
@@ -296,62 +315,62 @@ class GroupCommit(Generic[A, R]):
     def close(self) -> None:
         with self._changed:
             self._closed = True
-            self._changed.wait_for(lambda: not self._is_led and not self._alone)
+            self._changed.wait_for(lambda: not self._has_leader and not self._solo_commits)
 
-    def _lead(self) -> None:
-        group = self._taken()
+    def _lead_group(self) -> None:
+        group = self._take_group()
         try:
-            self._answer(group)
+            self._commit_group(group)
         finally:
-            self._hand_over(sum(call.is_alone for call in group))
+            self._pass_leadership(sum(call.retry_alone for call in group))
             for call in group:
-                call.is_over = True
-                call.woken.release()
+                call.is_done = True
+                call.wakeup.release()
 
-    def _taken(self) -> list[_Call[A, R]]:
-        """Return the first that wait, at least one."""
+    def _take_group(self) -> list[_PendingCall[A, R]]:
+        """Dequeue the next group, which has at least one call."""
         with self._changed:
-            count, room = 0, self._most
-            while count < len(self._waiting) and (room > 0 or not count):
-                room -= self._size(self._waiting[count].argument)
+            count, remaining = 0, self._max_group_size
+            while count < len(self._pending) and (remaining > 0 or not count):
+                remaining -= self._size(self._pending[count].argument)
                 count += 1
-            group, self._waiting = self._waiting[:count], self._waiting[count:]
+            group, self._pending = self._pending[:count], self._pending[count:]
             return group
 
-    def _answer(self, group: Sequence[_Call[A, R]]) -> None:
+    def _commit_group(self, group: Sequence[_PendingCall[A, R]]) -> None:
         try:
             results = self._commit([call.argument for call in group], alone=False)
-        except Exception as error:  # noqa: BLE001  # whatever it is belongs to the callers
-            is_for_all = isinstance(error, Unavailable) or len(group) == 1
+        except Exception as error:  # noqa: BLE001  # re-raised in the callers' threads
+            affects_all = isinstance(error, Unavailable) or len(group) == 1
             for call in group:
-                call.is_alone = isinstance(error, Contended) or not is_for_all
-                call.error = _own(error)
+                call.retry_alone = isinstance(error, Contended) or not affects_all
+                call.error = _copy_error(error)
             return
         for call, result in zip(group, results, strict=True):
             call.result = result
 
-    def _by_itself(self, argument: A) -> R:
+    def _commit_alone(self, argument: A) -> R:
         try:
             return self._commit([argument], alone=True)[0]
         finally:
             with self._changed:
-                self._alone -= 1
+                self._solo_commits -= 1
                 self._changed.notify_all()
 
-    def _hand_over(self, alone: int) -> None:
+    def _pass_leadership(self, solo_commits: int) -> None:
         with self._changed:
-            self._alone += alone
-            if self._waiting:
-                self._waiting[0].woken.release()
+            self._solo_commits += solo_commits
+            if self._pending:
+                self._pending[0].wakeup.release()
                 return
-            self._is_led = False
+            self._has_leader = False
             self._changed.notify_all()
 
 
-def _own(error: Exception) -> Exception:
-    """Return an error that one thread may raise while others raise theirs."""
+def _copy_error(error: Exception) -> Exception:
+    """Copy an AccordError, so that several threads can each raise their own instance."""
     if not isinstance(error, AccordError):
         return error
-    own = type(error)(error.message, **error.fields)
-    own.__cause__ = error.__cause__
-    return own
+    copy = type(error)(error.message, **error.fields)
+    copy.__cause__ = error.__cause__
+    return copy

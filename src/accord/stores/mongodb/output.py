@@ -1,7 +1,7 @@
-"""Live output, kept in pieces as it came, and what replicas are at.
+"""Replica progress and live output. Output is stored in the chunks in which it arrived.
 
-A piece is named by its place, so what belongs to a task or a replica is a range of names. What replicas are
-at is noted here first, and written a moment later if it still holds.
+A chunk's ID is ``task/replica/stream/offset``, so a task's or replica's output is an ID range. Progress is
+buffered in memory and written shortly afterwards, if it is still current.
 """
 
 from __future__ import annotations
@@ -15,47 +15,47 @@ from pymongo import DeleteMany, UpdateOne
 
 from accord.core.model.ids import TaskId
 from accord.core.model.replica import Phase
-from accord.core.model.serialization import Reader, encode
-from accord.ports.store import Chunk, OutputStore, Running
-from accord.stores.common import PLAIN, Dropped, portions
+from accord.core.model.serialization import Decoder, encode
+from accord.ports.store import Chunk, OutputStore, ReplicaProgress
+from accord.stores.common import STATUS_NEUTRAL_PHASES, ReplicaSelector, chunk_by_size
 from accord.stores.mongodb.database import Database, Document
 
-_read_running = Reader(Running)
+_read_progress = Decoder(ReplicaProgress)
 
-LARGEST = 512 << 10
-"""Bytes of a piece."""
-DROPPED = 500
-"""Replicas whose output one command deletes."""
+MAX_CHUNK_BYTES = 512 << 10
+REPLICAS_PER_DELETE = 500
 
 
-def _below(*names: object) -> Document:
-    beginning = "/".join(map(str, names))
-    return {"$gte": f"{beginning}/", "$lt": f"{beginning}0"}  # 0 comes after /
+def _prefix_range(*parts: object) -> Document:
+    prefix = "/".join(map(str, parts))
+    return {"$gte": f"{prefix}/", "$lt": f"{prefix}0"}  # 0 comes after /
 
 
-def _place(task: TaskId, number: int, stream: str, start: int) -> str:
+def _chunk_id(task: TaskId, number: int, stream: str, start: int) -> str:
     return f"{task}/{number}/{stream}/{start:015d}"
 
 
-class MongoOutput(OutputStore):
-    """Progress and live output in one database. ``flush_soon`` has ``progress`` written a moment later."""
+class MongoOutputStore(OutputStore):
+    """Progress and live output on MongoDB. ``flush_soon`` schedules a flush of ``progress``."""
 
     def __init__(
-        self, database: Database, progress: Progress, flush_soon: Callable[[], None]
+        self, database: Database, progress: ProgressBuffer, flush_soon: Callable[[], None]
     ) -> None:
         self._database = database
-        self._pieces = database["output"]
+        self._chunks = database["output"]
         self._progress = progress
         self._flush_soon = flush_soon
 
-    def put_running(self, running: Sequence[Running]) -> None:
-        """Note what replicas are at; seen here at once, by other judicators a moment later."""
-        if running:
-            self._progress.put(running)
+    def put_progress(self, progress: Sequence[ReplicaProgress]) -> None:
+        """Record replica progress. It is visible here at once, and to other judicators after the next
+        flush.
+        """
+        if progress:
+            self._progress.put(progress)
             self._flush_soon()
 
-    def running(self, task: TaskId) -> dict[int, Running]:
-        return self._progress.of(task)
+    def get_progress(self, task: TaskId) -> dict[int, ReplicaProgress]:
+        return self._progress.get(task)
 
     def drop_output(self, task: TaskId, number: int | None = None) -> None:
         self._progress.drop([(task, number)])
@@ -63,79 +63,83 @@ class MongoOutput(OutputStore):
 
     def append_output(self, chunks: Sequence[Chunk]) -> None:
         if any(self._progress.is_dropped(chunk.task, chunk.number) for chunk in chunks):
-            self._progress.write()  # else it would take the new along with the old
-        kept: dict[tuple[TaskId, int, str], int] = {}
+            self._progress.flush()  # or the pending delete would remove the new output too
+        stream_sizes: dict[tuple[TaskId, int, str], int] = {}
         for chunk in chunks:
             stream = (chunk.task, chunk.number, chunk.stream)
-            if stream not in kept:
-                kept[stream] = self._size(*stream)
-            while chunk.offset <= kept[stream] < chunk.offset + len(chunk.data):
-                kept[stream] = self._append(chunk, kept[stream])
+            if stream not in stream_sizes:
+                stream_sizes[stream] = self._stream_size(*stream)
+            while chunk.offset <= stream_sizes[stream] < chunk.offset + len(chunk.data):
+                stream_sizes[stream] = self._append(chunk, stream_sizes[stream])
 
-    def _append(self, chunk: Chunk, kept: int) -> int:
-        """Keep one more piece; how much of the stream is kept then."""
-        data = chunk.data[kept - chunk.offset :][:LARGEST]
-        name = {"_id": _place(chunk.task, chunk.number, chunk.stream, kept)}
-        piece = {"$setOnInsert": {"stop": kept + len(data), "data": data}}
-        done = self._database.write(lambda: self._pieces.update_one(name, piece, upsert=True))
-        if done.upserted_id is None:  # another appended at the same time
-            return self._size(chunk.task, chunk.number, chunk.stream)
-        return kept + len(data)
+    def _append(self, chunk: Chunk, stored_size: int) -> int:
+        """Store one more chunk and return the stream's new size."""
+        data = chunk.data[stored_size - chunk.offset :][:MAX_CHUNK_BYTES]
+        query = {"_id": _chunk_id(chunk.task, chunk.number, chunk.stream, stored_size)}
+        update = {"$setOnInsert": {"stop": stored_size + len(data), "data": data}}
+        result = self._database.write(lambda: self._chunks.update_one(query, update, upsert=True))
+        if result.upserted_id is None:  # lost a race with another append
+            return self._stream_size(chunk.task, chunk.number, chunk.stream)
+        return stored_size + len(data)
 
-    def _size(self, task: TaskId, number: int, stream: str) -> int:
-        last = self._last(_below(task, number, stream))
+    def _stream_size(self, task: TaskId, number: int, stream: str) -> int:
+        last = self._last_chunk(_prefix_range(task, number, stream))
         return last["stop"] if last else 0
 
-    def _last(self, names: Document) -> Document | None:
-        """Return the last piece in a range of names, without its data."""
+    def _last_chunk(self, id_range: Document) -> Document | None:
+        """Return the last chunk in an ID range, without its data."""
         return self._database.read(
-            lambda: self._pieces.find_one({"_id": names}, {"stop": 1}, sort=[("_id", -1)])
+            lambda: self._chunks.find_one({"_id": id_range}, {"stop": 1}, sort=[("_id", -1)])
         )
 
     def output(self, task: TaskId, number: int, stream: str, offset: int, size: int) -> bytes:
         if self._progress.is_dropped(task, number):
             return b""
-        begin, stop = (_place(task, number, stream, at) for at in (offset, offset + size))
-        first = self._last({"$gte": _place(task, number, stream, 0), "$lte": begin})
+        begin, stop = (
+            _chunk_id(task, number, stream, position) for position in (offset, offset + size)
+        )
+        first = self._last_chunk({"$gte": _chunk_id(task, number, stream, 0), "$lte": begin})
         if first is None or size <= 0:
             return b""
-        wanted = {"_id": {"$gte": first["_id"], "$lt": stop}}
-        pieces = self._database.read(lambda: list(self._pieces.find(wanted).sort("_id")))
+        query = {"_id": {"$gte": first["_id"], "$lt": stop}}
+        chunks = self._database.read(lambda: list(self._chunks.find(query).sort("_id")))
         skipped = offset - int(first["_id"].rpartition("/")[2])
-        return b"".join(piece["data"] for piece in pieces)[skipped : skipped + size]
+        return b"".join(chunk["data"] for chunk in chunks)[skipped : skipped + size]
 
     def output_sizes(self, task: TaskId, number: int) -> dict[str, int]:
         if self._progress.is_dropped(task, number):
             return {}
-        names, found = _below(task, number), {}
-        while last := self._last(names):
+        id_range, sizes = _prefix_range(task, number), {}
+        while last := self._last_chunk(id_range):
             stream = last["_id"].split("/")[2]
-            found[stream] = last["stop"]
-            names = {"$gte": names["$gte"], "$lt": f"{task}/{number}/{stream}/"}
-        return found
+            sizes[stream] = last["stop"]
+            id_range = {"$gte": id_range["$gte"], "$lt": f"{task}/{number}/{stream}/"}
+        return sizes
 
 
-class Progress:
-    """The progress of running replicas."""
+class ProgressBuffer:
+    """Replica progress, with buffered writes and deletes."""
 
     def __init__(self, database: Database) -> None:
         self._database = database
         self._lock = threading.Lock()
-        self._writing = threading.Lock()
-        self._notes: dict[tuple[TaskId, int], Running] = {}
+        self._flush_lock = threading.Lock()
+        self._unflushed: dict[tuple[TaskId, int], ReplicaProgress] = {}
         """Progress that is not written yet."""
-        self._dropped: dict[Dropped, None] = {}
+        self._dropped: dict[ReplicaSelector, None] = {}
         """Replicas whose progress and output are still in the database and are to be deleted."""
 
-    def put(self, running: Sequence[Running]) -> None:
+    def put(self, updates: Sequence[ReplicaProgress]) -> None:
         with self._lock:
-            self._notes.update({(note.task, note.number): note for note in running})
+            self._unflushed.update(
+                {(progress.task, progress.number): progress for progress in updates}
+            )
 
-    def drop(self, dropped: Sequence[Dropped]) -> None:
+    def drop(self, selectors: Sequence[ReplicaSelector]) -> None:
         with self._lock:
-            for task, number in dropped:
-                for place in [p for p in self._notes if p[0] == task and number in (None, p[1])]:
-                    del self._notes[place]
+            for task, number in selectors:
+                for key in [p for p in self._unflushed if p[0] == task and number in (None, p[1])]:
+                    del self._unflushed[key]
                 self._dropped[task, number] = None
 
     def is_dropped(self, task: TaskId, number: int) -> bool:
@@ -145,51 +149,62 @@ class Progress:
     def _is_dropped(self, task: TaskId, number: int) -> bool:
         return (task, number) in self._dropped or (task, None) in self._dropped
 
-    def write(self) -> None:
-        """Write what was noted and dropped since. Raises Unavailable; then nothing is lost yet."""
-        with self._writing:
+    def flush(self) -> None:
+        """Write the buffered progress and deletes. Raises Unavailable, leaving them buffered."""
+        with self._flush_lock:
             with self._lock:
-                notes, dropped = dict(self._notes), list(self._dropped)
-            for some in portions(dropped, lambda _: 1, DROPPED):
-                # MongoDB plans one list of beginnings once, and a list of ranges range by range.
-                names = [f"{task}/" if n is None else f"{task}/{n}/" for task, n in some]
-                gone = DeleteMany({"_id": {"$in": [Regex(f"^{re.escape(n)}") for n in names]}})
-                for name in ("output", "running"):
-                    self._write(name, [gone])
-            if notes:
-                self._write("running", [_written(note) for note in notes.values()])
+                unflushed, dropped = dict(self._unflushed), list(self._dropped)
+            for group in chunk_by_size(dropped, lambda _: 1, REPLICAS_PER_DELETE):
+                # MongoDB plans a list of prefixes once, but a list of ranges one by one.
+                prefixes = [f"{task}/" if n is None else f"{task}/{n}/" for task, n in group]
+                delete = DeleteMany({"_id": {"$in": [Regex(f"^{re.escape(n)}") for n in prefixes]}})
+                for collection in ("output", "running"):
+                    self._write(collection, [delete])
+            if unflushed:
+                self._write(
+                    "running", [_progress_update(progress) for progress in unflushed.values()]
+                )
             with self._lock:
-                for one in dropped:
-                    self._dropped.pop(one, None)
-                for place, note in notes.items():
-                    if self._notes.get(place) is note:
-                        del self._notes[place]
+                for selector in dropped:
+                    self._dropped.pop(selector, None)
+                for key, progress in unflushed.items():
+                    if self._unflushed.get(key) is progress:
+                        del self._unflushed[key]
 
     def _write(self, name: str, changes: Sequence[DeleteMany | UpdateOne]) -> None:
         self._database.write(lambda: self._database[name].bulk_write(changes, ordered=False))
 
-    def of(self, task: TaskId) -> dict[int, Running]:
-        found = self._found({"_id": _below(task)})
-        return {note.number: note for note in found if note.task == task}
+    def get(self, task: TaskId) -> dict[int, ReplicaProgress]:
+        entries = self._find({"_id": _prefix_range(task)})
+        return {progress.number: progress for progress in entries if progress.task == task}
 
-    def unusual(self) -> dict[TaskId, dict[int, Phase]]:
-        """Return the phases of tasks that may show another status than their document alone."""
+    def overriding_phases(self) -> dict[TaskId, dict[int, Phase]]:
+        """Return replica phases of the tasks whose displayed status may differ from the stored one."""
         phases: dict[TaskId, dict[int, Phase]] = {}
-        for note in self._found({"compiling": True}):
-            if note.phase not in PLAIN:
-                phases.setdefault(note.task, {})[note.number] = note.phase
+        for progress in self._find({"compiling": True}):
+            if progress.phase not in STATUS_NEUTRAL_PHASES:
+                phases.setdefault(progress.task, {})[progress.number] = progress.phase
         return phases
 
-    def _found(self, condition: Document) -> Iterator[Running]:
-        """The notes that a condition finds, and all that are not written yet."""
+    def _find(self, condition: Document) -> Iterator[ReplicaProgress]:
+        """Yield stored progress that matches ``condition``, plus all unflushed progress."""
         documents = self._database.read(lambda: list(self._database["running"].find(condition)))
         with self._lock:
-            found = [_read_running(document["document"]) for document in documents]
-            found = [note for note in found if not self._is_dropped(note.task, note.number)]
-            there = {(note.task, note.number): note for note in found} | self._notes
-        yield from there.values()
+            stored = [_read_progress(document["document"]) for document in documents]
+            stored = [
+                progress
+                for progress in stored
+                if not self._is_dropped(progress.task, progress.number)
+            ]
+            merged = {
+                (progress.task, progress.number): progress for progress in stored
+            } | self._unflushed
+        yield from merged.values()
 
 
-def _written(note: Running) -> UpdateOne:
-    fields: Document = {"document": encode(note), "compiling": note.phase not in PLAIN}
-    return UpdateOne({"_id": f"{note.task}/{note.number}/"}, {"$set": fields}, upsert=True)
+def _progress_update(progress: ReplicaProgress) -> UpdateOne:
+    fields: Document = {
+        "document": encode(progress),
+        "compiling": progress.phase not in STATUS_NEUTRAL_PHASES,
+    }
+    return UpdateOne({"_id": f"{progress.task}/{progress.number}/"}, {"$set": fields}, upsert=True)

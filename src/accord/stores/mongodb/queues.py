@@ -1,6 +1,6 @@
-"""Finding the tasks that something is to be done about. Each query walks one index.
+"""Queries for tasks that need action: claimable, due, to be assimilated or held by an executor.
 
-``tests/integration/stores/test_mongodb_plans.py`` asks MongoDB how it runs them all.
+Each query scans one index; ``tests/integration/stores/test_mongodb_plans.py`` checks the query plans.
 """
 
 from __future__ import annotations
@@ -20,225 +20,244 @@ from accord.core.model.ids import BatchId, Digest, ExecutorName, TaskId
 from accord.core.model.task import Task
 from accord.ports.clock import Clock
 from accord.ports.store import QueueStore
-from accord.stores.mongodb.database import LONGEST, WHOLE, Database, Document
-from accord.stores.mongodb.tasks import task_of
+from accord.stores.mongodb.database import (
+    QUERY_TIMEOUT_MILLISECONDS,
+    UNLIMITED_BATCH_SIZE,
+    Database,
+    Document,
+)
+from accord.stores.mongodb.tasks import decode_task
 
 Ids = TypeVar("Ids", bound=Collection[TaskId])
 
-QUEUES = 200
-"""Queues of one query: MongoDB merges no more ranges of an index in order."""
+MAX_QUEUES_PER_QUERY = 200
+"""MongoDB merge-sorts at most this many index ranges."""
 
-_TOO_LARGE = 17217
-"""The code where the different values do not fit into one answer."""
+_DISTINCT_TOO_LARGE_CODE = 17217
+"""The result of ``distinct`` does not fit into one response."""
 
 
-class Find(msgspec.Struct, frozen=True, kw_only=True):
-    """A query by a named index, in its order."""
+class IndexQuery(msgspec.Struct, frozen=True, kw_only=True):
+    """A ``find`` query that is pinned to a named index."""
 
     where: Document
     index: str
     order: tuple[tuple[str, int], ...] = ()
-    first: int = 0
+    offset: int = 0
     limit: int = 0
     fields: tuple[str, ...] = ("document",)
 
     def run(self, database: Database, collection: str = "tasks") -> list[Document]:
-        found = database[collection].find(
+        cursor = database[collection].find(
             self.where,
             dict.fromkeys(self.fields, 1),
             sort=list(self.order) or None,
-            skip=self.first,
+            skip=self.offset,
             limit=self.limit,
-            batch_size=WHOLE,
+            batch_size=UNLIMITED_BATCH_SIZE,
             hint=self.index,
-            max_time_ms=LONGEST,
+            max_time_ms=QUERY_TIMEOUT_MILLISECONDS,
         )
-        return list(found)
+        return list(cursor)
 
     def read_tasks(self, database: Database) -> list[Task]:
-        """Run it, again if a failover breaks it off, and decode the tasks."""
-        return [task_of(document) for document in database.read(lambda: self.run(database))]
+        """Run the query, retrying after a failover, and decode the tasks."""
+        return [decode_task(document) for document in database.read(lambda: self.run(database))]
 
 
-class MongoQueues(QueueStore):
-    """The queues of one database. Whoever loses a claim tells ``_head``."""
+class MongoQueueStore(QueueStore):
+    """Queue queries on MongoDB. Code that loses a claim must report it to ``_claim_offset``."""
 
     def __init__(self, database: Database, clock: Clock) -> None:
         self._database = database
-        self._head = ClaimOffset(clock)
+        self._claim_offset = ClaimOffset(clock)
 
     def queues(self) -> dict[str, TaskId]:
-        return self._database.read(lambda: heads(self._database))
+        return self._database.read(lambda: read_queue_heads(self._database))
 
-    def claimable(
-        self, keys: Collection[str], limit: int, skip: Sequence[TaskId] = ()
+    def claimable_tasks(
+        self, queues: Collection[str], limit: int, skip: Sequence[TaskId] = ()
     ) -> list[Task]:
-        if not keys or limit <= 0:
+        if not queues or limit <= 0:
             return []
-        find = partial(claimable, self._database, keys, limit, skip)
-        found = self._database.read(lambda: self._head.taken(find, limit))
-        return [task_of(document) for document in found.values()]
+        find = partial(read_claimable, self._database, queues, limit, skip)
+        documents = self._database.read(lambda: self._claim_offset.find_candidates(find, limit))
+        return [decode_task(document) for document in documents.values()]
 
-    def queued(self, queue: str, before: TaskId | None = None, most: int | None = None) -> int:
-        return self._database.read(lambda: queued(self._database, queue, before, most))
+    def count_queued(
+        self, queue: str, before: TaskId | None = None, limit: int | None = None
+    ) -> int:
+        return self._database.read(lambda: count_ready(self._database, queue, before, limit))
 
-    def due(self, now: float, limit: int) -> list[Task]:
-        return due(now, limit).read_tasks(self._database)
+    def due_tasks(self, now: float, limit: int) -> list[Task]:
+        return due_query(now, limit).read_tasks(self._database)
 
-    def next_due(self) -> float | None:
-        found = self._database.read(lambda: next_due().run(self._database))
-        return found[0]["due"] if found else None
+    def next_due_time(self) -> float | None:
+        documents = self._database.read(lambda: next_due_query().run(self._database))
+        return documents[0]["due"] if documents else None
 
-    def to_assimilate(self, limit: int, after: TaskId | None = None) -> list[Task]:
-        return to_assimilate(after, limit).read_tasks(self._database)
+    def tasks_to_assimilate(self, limit: int, after: TaskId | None = None) -> list[Task]:
+        return to_assimilate_query(after, limit).read_tasks(self._database)
 
-    def held_by(self, holder: ExecutorName, limit: int = 0) -> list[Task]:
-        return sorted(held(holder, limit).read_tasks(self._database), key=lambda task: task.id)
+    def tasks_held_by(self, holder: ExecutorName, limit: int = 0) -> list[Task]:
+        return sorted(
+            held_query(holder, limit).read_tasks(self._database), key=lambda task: task.id
+        )
 
 
 def get_tasks(database: Database, ids: Collection[TaskId]) -> list[Task]:
     """Return the tasks of those ids that exist."""
-    return Find(where={"_id": {"$in": list(ids)}}, index="_id_").read_tasks(database) if ids else []
+    return (
+        IndexQuery(where={"_id": {"$in": list(ids)}}, index="_id_").read_tasks(database)
+        if ids
+        else []
+    )
 
 
-def due(now: float, limit: int) -> Find:
+def due_query(now: float, limit: int) -> IndexQuery:
     where = {"is_timed": True, "due": {"$lte": now}}
-    return Find(where=where, index="due", order=(("due", 1), ("_id", 1)), limit=limit)
+    return IndexQuery(where=where, index="due", order=(("due", 1), ("_id", 1)), limit=limit)
 
 
-def next_due() -> Find:
-    """Return the one whose time comes first."""
+def next_due_query() -> IndexQuery:
     where = {"is_timed": True}
-    return Find(where=where, index="due", order=(("due", 1),), limit=1, fields=("due",))
+    return IndexQuery(where=where, index="due", order=(("due", 1),), limit=1, fields=("due",))
 
 
-def to_assimilate(after: TaskId | None, limit: int) -> Find:
+def to_assimilate_query(after: TaskId | None, limit: int) -> IndexQuery:
     where = {"assimilate": True, "_id": {"$gt": after or ""}}
-    return Find(where=where, index="assimilate", order=(("_id", 1),), limit=limit)
+    return IndexQuery(where=where, index="assimilate", order=(("_id", 1),), limit=limit)
 
 
-def held(holder: ExecutorName, limit: int = 0) -> Find:
-    return Find(where={"held": holder}, index="held", limit=limit)
+def held_query(holder: ExecutorName, limit: int = 0) -> IndexQuery:
+    return IndexQuery(where={"held": holder}, index="held", limit=limit)
 
 
-def of_batch(batch: BatchId, statuses: Sequence[Status], after: TaskId | None, limit: int) -> Find:
+def batch_tasks_query(
+    batch: BatchId, statuses: Sequence[Status], after: TaskId | None, limit: int
+) -> IndexQuery:
     where = {
         "is_counted": True,
         "batch": batch,
-        "status": {"$in": values_of(statuses)},
+        "status": {"$in": status_values(statuses)},
         "_id": {"$gt": after or ""},
     }
-    return Find(where=where, index="batch_status", order=(("_id", 1),), limit=limit)
+    return IndexQuery(where=where, index="batch_status", order=(("_id", 1),), limit=limit)
 
 
-def values_of(statuses: Sequence[Status]) -> list[str]:
-    """Return each once, or all where none is named: then one index serves both kinds of lists."""
+def status_values(statuses: Sequence[Status]) -> list[str]:
+    """Return the distinct status values, or all if none is given, so that one index serves both cases."""
     return [status.value for status in dict.fromkeys(statuses or Status)]
 
 
-def claimable(
-    database: Database, keys: Collection[str], limit: int, skip: Sequence[TaskId], first: int = 0
+def read_claimable(
+    database: Database, keys: Collection[str], limit: int, skip: Sequence[TaskId], offset: int = 0
 ) -> dict[TaskId, Document]:
-    """Return ready tasks from place ``first`` on: by priority, then age. The cost follows the limit."""
-    different = list(dict.fromkeys(keys))
-    found: list[Document] = []
-    for at in range(0, len(different), QUEUES):
-        among = {"$in": different[at : at + QUEUES]}
-        found += Find(
-            where={"is_ready": True, "ready": among, "_id": {"$nin": list(skip)}},
+    """Return ready tasks from ``offset`` on, by priority and then age. The cost is proportional to
+    ``limit``.
+    """
+    unique_keys = list(dict.fromkeys(keys))
+    documents: list[Document] = []
+    for start in range(0, len(unique_keys), MAX_QUEUES_PER_QUERY):
+        queue_filter = {"$in": unique_keys[start : start + MAX_QUEUES_PER_QUERY]}
+        documents += IndexQuery(
+            where={"is_ready": True, "ready": queue_filter, "_id": {"$nin": list(skip)}},
             index="ready",
             order=(("priority", -1), ("_id", 1)),
-            first=first,
+            offset=offset,
             limit=limit,
             fields=("priority", "document"),
         ).run(database)
-    found.sort(key=lambda document: (-document["priority"], document["_id"]))
-    return {document["_id"]: document for document in found[:limit]}
+    documents.sort(key=lambda document: (-document["priority"], document["_id"]))
+    return {document["_id"]: document for document in documents[:limit]}
 
 
-def heads(database: Database) -> dict[str, TaskId]:
-    """Return the queues in which something can be sent, each with its first task."""
+def read_queue_heads(database: Database) -> dict[str, TaskId]:
+    """Return the first task of each queue that has ready tasks."""
     order = {"is_ready": 1, "ready": 1, "priority": -1, "_id": 1}
-    steps: list[Document] = [
+    pipeline: list[Document] = [
         {"$match": {"is_ready": True}},
         {"$sort": order},
         {"$group": {"_id": "$ready", "first": {"$first": "$_id"}}},
     ]
-    found = database["tasks"].aggregate(steps, hint="ready", maxTimeMS=LONGEST)
-    return {document["_id"]: TaskId(document["first"]) for document in found}
+    groups = database["tasks"].aggregate(
+        pipeline, hint="ready", maxTimeMS=QUERY_TIMEOUT_MILLISECONDS
+    )
+    return {document["_id"]: TaskId(document["first"]) for document in groups}
 
 
-def queued(database: Database, key: str, before: TaskId | None, most: int | None) -> int:
-    """Return the number of ready tasks in a queue, or of those older than ``before``, up to ``most``."""
+def count_ready(database: Database, key: str, before: TaskId | None, max_count: int | None) -> int:
+    """Count a queue's ready tasks (only those older than ``before``, if given), up to ``max_count``."""
     where: Document = {"is_ready": True, "ready": key}
     if before is not None:
         where["_id"] = {"$lt": before}
-    limit: Document = {} if most is None else {"limit": most}
+    limit: Document = {} if max_count is None else {"limit": max_count}
     return int(database["tasks"].count_documents(where, hint="ready", **limit))
 
 
-def digests(database: Database, collection: str, beginning: str = "") -> Iterator[Digest]:
-    """Yield the blobs that documents name. One that is named all the time is found."""
-    named = {"blobs": {"$elemMatch": {"$gte": beginning, "$lt": beginning + "~"}}}
+def referenced_digests(database: Database, collection: str, prefix: str = "") -> Iterator[Digest]:
+    """Yield the digests that documents reference. One that stays referenced throughout is never missed."""
+    query = {"blobs": {"$elemMatch": {"$gte": prefix, "$lt": prefix + "~"}}}
 
-    def ask() -> list[str] | None:
+    def read_distinct() -> list[str] | None:
         try:
-            return list(database[collection].distinct("blobs", named))
+            return list(database[collection].distinct("blobs", query))
         except OperationFailure as error:
-            if error.code == _TOO_LARGE:
+            if error.code == _DISTINCT_TOO_LARGE_CODE:
                 return None
             raise
 
-    found = database.read(ask)
-    if found is None:  # more than fit into one answer: ask for them by one more digit
+    values = database.read(read_distinct)
+    if values is None:  # too many for one response: split by the next hex digit
         for digit in "0123456789abcdef":
-            yield from digests(database, collection, beginning + digit)
+            yield from referenced_digests(database, collection, prefix + digit)
     else:
-        yield from (Digest(digest) for digest in found)
+        yield from (Digest(digest) for digest in values)
 
 
-STEP = 64
-"""Places between two that claim at once."""
-STEPS = 8
-"""Among how many of them is drawn."""
-MOMENT = 1.0
-"""Seconds after which the head is tried again, so that nothing there waits for long."""
+CLAIM_OFFSET_STEP = 64
+"""Queue positions between two possible offsets."""
+CLAIM_OFFSET_CHOICES = 8
+CLAIM_OFFSET_TTL_SECONDS = 1.0
+"""Short, so that tasks at the head of the queue do not starve."""
 
-_chance = SystemIds()
+_random = SystemIds()
 
 
 class ClaimOffset:
-    """The place in the queue at which a judicator begins to claim.
+    """The queue position at which a judicator starts claiming.
 
-    All begin at its head. Where several are at it at once, each would lose most races and do all the work of
-    them. So whoever loses one goes some places further back for a moment, and leaves the head to the winner.
+    Judicators that all claim from the head lose most races and waste the work. One that loses a race moves
+    to a random offset for a moment, leaving the head to the winner.
     """
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
         self._lock = threading.Lock()
-        self._offered: deque[TaskId] = deque(maxlen=STEP * STEPS)
+        self._offered: deque[TaskId] = deque(maxlen=CLAIM_OFFSET_STEP * CLAIM_OFFSET_CHOICES)
         """Tasks that were recently found for a claim."""
-        self._first = 0
-        self._until = 0.0
+        self._offset = 0
+        self._expires_at = 0.0
 
-    def taken(self, find: Callable[[int], Ids], limit: int) -> Ids:
-        """Return what ``find`` finds from the offset on; from the head of the queue if that is not enough."""
+    def find_candidates(self, find: Callable[[int], Ids], limit: int) -> Ids:
+        """Call ``find`` at the current offset, and again at the head if it returns fewer than ``limit``
+        tasks.
+        """
         with self._lock:
-            first = self._first if self._clock.monotonic() < self._until else 0
-        found = find(first)
-        if first and len(found) < limit:
-            found = find(0)
+            offset = self._offset if self._clock.monotonic() < self._expires_at else 0
+        candidates = find(offset)
+        if offset and len(candidates) < limit:
+            candidates = find(0)
         with self._lock:
-            self._offered.extend(found)
-        return found
+            self._offered.extend(candidates)
+        return candidates
 
-    def learn(self, lost: Iterable[TaskId]) -> None:
-        """Somebody else was quicker with these."""
-        missed = frozenset(lost)
-        if not missed:
+    def record_conflicts(self, lost: Iterable[TaskId]) -> None:
+        """Move to a random offset if any of these tasks was recently a claim candidate."""
+        lost_ids = frozenset(lost)
+        if not lost_ids:
             return
         with self._lock:
-            if missed.intersection(self._offered):
-                self._first = int(_chance.jitter() * STEPS) * STEP
-                self._until = self._clock.monotonic() + MOMENT
+            if lost_ids.intersection(self._offered):
+                self._offset = int(_random.jitter() * CLAIM_OFFSET_CHOICES) * CLAIM_OFFSET_STEP
+                self._expires_at = self._clock.monotonic() + CLAIM_OFFSET_TTL_SECONDS

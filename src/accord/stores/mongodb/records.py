@@ -12,21 +12,23 @@ from pymongo.client_session import ClientSession
 
 from accord.core.model.ids import ExecutorName
 from accord.core.scheduling.executor import Credit
-from accord.stores.mongodb.database import Database, Document, write
-from accord.stores.records import KEPT, Key, Records, Row, Table, credit_rows
+from accord.stores.mongodb.database import Database, Document, bulk_write
+from accord.stores.records import KEY_VALUES, Key, RecordStore, Row, Table, credit_rows
 
 T = TypeVar("T")
 
 
-class MongoRecords(Records[ClientSession]):
+class MongoRecordStore(RecordStore[ClientSession]):
     """Each ``Table`` is a collection. A key of one column is the ``_id``; other columns are fields."""
 
     def __init__(self, database: Database) -> None:
-        Records.__init__(self, carry_unknown=True)
+        RecordStore.__init__(self, carry_unknown=True)
         self._database = database
 
-    def touch(self, seen: Mapping[ExecutorName, float]) -> None:
-        changes = [UpdateOne({"_id": n}, {"$max": {"last_report": t}}) for n, t in seen.items()]
+    def touch(self, last_reports: Mapping[ExecutorName, float]) -> None:
+        changes = [
+            UpdateOne({"_id": n}, {"$max": {"last_report": t}}) for n, t in last_reports.items()
+        ]
         if changes:
             executors = self._database["executors"]
             self._database.write(lambda: executors.bulk_write(changes, ordered=False))
@@ -41,7 +43,7 @@ class MongoRecords(Records[ClientSession]):
             for kind, name, amount in credit_rows(earned)
         ]
         if changes:
-            self._transact(lambda tx: write(self._database["credit"], changes, tx))
+            self._transact(lambda tx: bulk_write(self._database["credit"], changes, tx))
 
     def _select(self, table: Table, where: Document, limit: int = 0) -> list[Row]:
         collection, order = self._database[table.name], [(f, 1) for f in (*table.order, "_id")]
@@ -54,10 +56,10 @@ class MongoRecords(Records[ClientSession]):
         return self._select(table, {})
 
     def _scan_values(self, start: str, skip: str, stop: str, limit: int) -> Iterable[Row]:
-        return self._select(KEPT, {"_id": {"$gte": start, "$ne": skip, "$lt": stop}}, limit)
+        return self._select(KEY_VALUES, {"_id": {"$gte": start, "$ne": skip, "$lt": stop}}, limit)
 
     def _find(self, table: Table, column: str, value: str) -> Row | None:
-        where = {_field(table, column): value}
+        where = {_field_name(table, column): value}
         document = self._database.read(lambda: self._database[table.name].find_one(where))
         return to_row(table, document) if document else None
 
@@ -65,7 +67,7 @@ class MongoRecords(Records[ClientSession]):
         return self._database.transact(work)
 
     def _get_rows(self, tx: ClientSession, table: Table, keys: Collection[Key]) -> dict[Key, Row]:
-        by_id = {_id_of(key): key for key in keys}
+        by_id = {_document_id(key): key for key in keys}
         documents = self._database[table.name].find({"_id": {"$in": list(by_id)}}, session=tx)
         return {by_id[document["_id"]]: to_row(table, document) for document in documents}
 
@@ -74,29 +76,33 @@ class MongoRecords(Records[ClientSession]):
     ) -> None:
         changes = []
         for row in rows:
-            fields = {f: value for f, value in zip(_fields(table), row, strict=True) if f != "_id"}
+            fields = {
+                f: value for f, value in zip(_field_names(table), row, strict=True) if f != "_id"
+            }
             change = {"$set" if replace else "$setOnInsert": fields}
-            changes.append(UpdateOne({"_id": _id_of(row[: len(table.key)])}, change, upsert=True))
-        write(self._database[table.name], changes, tx)
+            changes.append(
+                UpdateOne({"_id": _document_id(row[: len(table.key)])}, change, upsert=True)
+            )
+        bulk_write(self._database[table.name], changes, tx)
 
     def _delete_rows(self, tx: ClientSession, table: Table, first_key: str) -> int:
-        where = {_fields(table)[0]: first_key}
+        where = {_field_names(table)[0]: first_key}
         return self._database[table.name].delete_many(where, session=tx).deleted_count
 
 
 def to_row(table: Table, document: Document) -> Row:
     """Return a document as a row. Older records of reliability lack the field ``class``; nobody reads it."""
-    return tuple(map(document.get, _fields(table)))
+    return tuple(map(document.get, _field_names(table)))
 
 
-def _field(table: Table, column: str) -> str:
+def _field_name(table: Table, column: str) -> str:
     return "_id" if table.key == (column,) else column
 
 
 @functools.cache
-def _fields(table: Table) -> tuple[str, ...]:
-    return tuple(_field(table, column) for column in table.columns)
+def _field_names(table: Table) -> tuple[str, ...]:
+    return tuple(_field_name(table, column) for column in table.columns)
 
 
-def _id_of(key: Key) -> str:
+def _document_id(key: Key) -> str:
     return key[0] if len(key) == 1 else msgspec.json.encode(key).decode()

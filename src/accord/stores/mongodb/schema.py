@@ -1,8 +1,8 @@
-"""The collections with their indexes, and the version of it all.
+"""MongoDB collections, indexes and schema versioning.
 
-Judicators of neighbouring versions work on one database. So a step only adds what the version before can
-live with, and may be done twice; anything else raises ``NEEDS``. An index of some documents goes by a flag,
-which is there or absent, and is its first field.
+Judicators of adjacent versions share a database. A migration must therefore be idempotent and only add
+what the previous version tolerates; any other change must raise ``MIN_COMPATIBLE_VERSION``. A partial
+index is selected by a flag field, which is true or absent and comes first in the index.
 """
 
 from __future__ import annotations
@@ -16,36 +16,35 @@ from pymongo.errors import OperationFailure
 from accord.core.model.errors import Corrupt, Unavailable
 from accord.stores.mongodb.database import Database
 
-NEEDS = 1
-"""The oldest version that can work with what this one writes."""
+MIN_COMPATIBLE_VERSION = 1
+"""The oldest schema version whose code can work with what this version writes."""
 
-BUILDING = 3600.0
-"""Seconds for which an index of many documents may be built. Whoever asks for it again waits on."""
+MIGRATION_TIMEOUT_SECONDS = 3600.0
+"""Building an index on a large collection is slow. A retried request waits for the same build."""
 
 SCHEMA = "schema"
-"""The collection that tells the version, and the name of the document that does."""
-RESTORE = "restore"
-"""The document that is there while a backup is restored."""
-_EXISTS = 48
-"""The code where a collection is there already."""
+"""The name of the collection, and the ID of the document, that hold the schema version."""
+RESTORE_MARKER_ID = "restore"
+"""The document that exists while a backup is being restored."""
+_NAMESPACE_EXISTS_CODE = 48
 
 
 def _index(name: str, *fields: str, flag: str = "", **options: Any) -> IndexModel:
-    named = (flag, *fields) if flag else fields
-    keys = [(f.lstrip("-"), DESCENDING if f.startswith("-") else ASCENDING) for f in named]
+    key_fields = (flag, *fields) if flag else fields
+    keys = [(f.lstrip("-"), DESCENDING if f.startswith("-") else ASCENDING) for f in key_fields]
     if flag:
         options["partialFilterExpression"] = {flag: True}
     return IndexModel(keys, name=name, **options)
 
 
-TASKS = (
+TASK_INDEXES = (
     _index("key", "key", unique=True, sparse=True),
     _index("ready", "ready", "-priority", "_id", flag="is_ready"),
     _index("due", "due", "_id", flag="is_timed"),
     _index("assimilate", "_id", flag="assimilate"),
     _index("held", "held", sparse=True),
     _index("blobs", "blobs", sparse=True),
-    # Lists. They carry what a filter may look at.
+    # Indexes for task lists. They include the fields that filters test.
     _index("status", "status", "_id", "add_time", "name"),
     _index("user_status", "user", "status", "_id", "add_time", "name"),
     _index("labels", "labels", "_id", "add_time", "name"),
@@ -58,73 +57,79 @@ TASKS = (
         flag="is_submission",
     ),
 )
-BATCHES = (
+BATCH_INDEXES = (
     _index("key", "key", unique=True, sparse=True),
     _index("user", "user", "_id"),
     _index("live", "live", "_id"),
     _index("silent", "silent", sparse=True),
     _index("blobs", "blobs", sparse=True),
 )
-COUNTERS = (
+COUNTER_INDEXES = (
     _index("of", "of"),
     _index("due", "_id", flag="is_due"),
     _index("marked", "_id", flag="is_marked"),
 )
-RUNNING = (_index("compiling", "_id", flag="compiling"),)
-TOKENS = (_index("hash", "hash", "created", "_id"), _index("created", "created", "_id"))
+PROGRESS_INDEXES = (_index("compiling", "_id", flag="compiling"),)
+TOKEN_INDEXES = (_index("hash", "hash", "created", "_id"), _index("created", "created", "_id"))
 
 COLLECTIONS: Mapping[str, tuple[IndexModel, ...]] = {
-    "tasks": TASKS,
-    "batches": BATCHES,
-    "counters": COUNTERS,
+    "tasks": TASK_INDEXES,
+    "batches": BATCH_INDEXES,
+    "counters": COUNTER_INDEXES,
     "notices": (),
     "executors": (),
     "reliability": (_index("executor", "executor"),),
     "credit": (),
-    "running": RUNNING,
+    "running": PROGRESS_INDEXES,
     "output": (),
     "users": (),
-    "tokens": TOKENS,
+    "tokens": TOKEN_INDEXES,
     "kept": (),
     "time": (),
 }
 
 
-def _create(database: Database) -> None:
+def _create_collections(database: Database) -> None:
     for name, indexes in COLLECTIONS.items():
         try:
-            database.all.create_collection(name, check_exists=False)
+            database.raw.create_collection(name, check_exists=False)
         except OperationFailure as error:
-            if error.code != _EXISTS:  # another judicator was here
+            if error.code != _NAMESPACE_EXISTS_CODE:  # another judicator may have created it
                 raise
         if indexes:
             database[name].create_indexes(list(indexes))
 
 
-Steps = Mapping[int, Callable[[Database], None]]
+Migrations = Mapping[int, Callable[[Database], None]]
 
 
-STEPS: Steps = {1: _create, 2: _create}
-"""The function that makes each version of the schema from the one before: here, what is not there yet."""
+MIGRATIONS: Migrations = {1: _create_collections, 2: _create_collections}
+"""For each schema version, the function that migrates to it from the previous one."""
 
 
-def prepare(database: Database, steps: Steps = STEPS, *, restores: bool = False) -> None:
-    """Bring the schema up to date. Raises Corrupt where a newer Accord wrote it, Unavailable."""
-    if not restores and is_restored(database):
+def migrate_schema(
+    database: Database, steps: Migrations = MIGRATIONS, *, restoring: bool = False
+) -> None:
+    """Apply pending migrations.
+
+    Raises Corrupt if an incompatible newer Accord wrote the schema, and Unavailable during a restore
+    unless the caller is ``restoring``.
+    """
+    if not restoring and is_restore_in_progress(database):
         raise Unavailable(
-            "A backup is being restored, or that was broken off. Wait for the end of 'accord restore', "
-            "or run it again."
+            "A backup is being restored, or a restore was interrupted. Wait for 'accord restore' to "
+            "finish, or run it again."
         )
-    found = database.read(lambda: database[SCHEMA].find_one({"_id": SCHEMA})) or {}
-    there, newest = found.get("version", 0), max(steps)
-    if found.get("needs", 0) > newest:
+    schema = database.read(lambda: database[SCHEMA].find_one({"_id": SCHEMA})) or {}
+    current, latest = schema.get("version", 0), max(steps)
+    if schema.get("needs", 0) > latest:
         raise Corrupt(
-            f"The database's schema is version {there}, but this Accord knows versions up to "
-            f"{newest}: a newer Accord wrote it. Upgrade this one."
+            f"The database's schema is version {current}, but this Accord knows versions up to "
+            f"{latest}: a newer Accord wrote it. Upgrade this one."
         )
-    for version in sorted(v for v in steps if v > there):
-        database.write(lambda version=version: steps[version](database), BUILDING)  # type: ignore[misc]  # bound at once
-        change = {"$max": {"version": version, "needs": NEEDS}}
+    for version in sorted(v for v in steps if v > current):
+        database.write(lambda version=version: steps[version](database), MIGRATION_TIMEOUT_SECONDS)  # type: ignore[misc]  # binds the loop variable
+        change = {"$max": {"version": version, "needs": MIN_COMPATIBLE_VERSION}}
         database.write(
             lambda change=change: database[SCHEMA].update_one(  # type: ignore[misc]  # as above
                 {"_id": SCHEMA}, change, upsert=True
@@ -132,6 +137,6 @@ def prepare(database: Database, steps: Steps = STEPS, *, restores: bool = False)
         )
 
 
-def is_restored(database: Database) -> bool:
-    """Return whether a backup is being restored, so that no judicator may work on what is there."""
-    return database.read(lambda: database[SCHEMA].find_one({"_id": RESTORE})) is not None
+def is_restore_in_progress(database: Database) -> bool:
+    """Return whether the restore marker is set, in which case no judicator may use the database."""
+    return database.read(lambda: database[SCHEMA].find_one({"_id": RESTORE_MARKER_ID})) is not None

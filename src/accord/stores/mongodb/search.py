@@ -1,7 +1,7 @@
-"""Lists of tasks: filters to queries, keyset pages, totals up to the ceiling.
+"""Task search on MongoDB: filters, keyset pagination and capped totals.
 
-Each walk names its index. Tasks whose phase says another status than their document (``Shown``) are left
-out of the walks by status and found by their ids.
+Each scan names its index. Tasks in ``StatusOverrides`` are excluded from the scans by status and fetched
+by ID.
 """
 
 from __future__ import annotations
@@ -11,53 +11,59 @@ from collections.abc import Iterator, Sequence
 
 import msgspec
 
-from accord.core.lifecycle.status import TOTAL_CEILING, Group, Page, Query, Status
+from accord.core.lifecycle.status import (
+    MAX_EXACT_TOTAL,
+    DeadLetterGroup,
+    Status,
+    TaskPage,
+    TaskQuery,
+)
 from accord.core.model.ids import ProblemName, UserName
-from accord.ports.store import Attempt, ScoresQuery, SearchStore
+from accord.ports.store import ProblemAttempt, ScoresQuery, SearchStore
 from accord.stores.mongodb import commits
-from accord.stores.mongodb.database import LONGEST, Database, Document
-from accord.stores.mongodb.output import Progress
-from accord.stores.mongodb.queues import Find, get_tasks, values_of
-from accord.stores.mongodb.tasks import label
-from accord.stores.paging import Shown, build_page, read_summary, shown_of
+from accord.stores.mongodb.database import QUERY_TIMEOUT_MILLISECONDS, Database, Document
+from accord.stores.mongodb.output import ProgressBuffer
+from accord.stores.mongodb.queues import IndexQuery, get_tasks, status_values
+from accord.stores.mongodb.tasks import encode_label
+from accord.stores.paging import StatusOverrides, build_page, read_summary, status_overrides
 
-_BY_ID = ("labels", "problem")
-_BEGINS_AN_ID = re.compile(r"[0-7][0-9A-HJKMNP-TV-Z]{0,25}")
+_INDEXES_ORDERED_BY_ID = ("labels", "problem")
+_ID_PREFIX_PATTERN = re.compile(r"[0-7][0-9A-HJKMNP-TV-Z]{0,25}")
 
 
-class IndexWalk(msgspec.Struct, frozen=True, kw_only=True):
-    """Documents by an index, in the order of their ids."""
+class IndexScan(msgspec.Struct, frozen=True, kw_only=True):
+    """A filtered scan of one index."""
 
     index: str
     where: tuple[Document, ...] = ()
 
-    def narrowed(self, *conditions: Document) -> IndexWalk:
-        return IndexWalk(index=self.index, where=(*self.where, *conditions))
+    def filter(self, *conditions: Document) -> IndexScan:
+        return IndexScan(index=self.index, where=(*self.where, *conditions))
 
 
-class MongoSearch(SearchStore):
-    """Lists and totals from one database."""
+class MongoSearchStore(SearchStore):
+    """Task lists and counts from MongoDB."""
 
-    def __init__(self, database: Database, progress: Progress) -> None:
+    def __init__(self, database: Database, progress: ProgressBuffer) -> None:
         self._database = database
         self._progress = progress
 
-    def search(self, query: Query) -> Page:
-        phases = self._progress.unusual()
-        shown = shown_of(get_tasks(self._database, phases), phases)
-        return self._database.read(lambda: page(self._database, query, shown))
+    def search(self, query: TaskQuery) -> TaskPage:
+        phases = self._progress.overriding_phases()
+        overrides = status_overrides(get_tasks(self._database, phases), phases)
+        return self._database.read(lambda: read_page(self._database, query, overrides))
 
-    def attempts(self, query: ScoresQuery) -> list[Attempt]:
-        wanted: Document = {"is_submission": True, "problem": {"$in": list(query.problems)}}
+    def attempts(self, query: ScoresQuery) -> list[ProblemAttempt]:
+        condition: Document = {"is_submission": True, "problem": {"$in": list(query.problems)}}
         if query.user is not None:
-            wanted["user"] = query.user
+            condition["user"] = query.user
         fields = ("_id", "problem", "user", "problem_version", "status", "points", "retry_of")
-        find = Find(where=wanted, index="problem", fields=fields)
+        find = IndexQuery(where=condition, index="problem", fields=fields)
         documents = self._database.read(lambda: find.run(self._database))
-        return [Attempt._make(map(document.get, fields)) for document in documents]
+        return [ProblemAttempt._make(map(document.get, fields)) for document in documents]
 
-    def attempt_marks(self, problems: Sequence[ProblemName]) -> dict[ProblemName, object]:
-        marks = {
+    def attempt_fingerprints(self, problems: Sequence[ProblemName]) -> dict[ProblemName, object]:
+        fingerprint = {
             "_id": "$problem",
             "number": {"$sum": 1},
             "last": {"$max": "$_id"},
@@ -65,11 +71,11 @@ class MongoSearch(SearchStore):
             "points": {"$sum": "$points"},
             "failed": {"$sum": {"$cond": [{"$in": ["$status", ["failed", "cancelled"]]}, 1, 0]}},
         }
-        wanted = {"is_submission": True, "problem": {"$in": list(problems)}}
-        groups = self._aggregate("problem", {"$match": wanted}, {"$group": marks})
+        condition = {"is_submission": True, "problem": {"$in": list(problems)}}
+        groups = self._aggregate("problem", {"$match": condition}, {"$group": fingerprint})
         return {group.pop("_id"): tuple(group.values()) for group in groups}
 
-    def dead(self, user: UserName | None, limit: int) -> list[Group]:
+    def dead_letters(self, user: UserName | None, limit: int) -> list[DeadLetterGroup]:
         groups = self._aggregate(
             "dead",
             {"$match": {"is_dead": True} | ({} if user is None else {"user": user})},
@@ -78,11 +84,13 @@ class MongoSearch(SearchStore):
             {"$limit": limit},
         )
         ids = [group["latest"] for group in groups]
-        find = Find(where={"_id": {"$in": ids}}, index="_id_", fields=("summary",))
+        find = IndexQuery(where={"_id": {"$in": ids}}, index="_id_", fields=("summary",))
         documents = self._database.read(lambda: find.run(self._database))
         latest = {document["_id"]: read_summary(document["summary"]) for document in documents}
         return [
-            Group(name=group["_id"], number=group["number"], latest=latest[group["latest"]])
+            DeadLetterGroup(
+                name=group["_id"], number=group["number"], latest=latest[group["latest"]]
+            )
             for group in groups
             if group["latest"] in latest  # it may just have been purged
         ]
@@ -90,83 +98,101 @@ class MongoSearch(SearchStore):
     def _aggregate(self, index: str, *stages: Document) -> list[Document]:
         tasks = self._database["tasks"]
         return self._database.read(
-            lambda: list(tasks.aggregate([*stages], hint=index, maxTimeMS=LONGEST))
+            lambda: list(
+                tasks.aggregate([*stages], hint=index, maxTimeMS=QUERY_TIMEOUT_MILLISECONDS)
+            )
         )
 
     def counts(self, user: UserName | None = None) -> dict[Status, int]:
-        return self._database.read(lambda: commits.counts(self._database, user))
+        return self._database.read(lambda: commits.read_status_counts(self._database, user))
 
 
-def page(database: Database, query: Query, shown: Shown) -> Page:
-    walks = slowest(query) if query.slowest_first else walks_of(query, shown)
-    documents = (d for walk in walks for d in page_of(walk, query).run(database))
+def read_page(database: Database, query: TaskQuery, overrides: StatusOverrides) -> TaskPage:
+    scans = _wall_time_scans(query) if query.slowest_first else plan_scans(query, overrides)
+    documents = (d for scan in scans for d in page_query(scan, query).run(database))
     return build_page(
         query,
-        shown,
+        overrides,
         ((d.get("wall", 0.0), d["_id"], d["summary"]) for d in documents),
-        read_counters=lambda: commits.counts(database, query.user, query.batch),
-        count_rows=lambda: sum(total_of(database, walk) for walk in walks),
+        read_counters=lambda: commits.read_status_counts(database, query.user, query.batch),
+        count_rows=lambda: sum(count_matches(database, scan) for scan in scans),
     )
 
 
-def page_of(walk: IndexWalk, query: Query) -> Find:
-    """Return the query for what a page takes of one walk, and one more."""
-    way = 1 if query.oldest_first else -1
+def page_query(scan: IndexScan, query: TaskQuery) -> IndexQuery:
+    """Return the query for one scan's share of a page, plus one extra document."""
+    direction = 1 if query.oldest_first else -1
     if query.cursor is not None:
-        walk = walk.narrowed({"_id": {"$gt" if query.oldest_first else "$lt": query.cursor}})
-    by_wall = walk.index == "slow"
-    order = (("wall", way), ("_id", way)) if by_wall else (("_id", way),)
+        scan = scan.filter({"_id": {"$gt" if query.oldest_first else "$lt": query.cursor}})
+    by_wall = scan.index == "slow"
+    order = (("wall", direction), ("_id", direction)) if by_wall else (("_id", direction),)
     fields = ("summary", "wall") if by_wall else ("summary",)
-    return Find(
-        where=_all(walk), index=walk.index, order=order, limit=query.limit + 1, fields=fields
+    return IndexQuery(
+        where=_combined_filter(scan),
+        index=scan.index,
+        order=order,
+        limit=query.limit + 1,
+        fields=fields,
     )
 
 
-def total_of(database: Database, walk: IndexWalk) -> int:
-    """Return the number of documents that a walk meets, counted no further than one beyond the ceiling."""
+def count_matches(database: Database, scan: IndexScan) -> int:
+    """Count a scan's documents, stopping one past the cap."""
     return database["tasks"].count_documents(
-        _all(walk), hint=walk.index, limit=TOTAL_CEILING + 1, maxTimeMS=LONGEST
+        _combined_filter(scan),
+        hint=scan.index,
+        limit=MAX_EXACT_TOTAL + 1,
+        maxTimeMS=QUERY_TIMEOUT_MILLISECONDS,
     )
 
 
-def _all(walk: IndexWalk) -> Document:
-    return {"$and": list(walk.where)} if walk.where else {}
+def _combined_filter(scan: IndexScan) -> Document:
+    return {"$and": list(scan.where)} if scan.where else {}
 
 
-def walks_of(query: Query, shown: Shown) -> list[IndexWalk]:
-    """Return the walks that together find each task once."""
+def plan_scans(query: TaskQuery, overrides: StatusOverrides) -> list[IndexScan]:
+    """Return scans that together find each matching task exactly once."""
     if query.dead is not None:
-        walk = IndexWalk(
-            index="dead", where=({"is_dead": True}, {"dead": query.dead}, *_owned(query))
+        scan = IndexScan(
+            index="dead", where=({"is_dead": True}, {"dead": query.dead}, *_scope_conditions(query))
         )
-        wanted = {"$in": [status.value for status in query.status]}
-        walks = [walk.narrowed({"status": wanted}) if query.status else walk]
+        status_filter = {"$in": [status.value for status in query.status]}
+        scans = [scan.filter({"status": status_filter}) if query.status else scan]
     else:
-        walk = _by_status(query)
-        if query.status or walk.index not in _BY_ID:  # the others have the status before the id
-            walk = walk.narrowed({"status": {"$in": values_of(query.status)}})
-        walks = [walk]
-        if shown and query.status:
-            walks = [walks[0].narrowed({"_id": {"$nin": list(shown)}})]
-            others = [id_ for id_, summary in shown.items() if summary.status in query.status]
-            walks.append(IndexWalk(index="_id_", where=({"_id": {"$in": others}}, *_owned(query))))
-    return [one for walk in walks for one in _filtered(walk, query)]
+        scan = _base_scan(query)
+        if (
+            query.status or scan.index not in _INDEXES_ORDERED_BY_ID
+        ):  # the others have the status before the id
+            scan = scan.filter({"status": {"$in": status_values(query.status)}})
+        scans = [scan]
+        if overrides and query.status:
+            scans = [scans[0].filter({"_id": {"$nin": list(overrides)}})]
+            overridden_ids = [
+                task_id for task_id, summary in overrides.items() if summary.status in query.status
+            ]
+            scans.append(
+                IndexScan(
+                    index="_id_",
+                    where=({"_id": {"$in": overridden_ids}}, *_scope_conditions(query)),
+                )
+            )
+    return [filtered for scan in scans for filtered in _apply_filters(scan, query)]
 
 
-def slowest(query: Query) -> list[IndexWalk]:
-    """By the seconds that tasks of a batch ran; only of those that are done."""
-    walk = IndexWalk(index="slow", where=({"has_run": True}, {"batch": query.batch}))
+def _wall_time_scans(query: TaskQuery) -> list[IndexScan]:
+    """Return scans of a batch's finished tasks, ordered by wall time."""
+    scan = IndexScan(index="slow", where=({"has_run": True}, {"batch": query.batch}))
     if query.user is not None:
-        walk = walk.narrowed({"user": query.user})
+        scan = scan.filter({"user": query.user})
     if query.problem is not None:
-        walk = walk.narrowed({"problem": query.problem})
+        scan = scan.filter({"problem": query.problem})
     if query.status:
-        walk = walk.narrowed({"status": {"$in": [status.value for status in query.status]}})
-    return list(_filtered(walk, query))
+        scan = scan.filter({"status": {"$in": [status.value for status in query.status]}})
+    return list(_apply_filters(scan, query))
 
 
-def _owned(query: Query) -> Iterator[Document]:
-    """By whom, and of what."""
+def _scope_conditions(query: TaskQuery) -> Iterator[Document]:
+    """Yield the conditions for the query's problem, batch and user."""
     if query.problem is not None:
         yield {"is_submission": True}
         yield {"problem": query.problem}
@@ -177,7 +203,7 @@ def _owned(query: Query) -> Iterator[Document]:
         yield {"user": query.user}
 
 
-def _by_status(query: Query) -> IndexWalk:
+def _base_scan(query: TaskQuery) -> IndexScan:
     if query.problem is not None:
         index = "problem"
     elif query.batch is not None:
@@ -186,30 +212,30 @@ def _by_status(query: Query) -> IndexWalk:
         index = "labels"
     else:
         index = "status" if query.user is None else "user_status"
-    return IndexWalk(index=index, where=tuple(_owned(query)))
+    return IndexScan(index=index, where=tuple(_scope_conditions(query)))
 
 
-def _filtered(walk: IndexWalk, query: Query) -> Iterator[IndexWalk]:
-    walk = walk.narrowed(*({"labels": label(*item)} for item in query.labels.items()))
+def _apply_filters(scan: IndexScan, query: TaskQuery) -> Iterator[IndexScan]:
+    scan = scan.filter(*({"labels": encode_label(*item)} for item in query.labels.items()))
     if query.since is not None:
-        walk = walk.narrowed({"add_time": {"$gte": query.since}})
+        scan = scan.filter({"add_time": {"$gte": query.since}})
     if query.until is not None:
-        walk = walk.narrowed({"add_time": {"$lt": query.until}})
+        scan = scan.filter({"add_time": {"$lt": query.until}})
     if not query.text:
-        yield walk
+        yield scan
         return
-    for condition in speaking_of(query.text):
-        yield walk.narrowed(condition)
+    for condition in text_conditions(query.text):
+        yield scan.filter(condition)
 
 
-def speaking_of(text: str) -> Iterator[Document]:
-    """Yield conditions: a document meets one if its name has the text, or its id begins with it."""
-    # No character of it is a pattern; a zero byte would end the pattern.
-    part = re.escape(text.casefold()).replace("\0", r"\x00")
-    yield {"name": {"$regex": part}}
-    beginning = text.upper()
-    if _BEGINS_AN_ID.fullmatch(beginning):
+def text_conditions(text: str) -> Iterator[Document]:
+    """Yield disjoint conditions for a text search: the name contains the text, or the ID starts with it."""
+    # Match the text literally. A raw NUL byte would terminate the pattern.
+    pattern = re.escape(text.casefold()).replace("\0", r"\x00")
+    yield {"name": {"$regex": pattern}}
+    id_prefix = text.upper()
+    if _ID_PREFIX_PATTERN.fullmatch(id_prefix):
         yield {
-            "_id": {"$gte": beginning, "$lt": beginning + "~"},
-            "name": {"$not": {"$regex": part}},
+            "_id": {"$gte": id_prefix, "$lt": id_prefix + "~"},
+            "name": {"$not": {"$regex": pattern}},
         }

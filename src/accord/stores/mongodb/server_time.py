@@ -1,7 +1,7 @@
-"""The servers' time: what all judicators go by, whatever their own clocks say.
+"""Cluster time, which all judicators use regardless of their own clocks.
 
-It is that of MongoDB's primary. Where another member becomes the primary, the time goes on from where it
-was: the difference is written down beside the last time that was agreed on.
+It follows the clock of MongoDB's primary. After a failover it continues from where it was: the new
+primary's offset is stored with the last agreed time.
 """
 
 from __future__ import annotations
@@ -12,21 +12,20 @@ from datetime import UTC
 from typing import NamedTuple, Protocol
 
 from accord.ports.clock import Clock
-from accord.stores.common import StoreTime
+from accord.stores.common import StoreClock
 from accord.stores.mongodb.database import Database
 
-PROMPT = 0.5
-"""Seconds; an answer that took longer says too little of the time at which it came."""
-OFTEN = 10.0
-"""Seconds for which one answer is gone by."""
-APART = 1.0
-"""Seconds by which clocks may differ that are set by the network."""
-RECENT = 60.0
-"""Seconds; what was agreed on so long ago was so by judicators that probably still run."""
+MAX_ROUND_TRIP_SECONDS = 0.5
+"""A slower clock reading is too imprecise to use."""
+SYNC_INTERVAL_SECONDS = 10.0
+MAX_CLOCK_SKEW_SECONDS = 1.0
+"""Tolerated difference between network-synchronized clocks."""
+RECENT_AGREEMENT_SECONDS = 60.0
+"""An agreement this recent was probably made by judicators that are still running."""
 
 
 class ClockReading(NamedTuple):
-    """A server's answer to the question for its time."""
+    """A reading of a server's clock."""
 
     server: str
     """The server's name."""
@@ -39,153 +38,174 @@ class AgreedTime(NamedTuple):
 
     server: str
     ahead: float
-    """Seconds by which that server's clock is ahead of the time."""
+    """Seconds by which that server's clock is ahead of cluster time."""
     at: float
-    """The time when this was last seen to."""
+    """Cluster time at the last synchronization."""
 
 
-class ServerClock(Protocol):
-    """The source of the time. Each call may raise Unavailable."""
+class TimeSource(Protocol):
+    """A server clock and storage for the agreed time. Every method may raise Unavailable."""
 
-    def agreed(self) -> AgreedTime | None:
-        """Return the last agreement; None: there was none."""
+    def load_agreement(self) -> AgreedTime | None:
+        """Return the last agreement, or None if there is none."""
 
-    def ask(self) -> ClockReading:
+    def read_clock(self) -> ClockReading:
         """Read the primary's clock."""
 
-    def agree(self, former: AgreedTime | None, new: AgreedTime) -> bool:
-        """Write it down, unless others did since ``former``; whether that is so."""
+    def swap_agreement(self, expected: AgreedTime | None, new: AgreedTime) -> bool:
+        """Store ``new`` if the current agreement is ``expected``, and return whether it was stored."""
 
 
-def agree(
-    last: AgreedTime | None, told: ClockReading, expected: float, *, sure: bool
+def reconcile_time(
+    last: AgreedTime | None, reading: ClockReading, expected: float, *, reliable: bool
 ) -> AgreedTime:
-    """Return the time to use from now on. ``expected`` is the time as this judicator has counted it; where
-    it is not ``sure``, since it starts or its machine slept, it is what the machine's own clock says.
+    """Return the agreement to use from now on.
+
+    ``expected`` is this judicator's estimate of cluster time. If it is not ``reliable`` (at startup, or
+    after the machine was suspended), it is just the local wall clock.
 
     >>> last = AgreedTime("a", 0.0, 100.0)
-    >>> agree(last, ClockReading("b", 3705.0), 105.0, sure=True)
+    >>> reconcile_time(last, ClockReading("b", 3705.0), 105.0, reliable=True)
     AgreedTime(server='b', ahead=3600.0, at=105.0)
-    >>> agree(last, ClockReading("a", 3705.0), 105.0, sure=True)
+    >>> reconcile_time(last, ClockReading("a", 3705.0), 105.0, reliable=True)
     AgreedTime(server='a', ahead=0.0, at=3705.0)
     """
     if last is None:
-        return AgreedTime(told.server, 0.0, told.at)
-    same = told.server == last.server
-    ahead = last.ahead if same else 0.0
-    now = told.at - ahead
-    least = max(last.at, expected) if sure else last.at
-    if now < least - APART:
-        now = least
-    elif not same and (sure or last.at - APART <= expected <= last.at + RECENT):
-        # a machine's own clock may be wrong by seconds; it only tells that a server's is by far
-        likely = max(least, expected)
-        now = likely if now > likely + (APART if sure else RECENT) else now
-    if now != told.at - ahead:
-        ahead = told.at - now
-    return AgreedTime(told.server, ahead, now)
+        return AgreedTime(reading.server, 0.0, reading.at)
+    same_server = reading.server == last.server
+    ahead = last.ahead if same_server else 0.0
+    now = reading.at - ahead
+    lower_bound = max(last.at, expected) if reliable else last.at
+    if now < lower_bound - MAX_CLOCK_SKEW_SECONDS:
+        now = lower_bound
+    elif not same_server and (
+        reliable
+        or last.at - MAX_CLOCK_SKEW_SECONDS <= expected <= last.at + RECENT_AGREEMENT_SECONDS
+    ):
+        # The local clock may be off by seconds, so it can only reveal a large error in the server's.
+        likely = max(lower_bound, expected)
+        now = (
+            likely
+            if now > likely + (MAX_CLOCK_SKEW_SECONDS if reliable else RECENT_AGREEMENT_SECONDS)
+            else now
+        )
+    if now != reading.at - ahead:
+        ahead = reading.at - now
+    return AgreedTime(reading.server, ahead, now)
 
 
-class ServerTime:
-    """The time of the servers: what was last agreed on, and what has passed since by this machine's
-    monotonic clock. It never runs backwards.
-    """
+class ClusterClock:
+    """The last agreed time plus the local monotonic time since then. Never runs backwards."""
 
-    def __init__(self, clock: Clock, servers: ServerClock) -> None:
+    def __init__(self, clock: Clock, source: TimeSource) -> None:
         self._clock = clock
-        self._servers = servers
-        self._asking = threading.Lock()
-        self._offset = self._own = clock.now() - clock.monotonic()
+        self._source = source
+        self._sync_lock = threading.Lock()
+        self._offset = self._wall_offset = clock.now() - clock.monotonic()
         """Of the time and of this machine's clock, to its monotonic one."""
-        self._compared = 0.0
-        while not self._compare(sure=False, limit=None):
-            pass  # another judicator was quicker
-        self._time = StoreTime(clock, lambda: self._clock.monotonic() + self._offset)
+        self._synced_at = 0.0
+        while not self._sync(reliable=False, max_round_trip=None):
+            pass  # lost a race with another judicator
+        self._time = StoreClock(clock, lambda: self._clock.monotonic() + self._offset)
 
     def now(self) -> float:
         return self._time.now()
 
-    def compare(self) -> bool:
-        """Ask the server again if that was long ago. Return whether it was asked. Raises Unavailable."""
-        if self._clock.monotonic() - self._compared < OFTEN:
+    def sync_if_due(self) -> bool:
+        """Synchronize if the interval has passed, and return whether that was attempted. Raises
+        Unavailable.
+        """
+        if self._clock.monotonic() - self._synced_at < SYNC_INTERVAL_SECONDS:
             return False
-        if not self._asking.acquire(blocking=False):  # another thread is at it
+        if not self._sync_lock.acquire(blocking=False):  # another thread is synchronizing
             return False
         try:
-            own = self._clock.now() - self._clock.monotonic()
-            self._compare(sure=abs(own - self._own) <= APART, limit=PROMPT)
+            wall_offset = self._clock.now() - self._clock.monotonic()
+            self._sync(
+                reliable=abs(wall_offset - self._wall_offset) <= MAX_CLOCK_SKEW_SECONDS,
+                max_round_trip=MAX_ROUND_TRIP_SECONDS,
+            )
         finally:
-            self._asking.release()
+            self._sync_lock.release()
         return True
 
-    def _compare(self, *, sure: bool, limit: float | None) -> bool:
-        """Return whether something was agreed on."""
-        last = (
-            self._servers.agreed()
-        )  # before the question, so that it is never later than the answer
+    def _sync(self, *, reliable: bool, max_round_trip: float | None) -> bool:
+        """Return whether an agreement was reached."""
+        last = self._source.load_agreement()  # loaded first, so it is never later than the reading
         before = self._clock.monotonic()
-        told = self._servers.ask()
+        reading = self._source.read_clock()
         after = self._clock.monotonic()
-        if limit is not None and after - before > limit:
+        if max_round_trip is not None and after - before > max_round_trip:
             return False
-        own = self._clock.now() - after
-        # As if it had been told just now: this judicator is late by what the answer took, never early,
-        # and so draws nobody forward who is right.
-        new = agree(last, told, after + (self._offset if sure else own), sure=sure)
-        is_known = last is not None and new[:2] == last[:2] and new.at - last.at < OFTEN
-        if not is_known and not self._servers.agree(last, new):
+        wall_offset = self._clock.now() - after
+        # Treat the reading as current: this judicator then lags by the latency but is never ahead,
+        # so it cannot pull correct clocks forward.
+        new = reconcile_time(
+            last, reading, after + (self._offset if reliable else wall_offset), reliable=reliable
+        )
+        is_unchanged = (
+            last is not None and new[:2] == last[:2] and new.at - last.at < SYNC_INTERVAL_SECONDS
+        )
+        if not is_unchanged and not self._source.swap_agreement(last, new):
             return False
-        self._offset, self._own, self._compared = new.at - after, own, after
+        self._offset, self._wall_offset, self._synced_at = new.at - after, wall_offset, after
         return True
 
 
-class GivenClock(ServerClock):
-    """A clock that is gone by as it is."""
+class CallableTimeSource(TimeSource):
+    """A time source that uses a function's value as it is and stores no agreement."""
 
     def __init__(self, read: Callable[[], float]) -> None:
         self._read = read
 
-    def agreed(self) -> None:
+    def load_agreement(self) -> None:
         """Nothing has to be."""
 
-    def ask(self) -> ClockReading:
+    def read_clock(self) -> ClockReading:
         return ClockReading("", self._read())
 
-    def agree(self, _former: AgreedTime | None, _new: AgreedTime) -> bool:
+    def swap_agreement(self, _expected: AgreedTime | None, _new: AgreedTime) -> bool:
         return True
 
 
-class PrimaryClock(ServerClock):
-    """The primary's clock, and what is written down of it in the database."""
+class PrimaryTimeSource(TimeSource):
+    """The primary's clock, with the agreement stored in the database."""
 
     def __init__(self, database: Database) -> None:
         self._database = database
-        self._kept = database["time"]
+        self._collection = database["time"]
 
-    def agreed(self) -> AgreedTime | None:
-        found = self._database.read(lambda: self._kept.find_one({"_id": "time"}))
-        return AgreedTime(found["server"], found["ahead"], found["at"]) if found else None
-
-    def ask(self) -> ClockReading:
-        answer = self._database.read(lambda: self._database.all.command("hello"))
-        return ClockReading(
-            answer["me"], float(answer["localTime"].replace(tzinfo=UTC).timestamp())
+    def load_agreement(self) -> AgreedTime | None:
+        document = self._database.read(lambda: self._collection.find_one({"_id": "time"}))
+        return (
+            AgreedTime(document["server"], document["ahead"], document["at"]) if document else None
         )
 
-    def agree(self, former: AgreedTime | None, new: AgreedTime) -> bool:
-        if former is None:
-            first = {"$setOnInsert": new._asdict()}
-            done = self._database.write(
-                lambda: self._kept.update_one({"_id": "time"}, first, upsert=True)
+    def read_clock(self) -> ClockReading:
+        hello = self._database.read(lambda: self._database.raw.command("hello"))
+        return ClockReading(hello["me"], float(hello["localTime"].replace(tzinfo=UTC).timestamp()))
+
+    def swap_agreement(self, expected: AgreedTime | None, new: AgreedTime) -> bool:
+        if expected is None:
+            insert = {"$setOnInsert": new._asdict()}
+            result = self._database.write(
+                lambda: self._collection.update_one({"_id": "time"}, insert, upsert=True)
             )
-            return done.upserted_id is not None
-        seen = {"_id": "time", **former._asdict()}
+            return result.upserted_id is not None
+        unchanged = {"_id": "time", **expected._asdict()}
         change = {"$set": new._asdict()}
-        return self._database.write(lambda: self._kept.update_one(seen, change)).matched_count == 1
+        return (
+            self._database.write(
+                lambda: self._collection.update_one(unchanged, change)
+            ).matched_count
+            == 1
+        )
 
 
-def time_of(
-    database: Database, clock: Clock, given: Callable[[], float] | None = None
-) -> ServerTime:
-    """Return the time of a database's servers, or that of the clock that is ``given``."""
-    return ServerTime(clock, GivenClock(given) if given else PrimaryClock(database))
+def create_cluster_clock(
+    database: Database, clock: Clock, read_time: Callable[[], float] | None = None
+) -> ClusterClock:
+    """Return a clock that follows the database's primary, or ``read_time`` if given."""
+    return ClusterClock(
+        clock, CallableTimeSource(read_time) if read_time else PrimaryTimeSource(database)
+    )

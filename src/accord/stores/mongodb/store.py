@@ -1,7 +1,7 @@
-"""The store in MongoDB (port ``Store``): any number of judicators work on one.
+"""The store on MongoDB, shared by any number of judicators.
 
-A task is one document, a change of it one compare-and-set on its version. Calls that come together share a
-transaction (``GroupCommit``). While another primary is being elected, calls wait.
+A task is one document, and each update is a compare-and-swap on its version. Concurrent calls share a
+transaction (``GroupCommit``). Calls wait during a primary election.
 """
 
 from __future__ import annotations
@@ -15,76 +15,88 @@ from accord import logs
 from accord.core.model.errors import AccordError
 from accord.core.model.ids import Digest, TaskId, UserName
 from accord.core.model.task import Task
-from accord.core.model.user import Space
+from accord.core.model.user import DiskSpace
 from accord.ports.clock import Clock
-from accord.ports.store import Feed, Record, Store
-from accord.stores.common import CAPACITY, Feeds, next_version
+from accord.ports.store import ChangeFeed, Record, Store
+from accord.stores.common import FEED_CAPACITY, FeedPublisher, next_version
 from accord.stores.mongodb import backup, commits, queues
-from accord.stores.mongodb.batches import MongoBatches
+from accord.stores.mongodb.batches import MongoBatchStore
 from accord.stores.mongodb.client import Client
-from accord.stores.mongodb.commits import Commits, RemoteFeed
-from accord.stores.mongodb.database import NAME, Database, GroupCommit
-from accord.stores.mongodb.output import MongoOutput, Progress
-from accord.stores.mongodb.queues import MongoQueues
-from accord.stores.mongodb.records import MongoRecords
-from accord.stores.mongodb.schema import prepare
-from accord.stores.mongodb.search import MongoSearch
-from accord.stores.mongodb.server_time import ServerTime, time_of
-from accord.stores.mongodb.tasks import HEAVIEST, LARGEST, Call, TaskCollection, row_of
+from accord.stores.mongodb.commits import ChangeStreamRelay, TransactionRunner
+from accord.stores.mongodb.database import DATABASE_NAME, Database, GroupCommit
+from accord.stores.mongodb.output import MongoOutputStore, ProgressBuffer
+from accord.stores.mongodb.queues import MongoQueueStore
+from accord.stores.mongodb.records import MongoRecordStore
+from accord.stores.mongodb.schema import migrate_schema
+from accord.stores.mongodb.search import MongoSearchStore
+from accord.stores.mongodb.server_time import ClusterClock, create_cluster_clock
+from accord.stores.mongodb.tasks import (
+    MAX_NEW_TASK_BYTES,
+    MAX_TASK_BYTES,
+    TaskWriter,
+    WriteRequest,
+    prepare_task,
+)
 
-MOST = 500
-"""Tasks of one commit, so that the first caller does not wait long."""
-SOON = 0.2
-"""Seconds after which progress is written, if it still holds."""
-OFTEN = 10.0
-"""Seconds between two looks at the server's clock."""
+MAX_TASKS_PER_COMMIT = 500
+"""Limits the latency of the first caller in a group."""
+PROGRESS_FLUSH_DELAY_SECONDS = 0.2
+"""Progress that is superseded within this time is never written."""
+MAINTENANCE_INTERVAL_SECONDS = 10.0
+"""How often the clock is synchronized when there is no progress to flush."""
 
-_log = logs.get("store")
+_log = logs.get_logger("store")
 
 
-class MongoStore(MongoSearch, MongoQueues, MongoBatches, MongoOutput, MongoRecords, Store):
-    """Writes tasks, and inherits the other subjects. The caller closes ``client`` after the store.
+class MongoStore(
+    MongoSearchStore, MongoQueueStore, MongoBatchStore, MongoOutputStore, MongoRecordStore, Store
+):
+    """Implements task writes and inherits the rest of ``Store``. The caller closes ``client`` afterwards.
 
-    ``server_time`` reads the clock that the store goes by; by default the primary's. Raises Corrupt
-    where a newer Accord wrote what this one cannot work with, Unavailable where no primary is found,
-    and while a backup is restored by another than the caller (``restores``).
+    ``server_time`` overrides the primary's clock. The constructor raises Corrupt if an incompatible newer
+    Accord wrote the database, and Unavailable if there is no primary or a restore is in progress (unless
+    the caller is ``restoring``).
     """
 
     def __init__(
         self,
         client: Client,
         clock: Clock,
-        feed_capacity: int = CAPACITY,
-        database: str = NAME,
+        feed_capacity: int = FEED_CAPACITY,
+        database: str = DATABASE_NAME,
         server_time: Callable[[], float] | None = None,
         *,
-        restores: bool = False,
+        restoring: bool = False,
     ) -> None:
-        found = Database(client, database)
-        found.bound_transactions()
-        prepare(found, restores=restores)
-        largest = HEAVIEST if restores else LARGEST  # a backup's tasks have results
-        self._feeds = Feeds(clock, feed_capacity)
-        name = ObjectId()
-        committing = Commits(found, self._feeds, name)
-        tasks = TaskCollection(found, committing, largest)
-        MongoRecords.__init__(self, found)
-        MongoBatches.__init__(self, found, tasks, committing, time_of(found, clock, server_time))
-        self._others = RemoteFeed(self._database, self._feeds, name)
-        self._adds = GroupCommit(tasks.add, _size, MOST)
-        self._changes = GroupCommit(tasks.apply, _size, MOST)
-        progress = Progress(found)
-        self._upkeep = _Upkeep(found, progress, self._time)
-        MongoOutput.__init__(self, found, progress, self._upkeep.wake)
-        MongoSearch.__init__(self, found, progress)
-        MongoQueues.__init__(self, found, clock)
+        db = Database(client, database)
+        db.set_transaction_timeout()
+        migrate_schema(db, restoring=restoring)
+        max_task_bytes = (
+            MAX_TASK_BYTES if restoring else MAX_NEW_TASK_BYTES
+        )  # a backup's tasks have results
+        self._feeds = FeedPublisher(clock, feed_capacity)
+        store_id = ObjectId()
+        runner = TransactionRunner(db, self._feeds, store_id)
+        tasks = TaskWriter(db, runner, max_task_bytes)
+        MongoRecordStore.__init__(self, db)
+        MongoBatchStore.__init__(
+            self, db, tasks, runner, create_cluster_clock(db, clock, server_time)
+        )
+        self._relay = ChangeStreamRelay(self._database, self._feeds, store_id)
+        self._insert_commits = GroupCommit(tasks.add, _row_count, MAX_TASKS_PER_COMMIT)
+        self._update_commits = GroupCommit(tasks.apply, _row_count, MAX_TASKS_PER_COMMIT)
+        progress = ProgressBuffer(db)
+        self._maintenance = _MaintenanceThread(db, progress, self._time)
+        MongoOutputStore.__init__(self, db, progress, self._maintenance.wake)
+        MongoSearchStore.__init__(self, db, progress)
+        MongoQueueStore.__init__(self, db, clock)
 
     def now(self) -> float:
         return self._time.now()
 
     def add(self, tasks: Sequence[Task]) -> list[Task]:
-        rows = self._tasks.rows_of(tasks)
-        return self._adds.do((rows, self.now())) if rows else []
+        rows = self._tasks.prepare_tasks(tasks)
+        return self._insert_commits.execute((rows, self.now())) if rows else []
 
     def get(self, ids: Sequence[TaskId]) -> dict[TaskId, Task]:
         return {task.id: task for task in queues.get_tasks(self._database, ids)}
@@ -92,81 +104,85 @@ class MongoStore(MongoSearch, MongoQueues, MongoBatches, MongoOutput, MongoRecor
     def apply(self, changed: Sequence[Task]) -> list[bool]:
         if not changed:
             return []
-        rows = [row_of(next_version(task)) for task in changed]
-        won = self._changes.do((rows, self.now()))
-        self._head.learn(task.id for task, has_won in zip(changed, won, strict=True) if not has_won)
-        return won
+        rows = [prepare_task(next_version(task)) for task in changed]
+        applied = self._update_commits.execute((rows, self.now()))
+        self._claim_offset.record_conflicts(
+            task.id for task, was_applied in zip(changed, applied, strict=True) if not was_applied
+        )
+        return applied
 
     def purge(self, ids: Sequence[TaskId]) -> int:
-        gone = self._tasks.purge(ids, self.now()) if ids else []
-        if gone:
-            self._progress.drop([(id_, None) for id_ in gone])
-            self._upkeep.wake()
-        return len(gone)
+        deleted = self._tasks.purge(ids, self.now()) if ids else []
+        if deleted:
+            self._progress.drop([(task_id, None) for task_id in deleted])
+            self._maintenance.wake()
+        return len(deleted)
 
-    def stored(self) -> dict[UserName, int]:
-        return self._database.read(lambda: commits.stored(self._database))
+    def usage_by_user(self) -> dict[UserName, int]:
+        return self._database.read(lambda: commits.read_stored_bytes(self._database))
 
-    def space(self) -> Space:
-        """Return the disk of the primary; what is free in the files of MongoDB counts as free."""
-        ask = self._database.all.command
-        found = self._database.read(lambda: ask("dbStats", freeStorage=1))
-        size, reusable = int(found["fsTotalSize"]), int(found.get("totalFreeStorageSize", 0))
-        free = size - int(found["fsUsedSize"])
-        return Space(free=free + min(free, reusable), size=size)
+    def disk_space(self) -> DiskSpace:
+        """Return the size and free space of the primary's disk, counting reusable space in MongoDB's
+        files.
+        """
+        run_command = self._database.raw.command
+        stats = self._database.read(lambda: run_command("dbStats", freeStorage=1))
+        size, reusable = int(stats["fsTotalSize"]), int(stats.get("totalFreeStorageSize", 0))
+        free = size - int(stats["fsUsedSize"])
+        return DiskSpace(free=free + min(free, reusable), size=size)
 
-    def feed(self) -> Feed:
-        self._others.begin()
+    def feed(self) -> ChangeFeed:
+        self._relay.start()
         return self._feeds.subscribe()
 
     def blob_digests(self) -> Iterator[Digest]:
         for collection in ("tasks", "batches"):
-            yield from queues.digests(self._database, collection)
+            yield from queues.referenced_digests(self._database, collection)
 
     def dump(self) -> Iterator[Record]:
         return backup.dump(self._database)
 
     def close(self) -> None:
         self._feeds.close()
-        self._others.stop()
-        self._adds.close()
-        self._changes.close()
-        self._upkeep.stop()
+        self._relay.stop()
+        self._insert_commits.close()
+        self._update_commits.close()
+        self._maintenance.stop()
 
 
-def _size(call: Call) -> int:
+def _row_count(call: WriteRequest) -> int:
     return len(call[0])
 
 
-class _Upkeep:
-    """A thread that writes progress a moment after it came, and compares clocks."""
+class _MaintenanceThread:
+    """Flushes progress shortly after it arrives, and keeps the cluster clock synchronized."""
 
-    def __init__(self, database: Database, progress: Progress, time: ServerTime) -> None:
+    def __init__(self, database: Database, progress: ProgressBuffer, time: ClusterClock) -> None:
         self._database = database
         self._progress = progress
         self._time = time
-        self._wanted = threading.Event()
+        self._wakeup = threading.Event()
         self._stopped = threading.Event()
-        self._thread = threading.Thread(target=self._work, name="store-upkeep", daemon=True)
+        self._thread = threading.Thread(target=self._run, name="store-upkeep", daemon=True)
         self._thread.start()
 
     def wake(self) -> None:
-        self._wanted.set()
+        self._wakeup.set()
 
     def stop(self) -> None:
         self._stopped.set()
-        self._wanted.set()
+        self._wakeup.set()
         self._thread.join()
 
-    def _work(self) -> None:
+    def _run(self) -> None:
         while not self._stopped.is_set():
-            self._wanted.wait(OFTEN)
-            self._wanted.clear()
-            self._stopped.wait(SOON)
+            self._wakeup.wait(MAINTENANCE_INTERVAL_SECONDS)
+            self._wakeup.clear()
+            self._stopped.wait(PROGRESS_FLUSH_DELAY_SECONDS)
             try:
-                self._progress.write()
-                if self._time.compare():
-                    self._database.bound_transactions()
+                self._progress.flush()
+                if self._time.sync_if_due():
+                    self._database.set_transaction_timeout()
             except AccordError as error:
                 _log.warning(error.message, extra={"action": "upkeep_failed"})
-                self._wanted.set()
+                self._wakeup.set()

@@ -1,7 +1,7 @@
-"""A task as a document of MongoDB, and how tasks are written.
+"""Encode tasks as MongoDB documents, and insert, update and delete them.
 
-The task is one value in it; the fields beside it are for queries. A change writes the whole document. What
-another version of Accord wrote and is unknown here is carried over.
+The encoded task is one field; the others exist for queries. An update rewrites the whole document,
+preserving unknown fields that another version of Accord wrote.
 """
 
 from __future__ import annotations
@@ -14,54 +14,67 @@ import msgspec
 from pymongo import ReplaceOne
 from pymongo.client_session import ClientSession
 
-from accord.core.lifecycle.status import Index, index_of
+from accord.core.lifecycle.status import TaskIndex, index_of
 from accord.core.model.errors import TooLarge
 from accord.core.model.ids import TaskId
-from accord.core.model.serialization import Reader, carry, encode, shape_of
-from accord.core.model.task import NEVER, Task, blobs
-from accord.ports.store import Notice
-from accord.stores.common import notices_of
-from accord.stores.mongodb.commits import CommitEntry, Commits
-from accord.stores.mongodb.database import WHOLE, Database, Document, Taken, insert, write
+from accord.core.model.serialization import (
+    Decoder,
+    encode,
+    preserve_unknown_fields,
+    schema_fingerprint,
+)
+from accord.core.model.task import NEVER, Task, referenced_blobs
+from accord.ports.store import ChangeNotice
+from accord.stores.common import task_notices
+from accord.stores.mongodb.commits import CommitEffects, TransactionRunner
+from accord.stores.mongodb.database import (
+    UNLIMITED_BATCH_SIZE,
+    Database,
+    Document,
+    DuplicateKey,
+    bulk_write,
+    insert_documents,
+)
 
 T = TypeVar("T")
 
-_read_task = Reader(Task)
+_read_task = Decoder(Task)
 
-LARGEST = 1 << 20
-"""Bytes of a new task; what is large in it belongs among the blobs."""
-HEAVIEST = 15 << 20
-"""Bytes of a task with its results. MongoDB takes documents of 16 MiB."""
-MANY = 6
-"""From so many tasks on, a commit deletes them and inserts them anew. That costs one more round trip, and
-half as much for each task: for a replacement in a transaction, MongoDB 6 reads its catalogue twice for each
-index."""
-SHAPE = f"{shape_of(Task)}-3"
-"""The fields that a task has here; the number rises with those beside it."""
+MAX_NEW_TASK_BYTES = 1 << 20
+"""Larger content belongs in blobs."""
+MAX_TASK_BYTES = 15 << 20
+"""Includes results. MongoDB's document limit is 16 MiB."""
+MIN_TASKS_FOR_REINSERT = 6
+"""From this many tasks on, a commit deletes and reinserts them instead of replacing them. That costs one
+more round trip but half as much per task: for a replace in a transaction, MongoDB 6 reads its catalog
+twice per index.
+"""
+TASK_SHAPE = f"{schema_fingerprint(Task)}-3"
+"""Identifies this version's task fields. Increment the suffix when the query fields change."""
 
-_STATE = ("version", "shape", "user", "status", "batch", "size")
+_STATE_FIELDS = ("version", "shape", "user", "status", "batch", "size")
 
 
-class Row(NamedTuple):
-    """A task that is to be written, worked out by the caller's thread."""
+class PreparedTask(NamedTuple):
+    """A task that is ready to be written, encoded in the caller's thread."""
 
     task: Task
-    derived: Index
+    index_fields: TaskIndex
     fields: Document
-    """The document; None: there is no such field."""
+    """The document's fields. None values are omitted when it is written."""
 
 
-def row_of(task: Task, most: int = HEAVIEST) -> Row:
+def prepare_task(task: Task, max_bytes: int = MAX_TASK_BYTES) -> PreparedTask:
     index = index_of(task)
     document = encode(task)
-    if len(document) > most:
+    if len(document) > max_bytes:
         raise TooLarge(
-            f"The task would take {len(document):,} bytes in the store; at most {most:,} can be "
-            "kept of one. Send large content as files."
+            f"The task would take {len(document):,} bytes in the store; the limit is {max_bytes:,}. "
+            "Send large content as files."
         )
     is_timed = index.transition_time < NEVER
     has_run = index.batch is not None and index.status.done and index.summary.wall_time is not None
-    return Row(
+    return PreparedTask(
         task,
         index,
         {
@@ -69,10 +82,10 @@ def row_of(task: Task, most: int = HEAVIEST) -> Row:
             "user": task.user,
             "name": task.name.casefold(),
             "add_time": task.add_time,
-            "labels": [label(*item) for item in task.labels.items()] or None,
-            "key": None if task.key is None else key_of(task.user, task.key),
+            "labels": [encode_label(*item) for item in task.labels.items()] or None,
+            "key": None if task.key is None else scoped_key(task.user, task.key),
             "version": task.version,
-            "shape": SHAPE,
+            "shape": TASK_SHAPE,
             "status": index.status.value,
             "batch": index.batch,
             "is_counted": index.batch is not None or None,
@@ -85,7 +98,7 @@ def row_of(task: Task, most: int = HEAVIEST) -> Row:
             "wall": index.summary.wall_time if has_run else None,
             "has_run": has_run or None,
             "held": list(index.held_by) or None,
-            "blobs": sorted(blobs(task)) or None,
+            "blobs": sorted(referenced_blobs(task)) or None,
             "dead": index.summary.dead,
             "is_dead": index.summary.dead is not None or None,
             "problem": index.summary.problem,
@@ -100,176 +113,204 @@ def row_of(task: Task, most: int = HEAVIEST) -> Row:
     )
 
 
-def task_of(document: Document) -> Task:
+def decode_task(document: Document) -> Task:
     return _read_task(document["document"])
 
 
-def key_of(user: str, key: str) -> str:
-    """Return an idempotency key as it is unique among all users, whose names have no blanks."""
+def scoped_key(user: str, key: str) -> str:
+    """Prefix an idempotency key with its user. User names have no spaces, so the result is unique."""
     return f"{user} {key}"
 
 
-def label(key: str, value: str) -> str:
+def encode_label(key: str, value: str) -> str:
     return msgspec.json.encode((key, value)).decode()
 
 
-def document_of(row: Row) -> Document:
+def to_document(row: PreparedTask) -> Document:
     return {name: value for name, value in row.fields.items() if value is not None}
 
 
-Call = tuple[Sequence[Row], float]
-"""The rows of one caller, and the time."""
+WriteRequest = tuple[Sequence[PreparedTask], float]
+"""One caller's tasks and the time of the call."""
 
 
-class TaskCollection:
-    """Writes tasks. ``add`` and ``apply`` are one commit for several callers (``database.GroupCommit``)."""
+class TaskWriter:
+    """Writes tasks. ``add`` and ``apply`` each serve several callers in one commit (see ``GroupCommit``)."""
 
-    def __init__(self, database: Database, commits: Commits, largest: int) -> None:
+    def __init__(self, database: Database, commits: TransactionRunner, max_task_bytes: int) -> None:
         self._tasks = database["tasks"]
         self._commits = commits
-        self._largest = largest
+        self._max_task_bytes = max_task_bytes
 
-    def rows_of(self, tasks: Sequence[Task]) -> list[Row]:
-        return [row_of(task, self._largest) for task in tasks]
+    def prepare_tasks(self, tasks: Sequence[Task]) -> list[PreparedTask]:
+        return [prepare_task(task, self._max_task_bytes) for task in tasks]
 
-    def add(self, calls: Sequence[Call], *, alone: bool) -> list[list[Task]]:
-        """Store the rows of several callers. Return for each what is stored now under its id or key."""
-        now, work = max(now for _, now in calls), partial(self.add_new, calls)
-        return looking(
-            lambda looks: self._commits.commit(now, partial(work, looks), hurried=not alone)
+    def add(self, calls: Sequence[WriteRequest], *, alone: bool) -> list[list[Task]]:
+        """Insert several callers' tasks. Return, for each task, the one now stored under its ID or key."""
+        now, work = max(now for _, now in calls), partial(self.add_in_transaction, calls)
+        return retry_on_duplicate(
+            lambda check_duplicates: self._commits.commit(
+                now, partial(work, check_duplicates), fail_fast=not alone
+            )
         )
 
-    def add_new(
+    def add_in_transaction(
         self,
-        calls: Sequence[Call],
-        looks: bool,  # noqa: FBT001  # as ``looking`` gives it
-        entry: CommitEntry,
+        calls: Sequence[WriteRequest],
+        check_duplicates: bool,  # noqa: FBT001  # passed positionally by a callback
+        effects: CommitEffects,
         session: ClientSession,
     ) -> list[list[Task]]:
-        """Do as ``add``, in a transaction. Raises Taken for an id or a key that it has not looked for."""
-        there = self._holders([row for rows, _ in calls for row in rows], session) if looks else {}
-        answers, fresh = _distributed(calls, there)
-        for row in fresh:
-            _enter(row, None, entry)
-        insert(self._tasks, [document_of(row) for row in fresh], session)
-        return answers
+        """Like ``add``, inside a transaction. Raises DuplicateKey for a conflict that it did not check
+        for.
+        """
+        existing = (
+            self._find_conflicting([row for rows, _ in calls for row in rows], session)
+            if check_duplicates
+            else {}
+        )
+        results, new_rows = _deduplicate(calls, existing)
+        for row in new_rows:
+            _record_effects(row, None, effects)
+        insert_documents(self._tasks, [to_document(row) for row in new_rows], session)
+        return results
 
-    def _holders(self, rows: Sequence[Row], session: ClientSession) -> dict[str, Task]:
-        """Return the tasks that are stored under the ids and keys of these rows, by both."""
-        keys = [key_of(row.task.user, row.task.key) for row in rows if row.task.key is not None]
-        among = [{"_id": {"$in": [row.task.id for row in rows]}}, {"key": {"$in": keys}}]
-        found: dict[str, Task] = {}
-        for condition in among:
+    def _find_conflicting(
+        self, rows: Sequence[PreparedTask], session: ClientSession
+    ) -> dict[str, Task]:
+        """Return the stored tasks with these rows' IDs or idempotency keys, indexed by both."""
+        keys = [scoped_key(row.task.user, row.task.key) for row in rows if row.task.key is not None]
+        conditions = [{"_id": {"$in": [row.task.id for row in rows]}}, {"key": {"$in": keys}}]
+        existing: dict[str, Task] = {}
+        for condition in conditions:
             for document in self._tasks.find(condition, session=session):
-                task = found[document["_id"]] = task_of(document)
+                task = existing[document["_id"]] = decode_task(document)
                 if "key" in document:
-                    found[document["key"]] = task
-        return found
+                    existing[document["key"]] = task
+        return existing
 
-    def apply(self, calls: Sequence[Call], *, alone: bool) -> list[list[bool]]:
-        """Update each row whose version is one more than what is stored; whether it was so."""
+    def apply(self, calls: Sequence[WriteRequest], *, alone: bool) -> list[list[bool]]:
+        """Update each task whose version is the stored version plus one, and return which were updated."""
         ids = {row.task.id for rows, _ in calls for row in rows}
 
-        def work(entry: CommitEntry, session: ClientSession) -> list[list[bool]]:
-            stored = self._states(ids, session)
-            strange = {id_ for id_, state in stored.items() if state.get("shape") != SHAPE}
-            winners: dict[TaskId, Row] = {}
-            won = [[_wins(row, stored, winners, entry) for row in rows] for rows, _ in calls]
-            self._carry(winners, strange.intersection(winners), session)
-            documents = [document_of(row) for row in winners.values()]
-            if len(documents) < MANY:
-                write(self._tasks, [ReplaceOne({"_id": d["_id"]}, d) for d in documents], session)
+        def work(effects: CommitEffects, session: ClientSession) -> list[list[bool]]:
+            stored = self._read_states(ids, session)
+            foreign_shape = {
+                task_id for task_id, state in stored.items() if state.get("shape") != TASK_SHAPE
+            }
+            winners: dict[TaskId, PreparedTask] = {}
+            applied = [
+                [_stage_update(row, stored, winners, effects) for row in rows] for rows, _ in calls
+            ]
+            self._carry_unknown_fields(winners, foreign_shape.intersection(winners), session)
+            documents = [to_document(row) for row in winners.values()]
+            if len(documents) < MIN_TASKS_FOR_REINSERT:
+                bulk_write(
+                    self._tasks, [ReplaceOne({"_id": d["_id"]}, d) for d in documents], session
+                )
             else:
                 self._delete(winners, session)
-                insert(self._tasks, documents, session)
-            return won
+                insert_documents(self._tasks, documents, session)
+            return applied
 
-        return self._commits.commit(max(now for _, now in calls), work, hurried=not alone)
+        return self._commits.commit(max(now for _, now in calls), work, fail_fast=not alone)
 
-    def _states(self, ids: Iterable[TaskId], session: ClientSession) -> dict[TaskId, Document]:
-        wanted = {"_id": {"$in": list(ids)}}
-        found = self._tasks.find(wanted, _STATE, session=session, batch_size=WHOLE)
-        return {document["_id"]: document for document in found}
+    def _read_states(self, ids: Iterable[TaskId], session: ClientSession) -> dict[TaskId, Document]:
+        query = {"_id": {"$in": list(ids)}}
+        cursor = self._tasks.find(
+            query, _STATE_FIELDS, session=session, batch_size=UNLIMITED_BATCH_SIZE
+        )
+        return {document["_id"]: document for document in cursor}
 
     def _delete(self, ids: Collection[TaskId], session: ClientSession) -> None:
         self._tasks.delete_many({"_id": {"$in": list(ids)}}, session=session)
 
-    def _carry(
-        self, winners: dict[TaskId, Row], strange: Collection[TaskId], session: ClientSession
+    def _carry_unknown_fields(
+        self,
+        winners: dict[TaskId, PreparedTask],
+        foreign_shape: Collection[TaskId],
+        session: ClientSession,
     ) -> None:
-        """Add what is unknown here of documents that another version of Accord wrote."""
-        if not strange:
+        """Copy unknown fields into ``winners`` from documents that another version of Accord wrote."""
+        if not foreign_shape:
             return
-        for stored in self._tasks.find({"_id": {"$in": list(strange)}}, session=session):
+        for stored in self._tasks.find({"_id": {"$in": list(foreign_shape)}}, session=session):
             row = winners[stored["_id"]]
-            beside = {name: value for name, value in stored.items() if name not in row.fields}
-            whole, is_mixed = carry(row.fields["document"], stored["document"], _read_task)
-            shape = "" if is_mixed or beside else SHAPE
-            fields = row.fields | {"document": whole, "shape": shape} | beside
+            unknown_fields = {
+                name: value for name, value in stored.items() if name not in row.fields
+            }
+            merged, is_mixed = preserve_unknown_fields(
+                row.fields["document"], stored["document"], _read_task
+            )
+            shape = "" if is_mixed or unknown_fields else TASK_SHAPE
+            fields = row.fields | {"document": merged, "shape": shape} | unknown_fields
             winners[stored["_id"]] = row._replace(fields=fields)
 
     def purge(self, ids: Sequence[TaskId], now: float) -> list[TaskId]:
-        """Remove tasks; those that there were."""
+        """Delete tasks and return the IDs of those that existed."""
 
-        def work(entry: CommitEntry, session: ClientSession) -> list[TaskId]:
-            stored = self._states(ids, session)
-            for id_, state in stored.items():
-                entry.leave(state)
-                entry.notices.append(Notice(task=id_))
+        def work(effects: CommitEffects, session: ClientSession) -> list[TaskId]:
+            stored = self._read_states(ids, session)
+            for task_id, state in stored.items():
+                effects.subtract_task(state)
+                effects.notices.append(ChangeNotice(task=task_id))
             self._delete(stored, session)
             return list(stored)
 
         return self._commits.commit(now, work)
 
 
-def looking(add: Callable[[bool], T]) -> T:
-    """Return what ``add`` returns. It is told to look for taken ids and keys only after it met one."""
-    looks = False
+def retry_on_duplicate(add: Callable[[bool], T]) -> T:
+    """Call ``add`` without a duplicate check first, and with one after it raises DuplicateKey."""
+    check_duplicates = False
     while True:
         try:
-            return add(looks)
-        except Taken:
-            looks = True
+            return add(check_duplicates)
+        except DuplicateKey:
+            check_duplicates = True
 
 
-def _distributed(
-    calls: Sequence[Call], there: dict[str, Task]
-) -> tuple[list[list[Task]], list[Row]]:
-    """Return the answer to each caller, and the rows to insert for it."""
-    known = dict(there)
-    fresh: list[Row] = []
+def _deduplicate(
+    calls: Sequence[WriteRequest], existing: dict[str, Task]
+) -> tuple[list[list[Task]], list[PreparedTask]]:
+    """Return each caller's result, and the rows that must be inserted."""
+    by_id_or_key = dict(existing)
+    new_rows: list[PreparedTask] = []
 
-    def answer(row: Row) -> Task:
+    def resolve(row: PreparedTask) -> Task:
         task = row.task
-        key = None if task.key is None else key_of(task.user, task.key)
-        holder = known.get(task.id) or (None if key is None else known.get(key))
-        if holder is not None:
-            return holder
-        known[task.id] = task
+        key = None if task.key is None else scoped_key(task.user, task.key)
+        duplicate = by_id_or_key.get(task.id) or (None if key is None else by_id_or_key.get(key))
+        if duplicate is not None:
+            return duplicate
+        by_id_or_key[task.id] = task
         if key is not None:
-            known[key] = task
-        fresh.append(row)
+            by_id_or_key[key] = task
+        new_rows.append(row)
         return task
 
-    return [[answer(row) for row in rows] for rows, _ in calls], fresh
+    return [[resolve(row) for row in rows] for rows, _ in calls], new_rows
 
 
-def _enter(row: Row, former: str | None, entry: CommitEntry) -> None:
-    """A row is stored; ``former`` is the status that the task had, None where it is new."""
+def _record_effects(row: PreparedTask, previous_status: str | None, effects: CommitEffects) -> None:
+    """Record a stored task's counter deltas and notices. ``previous_status`` is None for a new task."""
     status, batch = row.fields["status"], row.fields["batch"]
-    entry.fold.enter(row.task.user, status, batch)
-    entry.stored[row.task.user] += row.fields["size"]
-    entry.fold.end(status, batch, former)
-    entry.notices.extend(notices_of(row.task, row.derived))
+    effects.deltas.increment(row.task.user, status, batch)
+    effects.stored_bytes[row.task.user] += row.fields["size"]
+    effects.deltas.count_completion(status, batch, previous_status)
+    effects.notices.extend(task_notices(row.task, row.index_fields))
 
 
-def _wins(
-    row: Row, stored: dict[TaskId, Document], winners: dict[TaskId, Row], entry: CommitEntry
+def _stage_update(
+    row: PreparedTask,
+    stored: dict[TaskId, Document],
+    winners: dict[TaskId, PreparedTask],
+    effects: CommitEffects,
 ) -> bool:
-    there = stored.get(row.task.id)
-    if there is None or row.task.version != there["version"] + 1:
+    state = stored.get(row.task.id)
+    if state is None or row.task.version != state["version"] + 1:
         return False
-    entry.leave(there)
-    _enter(row, there["status"], entry)
+    effects.subtract_task(state)
+    _record_effects(row, state["status"], effects)
     winners[row.task.id], stored[row.task.id] = row, row.fields
     return True

@@ -1,4 +1,4 @@
-"""Batches as rows, and their counters, which each commit writes once for each batch."""
+"""SQL for batches and their counters. A commit writes each batch's counters once."""
 
 from __future__ import annotations
 
@@ -8,103 +8,114 @@ from collections.abc import Iterator, Sequence
 
 import msgspec
 
-from accord.core.lifecycle.batch import Batch, BatchQuery, Counters, batch_blobs, marks_of
+from accord.core.lifecycle.batch import (
+    Batch,
+    BatchCounters,
+    BatchQuery,
+    batch_blobs,
+    due_thresholds,
+)
 from accord.core.lifecycle.status import Status
 from accord.core.model.ids import BatchId, TaskId
-from accord.core.model.serialization import Reader, encode
-from accord.stores.common import CounterChanges, next_version, silent_since
+from accord.core.model.serialization import Decoder, encode
+from accord.stores.common import CounterDeltas, idle_since, next_version
 from accord.stores.sqlite.database import json_or_null
 
-_read_counters = Reader(Counters)
-_read_batch = Reader(Batch)
+_read_counters = Decoder(BatchCounters)
+_read_batch = Decoder(Batch)
 
-Row = tuple[Batch, Counters]
+BatchWithCounters = tuple[Batch, BatchCounters]
 
-_ROW = "SELECT b.document, c.document"
-GET = (
-    f"{_ROW} FROM json_each(?) AS wanted "
+_SELECT_SQL = "SELECT b.document, c.document"
+GET_BATCHES_SQL = (
+    f"{_SELECT_SQL} FROM json_each(?) AS wanted "
     "CROSS JOIN batches AS b INDEXED BY batches_id ON b.id = wanted.value "
     "CROSS JOIN counters AS c ON c.batch = b.id ORDER BY wanted.key"
 )
-DUE = (
-    f"{_ROW} FROM counters AS c INDEXED BY counters_due "
+DUE_BATCHES_SQL = (
+    f"{_SELECT_SQL} FROM counters AS c INDEXED BY counters_due "
     "CROSS JOIN batches AS b INDEXED BY batches_id ON b.id = c.batch "
     "WHERE (c.open <= c.open_mark OR c.waiting <= c.waiting_mark) AND c.batch > ? "
     "ORDER BY c.batch LIMIT ?"
 )
-STALE = (
+STALE_BATCHES_SQL = (
     "SELECT document FROM batches INDEXED BY batches_silent "
     "WHERE silent_since IS NOT NULL AND silent_since < ? ORDER BY silent_since, id LIMIT ?"
 )
-BY_KEY = "SELECT document FROM batches WHERE user = ? AND key = ? AND key IS NOT NULL"
-BY_ID = "SELECT document FROM batches WHERE id = ?"
-COUNTERS = "SELECT document FROM counters WHERE batch = ?"
-BLOBS = "SELECT blobs FROM batches INDEXED BY batches_blobs WHERE blobs IS NOT NULL"
-RECOUNT = (
+BATCH_BY_KEY_SQL = "SELECT document FROM batches WHERE user = ? AND key = ? AND key IS NOT NULL"
+BATCH_BY_ID_SQL = "SELECT document FROM batches WHERE id = ?"
+COUNTERS_SQL = "SELECT document FROM counters WHERE batch = ?"
+BATCH_BLOBS_SQL = "SELECT blobs FROM batches INDEXED BY batches_blobs WHERE blobs IS NOT NULL"
+RECOUNT_SQL = (
     "SELECT status, count(*) FROM tasks INDEXED BY tasks_batch_status "
     "WHERE batch = ? AND batch IS NOT NULL GROUP BY status"
 )
-COUNTED = (
+HAS_TASKS_SQL = (
     "SELECT EXISTS (SELECT 1 FROM tasks INDEXED BY tasks_batch "
     "WHERE batch = ? AND batch IS NOT NULL)"
 )
-TASKS = (
+BATCH_TASKS_SQL = (
     "SELECT document FROM tasks INDEXED BY tasks_batch "
     "WHERE batch = ? AND batch IS NOT NULL AND id > ? ORDER BY id LIMIT ?"
 )
-TASKS_BY_STATUS = (
+BATCH_TASKS_BY_STATUS_SQL = (
     "SELECT id, document FROM tasks INDEXED BY tasks_batch_status "
     "WHERE batch = ? AND batch IS NOT NULL AND status = ? AND id > ? ORDER BY id LIMIT ?"
 )
 
 
-def write(db: sqlite3.Connection, fold: CounterChanges, now: float) -> list[BatchId]:
-    """Write what was added up; which of the batches are due now."""
-    changed = [(user, status, n) for (user, status), n in fold.users.items() if n]
+def write_counters(
+    db: sqlite3.Connection, counter_deltas: CounterDeltas, now: float
+) -> list[BatchId]:
+    """Apply the accumulated deltas and return the batches that are now due."""
+    changed = [(user, status, n) for (user, status), n in counter_deltas.users.items() if n]
     db.executemany(
         "INSERT INTO counts VALUES (?, ?, ?) "
         "ON CONFLICT DO UPDATE SET number = number + excluded.number",
         changed,
     )
-    touched: dict[str, dict[Status, int]] = {}
-    for (batch, status), number in fold.batches.items():
-        touched.setdefault(batch, {})[Status(status)] = number
+    deltas_by_batch: dict[str, dict[Status, int]] = {}
+    for (batch, status), delta in counter_deltas.batches.items():
+        deltas_by_batch.setdefault(batch, {})[Status(status)] = delta
     return [
         BatchId(batch)
-        for batch, deltas in touched.items()
-        if _count(db, batch, deltas, fold.ended[batch], now)
+        for batch, deltas in deltas_by_batch.items()
+        if _apply_deltas(db, batch, deltas, counter_deltas.ended[batch], now)
     ]
 
 
-def _count(
+def _apply_deltas(
     db: sqlite3.Connection, batch: str, deltas: dict[Status, int], ended: int, now: float
 ) -> bool:
-    before = counters_of(db, batch)
-    return before is not None and _store_counters(db, batch, before.changed(deltas, ended, now))
+    """Update one batch's counters and return whether it is now due."""
+    counters = read_counters(db, batch)
+    return counters is not None and _store_counters(
+        db, batch, counters.with_deltas(deltas, ended, now)
+    )
 
 
-def counters_of(db: sqlite3.Connection, batch: str) -> Counters | None:
-    """Return the counters of a batch, None where there is none of that id."""
-    row = db.execute(COUNTERS, (batch,)).fetchone()
+def read_counters(db: sqlite3.Connection, batch: str) -> BatchCounters | None:
+    """Return a batch's counters, or None if the batch does not exist."""
+    row = db.execute(COUNTERS_SQL, (batch,)).fetchone()
     return None if row is None else _read_counters(row[0])
 
 
-def _store_counters(db: sqlite3.Connection, batch: str, counters: Counters) -> bool:
-    """Store them; whether the batch is due by them."""
+def _store_counters(db: sqlite3.Connection, batch: str, counters: BatchCounters) -> bool:
+    """Store the counters and return whether the batch is now due."""
     rows = db.execute(
         "UPDATE counters SET open = ?, waiting = ?, document = ? WHERE batch = ? "
         "RETURNING open <= open_mark OR waiting <= waiting_mark",
-        (counters.open, counters.waiting, encode(counters), batch),
+        (counters.open, counters.pending, encode(counters), batch),
     ).fetchall()
     return bool(rows and rows[0][0])
 
 
-def _counted_anew(db: sqlite3.Connection, batch: str) -> dict[Status, int]:
-    return {Status(status): number for status, number in db.execute(RECOUNT, (batch,))}
+def _count_tasks_by_status(db: sqlite3.Connection, batch: str) -> dict[Status, int]:
+    return {Status(status): count for status, count in db.execute(RECOUNT_SQL, (batch,))}
 
 
-def put(db: sqlite3.Connection, batch: Batch) -> Batch:
-    """Store a new one, or answer with the one that holds its id or key."""
+def insert_batch(db: sqlite3.Connection, batch: Batch) -> Batch:
+    """Insert a batch and return it, or return the existing batch with the same ID or idempotency key."""
     cursor = db.execute(
         "INSERT INTO batches (id, user, key, name, labels, created, "
         "version, live, silent_since, blobs, document) "
@@ -116,85 +127,92 @@ def put(db: sqlite3.Connection, batch: Batch) -> Batch:
             batch.name.casefold(),
             json_or_null(batch.labels),
             batch.created,
-            *_changing(batch),
+            *_mutable_columns(batch),
         ),
     )
     if cursor.rowcount:
-        _begin_counting(db, batch)
+        _insert_counters(db, batch)
         return batch
-    found = db.execute(BY_ID, (batch.id,)).fetchone()
-    if found is None:
-        found = db.execute(BY_KEY, (batch.user, batch.key)).fetchone()
-    return _read_batch(found[0])
+    existing = db.execute(BATCH_BY_ID_SQL, (batch.id,)).fetchone()
+    if existing is None:
+        existing = db.execute(BATCH_BY_KEY_SQL, (batch.user, batch.key)).fetchone()
+    return _read_batch(existing[0])
 
 
-def _begin_counting(db: sqlite3.Connection, batch: Batch) -> None:
-    counters = Counters(counts=_counted_anew(db, batch.id))
-    marks = marks_of(batch)
+def _insert_counters(db: sqlite3.Connection, batch: Batch) -> None:
+    counters = BatchCounters(counts=_count_tasks_by_status(db, batch.id))
+    thresholds = due_thresholds(batch)
     db.execute(
         "INSERT INTO counters (batch, open, waiting, open_mark, waiting_mark, document) "
         "VALUES (?, ?, ?, ?, ?, ?)",
-        (batch.id, counters.open, counters.waiting, marks.open, marks.waiting, encode(counters)),
+        (
+            batch.id,
+            counters.open,
+            counters.pending,
+            thresholds.open,
+            thresholds.pending,
+            encode(counters),
+        ),
     )
 
 
-def _changing(batch: Batch) -> tuple[object, ...]:
+def _mutable_columns(batch: Batch) -> tuple[object, ...]:
     return (
         batch.version,
         batch.done is None,
-        silent_since(batch),
+        idle_since(batch),
         json_or_null(sorted(batch_blobs(batch))),
         encode(batch),
     )
 
 
-def replace(db: sqlite3.Connection, batch: Batch) -> bool:
-    """Compare and set."""
-    after = next_version(batch)
+def update_batch(db: sqlite3.Connection, batch: Batch) -> bool:
+    """Compare-and-swap on the batch's version. Return whether it succeeded."""
+    updated = next_version(batch)
     cursor = db.execute(
         "UPDATE batches SET version = ?, live = ?, silent_since = ?, blobs = ?, document = ? "
         "WHERE id = ? AND version = ?",
-        (*_changing(after), batch.id, batch.version),
+        (*_mutable_columns(updated), batch.id, batch.version),
     )
     if not cursor.rowcount:
         return False
-    marks = marks_of(after)
+    thresholds = due_thresholds(updated)
     db.execute(
         "UPDATE counters SET open_mark = ?, waiting_mark = ? WHERE batch = ?",
-        (marks.open, marks.waiting, batch.id),
+        (thresholds.open, thresholds.pending, batch.id),
     )
     return True
 
 
-def rows(db: sqlite3.Connection, query: str, *values: object) -> list[Row]:
-    found = db.execute(query, values)
-    return [(_read_batch(document), _read_counters(counters)) for document, counters in found]
+def query_batches(db: sqlite3.Connection, query: str, *values: object) -> list[BatchWithCounters]:
+    cursor = db.execute(query, values)
+    return [(_read_batch(document), _read_counters(counters)) for document, counters in cursor]
 
 
-def search(query: BatchQuery) -> tuple[str, list[object]]:
-    """Return the query for a page of batches, newest first."""
-    index, where, values = _walk(query)
-    for asked, condition, bound in _filters(query):
-        if asked:
+def search_sql(query: BatchQuery) -> tuple[str, list[object]]:
+    """Return the SQL and parameters for a page of batches, newest first."""
+    index, where, values = _choose_index(query)
+    for enabled, condition, parameters in _filters(query):
+        if enabled:
             where.append(condition)
-            values += bound
+            values += parameters
     return (
-        f"{_ROW} FROM batches AS b INDEXED BY {index} "
+        f"{_SELECT_SQL} FROM batches AS b INDEXED BY {index} "
         "CROSS JOIN counters AS c ON c.batch = b.id "
         f"WHERE {' AND '.join(where) or '1'} ORDER BY b.id DESC LIMIT ?",
         [*values, query.limit],
     )
 
 
-def _walk(query: BatchQuery) -> tuple[str, list[str], list[object]]:
-    """Return the index to walk, with its condition: a user has few batches, and few are live."""
+def _choose_index(query: BatchQuery) -> tuple[str, list[str], list[object]]:
+    """Return the index to scan, with its conditions and parameters. Both filtered indexes are small."""
     if query.user is not None:
         return "batches_user", ["b.user = ?"], [query.user]
     return ("batches_live", ["b.live"], []) if query.live else ("batches_id", [], [])
 
 
 def _filters(query: BatchQuery) -> Iterator[tuple[bool, str, list[object]]]:
-    """Conditions: whether they are asked for, and their values."""
+    """Yield (enabled, SQL condition, parameters) for each filter."""
     yield query.cursor is not None, "b.id < ?", [query.cursor]
     yield query.live is not None, "b.live = ?", [query.live]
     yield query.since is not None, "b.created >= ?", [query.since]
@@ -209,7 +227,7 @@ def _filters(query: BatchQuery) -> Iterator[tuple[bool, str, list[object]]]:
         yield True, "(SELECT value FROM json_each(b.labels) WHERE key = ?) = ?", [key, value]
 
 
-def tasks(
+def read_task_documents(
     db: sqlite3.Connection,
     batch: BatchId,
     statuses: Sequence[Status],
@@ -217,38 +235,40 @@ def tasks(
     limit: int,
 ) -> list[bytes]:
     if not statuses:
-        return [document for (document,) in db.execute(TASKS, (batch, after or "", limit))]
-    found: list[tuple[str, bytes]] = []
+        return [
+            document for (document,) in db.execute(BATCH_TASKS_SQL, (batch, after or "", limit))
+        ]
+    rows: list[tuple[str, bytes]] = []
     for status in dict.fromkeys(statuses):
-        found += db.execute(TASKS_BY_STATUS, (batch, status.value, after or "", limit))
-    return [document for _, document in sorted(found)[:limit]]
+        rows += db.execute(BATCH_TASKS_BY_STATUS_SQL, (batch, status.value, after or "", limit))
+    return [document for _, document in sorted(rows)[:limit]]
 
 
-def are_wrong(db: sqlite3.Connection, batch: BatchId) -> bool:
-    counters = counters_of(db, batch)
-    return counters is not None and counters.counts != _counted_anew(db, batch)
+def has_wrong_counters(db: sqlite3.Connection, batch: BatchId) -> bool:
+    counters = read_counters(db, batch)
+    return counters is not None and counters.counts != _count_tasks_by_status(db, batch)
 
 
 def recount(db: sqlite3.Connection, batch: BatchId) -> bool:
-    """Count anew; whether the counters were wrong. Within a write, so nothing changes meanwhile."""
-    before = counters_of(db, batch)
-    if before is None:
+    """Correct the counters and return whether they were wrong. Call inside a write transaction."""
+    counters = read_counters(db, batch)
+    if counters is None:
         return False
-    counts = _counted_anew(db, batch)
-    if counts == before.counts:
+    counts = _count_tasks_by_status(db, batch)
+    if counts == counters.counts:
         return False
-    _store_counters(db, batch, msgspec.structs.replace(before, counts=counts))
+    _store_counters(db, batch, msgspec.structs.replace(counters, counts=counts))
     return True
 
 
-def remove(db: sqlite3.Connection, batch: BatchId) -> bool:
-    """Remove a batch that no task counts in; whether it was there."""
-    if db.execute(COUNTED, (batch,)).fetchone()[0]:
+def delete_batch(db: sqlite3.Connection, batch: BatchId) -> bool:
+    """Delete a batch unless it still has tasks. Return whether it was deleted."""
+    if db.execute(HAS_TASKS_SQL, (batch,)).fetchone()[0]:
         return False
     db.execute("DELETE FROM counters WHERE batch = ?", (batch,))
     return db.execute("DELETE FROM batches WHERE id = ?", (batch,)).rowcount == 1
 
 
-def digests(db: sqlite3.Connection) -> Iterator[str]:
-    for (blobs,) in db.execute(BLOBS):
+def referenced_digests(db: sqlite3.Connection) -> Iterator[str]:
+    for (blobs,) in db.execute(BATCH_BLOBS_SQL):
         yield from json.loads(blobs)

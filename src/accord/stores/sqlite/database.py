@@ -1,7 +1,7 @@
-"""Open the SQLite file: pragmas, migrations, and a pool of connections that read.
+"""Open the SQLite file: pragmas, migrations and a pool of read connections.
 
-Several processes may have it open, so write transactions are short, and everybody waits ``BUSY`` seconds
-for them.
+Several processes may have the file open, so write transactions are short and connections wait
+``BUSY_TIMEOUT_SECONDS`` for a lock.
 """
 
 from __future__ import annotations
@@ -24,34 +24,33 @@ import msgspec
 from accord.core.model.errors import AccordError, Corrupt, Unavailable
 from accord.ports.clock import Clock
 
-BUSY = 10.0
-"""Seconds to wait for another process's write."""
-LOG = 64 << 20
-"""Bytes of the log from which on it is copied into the file."""
-SMALL = 64
-"""On a small disk, the log is copied when it has the size of the disk divided by this."""
-BALLAST = 8 << 20
-"""Bytes of the ballast; on a small disk, it too is the disk divided by ``SMALL``."""
-IDLE_READERS = 32
-"""Connections kept for the next readers; more are opened as needed, and closed after use."""
+BUSY_TIMEOUT_SECONDS = 10.0
+"""How long to wait for another process's write."""
+WAL_CHECKPOINT_BYTES = 64 << 20
+"""The write-ahead log is checkpointed when it reaches this size."""
+DISK_SIZE_DIVISOR = 64
+"""On a small disk, the checkpoint threshold and the ballast are capped at the disk size divided by this."""
+BALLAST_BYTES = 8 << 20
+MAX_IDLE_READERS = 32
+"""Further connections are opened on demand and closed after use."""
 
 
-def translate(error: Exception) -> AccordError:
-    """Return the error that callers see for a fault of the database; the fault stays as its cause."""
+def translate_error(error: Exception) -> AccordError:
+    """Return the AccordError that callers see for a database error."""
     if isinstance(error, AccordError):
         return type(error)(error.message, **error.fields)
     if isinstance(error, (sqlite3.OperationalError, OSError)):
         return Unavailable(f"The store cannot be used at the moment: {error}.")
     if isinstance(error, sqlite3.DatabaseError):
-        return Corrupt(f"The store refuses this: {error}.")
+        return Corrupt(f"The store rejected the operation: {error}.")
     return AccordError(f"The store failed: {type(error).__name__}: {error}.")
 
 
 @contextmanager
-def alone(folder: Path) -> Iterator[None]:
-    """Be the only one that opens a database in that directory, else SQLite may fail instead of waiting."""
-    folder.mkdir(parents=True, exist_ok=True, mode=0o700)
-    descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
+def lock_directory(directory: Path) -> Iterator[None]:
+    """Lock the directory while opening a database. Concurrent opens can make SQLite fail instead of wait."""
+    directory.mkdir(parents=True, exist_ok=True, mode=0o700)
+    descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
     try:
         fcntl.flock(descriptor, fcntl.LOCK_EX)
         yield
@@ -59,14 +58,16 @@ def alone(folder: Path) -> Iterator[None]:
         os.close(descriptor)
 
 
-def connect(path: Path, *, writes: bool) -> sqlite3.Connection:
-    """Return a connection in autocommit mode, for one thread. Commits are synced."""
-    if writes:
+def connect(path: Path, *, writable: bool) -> sqlite3.Connection:
+    """Return an autocommit connection, to be used by one thread at a time. Commits are fsynced."""
+    if writable:
         with suppress(FileExistsError):  # SQLite gives its other files the same mode
             path.touch(0o600, exist_ok=False)
-    db = sqlite3.connect(path, timeout=BUSY, isolation_level=None, check_same_thread=False)
+    db = sqlite3.connect(
+        path, timeout=BUSY_TIMEOUT_SECONDS, isolation_level=None, check_same_thread=False
+    )
     try:
-        for pragma in _pragmas(path, writes=writes):
+        for pragma in _pragmas(path, writable=writable):
             db.execute(f"PRAGMA {pragma}")
     except sqlite3.Error:
         db.close()
@@ -74,41 +75,43 @@ def connect(path: Path, *, writes: bool) -> sqlite3.Connection:
     return db
 
 
-def _pragmas(path: Path, *, writes: bool) -> tuple[str, ...]:
-    if not writes:
+def _pragmas(path: Path, *, writable: bool) -> tuple[str, ...]:
+    if not writable:
         return ("temp_store=MEMORY", "cache_size=-4000", "query_only=1")
-    log = min(LOG, shutil.disk_usage(path.parent).total // SMALL)
+    wal_bytes = min(WAL_CHECKPOINT_BYTES, shutil.disk_usage(path.parent).total // DISK_SIZE_DIVISOR)
     return (
         "temp_store=MEMORY",
         "journal_mode=WAL",
         "synchronous=FULL",
         "cache_size=-65536",
-        f"wal_autocheckpoint={log // 4096}",  # pages: one that many commits write is copied once
-        f"journal_size_limit={2 * log}",
+        f"wal_autocheckpoint={wal_bytes // 4096}",  # pages; large, so hot ones are copied once
+        f"journal_size_limit={2 * wal_bytes}",
     )
 
 
-def migrations() -> dict[int, Traversable]:
-    folder = resources.files("accord.stores.sqlite") / "migrations"
-    found = {int(f.name[:-4]): f for f in folder.iterdir() if re.fullmatch(r"\d+\.sql", f.name)}
-    return dict(sorted(found.items()))
+def load_migrations() -> dict[int, Traversable]:
+    directory = resources.files("accord.stores.sqlite") / "migrations"
+    scripts = {
+        int(f.name[:-4]): f for f in directory.iterdir() if re.fullmatch(r"\d+\.sql", f.name)
+    }
+    return dict(sorted(scripts.items()))
 
 
 def migrate(db: sqlite3.Connection, clock: Clock, steps: dict[int, Traversable]) -> None:
-    """Bring the schema up to date, in one transaction. Raises Corrupt where a newer Accord wrote it."""
-    db.execute("BEGIN IMMEDIATE")  # first of all, so that two that start together take turns
+    """Apply pending migrations in one transaction. Raises Corrupt if a newer Accord wrote the schema."""
+    db.execute("BEGIN IMMEDIATE")  # lock first, to serialize processes that start together
     try:
         db.execute("CREATE TABLE IF NOT EXISTS schema (version INTEGER PRIMARY KEY, applied REAL)")
-        there = db.execute("SELECT coalesce(max(version), 0) FROM schema").fetchone()[0]
-        newest = max(steps)
-        if there > newest:
+        current = db.execute("SELECT coalesce(max(version), 0) FROM schema").fetchone()[0]
+        latest = max(steps)
+        if current > latest:
             raise Corrupt(
-                f"The store's schema is version {there}, but this Accord knows versions up to "
-                f"{newest}: a newer Accord wrote it. Upgrade this one, or give it another data "
+                f"The store's schema is version {current}, but this Accord knows versions up to "
+                f"{latest}: a newer Accord wrote it. Upgrade this one, or give it another data "
                 "directory."
             )
-        for version in [v for v in steps if v > there]:
-            for statement in _statements(steps[version].read_text(encoding="utf-8")):
+        for version in [v for v in steps if v > current]:
+            for statement in _split_statements(steps[version].read_text(encoding="utf-8")):
                 db.execute(statement)
             db.execute("INSERT INTO schema VALUES (?, ?)", (version, clock.now()))
         db.execute("COMMIT")
@@ -117,8 +120,8 @@ def migrate(db: sqlite3.Connection, clock: Clock, steps: dict[int, Traversable])
             db.execute("ROLLBACK")
 
 
-def _statements(script: str) -> Iterator[str]:
-    """The statements of a script, one by one: executescript would commit what is begun."""
+def _split_statements(script: str) -> Iterator[str]:
+    """Yield a script's statements. ``executescript`` would commit the open transaction."""
     statement = ""
     for line in script.splitlines(keepends=True):
         statement += line
@@ -130,25 +133,25 @@ def _statements(script: str) -> Iterator[str]:
 
 
 class Ballast:
-    """A file that is there only to be removed when the disk is full, whoever has filled it."""
+    """A placeholder file that is deleted to free space when the disk is full."""
 
-    def __init__(self, folder: Path) -> None:
-        self._path = folder / "ballast"
+    def __init__(self, directory: Path) -> None:
+        self._path = directory / "ballast"
 
-    def keep(self) -> None:
-        """Make it, unless it is there or the disk has little room."""
-        size, _, free = shutil.disk_usage(self._path.parent)
-        wanted = min(BALLAST, size // SMALL)
-        if free > 4 * wanted and not self._path.exists():
+    def reserve(self) -> None:
+        """Create the file, unless it exists or free space is low."""
+        disk_size, _, free = shutil.disk_usage(self._path.parent)
+        ballast_size = min(BALLAST_BYTES, disk_size // DISK_SIZE_DIVISOR)
+        if free > 4 * ballast_size and not self._path.exists():
             with self._path.open("wb") as file:
-                os.posix_fallocate(file.fileno(), 0, wanted)
+                os.posix_fallocate(file.fileno(), 0, ballast_size)
 
     def release(self) -> None:
         self._path.unlink(missing_ok=True)
 
 
-class Readers:
-    """Connections that read. A caller has one to itself for as long as its call takes."""
+class ReaderPool:
+    """A pool of read-only connections. Each is used by one caller at a time."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
@@ -157,48 +160,48 @@ class Readers:
         self._closed = False
 
     @contextmanager
-    def one(self) -> Iterator[sqlite3.Connection]:
-        """A connection in a read transaction: all that it reads is of one moment."""
+    def snapshot(self) -> Iterator[sqlite3.Connection]:
+        """Lend a connection inside a read transaction, so that all its reads are consistent."""
         try:
-            db = self._take()
+            db = self._acquire()
             try:
                 db.execute("BEGIN")
                 yield db
             finally:
                 if db.in_transaction:
                     db.execute("COMMIT")
-                self._give_back(db)
+                self._release(db)
         except sqlite3.Error as error:
-            raise translate(error) from error
+            raise translate_error(error) from error
 
-    def rows(self, query: str, *values: object) -> list[Any]:
-        """Return the rows of one statement, which needs no transaction to be of one moment."""
+    def fetch_all(self, query: str, *values: object) -> list[Any]:
+        """Return the rows of one statement, which is consistent without an explicit transaction."""
         try:
-            db = self._take()
+            db = self._acquire()
             try:
                 return db.execute(query, values).fetchall()
             finally:
-                self._give_back(db)
+                self._release(db)
         except sqlite3.Error as error:
-            raise translate(error) from error
+            raise translate_error(error) from error
 
-    def _take(self) -> sqlite3.Connection:
+    def _acquire(self) -> sqlite3.Connection:
         with self._lock:
             if self._closed:
                 raise Unavailable("The store is closed.")
             if self._idle:
                 return self._idle.pop()
-        return connect(self._path, writes=False)
+        return connect(self._path, writable=False)
 
-    def _give_back(self, db: sqlite3.Connection) -> None:
+    def _release(self, db: sqlite3.Connection) -> None:
         with self._lock:
-            if not self._closed and len(self._idle) < IDLE_READERS:
+            if not self._closed and len(self._idle) < MAX_IDLE_READERS:
                 self._idle.append(db)
                 return
         db.close()
 
     def close(self) -> None:
-        """Close what is idle; what is in use is closed when given back."""
+        """Close idle connections. Those in use are closed on release."""
         with self._lock:
             self._closed = True
             idle, self._idle = self._idle, []
@@ -206,8 +209,8 @@ class Readers:
             db.close()
 
 
-def listed(items: Sequence[object]) -> str:
-    """As json_each reads them; msgspec's takes a tenth of the time of json's."""
+def json_array(items: Sequence[object]) -> str:
+    """Encode items as a parameter for ``json_each``. msgspec is ten times faster than ``json``."""
     return msgspec.json.encode(items).decode()
 
 

@@ -1,4 +1,4 @@
-"""Progress of replicas, and their live output, kept in pieces as it came."""
+"""Replica progress and live output. Output is stored in the chunks in which it arrived."""
 
 from __future__ import annotations
 
@@ -12,16 +12,16 @@ import msgspec
 
 from accord.core.model.ids import TaskId
 from accord.core.model.replica import Phase
-from accord.core.model.serialization import Reader, encode
-from accord.ports.store import Chunk, OutputStore, Running
-from accord.stores.common import PLAIN, Dropped
-from accord.stores.sqlite.database import Readers
-from accord.stores.sqlite.writer import WritingConnection
+from accord.core.model.serialization import Decoder, encode
+from accord.ports.store import Chunk, OutputStore, ReplicaProgress
+from accord.stores.common import STATUS_NEUTRAL_PHASES, ReplicaSelector
+from accord.stores.sqlite.database import ReaderPool
+from accord.stores.sqlite.writer import GroupCommitWriter
 
-_read_running = Reader(Running)
+_read_progress = Decoder(ReplicaProgress)
 
-_PLACE = "task = ? AND number = ? AND stream = ?"
-APPEND = """
+_STREAM_CONDITION = "task = ? AND number = ? AND stream = ?"
+APPEND_OUTPUT_SQL = """
 INSERT INTO output (task, number, stream, start, stop, data)
 SELECT :task, :number, :stream, kept, :offset + length(:data), substr(:data, kept - :offset + 1)
 FROM (SELECT coalesce((SELECT stop FROM output
@@ -29,137 +29,142 @@ FROM (SELECT coalesce((SELECT stop FROM output
   AS kept)
 WHERE :offset <= kept AND kept < :offset + length(:data)
 """
-PIECES = (
-    f"SELECT start, data FROM output WHERE {_PLACE} AND start >= coalesce("
-    f"(SELECT max(start) FROM output WHERE {_PLACE} AND start <= ?), 0) "
+"""Stores only the part of a chunk beyond the stream's end, and nothing if that would leave a gap."""
+OUTPUT_CHUNKS_SQL = (
+    f"SELECT start, data FROM output WHERE {_STREAM_CONDITION} AND start >= coalesce("
+    f"(SELECT max(start) FROM output WHERE {_STREAM_CONDITION} AND start <= ?), 0) "
     "AND start < ? ORDER BY start"
 )
-OF_TASKS = "task IN (SELECT value FROM json_each(?))"
-OF_REPLICAS = (
+TASKS_CONDITION = "task IN (SELECT value FROM json_each(?))"
+REPLICAS_CONDITION = (
     "(task, number) IN "
     "(SELECT json_extract(value, '$[0]'), json_extract(value, '$[1]') FROM json_each(?))"
 )
-RUNNING = "SELECT document FROM running"
-SIZES = (
+ALL_PROGRESS_SQL = "SELECT document FROM running"
+OUTPUT_SIZES_SQL = (
     "SELECT stream, max(stop) FROM output INDEXED BY output_place WHERE task = ? AND number = ? "
     "GROUP BY stream"
 )
 
 
-class SqliteOutput(OutputStore):
-    """Progress is read from memory, output from the file."""
+class SqliteOutputStore(OutputStore):
+    """Serves progress from memory and output from the database."""
 
-    def __init__(self, writer: WritingConnection, readers: Readers) -> None:
+    def __init__(self, writer: GroupCommitWriter, readers: ReaderPool) -> None:
         self._writer = writer
         self._readers = readers
-        with readers.one() as db:
-            self._progress = RunningReplicas(db)
+        with readers.snapshot() as db:
+            self._progress = ProgressCache(db)
 
-    def put_running(self, running: Sequence[Running]) -> None:
-        """Note what replicas are at; seen at once, on disk a moment later."""
-        if running:
-            self._progress.put(running)
-            change = "INSERT OR REPLACE INTO running (task, number, document) VALUES (?, ?, ?)"
-            values = [(note.task, note.number, encode(note)) for note in running]
-            self._writer.begin(lambda db: db.executemany(change, values))
+    def put_progress(self, progress: Sequence[ReplicaProgress]) -> None:
+        """Record replica progress. It is visible at once and written asynchronously."""
+        if progress:
+            self._progress.put(progress)
+            sql = "INSERT OR REPLACE INTO running (task, number, document) VALUES (?, ?, ?)"
+            values = [(entry.task, entry.number, encode(entry)) for entry in progress]
+            self._writer.enqueue(lambda db: db.executemany(sql, values))
 
-    def running(self, task: TaskId) -> dict[int, Running]:
-        return self._progress.of(task)
+    def get_progress(self, task: TaskId) -> dict[int, ReplicaProgress]:
+        return self._progress.get(task)
 
     def append_output(self, chunks: Sequence[Chunk]) -> None:
         if chunks:
             values = [msgspec.structs.asdict(chunk) for chunk in chunks]
-            self._writer.do(lambda db: db.executemany(APPEND, values))
+            self._writer.execute(lambda db: db.executemany(APPEND_OUTPUT_SQL, values))
 
     def output(self, task: TaskId, number: int, stream: str, offset: int, size: int) -> bytes:
-        if size <= 0 or self._progress.is_dropping(task, number):
+        if size <= 0 or self._progress.is_deleting(task, number):
             return b""
-        place = (task, number, stream)
-        with self._readers.one() as db:
-            pieces = db.execute(PIECES, (*place, *place, offset, offset + size)).fetchall()
-        skipped = offset - pieces[0][0] if pieces else 0
-        return b"".join(data for _, data in pieces)[skipped : skipped + size]
+        stream_key = (task, number, stream)
+        with self._readers.snapshot() as db:
+            chunks = db.execute(
+                OUTPUT_CHUNKS_SQL, (*stream_key, *stream_key, offset, offset + size)
+            ).fetchall()
+        skipped = offset - chunks[0][0] if chunks else 0
+        return b"".join(data for _, data in chunks)[skipped : skipped + size]
 
     def output_sizes(self, task: TaskId, number: int) -> dict[str, int]:
-        if self._progress.is_dropping(task, number):
+        if self._progress.is_deleting(task, number):
             return {}
-        with self._readers.one() as db:
-            return dict(db.execute(SIZES, (task, number)).fetchall())
+        with self._readers.snapshot() as db:
+            return dict(db.execute(OUTPUT_SIZES_SQL, (task, number)).fetchall())
 
     def drop_output(self, task: TaskId, number: int | None = None) -> None:
-        """Forget progress and output: at once for readers, on disk a moment later."""
-        dropped = (task, number)
-        self._progress.drop(dropped)
-        self._writer.begin_with_others(_drop, dropped, lambda _: self._progress.gone(dropped))
+        """Delete progress and output: at once for readers, asynchronously on disk."""
+        selector = (task, number)
+        self._progress.begin_delete(selector)
+        self._writer.enqueue_batched(
+            _delete_output, selector, lambda _: self._progress.finish_delete(selector)
+        )
 
 
-def _drop(db: sqlite3.Connection, calls: Sequence[Dropped]) -> list[None]:
-    """Forget progress and output of tasks, or of one replica each."""
+def _delete_output(db: sqlite3.Connection, calls: Sequence[ReplicaSelector]) -> list[None]:
+    """Delete the progress and output of whole tasks or single replicas."""
     tasks = [task for task, number in calls if number is None]
     replicas = [call for call in calls if call[1] is not None]
-    for condition, wanted in ((OF_TASKS, tasks), (OF_REPLICAS, replicas)):
-        if wanted:
+    for condition, keys in ((TASKS_CONDITION, tasks), (REPLICAS_CONDITION, replicas)):
+        if keys:
             for table in ("running", "output"):
-                db.execute(f"DELETE FROM {table} WHERE {condition}", (json.dumps(wanted),))
+                db.execute(f"DELETE FROM {table} WHERE {condition}", (json.dumps(keys),))
     return [None] * len(calls)
 
 
-class RunningReplicas:
-    """The progress of replicas: kept in memory for readers, and begun with what the file holds."""
+class ProgressCache:
+    """In-memory replica progress, loaded from the database at startup."""
 
     def __init__(self, db: sqlite3.Connection) -> None:
         self._lock = threading.Lock()
-        self._notes: dict[TaskId, dict[int, Running]] = {}
-        self._unusual: dict[TaskId, None] = {}
-        self._dropping: Counter[Dropped] = Counter()
-        self.put([_read_running(document) for (document,) in db.execute(RUNNING)])
+        self._by_task: dict[TaskId, dict[int, ReplicaProgress]] = {}
+        self._overriding_tasks: dict[TaskId, None] = {}
+        self._pending_deletes: Counter[ReplicaSelector] = Counter()
+        self.put([_read_progress(document) for (document,) in db.execute(ALL_PROGRESS_SQL)])
 
-    def put(self, running: Sequence[Running]) -> None:
+    def put(self, updates: Sequence[ReplicaProgress]) -> None:
         with self._lock:
-            for note in running:
-                self._notes.setdefault(note.task, {})[note.number] = note
-                self._classify(note.task)
+            for progress in updates:
+                self._by_task.setdefault(progress.task, {})[progress.number] = progress
+                self._update_override(progress.task)
 
-    def _classify(self, task: TaskId) -> None:
-        if any(n.phase not in PLAIN for n in self._notes.get(task, {}).values()):
-            self._unusual[task] = None
+    def _update_override(self, task: TaskId) -> None:
+        if any(n.phase not in STATUS_NEUTRAL_PHASES for n in self._by_task.get(task, {}).values()):
+            self._overriding_tasks[task] = None
         else:
-            self._unusual.pop(task, None)
+            self._overriding_tasks.pop(task, None)
 
-    def of(self, task: TaskId) -> dict[int, Running]:
+    def get(self, task: TaskId) -> dict[int, ReplicaProgress]:
         with self._lock:
-            return dict(self._notes.get(task, {}))
+            return dict(self._by_task.get(task, {}))
 
-    def unusual(self) -> dict[TaskId, dict[int, Phase]]:
-        """Return the phases of tasks that may show another status than their document alone."""
+    def overriding_phases(self) -> dict[TaskId, dict[int, Phase]]:
+        """Return replica phases of the tasks whose displayed status may differ from the stored one."""
         with self._lock:
             return {
-                task: {number: note.phase for number, note in self._notes[task].items()}
-                for task in self._unusual
+                task: {number: progress.phase for number, progress in self._by_task[task].items()}
+                for task in self._overriding_tasks
             }
 
-    def drop(self, dropped: Dropped) -> None:
-        """Forget it; its output is on disk until ``gone`` is called."""
-        self.forget(dropped)
+    def begin_delete(self, selector: ReplicaSelector) -> None:
+        """Forget the progress, and hide the output until ``finish_delete`` is called."""
+        self.forget(selector)
         with self._lock:
-            self._dropping[dropped] += 1
+            self._pending_deletes[selector] += 1
 
-    def gone(self, dropped: Dropped) -> None:
+    def finish_delete(self, selector: ReplicaSelector) -> None:
         with self._lock:
-            self._dropping[dropped] -= 1
-            if not self._dropping[dropped]:
-                del self._dropping[dropped]
+            self._pending_deletes[selector] -= 1
+            if not self._pending_deletes[selector]:
+                del self._pending_deletes[selector]
 
-    def is_dropping(self, task: TaskId, number: int) -> bool:
+    def is_deleting(self, task: TaskId, number: int) -> bool:
         with self._lock:
-            return (task, number) in self._dropping or (task, None) in self._dropping
+            return (task, number) in self._pending_deletes or (task, None) in self._pending_deletes
 
-    def forget(self, dropped: Dropped) -> None:
-        task, number = dropped
+    def forget(self, selector: ReplicaSelector) -> None:
+        task, number = selector
         with self._lock:
-            notes = self._notes.get(task, {})
-            for n in [n for n in notes if number in (None, n)]:
-                del notes[n]
-            if not notes:
-                self._notes.pop(task, None)
-            self._classify(task)
+            replicas = self._by_task.get(task, {})
+            for n in [n for n in replicas if number in (None, n)]:
+                del replicas[n]
+            if not replicas:
+                self._by_task.pop(task, None)
+            self._update_override(task)

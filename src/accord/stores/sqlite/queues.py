@@ -1,6 +1,6 @@
-"""Finding the tasks that something is to be done about. Each query walks one index.
+"""Queries for tasks that need action: claimable, due, to be assimilated or held by an executor.
 
-``tests/integration/stores/test_sqlite_plans.py`` asks SQLite how it would run them all.
+Each query scans one index; ``tests/integration/stores/test_sqlite_plans.py`` checks the query plans.
 """
 
 from __future__ import annotations
@@ -18,21 +18,21 @@ from accord.core.model.ids import ExecutorName, TaskId
 from accord.core.model.task import Task
 from accord.ports.clock import Clock
 from accord.ports.store import QueueStore
-from accord.stores.common import StoreTime
-from accord.stores.sqlite.database import Readers, listed
-from accord.stores.sqlite.rows import read_tasks, task_of
-from accord.stores.sqlite.writer import WritingConnection
+from accord.stores.common import StoreClock
+from accord.stores.sqlite.database import ReaderPool, json_array
+from accord.stores.sqlite.rows import decode_task, read_tasks
+from accord.stores.sqlite.writer import GroupCommitWriter
 
-AGAIN = 10.0
-"""Seconds between two looks at all queues."""
+FULL_REFRESH_INTERVAL_SECONDS = 10.0
+"""How often the heads of all queues are reread."""
 
-GET = (
+GET_TASKS_SQL = (
     "SELECT t.document FROM json_each(?) AS wanted "
     "CROSS JOIN tasks AS t INDEXED BY tasks_id ON t.id = wanted.value ORDER BY wanted.key"
 )
-CLASS = "SELECT id FROM classes WHERE key = ?"
-KEY = "SELECT key FROM classes WHERE id = ?"
-HEADS = """
+QUEUE_ID_SQL = "SELECT id FROM classes WHERE key = ?"
+QUEUE_KEY_SQL = "SELECT key FROM classes WHERE id = ?"
+ALL_QUEUE_HEADS_SQL = """
 WITH RECURSIVE waiting (head) AS (
   SELECT (
     SELECT class || ' ' || id FROM tasks INDEXED BY tasks_ready WHERE class IS NOT NULL
@@ -46,188 +46,204 @@ WITH RECURSIVE waiting (head) AS (
 )
 SELECT head FROM waiting WHERE head IS NOT NULL
 """
-"""The first of each queue, as ``12 01ARZ3NDEKTSV4RRFFQ69G5FAV``: one step of the index for each."""
-READY = (
+"""Returns each queue's ID and first task, as ``12 01ARZ3NDEKTSV4RRFFQ69G5FAV``, with one index seek each."""
+READY_TASKS_SQL = (
     "SELECT -priority, id, document FROM tasks INDEXED BY tasks_ready "
-    f"WHERE class = ({CLASS}) AND id NOT IN (SELECT value FROM json_each(?)) "
+    f"WHERE class = ({QUEUE_ID_SQL}) AND id NOT IN (SELECT value FROM json_each(?)) "
     "ORDER BY priority DESC, id LIMIT ?"
 )
-HEAD = (
+QUEUE_HEAD_SQL = (
     "SELECT id FROM tasks INDEXED BY tasks_ready WHERE class = ? ORDER BY priority DESC, id LIMIT 1"
 )
-QUEUED = (
+COUNT_QUEUED_SQL = (
     "SELECT count(*) FROM (SELECT 1 FROM tasks INDEXED BY tasks_ready "
-    f"WHERE class = ({CLASS}) AND id < ? LIMIT ?)"
+    f"WHERE class = ({QUEUE_ID_SQL}) AND id < ? LIMIT ?)"
 )
-LAST = "~"
-"""It comes after every task's id."""
-DUE = (
+MAX_TASK_ID = "~"
+"""Sorts after every task ID."""
+DUE_TASKS_SQL = (
     "SELECT document FROM tasks INDEXED BY tasks_due WHERE transition_time <= ? "
     "ORDER BY transition_time, id LIMIT ?"
 )
-NEXT_DUE = "SELECT min(transition_time) FROM tasks WHERE transition_time IS NOT NULL"
-TO_ASSIMILATE = (
+NEXT_DUE_SQL = "SELECT min(transition_time) FROM tasks WHERE transition_time IS NOT NULL"
+TO_ASSIMILATE_SQL = (
     "SELECT document FROM tasks INDEXED BY tasks_assimilate WHERE assimilate = 1 AND id > ? "
     "ORDER BY id LIMIT ?"
 )
-HELD = (
+HELD_TASKS_SQL = (
     "SELECT t.document FROM holds CROSS JOIN tasks AS t INDEXED BY tasks_id ON t.id = holds.task "
     "WHERE holds.executor = ? ORDER BY holds.task LIMIT ?"
 )
-BLOBS = (
+TASK_BLOBS_SQL = (
     "SELECT seq, blobs FROM tasks INDEXED BY tasks_blobs WHERE blobs IS NOT NULL AND seq > ? "
     "ORDER BY seq LIMIT 1000"
 )
 
 
-class SqliteQueues(QueueStore):
-    """The queues of one file. Whoever commits tasks tells ``_heads`` which queues changed."""
+class SqliteQueueStore(QueueStore):
+    """Queue queries on SQLite. Code that commits tasks must invalidate the changed queues in ``_heads``."""
 
-    def __init__(self, readers: Readers, time: StoreTime) -> None:
+    def __init__(self, readers: ReaderPool, time: StoreClock) -> None:
         self._readers = readers
         self._time = time
-        self._heads = FirstTasks(readers)
+        self._heads = QueueHeadCache(readers)
 
     def queues(self) -> dict[str, TaskId]:
         return self._heads.read(self._time.now())
 
-    def claimable(
-        self, keys: Collection[str], limit: int, skip: Sequence[TaskId] = ()
+    def claimable_tasks(
+        self, queues: Collection[str], limit: int, skip: Sequence[TaskId] = ()
     ) -> list[Task]:
-        with self._readers.one() as db:
-            found = claimable(db, keys, limit, skip)
-        return [task_of(document) for document in found]
+        with self._readers.snapshot() as db:
+            documents = read_claimable(db, queues, limit, skip)
+        return [decode_task(document) for document in documents]
 
-    def queued(self, queue: str, before: TaskId | None = None, most: int | None = None) -> int:
-        values = (queue, before or LAST, -1 if most is None else most)
-        number: int = self._readers.rows(QUEUED, *values)[0][0]
-        return number
+    def count_queued(
+        self, queue: str, before: TaskId | None = None, limit: int | None = None
+    ) -> int:
+        values = (queue, before or MAX_TASK_ID, -1 if limit is None else limit)
+        count: int = self._readers.fetch_all(COUNT_QUEUED_SQL, *values)[0][0]
+        return count
 
-    def due(self, now: float, limit: int) -> list[Task]:
-        return read_tasks(self._readers.rows(DUE, now, limit))
+    def due_tasks(self, now: float, limit: int) -> list[Task]:
+        return read_tasks(self._readers.fetch_all(DUE_TASKS_SQL, now, limit))
 
-    def next_due(self) -> float | None:
-        earliest: float | None = self._readers.rows(NEXT_DUE)[0][0]
+    def next_due_time(self) -> float | None:
+        earliest: float | None = self._readers.fetch_all(NEXT_DUE_SQL)[0][0]
         return earliest
 
-    def to_assimilate(self, limit: int, after: TaskId | None = None) -> list[Task]:
-        return read_tasks(self._readers.rows(TO_ASSIMILATE, after or "", limit))
+    def tasks_to_assimilate(self, limit: int, after: TaskId | None = None) -> list[Task]:
+        return read_tasks(self._readers.fetch_all(TO_ASSIMILATE_SQL, after or "", limit))
 
-    def held_by(self, holder: ExecutorName, limit: int = 0) -> list[Task]:
-        return read_tasks(self._readers.rows(HELD, holder, limit or -1))
+    def tasks_held_by(self, holder: ExecutorName, limit: int = 0) -> list[Task]:
+        return read_tasks(self._readers.fetch_all(HELD_TASKS_SQL, holder, limit or -1))
 
 
-class FirstTasks:
-    """The first task of each queue, kept at hand: after a commit only the queues that it touched are
-    looked at again. All are now and then, for the sake of what another process may have written.
+class QueueHeadCache:
+    """Caches the first task of each queue.
+
+    A commit invalidates only the queues that it changed. All queues are reread periodically, to pick up
+    writes by other processes.
     """
 
-    def __init__(self, readers: Readers) -> None:
+    def __init__(self, readers: ReaderPool) -> None:
         self._readers = readers
         self._lock = threading.Lock()
-        self._touched: deque[Iterable[int | None]] = deque()
+        self._invalidated: deque[Iterable[int | None]] = deque()
         self._keys: dict[int, str] = {}
-        self._first: dict[str, TaskId] = {}
-        self._again = 0.0
+        self._heads: dict[str, TaskId] = {}
+        self._next_full_refresh = 0.0
 
-    def touch(self, numbers: Iterable[int | None]) -> None:
-        """A commit added tasks to these queues, or took some from them; it can be read."""
-        self._touched.append(numbers)
+    def invalidate(self, queue_ids: Iterable[int | None]) -> None:
+        """Mark queues as changed. Call once the commit is visible to readers."""
+        self._invalidated.append(queue_ids)
 
     def read(self, now: float) -> dict[str, TaskId]:
-        """Return the first of each queue, as of all commits that were told before."""
+        """Return the first task of each queue, reflecting all earlier invalidations."""
         with self._lock:
-            touched: set[int | None] = set()
-            while self._touched:
-                touched.update(self._touched.popleft())
-            if now >= self._again:
-                self._again = now + AGAIN
-                heads = (head.split(" ") for (head,) in self._readers.rows(HEADS))
-                found = {int(number): TaskId(first) for number, first in heads}
-                self._keys = {number: self._key(number) for number in found}
-                self._first = {self._keys[number]: first for number, first in found.items()}
+            invalidated: set[int | None] = set()
+            while self._invalidated:
+                invalidated.update(self._invalidated.popleft())
+            if now >= self._next_full_refresh:
+                self._next_full_refresh = now + FULL_REFRESH_INTERVAL_SECONDS
+                heads = (
+                    head.split(" ") for (head,) in self._readers.fetch_all(ALL_QUEUE_HEADS_SQL)
+                )
+                head_by_id = {int(queue_id): TaskId(task_id) for queue_id, task_id in heads}
+                self._keys = {queue_id: self._queue_key(queue_id) for queue_id in head_by_id}
+                self._heads = {
+                    self._keys[queue_id]: task_id for queue_id, task_id in head_by_id.items()
+                }
             else:
-                for number in touched:
-                    if number is not None:
-                        self._look(number)
-            return dict(self._first)
+                for queue_id in invalidated:
+                    if queue_id is not None:
+                        self._refresh(queue_id)
+            return dict(self._heads)
 
-    def _look(self, number: int) -> None:
-        if rows := self._readers.rows(HEAD, number):
-            self._first[self._key(number)] = rows[0][0]
+    def _refresh(self, queue_id: int) -> None:
+        if rows := self._readers.fetch_all(QUEUE_HEAD_SQL, queue_id):
+            self._heads[self._queue_key(queue_id)] = rows[0][0]
         else:
-            self._first.pop(self._keys.get(number, ""), None)
+            self._heads.pop(self._keys.get(queue_id, ""), None)
 
-    def _key(self, number: int) -> str:
-        if number not in self._keys:
-            self._keys[number] = self._readers.rows(KEY, number)[0][0]
-        return self._keys[number]
+    def _queue_key(self, queue_id: int) -> str:
+        if queue_id not in self._keys:
+            self._keys[queue_id] = self._readers.fetch_all(QUEUE_KEY_SQL, queue_id)[0][0]
+        return self._keys[queue_id]
 
 
-def claimable(
+def read_claimable(
     db: sqlite3.Connection, queues: Collection[str], limit: int, skip: Sequence[TaskId]
 ) -> list[bytes]:
-    """Return ready tasks, merged from an index walk for each queue: the cost follows the limit."""
-    passed = listed(skip)
-    with ExitStack() as walks:
-        begun = (db.execute(READY, (key, passed, limit)) for key in dict.fromkeys(queues))
-        merged = heapq.merge(*(walks.enter_context(closing(walk)) for walk in begun))
+    """Return ready tasks, merging one index scan per queue. The cost is proportional to ``limit``."""
+    skip_json = json_array(skip)
+    with ExitStack() as stack:
+        cursors = (
+            db.execute(READY_TASKS_SQL, (key, skip_json, limit)) for key in dict.fromkeys(queues)
+        )
+        merged = heapq.merge(*(stack.enter_context(closing(cursor)) for cursor in cursors))
         return [document for _, _, document in itertools.islice(merged, limit)]
 
 
-def digests(db: sqlite3.Connection, after: int) -> Iterator[tuple[int, list[str]]]:
-    """Yield the digests that each task names, each time with the place to go on from."""
-    for seq, blobs in db.execute(BLOBS, (after,)):
+def referenced_digests(db: sqlite3.Connection, after: int) -> Iterator[tuple[int, list[str]]]:
+    """Yield (row sequence number, blob digests) for a page of tasks after row ``after``."""
+    for seq, blobs in db.execute(TASK_BLOBS_SQL, (after,)):
         yield seq, json.loads(blobs)
 
 
-KEPT = 600.0
-"""Seconds for which a number outlives its last use at least: a write that has it may be under way."""
+QUEUE_ID_TTL_SECONDS = 600.0
+"""Minimum lifetime of a queue ID after its last use, since a write that uses it may be in flight."""
 
-CLEAR = (
+PRUNE_QUEUES_SQL = (
     "DELETE FROM classes WHERE id NOT IN (SELECT value FROM json_each(?)) "
-    "AND id < (SELECT max(id) FROM classes) "  # else its number would be given again
+    "AND id < (SELECT max(id) FROM classes) "  # or SQLite would reuse the highest ID
     "AND NOT EXISTS (SELECT 1 FROM tasks INDEXED BY tasks_ready WHERE class = classes.id)"
 )
 
 
-class QueueNumbers:
-    """The numbers that queues have in the file, so that a million index entries need not spell them.
+class QueueIdCache:
+    """Maps queue keys to integer IDs, which keeps the index of ready tasks small. Thread-safe.
 
-    A queue is named by what its tasks need and by whose they are, so new ones keep coming. Whoever adds one
-    sometimes clears away those in which nobody waits. Any thread may call this.
+    A key consists of the tasks' requirements and user, so new keys keep appearing. Adding one occasionally
+    prunes the IDs of empty queues.
     """
 
-    def __init__(self, writer: WritingConnection, clock: Clock) -> None:
+    def __init__(self, writer: GroupCommitWriter, clock: Clock) -> None:
         self._writer = writer
         self._clock = clock
         self._lock = threading.Lock()
-        self._used: dict[str, int] = {}
-        """Numbers that were asked for since the others were last cleared away."""
-        self._cleared = clock.monotonic()
+        self._recent_ids: dict[str, int] = {}
+        """IDs requested since the last pruning."""
+        self._pruned_at = clock.monotonic()
 
-    def number(self, key: str) -> int:
-        """Return the number of a queue, given to it now where it has none."""
-        number = self._used.get(key)
-        if number is None:
+    def get_id(self, key: str) -> int:
+        """Return a queue's ID, allocating one if needed."""
+        queue_id = self._recent_ids.get(key)
+        if queue_id is None:
             with self._lock:
-                number = self._used.get(key) or self._find(key)
-        return number
+                queue_id = self._recent_ids.get(key) or self._load(key)
+        return queue_id
 
-    def _find(self, key: str) -> int:
+    def _load(self, key: str) -> int:
         now = self._clock.monotonic()
-        used = list(self._used.values()) if now >= self._cleared + KEPT else None
-        number = self._writer.do(lambda db: queue_number(db, key, used))
-        if used is not None:
-            self._used, self._cleared = {}, now
-        self._used[key] = number
-        return number
+        in_use = (
+            list(self._recent_ids.values())
+            if now >= self._pruned_at + QUEUE_ID_TTL_SECONDS
+            else None
+        )
+        queue_id = self._writer.execute(lambda db: get_or_create_queue_id(db, key, in_use))
+        if in_use is not None:
+            self._recent_ids, self._pruned_at = {}, now
+        self._recent_ids[key] = queue_id
+        return queue_id
 
 
-def queue_number(db: sqlite3.Connection, key: str, used: Collection[int] | None = None) -> int:
-    """Return the number; where others are ``used``, all but these are cleared away."""
+def get_or_create_queue_id(
+    db: sqlite3.Connection, key: str, in_use: Collection[int] | None = None
+) -> int:
+    """Return the queue's ID. If ``in_use`` is given, also prune the empty queues that are not in it."""
     db.execute("INSERT OR IGNORE INTO classes (key) VALUES (?)", (key,))
-    number: int = db.execute(CLASS, (key,)).fetchone()[0]
-    if used is not None:
-        db.execute(CLEAR, (listed([number, *used]),))
-    return number
+    queue_id: int = db.execute(QUEUE_ID_SQL, (key,)).fetchone()[0]
+    if in_use is not None:
+        db.execute(PRUNE_QUEUES_SQL, (json_array([queue_id, *in_use]),))
+    return queue_id

@@ -9,13 +9,13 @@ from typing import TypeVar
 
 from accord.core.model.ids import ExecutorName
 from accord.core.scheduling.executor import Credit
-from accord.stores.records import Key, Records, Row, Table, credit_rows
-from accord.stores.sqlite.database import Readers
-from accord.stores.sqlite.writer import WritingConnection
+from accord.stores.records import Key, RecordStore, Row, Table, credit_rows
+from accord.stores.sqlite.database import ReaderPool
+from accord.stores.sqlite.writer import GroupCommitWriter
 
 T = TypeVar("T")
 
-KEPT_BELOW = (
+SCAN_KEY_VALUES_SQL = (
     "SELECT name, value FROM kept WHERE name >= ? AND name != ? AND name < ? ORDER BY name LIMIT ?"
 )
 
@@ -29,38 +29,38 @@ def select_sql(table: Table, *where: str) -> str:
     return f"{select} ORDER BY {', '.join(table.order + table.key)}"
 
 
-class SqliteRecords(Records[sqlite3.Connection]):
+class SqliteRecordStore(RecordStore[sqlite3.Connection]):
     """Each ``Table`` is a table of that name."""
 
-    def __init__(self, writer: WritingConnection, readers: Readers) -> None:
-        Records.__init__(self, carry_unknown=False)
+    def __init__(self, writer: GroupCommitWriter, readers: ReaderPool) -> None:
+        RecordStore.__init__(self, carry_unknown=False)
         self._writer = writer
         self._readers = readers
 
-    def touch(self, seen: Mapping[ExecutorName, float]) -> None:
-        if seen:
-            change = "UPDATE executors SET last_report = ?1 WHERE name = ?2 AND last_report < ?1"
-            values = [(time, name) for name, time in seen.items()]
-            self._writer.do(lambda db: db.executemany(change, values))
+    def touch(self, last_reports: Mapping[ExecutorName, float]) -> None:
+        if last_reports:
+            sql = "UPDATE executors SET last_report = ?1 WHERE name = ?2 AND last_report < ?1"
+            values = [(time, name) for name, time in last_reports.items()]
+            self._writer.execute(lambda db: db.executemany(sql, values))
 
     def add_credit(self, earned: Credit) -> None:
-        change = (
+        sql = (
             "INSERT INTO credit (kind, name, amount) VALUES (?, ?, ?) "
             "ON CONFLICT DO UPDATE SET amount = amount + excluded.amount"
         )
-        self._writer.do(lambda db: db.executemany(change, credit_rows(earned)))
+        self._writer.execute(lambda db: db.executemany(sql, credit_rows(earned)))
 
     def _scan(self, table: Table) -> Iterable[Row]:
-        return self._readers.rows(select_sql(table))
+        return self._readers.fetch_all(select_sql(table))
 
     def _scan_values(self, start: str, skip: str, stop: str, limit: int) -> Iterable[Row]:
-        return self._readers.rows(KEPT_BELOW, start, skip, stop, limit)
+        return self._readers.fetch_all(SCAN_KEY_VALUES_SQL, start, skip, stop, limit)
 
     def _find(self, table: Table, column: str, value: str) -> Row | None:
-        return next(iter(self._readers.rows(select_sql(table, column), value)), None)
+        return next(iter(self._readers.fetch_all(select_sql(table, column), value)), None)
 
     def _transact(self, work: Callable[[sqlite3.Connection], T]) -> T:
-        return self._writer.do(work)
+        return self._writer.execute(work)
 
     def _get_rows(
         self, tx: sqlite3.Connection, table: Table, keys: Collection[Key]

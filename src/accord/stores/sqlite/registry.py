@@ -1,6 +1,6 @@
-"""The registry of one machine (port ``Registry``): its judicator leads whenever it asks.
+"""The single-machine registry, whose judicator wins every election.
 
-Terms are numbered in a small file and so rise over restarts too.
+The last term is persisted in a small file, so terms keep increasing across restarts.
 """
 
 from __future__ import annotations
@@ -11,59 +11,61 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from accord.core.model.errors import Corrupt, Unavailable
-from accord.ports.registry import Member, Registry
+from accord.ports.registry import RegisteredJudicator, Registry
 from accord.stores.sqlite.blobs import write_durably
 
 
-class FixedRegistry(Registry):
-    """``members`` are who there is, for ever; the first of them leads.
+class StaticRegistry(Registry):
+    """A fixed list of ``members``, of which the first is the leader.
 
-    ``terms`` is the file that numbers the terms, needed only where somebody campaigns.
+    ``term_file`` stores the last term and is needed only to campaign.
     """
 
-    def __init__(self, members: Sequence[Member], terms: Path | None = None) -> None:
+    def __init__(
+        self, members: Sequence[RegisteredJudicator], term_file: Path | None = None
+    ) -> None:
         self._members = sorted(members, key=lambda m: m.name)
-        self._leads = members[0].name if members else None
-        self._terms = terms
+        self._leader_name = members[0].name if members else None
+        self._term_file = term_file
         self._lock = threading.Lock()
         self._term: int | None = None
 
-    def announce(self, member: Member, ttl: float) -> None:
-        """Nothing needs to be done: the configuration announces."""
+    def announce(self, member: RegisteredJudicator, ttl: float) -> None:
+        """Do nothing: membership comes from the configuration."""
 
     def withdraw(self, name: str) -> None:
-        """Nothing can be done: the configuration announces."""
+        """Do nothing: membership comes from the configuration."""
 
-    def judicators(self) -> Sequence[Member]:
+    def judicators(self) -> Sequence[RegisteredJudicator]:
         return list(self._members)
 
-    def campaign(self, name: str, ttl: float) -> int | None:  # noqa: ARG002  # no rival, no expiry
-        """Return a new term for the one that leads, None for any other name. Raises Unavailable."""
-        if name != self._leads or self._terms is None:
+    def campaign(self, name: str, ttl: float) -> int | None:  # noqa: ARG002  # terms never expire
+        """Return a new term for the configured leader, or None for any other name. Raises Unavailable."""
+        if name != self._leader_name or self._term_file is None:
             return None
         with self._lock:
-            term = self._last_term(self._terms) + 1
+            term = self._last_term(self._term_file) + 1
             try:
-                self._terms.parent.mkdir(parents=True, exist_ok=True)
-                write_durably(self._terms, f"{term}\n".encode())
+                self._term_file.parent.mkdir(parents=True, exist_ok=True)
+                write_durably(self._term_file, f"{term}\n".encode())
             except OSError as error:
-                raise Unavailable(f"Cannot write {self._terms}: {error.strerror}.") from error
+                raise Unavailable(f"Cannot write {self._term_file}: {error.strerror}.") from error
             self._term = term
             return term
 
     def renew(self, name: str, term: int, ttl: float) -> bool:  # noqa: ARG002  # as above
         with self._lock:
-            return name == self._leads and term == self._term
+            return name == self._leader_name and term == self._term
 
     def resign(self, name: str, term: int) -> None:
         with self._lock:
-            if name == self._leads and term == self._term:
+            if name == self._leader_name and term == self._term:
                 self._term = None
 
     def leader(self) -> str | None:
-        """Return the one that leads; where terms are numbered here, only while it holds one."""
+        """Return the configured leader. With a term file, return None unless it holds a term."""
         with self._lock:
-            return self._leads if self._terms is None or self._term is not None else None
+            return self._leader_name if self._term_file is None or self._term is not None else None
 
     @staticmethod
     def _last_term(path: Path) -> int:

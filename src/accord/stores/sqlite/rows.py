@@ -1,4 +1,4 @@
-"""A task as a row: what is written, and how it is read back."""
+"""Encode tasks as rows, and insert, update and delete them."""
 
 from __future__ import annotations
 
@@ -10,15 +10,15 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from accord.core.lifecycle.status import Index, index_of
+from accord.core.lifecycle.status import TaskIndex, index_of
 from accord.core.model.ids import BatchId, TaskId
-from accord.core.model.serialization import Reader, encode
-from accord.core.model.task import NEVER, Task, blobs
-from accord.stores.common import CounterChanges
-from accord.stores.sqlite.batches import write
-from accord.stores.sqlite.database import json_or_null, listed
+from accord.core.model.serialization import Decoder, encode
+from accord.core.model.task import NEVER, Task, referenced_blobs
+from accord.stores.common import CounterDeltas
+from accord.stores.sqlite.batches import write_counters
+from accord.stores.sqlite.database import json_array, json_or_null
 
-_read_task = Reader(Task)
+_read_task = Decoder(Task)
 
 _COLUMNS = (
     "id",
@@ -45,29 +45,31 @@ _COLUMNS = (
     "retry_of",
     "batch",
 )
-"""As in a row; those from user on are written once, save the batch, which a task may leave."""
-_CHANGING = _COLUMNS[: _COLUMNS.index("user")]
-_STATUS, _BATCH, _USER, _CLASS = (_COLUMNS.index(n) for n in ("status", "batch", "user", "class"))
-_MOST = 64
-"""Rows of one statement. Statements of 1, 2, 4 … rows are prepared once and then reused."""
+"""In row order. Those from ``user`` on never change, except ``batch``, which a task may leave."""
+_MUTABLE_COLUMNS = _COLUMNS[: _COLUMNS.index("user")]
+_STATUS_COLUMN, _BATCH_COLUMN, _USER_COLUMN, _QUEUE_COLUMN = (
+    _COLUMNS.index(n) for n in ("status", "batch", "user", "class")
+)
+_MAX_ROWS_PER_STATEMENT = 64
+"""Statements have 1, 2, 4 … rows, so only a few need to be prepared and cached."""
 
-Values = tuple[Any, ...]
-"""A row by the order of _COLUMNS."""
+TaskRow = tuple[Any, ...]
+"""Column values in the order of ``_COLUMNS``."""
 
 
-def values_of(task: Task, index: Index, class_: int | None) -> Values:
-    """Return the row of a task, worked out by the caller's thread so that the writer only writes."""
+def encode_row(task: Task, index: TaskIndex, queue_id: int | None) -> TaskRow:
+    """Return a task's row. Runs in the caller's thread, to keep this work off the writer."""
     return (
         task.id,
         task.version,
         index.status.value,
-        class_,
+        queue_id,
         index.priority,
         index.transition_time if index.transition_time < NEVER else None,
         index.assimilate,
         index.summary.wall_time if index.batch is not None and index.status.done else None,
         json_or_null(index.held_by),
-        json_or_null(sorted(blobs(task))),
+        json_or_null(sorted(referenced_blobs(task))),
         index.summary.dead,
         index.summary.score,
         encode(index.summary),
@@ -84,194 +86,204 @@ def values_of(task: Task, index: Index, class_: int | None) -> Values:
     )
 
 
-# Each step of a statement lets other threads in, and waits to be let in again. So the rows of all
+# Each step of a statement releases the GIL and must wait to get it back. So the rows of all
 # callers go into few statements of many rows.
 
 
 class CommitResult(NamedTuple):
     """The result for the rows of one call, and the batches that are due after the whole commit."""
 
-    rows: list[Any]
-    due: list[BatchId]
-    queues: set[int | None]
-    """Numbers of the queues to which the commit added tasks, or from which it took some."""
+    outcomes: list[Any]
+    due_batches: list[BatchId]
+    changed_queues: set[int | None]
+    """IDs of the queues that gained or lost tasks in the commit."""
 
 
-def insert(
-    db: sqlite3.Connection, calls: Sequence[tuple[Sequence[Values], float]]
+def insert_tasks(
+    db: sqlite3.Connection, calls: Sequence[tuple[Sequence[TaskRow], float]]
 ) -> list[CommitResult]:
-    """Insert the rows of several calls; for each row None, or the document that holds its id or key."""
-    fold = CounterChanges()
+    """Insert the rows of several calls.
+
+    Each row's outcome is None if it was inserted, else the existing document with its ID or idempotency
+    key.
+    """
+    deltas = CounterDeltas()
     queues: set[int | None] = set()
-    found = _insert_all(db, [rows for rows, _ in calls])
-    for (rows, _), there in zip(calls, found, strict=True):
-        for row, holder in zip(rows, there, strict=True):
-            if holder is None:
-                _entered(fold, row, None)
-                queues.add(row[_CLASS])
-    due = write(db, fold, max(now for _, now in calls))
-    return [CommitResult(there, due, queues) for there in found]
+    results = _insert_all(db, [rows for rows, _ in calls])
+    for (rows, _), conflicts in zip(calls, results, strict=True):
+        for row, existing in zip(rows, conflicts, strict=True):
+            if existing is None:
+                _count_row(deltas, row, None)
+                queues.add(row[_QUEUE_COLUMN])
+    due = write_counters(db, deltas, max(now for _, now in calls))
+    return [CommitResult(conflicts, due, queues) for conflicts in results]
 
 
 def _insert_all(
-    db: sqlite3.Connection, calls: Sequence[Sequence[Values]]
+    db: sqlite3.Connection, calls: Sequence[Sequence[TaskRow]]
 ) -> list[list[bytes | None]]:
     all_rows = [row for rows in calls for row in rows]
-    fresh = [seq for portion in _portions(all_rows) for seq in _insert(db, portion)]
-    if len(fresh) == len(all_rows):
+    inserted = [seq for chunk in _power_of_two_chunks(all_rows) for seq in _insert_rows(db, chunk)]
+    if len(inserted) == len(all_rows):
         return [[None] * len(rows) for rows in calls]
-    # Something was there already. That is rare, so begin again and look at each row.
+    # Some row conflicted. That is rare, so undo the inserts and redo them row by row.
     db.execute(
-        "DELETE FROM tasks WHERE seq IN (SELECT value FROM json_each(?))", [json_or_null(fresh)]
+        "DELETE FROM tasks WHERE seq IN (SELECT value FROM json_each(?))", [json_or_null(inserted)]
     )
-    return [[None if _insert(db, [row]) else _holder(db, row) for row in rows] for rows in calls]
+    return [
+        [None if _insert_rows(db, [row]) else _conflicting_document(db, row) for row in rows]
+        for rows in calls
+    ]
 
 
-def _entered(fold: CounterChanges, row: Values, former: str | None) -> None:
-    """A row is stored; ``former`` is the status that it had, None where it is new."""
-    status, batch = row[_STATUS], row[_BATCH]
-    fold.enter(row[_USER], status, batch)
-    fold.end(status, batch, former)
+def _count_row(deltas: CounterDeltas, row: TaskRow, previous_status: str | None) -> None:
+    """Add a stored row to the counters. ``previous_status`` is None for a new task."""
+    status, batch = row[_STATUS_COLUMN], row[_BATCH_COLUMN]
+    deltas.increment(row[_USER_COLUMN], status, batch)
+    deltas.count_completion(status, batch, previous_status)
 
 
-def _insert(db: sqlite3.Connection, rows: Sequence[Values]) -> range:
-    """Insert what is not there; the numbers of the new rows, which follow each other."""
-    cursor = db.execute(_insertion(len(rows)), _flat(rows))
+def _insert_rows(db: sqlite3.Connection, rows: Sequence[TaskRow]) -> range:
+    """Insert the rows that do not conflict and return their sequence numbers, which are consecutive."""
+    cursor = db.execute(_insert_sql(len(rows)), _flatten(rows))
     last = cursor.lastrowid or 0
     return range(last - cursor.rowcount + 1, last + 1)
 
 
-def _holder(db: sqlite3.Connection, row: Values) -> bytes:
+def _conflicting_document(db: sqlite3.Connection, row: TaskRow) -> bytes:
     values = dict(zip(_COLUMNS, row, strict=True))
-    found = db.execute("SELECT document FROM tasks WHERE id = :id", values).fetchone()
-    if found is None:
+    existing = db.execute("SELECT document FROM tasks WHERE id = :id", values).fetchone()
+    if existing is None:
         by_key = "SELECT document FROM tasks WHERE user = :user AND key = :key"
-        found = db.execute(f"{by_key} AND key IS NOT NULL", values).fetchone()
-    return bytes(found[0])
+        existing = db.execute(f"{by_key} AND key IS NOT NULL", values).fetchone()
+    return bytes(existing[0])
 
 
-def update(
-    db: sqlite3.Connection, calls: Sequence[tuple[Sequence[Values], float]]
+def update_tasks(
+    db: sqlite3.Connection, calls: Sequence[tuple[Sequence[TaskRow], float]]
 ) -> list[CommitResult]:
-    """Update each row whose version is one more than what is stored. Return whether it was so."""
-    stored = _stored(db, [row[0] for rows, _ in calls for row in rows])
-    fold = CounterChanges()
-    winners: dict[Any, Values] = {}  # of one that wins twice, the last is what is to be stored
-    moved: dict[Any, Any] = {}
-    before = {id_: there[3] for id_, there in stored.items()}
-    won = [[_wins(row, stored, winners, moved, fold) for row in rows] for rows, _ in calls]
-    queues = {before[i] for i in winners} | {row[_CLASS] for row in winners.values()}
-    for portion in _portions([*winners.values()]):
-        db.execute(_replacement(len(portion)), _flat(portion))
-    for id_, batch in moved.items():
-        db.execute("UPDATE tasks SET batch = ? WHERE id = ?", (batch, id_))
-    due = write(db, fold, max(now for _, now in calls))
-    return [CommitResult(one, due, queues) for one in won]
+    """Update each row whose version is the stored version plus one. Each outcome says whether it was."""
+    stored = _read_states(db, [row[0] for rows, _ in calls for row in rows])
+    deltas = CounterDeltas()
+    winners: dict[Any, TaskRow] = {}  # if a task is updated twice, the last row is stored
+    new_batches: dict[Any, Any] = {}
+    old_queues = {task_id: state[3] for task_id, state in stored.items()}
+    outcomes = [
+        [_stage_update(row, stored, winners, new_batches, deltas) for row in rows]
+        for rows, _ in calls
+    ]
+    queues = {old_queues[i] for i in winners} | {row[_QUEUE_COLUMN] for row in winners.values()}
+    for chunk in _power_of_two_chunks([*winners.values()]):
+        db.execute(_update_sql(len(chunk)), _flatten(chunk))
+    for task_id, batch in new_batches.items():
+        db.execute("UPDATE tasks SET batch = ? WHERE id = ?", (batch, task_id))
+    due = write_counters(db, deltas, max(now for _, now in calls))
+    return [CommitResult(call_outcomes, due, queues) for call_outcomes in outcomes]
 
 
-def _stored(db: sqlite3.Connection, ids: Sequence[Any]) -> dict[Any, list[Any]]:
-    """Version, status, batch and queue of these tasks as they are stored."""
+def _read_states(db: sqlite3.Connection, ids: Sequence[Any]) -> dict[Any, list[Any]]:
+    """Return the stored [version, status, batch, queue] of each task, by ID."""
     query = (
         "SELECT json_group_object(t.id, json_array(t.version, t.status, t.batch, t.class)) "
         "FROM json_each(?) AS wanted "
         "CROSS JOIN tasks AS t INDEXED BY tasks_id ON t.id = wanted.value"
     )
-    found: dict[Any, list[Any]] = msgspec.json.decode(
-        db.execute(query, (listed(ids),)).fetchone()[0]
+    states: dict[Any, list[Any]] = msgspec.json.decode(
+        db.execute(query, (json_array(ids),)).fetchone()[0]
     )
-    return found
+    return states
 
 
-def _wins(
-    row: Values,
+def _stage_update(
+    row: TaskRow,
     stored: dict[Any, list[Any]],
-    winners: dict[Any, Values],
-    moved: dict[Any, Any],
-    fold: CounterChanges,
+    winners: dict[Any, TaskRow],
+    new_batches: dict[Any, Any],
+    deltas: CounterDeltas,
 ) -> bool:
-    there = stored.get(row[0])
-    if there is None or row[1] != there[0] + 1:
+    """If the row's version follows the stored one, record it in the other arguments and return True."""
+    state = stored.get(row[0])
+    if state is None or row[1] != state[0] + 1:
         return False
-    _, status, batch, _ = there
-    if status != row[_STATUS] or batch != row[_BATCH]:
-        fold.leave(row[_USER], status, batch)
-        _entered(fold, row, status)
-    if batch != row[_BATCH]:
-        moved[row[0]] = row[_BATCH]
-    stored[row[0]] = [row[1], row[_STATUS], row[_BATCH], row[_CLASS]]
-    winners[row[0]] = row[: len(_CHANGING)]
+    _, status, batch, _ = state
+    if status != row[_STATUS_COLUMN] or batch != row[_BATCH_COLUMN]:
+        deltas.decrement(row[_USER_COLUMN], status, batch)
+        _count_row(deltas, row, status)
+    if batch != row[_BATCH_COLUMN]:
+        new_batches[row[0]] = row[_BATCH_COLUMN]
+    stored[row[0]] = [row[1], row[_STATUS_COLUMN], row[_BATCH_COLUMN], row[_QUEUE_COLUMN]]
+    winners[row[0]] = row[: len(_MUTABLE_COLUMNS)]
     return True
 
 
-def _portions(rows: Sequence[Values]) -> Iterator[Sequence[Values]]:
-    """The rows in portions of whole powers of two."""
-    at = 0
-    while left := len(rows) - at:
-        size = min(_MOST, 1 << (left.bit_length() - 1))
-        yield rows[at : at + size]
-        at += size
+def _power_of_two_chunks(rows: Sequence[TaskRow]) -> Iterator[Sequence[TaskRow]]:
+    start = 0
+    while remaining := len(rows) - start:
+        size = min(_MAX_ROWS_PER_STATEMENT, 1 << (remaining.bit_length() - 1))
+        yield rows[start : start + size]
+        start += size
 
 
-def _flat(rows: Sequence[Values]) -> list[Any]:
+def _flatten(rows: Sequence[TaskRow]) -> list[Any]:
     return [*itertools.chain.from_iterable(rows)]
 
 
-def _places(rows: int, columns: int) -> str:
+def _placeholders(rows: int, columns: int) -> str:
     row = f"({', '.join('?' * columns)})"
     return ", ".join([row] * rows)
 
 
 @functools.cache
-def _insertion(rows: int) -> str:
+def _insert_sql(row_count: int) -> str:
     return (
-        f"INSERT INTO tasks ({', '.join(_COLUMNS)}) VALUES {_places(rows, len(_COLUMNS))} "
+        f"INSERT INTO tasks ({', '.join(_COLUMNS)}) VALUES {_placeholders(row_count, len(_COLUMNS))} "
         "ON CONFLICT DO NOTHING"
     )
 
 
 @functools.cache
-def _replacement(rows: int) -> str:
-    names = list(enumerate(_CHANGING, start=1))[1:]
+def _update_sql(row_count: int) -> str:
+    names = list(enumerate(_MUTABLE_COLUMNS, start=1))[1:]
     return (
         f"UPDATE tasks SET {', '.join(f'{name} = new.column{n}' for n, name in names)} "
-        f"FROM (VALUES {_places(rows, len(_CHANGING))}) AS new WHERE tasks.id = new.column1"
+        f"FROM (VALUES {_placeholders(row_count, len(_MUTABLE_COLUMNS))}) AS new WHERE tasks.id = new.column1"
     )
 
 
-def delete(db: sqlite3.Connection, ids: Sequence[TaskId], now: float) -> CommitResult:
-    fold = CounterChanges()
+def delete_tasks(db: sqlite3.Connection, ids: Sequence[TaskId], now: float) -> CommitResult:
+    deltas = CounterDeltas()
     queues: set[int | None] = set()
-    gone = [id_ for id_ in ids if _delete(db, id_, fold, queues)]
-    return CommitResult(gone, write(db, fold, now), queues)
+    deleted = [task_id for task_id in ids if _delete_task(db, task_id, deltas, queues)]
+    return CommitResult(deleted, write_counters(db, deltas, now), queues)
 
 
-def _delete(
-    db: sqlite3.Connection, id_: TaskId, fold: CounterChanges, queues: set[int | None]
+def _delete_task(
+    db: sqlite3.Connection, task_id: TaskId, deltas: CounterDeltas, queues: set[int | None]
 ) -> bool:
-    db.execute("DELETE FROM running WHERE task = ?", (id_,))
-    db.execute("DELETE FROM output WHERE task = ?", (id_,))
-    found = db.execute(
-        "DELETE FROM tasks WHERE id = ? RETURNING user, status, batch, class", (id_,)
+    db.execute("DELETE FROM running WHERE task = ?", (task_id,))
+    db.execute("DELETE FROM output WHERE task = ?", (task_id,))
+    deleted = db.execute(
+        "DELETE FROM tasks WHERE id = ? RETURNING user, status, batch, class", (task_id,)
     ).fetchall()
-    for *row, queue in found:
-        fold.leave(*row)
+    for *row, queue in deleted:
+        deltas.decrement(*row)
         queues.add(queue)
-    return bool(found)
+    return bool(deleted)
 
 
-def task_of(document: bytes) -> Task:
+def decode_task(document: bytes) -> Task:
     return _read_task(document)
 
 
-def indexed(
-    tasks: Sequence[Task], class_of: Callable[[str], int]
-) -> list[tuple[Task, Index, Values]]:
-    found = []
+def prepare_rows(
+    tasks: Sequence[Task], get_queue_id: Callable[[str], int]
+) -> list[tuple[Task, TaskIndex, TaskRow]]:
+    prepared = []
     for task in tasks:
         index = index_of(task)
-        class_ = None if index.ready is None else class_of(index.ready)
-        found.append((task, index, values_of(task, index, class_)))
-    return found
+        queue_id = None if index.ready is None else get_queue_id(index.ready)
+        prepared.append((task, index, encode_row(task, index, queue_id)))
+    return prepared
 
 
 def read_tasks(rows: Iterable[tuple[bytes]]) -> list[Task]:

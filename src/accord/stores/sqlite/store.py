@@ -1,8 +1,7 @@
-"""The store in one SQLite file (port ``Store``).
+"""The store, in one SQLite file.
 
-Writes go through one thread (``writer``), reads through connections of their own. Other processes, such as
-the command line, may write to the file, but only the judicator changes tasks: a feed tells of its own
-process.
+Writes share one connection (see ``writer``); reads use a pool. Other processes, such as the CLI, may write
+to the file, but only the judicator changes tasks, because the change feed covers only its own process.
 """
 
 from __future__ import annotations
@@ -13,73 +12,73 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack
 from pathlib import Path
 
-from accord.core.lifecycle.batch import Batch, BatchQuery, Counters
+from accord.core.lifecycle.batch import Batch, BatchCounters, BatchQuery
 from accord.core.lifecycle.status import Status
 from accord.core.model.ids import BatchId, Digest, TaskId, UserName
-from accord.core.model.serialization import Reader
+from accord.core.model.serialization import Decoder
 from accord.core.model.task import Task
-from accord.core.model.user import Space
+from accord.core.model.user import DiskSpace
 from accord.ports.clock import Clock
 from accord.ports.store import (
-    Feed,
-    Notice,
+    ChangeFeed,
+    ChangeNotice,
     Record,
     RecordKind,
     Store,
 )
 from accord.stores.common import (
-    CAPACITY,
-    Feeds,
-    StoreTime,
+    FEED_CAPACITY,
+    FeedPublisher,
+    StoreClock,
     next_version,
-    notices_of,
+    task_notices,
 )
 from accord.stores.records import dump_records
 from accord.stores.sqlite import batches, queues, rows
 from accord.stores.sqlite.blobs import sync_directory
 from accord.stores.sqlite.database import (
     Ballast,
-    Readers,
-    alone,
+    ReaderPool,
     connect,
-    listed,
+    json_array,
+    load_migrations,
+    lock_directory,
     migrate,
-    migrations,
-    translate,
+    translate_error,
 )
-from accord.stores.sqlite.output import SqliteOutput
-from accord.stores.sqlite.queues import QueueNumbers, SqliteQueues
-from accord.stores.sqlite.records import SqliteRecords, select_sql
-from accord.stores.sqlite.search import SqliteSearch
-from accord.stores.sqlite.writer import WritingConnection
+from accord.stores.sqlite.output import SqliteOutputStore
+from accord.stores.sqlite.queues import QueueIdCache, SqliteQueueStore
+from accord.stores.sqlite.records import SqliteRecordStore, select_sql
+from accord.stores.sqlite.search import SqliteSearchStore
+from accord.stores.sqlite.writer import GroupCommitWriter
 
-_read_batch = Reader(Batch)
-_PAGES = ("freelist_count", "page_size")
+_read_batch = Decoder(Batch)
+_FREE_SPACE_PRAGMAS = ("freelist_count", "page_size")
 
-TASKS = "SELECT document FROM tasks ORDER BY seq"
-BATCHES = "SELECT document FROM batches ORDER BY seq"
-STORED = "SELECT user, bytes FROM stored WHERE bytes"
+ALL_TASKS_SQL = "SELECT document FROM tasks ORDER BY seq"
+ALL_BATCHES_SQL = "SELECT document FROM batches ORDER BY seq"
+STORED_BYTES_SQL = "SELECT user, bytes FROM stored WHERE bytes"
 
 
-class SqliteStore(SqliteSearch, SqliteQueues, SqliteOutput, SqliteRecords, Store):
-    """Writes tasks and batches, which share commits, and inherits the other subjects.
+class SqliteStore(SqliteSearchStore, SqliteQueueStore, SqliteOutputStore, SqliteRecordStore, Store):
+    """Implements task and batch writes, which share commits, and inherits the rest of ``Store``.
 
-    Raises Corrupt where the file is of a newer version or no
-    database, Unavailable where it cannot be opened.
+    The constructor raises Corrupt if the file is not a database or has a newer schema, and Unavailable if
+    it cannot be opened.
     """
 
-    def __init__(self, path: Path, clock: Clock, feed_capacity: int = CAPACITY) -> None:
-        self._time = StoreTime(clock)
-        self._feeds = Feeds(clock, feed_capacity)
-        db = _opened(path, clock)
-        self._folder = path.parent
+    def __init__(self, path: Path, clock: Clock, feed_capacity: int = FEED_CAPACITY) -> None:
+        self._time = StoreClock(clock)
+        self._feeds = FeedPublisher(clock, feed_capacity)
+        db = _open_and_migrate(path, clock)
+        self._directory = path.parent
         self._ballast = Ballast(path.parent)
-        writer, readers = WritingConnection(db, self._ballast), Readers(path)
-        SqliteRecords.__init__(self, writer, readers)
-        SqliteOutput.__init__(self, writer, readers)
-        SqliteSearch.__init__(self, readers, self._progress)
-        SqliteQueues.__init__(self, readers, self._time)
-        self._classes = QueueNumbers(self._writer, clock)
+        writer, readers = GroupCommitWriter(db, self._ballast), ReaderPool(path)
+        SqliteRecordStore.__init__(self, writer, readers)
+        SqliteOutputStore.__init__(self, writer, readers)
+        SqliteSearchStore.__init__(self, readers, self._progress)
+        SqliteQueueStore.__init__(self, readers, self._time)
+        self._queue_ids = QueueIdCache(self._writer, clock)
 
     def now(self) -> float:
         return self._time.now()
@@ -87,111 +86,133 @@ class SqliteStore(SqliteSearch, SqliteQueues, SqliteOutput, SqliteRecords, Store
     # -- tasks ---------------------------------------------------------------------------
 
     def add(self, tasks: Sequence[Task]) -> list[Task]:
-        found = rows.indexed(tasks, self._classes.number)
-        told = [notices_of(task, index) for task, index, _ in found]
+        prepared = rows.prepare_rows(tasks, self._queue_ids.get_id)
+        notices = [task_notices(task, index) for task, index, _ in prepared]
 
-        def after(written: rows.CommitResult) -> None:
-            self._tell([n for n, t in zip(told, written.rows, strict=True) if t is None], written)
+        def on_commit(result: rows.CommitResult) -> None:
+            self._publish(
+                [n for n, t in zip(notices, result.outcomes, strict=True) if t is None], result
+            )
 
-        call = ([row for _, _, row in found], self.now())
-        there = self._writer.do_with_others(rows.insert, call, after).rows
+        call = ([row for _, _, row in prepared], self.now())
+        existing = self._writer.execute_batched(rows.insert_tasks, call, on_commit).outcomes
         return [
-            task if document is None else rows.task_of(document)
-            for task, document in zip(tasks, there, strict=True)
+            task if document is None else rows.decode_task(document)
+            for task, document in zip(tasks, existing, strict=True)
         ]
 
-    def _tell(self, told: Sequence[tuple[Notice, ...]], written: rows.CommitResult) -> None:
-        """Tell of what a call wrote; of the batches that the commit made due, each call tells."""
-        self._heads.touch(written.queues)
-        notices = [notice for some in told for notice in some]
-        self._feeds.tell([*notices, *(Notice(batch=id_) for id_ in written.due)])
+    def _publish(
+        self, notice_groups: Sequence[tuple[ChangeNotice, ...]], result: rows.CommitResult
+    ) -> None:
+        """Publish one call's notices, plus one for every batch that the whole commit made due."""
+        self._heads.invalidate(result.changed_queues)
+        notices = [notice for group in notice_groups for notice in group]
+        self._feeds.publish(
+            [*notices, *(ChangeNotice(batch=batch_id) for batch_id in result.due_batches)]
+        )
 
     def get(self, ids: Sequence[TaskId]) -> dict[TaskId, Task]:
-        tasks = rows.read_tasks(self._readers.rows(queues.GET, listed(ids)))
+        tasks = rows.read_tasks(self._readers.fetch_all(queues.GET_TASKS_SQL, json_array(ids)))
         return {task.id: task for task in tasks}
 
     def apply(self, changed: Sequence[Task]) -> list[bool]:
-        found = rows.indexed([next_version(task) for task in changed], self._classes.number)
-        told = [notices_of(task, index) for task, index, _ in found]
+        prepared = rows.prepare_rows(
+            [next_version(task) for task in changed], self._queue_ids.get_id
+        )
+        notices = [task_notices(task, index) for task, index, _ in prepared]
 
-        def after(written: rows.CommitResult) -> None:
-            self._tell([n for n, w in zip(told, written.rows, strict=True) if w], written)
+        def on_commit(result: rows.CommitResult) -> None:
+            self._publish([n for n, w in zip(notices, result.outcomes, strict=True) if w], result)
 
-        call = ([row for _, _, row in found], self.now())
-        won: list[bool] = self._writer.do_with_others(rows.update, call, after).rows
-        return won
+        call = ([row for _, _, row in prepared], self.now())
+        applied: list[bool] = self._writer.execute_batched(
+            rows.update_tasks, call, on_commit
+        ).outcomes
+        return applied
 
     def purge(self, ids: Sequence[TaskId]) -> int:
         now = self.now()
 
-        def after(written: rows.CommitResult) -> None:
-            for id_ in written.rows:
-                self._progress.forget((id_, None))
-            self._tell([(Notice(task=id_),) for id_ in written.rows], written)
+        def on_commit(result: rows.CommitResult) -> None:
+            for task_id in result.outcomes:
+                self._progress.forget((task_id, None))
+            self._publish([(ChangeNotice(task=task_id),) for task_id in result.outcomes], result)
 
-        return len(self._writer.do(lambda db: rows.delete(db, ids, now), after).rows)
+        return len(
+            self._writer.execute(lambda db: rows.delete_tasks(db, ids, now), on_commit).outcomes
+        )
 
-    def stored(self) -> dict[UserName, int]:
-        return dict(self._readers.rows(STORED))
+    def usage_by_user(self) -> dict[UserName, int]:
+        return dict(self._readers.fetch_all(STORED_BYTES_SQL))
 
-    def space(self) -> Space:
-        """Return the disk, with the free pages of the file; also keep the ballast."""
-        self._ballast.keep()
-        size, _, free = shutil.disk_usage(self._folder)
-        with self._readers.one() as db:
-            pages, each = (db.execute(f"PRAGMA {n}").fetchone()[0] for n in _PAGES)
-        return Space(free=free + min(free, pages * each), size=size)
+    def disk_space(self) -> DiskSpace:
+        """Return the disk's size and free space, counting free database pages. Also recreates the ballast."""
+        self._ballast.reserve()
+        size, _, free = shutil.disk_usage(self._directory)
+        with self._readers.snapshot() as db:
+            free_pages, page_size = (
+                db.execute(f"PRAGMA {n}").fetchone()[0] for n in _FREE_SPACE_PRAGMAS
+            )
+        return DiskSpace(free=free + min(free, free_pages * page_size), size=size)
 
     # -- batches -------------------------------------------------------------------------
 
     def put_batch(self, batch: Batch) -> Batch:
-        def after(there: Batch) -> None:
-            if there is batch:
-                self._feeds.tell([Notice(batch=batch.id)])
+        def on_commit(stored: Batch) -> None:
+            if stored is batch:
+                self._feeds.publish([ChangeNotice(batch=batch.id)])
 
-        return self._writer.do(lambda db: batches.put(db, batch), after)
+        return self._writer.execute(lambda db: batches.insert_batch(db, batch), on_commit)
 
     def add_to_batch(self, batch: Batch, tasks: Sequence[Task]) -> bool:
-        found = rows.indexed(tasks, self._classes.number)
-        told = [notices_of(task, index) for task, index, _ in found]
-        call = ([row for _, _, row in found], self.now())
+        prepared = rows.prepare_rows(tasks, self._queue_ids.get_id)
+        notices = [task_notices(task, index) for task, index, _ in prepared]
+        call = ([row for _, _, row in prepared], self.now())
 
         def add(db: sqlite3.Connection) -> rows.CommitResult | None:
-            if not batches.replace(db, batch):
+            if not batches.update_batch(db, batch):
                 return None
-            return rows.insert(db, [call])[0] if found else rows.CommitResult([], [], set())
+            return (
+                rows.insert_tasks(db, [call])[0] if prepared else rows.CommitResult([], [], set())
+            )
 
-        def after(written: rows.CommitResult | None) -> None:
-            if written is not None:
-                fresh = [n for n, t in zip(told, written.rows, strict=True) if t is None]
-                self._tell([*fresh, (Notice(batch=batch.id),)], written)
+        def on_commit(result: rows.CommitResult | None) -> None:
+            if result is not None:
+                inserted = [n for n, t in zip(notices, result.outcomes, strict=True) if t is None]
+                self._publish([*inserted, (ChangeNotice(batch=batch.id),)], result)
 
-        return self._writer.do(add, after) is not None
+        return self._writer.execute(add, on_commit) is not None
 
     def apply_batches(self, changed: Sequence[Batch]) -> list[bool]:
-        def after(won: list[bool]) -> None:
-            told = [Notice(batch=b.id) for b, w in zip(changed, won, strict=True) if w]
-            self._feeds.tell(told)
+        def on_commit(applied: list[bool]) -> None:
+            notices = [ChangeNotice(batch=b.id) for b, w in zip(changed, applied, strict=True) if w]
+            self._feeds.publish(notices)
 
-        return self._writer.do(lambda db: [batches.replace(db, b) for b in changed], after)
+        return self._writer.execute(
+            lambda db: [batches.update_batch(db, b) for b in changed], on_commit
+        )
 
-    def batches(self, ids: Sequence[BatchId]) -> dict[BatchId, tuple[Batch, Counters]]:
-        return {row[0].id: row for row in self._batch_rows(batches.GET, listed(ids))}
+    def batches(self, ids: Sequence[BatchId]) -> dict[BatchId, tuple[Batch, BatchCounters]]:
+        return {
+            row[0].id: row for row in self._batch_rows(batches.GET_BATCHES_SQL, json_array(ids))
+        }
 
-    def search_batches(self, query: BatchQuery) -> list[tuple[Batch, Counters]]:
-        text, values = batches.search(query)
-        return self._batch_rows(text, *values)
+    def search_batches(self, query: BatchQuery) -> list[tuple[Batch, BatchCounters]]:
+        sql, values = batches.search_sql(query)
+        return self._batch_rows(sql, *values)
 
-    def due_batches(self, limit: int, after: BatchId | None = None) -> list[tuple[Batch, Counters]]:
-        return self._batch_rows(batches.DUE, after or "", limit)
+    def due_batches(
+        self, limit: int, after: BatchId | None = None
+    ) -> list[tuple[Batch, BatchCounters]]:
+        return self._batch_rows(batches.DUE_BATCHES_SQL, after or "", limit)
 
-    def _batch_rows(self, query: str, *values: object) -> list[tuple[Batch, Counters]]:
-        with self._readers.one() as db:
-            return batches.rows(db, query, *values)
+    def _batch_rows(self, query: str, *values: object) -> list[tuple[Batch, BatchCounters]]:
+        with self._readers.snapshot() as db:
+            return batches.query_batches(db, query, *values)
 
     def stale_batches(self, before: float, limit: int) -> list[Batch]:
-        found = self._readers.rows(batches.STALE, before, limit)
-        return [_read_batch(document) for (document,) in found]
+        documents = self._readers.fetch_all(batches.STALE_BATCHES_SQL, before, limit)
+        return [_read_batch(document) for (document,) in documents]
 
     def batch_tasks(
         self,
@@ -200,48 +221,57 @@ class SqliteStore(SqliteSearch, SqliteQueues, SqliteOutput, SqliteRecords, Store
         after: TaskId | None = None,
         limit: int = 100,
     ) -> list[Task]:
-        with self._readers.one() as db:
-            found = batches.tasks(db, batch, statuses, after, limit)
-        return [rows.task_of(document) for document in found]
+        with self._readers.snapshot() as db:
+            documents = batches.read_task_documents(db, batch, statuses, after, limit)
+        return [rows.decode_task(document) for document in documents]
 
     def recount(self, batch: BatchId) -> bool:
-        """Correct the counters, if they are wrong. Else no write waits for the count."""
-        with self._readers.one() as db:
-            if not batches.are_wrong(db, batch):
+        """Correct the counters if they are wrong. Checks on a reader first, so as not to block writes."""
+        with self._readers.snapshot() as db:
+            if not batches.has_wrong_counters(db, batch):
                 return False
-        return self._writer.do(lambda db: batches.recount(db, batch), self._tell_if(batch))
+        return self._writer.execute(
+            lambda db: batches.recount(db, batch), self._batch_notifier(batch)
+        )
 
-    def purge_batch(self, id_: BatchId) -> bool:
-        return self._writer.do(lambda db: batches.remove(db, id_), self._tell_if(id_))
+    def purge_batch(self, batch_id: BatchId) -> bool:
+        return self._writer.execute(
+            lambda db: batches.delete_batch(db, batch_id), self._batch_notifier(batch_id)
+        )
 
-    def _tell_if(self, batch: BatchId) -> Callable[[bool], None]:
-        return lambda done: self._feeds.tell([Notice(batch=batch)] if done else [])
+    def _batch_notifier(self, batch: BatchId) -> Callable[[bool], None]:
+        """Return a commit callback that publishes a notice for the batch if the write changed it."""
+        return lambda changed: self._feeds.publish([ChangeNotice(batch=batch)] if changed else [])
 
-    def feed(self) -> Feed:
+    def feed(self) -> ChangeFeed:
         return self._feeds.subscribe()
 
-    # -- the whole -----------------------------------------------------------------------
+    # -- whole store ---------------------------------------------------------------------
 
     def blob_digests(self) -> Iterator[Digest]:
-        """Yield every digest that some task names, in portions, so that the log can be emptied."""
+        """Yield every referenced digest. Reads page by page, so that the WAL can be checkpointed."""
         after = 0
         while True:
-            with self._readers.one() as db:
-                portion = list(queues.digests(db, after))
-            if not portion:
+            with self._readers.snapshot() as db:
+                page = list(queues.referenced_digests(db, after))
+            if not page:
                 break
-            for seq, digests in portion:
+            for seq, digests in page:
                 after = seq
                 yield from (Digest(d) for d in digests)
-        with self._readers.one() as db:
-            named = list(batches.digests(db))
-        yield from (Digest(d) for d in named)
+        with self._readers.snapshot() as db:
+            batch_digests = list(batches.referenced_digests(db))
+        yield from (Digest(d) for d in batch_digests)
 
     def dump(self) -> Iterator[Record]:
-        """All that is kept, as of one moment. The log grows by what is written meanwhile."""
-        with self._readers.one() as db:
-            yield from (Record(RecordKind.TASK, document) for (document,) in db.execute(TASKS))
-            yield from (Record(RecordKind.BATCH, document) for (document,) in db.execute(BATCHES))
+        """Yield all records from one snapshot. The WAL grows with concurrent writes until this ends."""
+        with self._readers.snapshot() as db:
+            yield from (
+                Record(RecordKind.TASK, document) for (document,) in db.execute(ALL_TASKS_SQL)
+            )
+            yield from (
+                Record(RecordKind.BATCH, document) for (document,) in db.execute(ALL_BATCHES_SQL)
+            )
             yield from dump_records(lambda table: db.execute(select_sql(table)))
 
     def close(self) -> None:
@@ -250,40 +280,39 @@ class SqliteStore(SqliteSearch, SqliteQueues, SqliteOutput, SqliteRecords, Store
         self._readers.close()
 
 
-def _opened(path: Path, clock: Clock) -> sqlite3.Connection:
+def _open_and_migrate(path: Path, clock: Clock) -> sqlite3.Connection:
     try:
-        with alone(path.parent), ExitStack() as unless_done:
-            db = connect(path, writes=True)
-            unless_done.callback(db.close)
-            migrate(db, clock, migrations())
-            unless_done.pop_all()
+        with lock_directory(path.parent), ExitStack() as on_error:
+            db = connect(path, writable=True)
+            on_error.callback(db.close)
+            migrate(db, clock, load_migrations())
+            on_error.pop_all()
             return db
     except (OSError, sqlite3.Error) as error:
-        translated = translate(error)
+        translated = translate_error(error)
         raise type(translated)(f"Cannot open the store {path}: {error}.") from error
 
 
 class ReplacementDatabase:
-    """A new database beside the one at ``path``, which nobody else may use. It takes its place at the end."""
+    """A new database that is built beside ``path`` and then replaces it. Needs exclusive use of ``path``."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
-        self.new = path.parent / "restored" / path.name
-        """The path of the new database."""
+        self.new_path = path.parent / "restored" / path.name
 
-    def begin(self) -> None:
-        """Remove what an earlier attempt left."""
-        shutil.rmtree(self.new.parent, ignore_errors=True)
+    def discard(self) -> None:
+        """Delete the new database, or whatever an earlier attempt left."""
+        shutil.rmtree(self.new_path.parent, ignore_errors=True)
 
-    def end(self) -> None:
-        """Put the new one, which is closed, in the other's place."""
-        db = connect(self.new, writes=True)
+    def install(self) -> None:
+        """Replace the old database with the new one, which must be closed."""
+        db = connect(self.new_path, writable=True)
         db.execute("PRAGMA wal_checkpoint(TRUNCATE)")
-        db.close()  # the last one to close it removes its log
-        # the old log first of all: SQLite would take it for the new database's
+        db.close()  # closing the last connection removes the WAL
+        # Delete the old WAL first: SQLite would replay it into the new database.
         for suffix in ("-wal", "-shm", ""):
             self._path.with_name(self._path.name + suffix).unlink(missing_ok=True)
         sync_directory(self._path.parent)
-        self.new.replace(self._path)
+        self.new_path.replace(self._path)
         sync_directory(self._path.parent)
-        self.begin()
+        self.discard()

@@ -1,6 +1,7 @@
-"""Group commit: what arrives during one commit goes into the next.
+"""Group commit: writes that arrive during one commit are batched into the next.
 
-If the store is idle, the caller commits by itself, which spares two switches of threads. Else a thread does.
+If the store is idle the caller commits directly, which saves two thread switches. Otherwise a writer
+thread commits.
 """
 
 from __future__ import annotations
@@ -13,219 +14,221 @@ from typing import Any, Generic, TypeVar
 
 from accord import logs
 from accord.core.model.errors import Unavailable
-from accord.stores.sqlite.database import Ballast, translate
+from accord.stores.sqlite.database import Ballast, translate_error
 
 A = TypeVar("A")
 T = TypeVar("T")
 
-MOST = 1000
-"""Jobs of one commit, so that the first of them does not wait for ever."""
+MAX_JOBS_PER_COMMIT = 1000
+"""Limits the latency of the first job in a commit."""
 
-_log = logs.get("store")
+_log = logs.get_logger("store")
 
 
 class _Job(Generic[T]):
-    """Some statements, and whoever waits for them. They may be run again after a rollback."""
+    """One caller's write and its result. It may be run again after a rollback."""
 
     def __init__(
         self,
-        many: Callable[[sqlite3.Connection, Sequence[Any]], Sequence[T]],
+        run_batch: Callable[[sqlite3.Connection, Sequence[Any]], Sequence[T]],
         argument: object,
-        after: Callable[[T], None],
+        on_commit: Callable[[T], None],
     ) -> None:
-        self.many = many
+        self.run_batch = run_batch
         self.argument = argument
-        self.after = after
+        self.on_commit = on_commit
         self.result: T | None = None
         self.error: Exception | None = None
         self.done = threading.Lock()
         self.done.acquire()
 
     def finish(self) -> None:
-        self.after(self.result)  # type: ignore[arg-type]  # the statements have set it
+        self.on_commit(self.result)  # type: ignore[arg-type]  # the statements have set it
 
 
-def _is_full(error: Exception | None) -> bool:
+def _is_disk_full(error: Exception | None) -> bool:
     return getattr(error, "sqlite_errorcode", None) == sqlite3.SQLITE_FULL
 
 
-def _run(db: sqlite3.Connection, jobs: Sequence[_Job[Any]]) -> None:
-    results = jobs[0].many(db, [job.argument for job in jobs])
+def _run_jobs(db: sqlite3.Connection, jobs: Sequence[_Job[Any]]) -> None:
+    results = jobs[0].run_batch(db, [job.argument for job in jobs])
     for job, result in zip(jobs, results, strict=True):
         job.result = result
 
 
-def _one_by_one(
+def _call_each(
     db: sqlite3.Connection, calls: Sequence[Callable[[sqlite3.Connection], T]]
 ) -> list[T]:
     return [call(db) for call in calls]
 
 
-def _nothing(_: object) -> None:
+def _no_op(_: object) -> None:
     return None
 
 
-def _grouped(jobs: Sequence[_Job[Any]]) -> Iterator[list[_Job[Any]]]:
-    """First those that share statements, by what they share; then the others, as they came."""
-    shared: dict[object, list[_Job[Any]]] = {}
+def _group_jobs(jobs: Sequence[_Job[Any]]) -> Iterator[list[_Job[Any]]]:
+    """Group jobs by batch function. Unbatched jobs come last, in arrival order."""
+    by_function: dict[object, list[_Job[Any]]] = {}
     for job in jobs:
-        shared.setdefault(job.many, []).append(job)
-    others = shared.pop(_one_by_one, [])
-    yield from shared.values()
+        by_function.setdefault(job.run_batch, []).append(job)
+    others = by_function.pop(_call_each, [])
+    yield from by_function.values()
     if others:
         yield others
 
 
-class WritingConnection:
-    """Owns the writing connection, which ``close`` closes. When the disk is full, ``ballast`` makes room."""
+class GroupCommitWriter:
+    """Owns the write connection and closes it in ``close``. Releases ``ballast`` when the disk is full."""
 
     def __init__(self, db: sqlite3.Connection, ballast: Ballast) -> None:
         self._db = db
         self._ballast = ballast
         self._changed = threading.Condition()
-        self._waiting: list[_Job[Any]] = []
+        self._pending: list[_Job[Any]] = []
         self._closing = False
         self._busy = False
-        """True while somebody uses the connection."""
-        self._thread = threading.Thread(target=self._work, name="store-writer", daemon=True)
+        """True while a thread is using the connection."""
+        self._thread = threading.Thread(target=self._writer_loop, name="store-writer", daemon=True)
         self._thread.start()
 
-    def do(
-        self, run: Callable[[sqlite3.Connection], T], after: Callable[[T], None] = _nothing
+    def execute(
+        self, run: Callable[[sqlite3.Connection], T], on_commit: Callable[[T], None] = _no_op
     ) -> T:
-        """Run the statements in the next commit; returns once they are durable.
+        """Call ``run`` in the next commit and return its result once that is durable.
 
-        ``after`` is called with the result between the commit and the return, in
-        the order of the writes. Raises what ``run`` raised, and Unavailable or Corrupt where the
-        database failed.
+        ``on_commit`` receives the result after the commit and before the return, in write order. Errors
+        from ``run`` or the database are raised as an AccordError, such as Unavailable or Corrupt.
         """
-        return self.do_with_others(_one_by_one, run, after)
+        return self.execute_batched(_call_each, run, on_commit)
 
-    def do_with_others(
+    def execute_batched(
         self,
-        many: Callable[[sqlite3.Connection, Sequence[A]], Sequence[T]],
+        run_batch: Callable[[sqlite3.Connection, Sequence[A]], Sequence[T]],
         argument: A,
-        after: Callable[[T], None] = _nothing,
+        on_commit: Callable[[T], None] = _no_op,
     ) -> T:
-        """Do as ``do``, where ``many`` answers all callers that gave the same function at once."""
-        job = _Job(many, argument, after)
-        if self._submit(job, by_caller=True):
+        """Like ``execute``, but one ``run_batch`` call serves all callers that passed the same function."""
+        job = _Job(run_batch, argument, on_commit)
+        if self._submit(job, may_commit_inline=True):
             self._commit([job])
         job.done.acquire()
         if job.error is not None:
-            raise translate(job.error) from job.error
+            raise translate_error(job.error) from job.error
         return job.result  # type: ignore[return-value]  # the statements have set it
 
-    def begin(self, run: Callable[[sqlite3.Connection], object]) -> None:
-        """Run the statements in some later commit, without waiting: best effort."""
-        self.begin_with_others(_one_by_one, run)
+    def enqueue(self, run: Callable[[sqlite3.Connection], object]) -> None:
+        """Call ``run`` in a later commit, without waiting. Best effort."""
+        self.enqueue_batched(_call_each, run)
 
-    def begin_with_others(
+    def enqueue_batched(
         self,
-        many: Callable[[sqlite3.Connection, Sequence[A]], Sequence[T]],
+        run_batch: Callable[[sqlite3.Connection, Sequence[A]], Sequence[T]],
         argument: A,
-        after: Callable[[T], None] = _nothing,
+        on_commit: Callable[[T], None] = _no_op,
     ) -> None:
-        """As ``do_with_others``, without waiting: best effort."""
-        self._submit(_Job(many, argument, after), by_caller=False)
+        """Like ``execute_batched``, without waiting. Best effort."""
+        self._submit(_Job(run_batch, argument, on_commit), may_commit_inline=False)
 
-    def _submit(self, job: _Job[Any], *, by_caller: bool) -> bool:
-        """Return True if the caller is to commit the job; else it waits for the thread."""
+    def _submit(self, job: _Job[Any], *, may_commit_inline: bool) -> bool:
+        """Return True if the caller must commit the job itself; otherwise queue it for the thread."""
         with self._changed:
             if self._closing:
                 raise Unavailable("The store is closed.")
-            if by_caller and not self._busy and not self._waiting:
+            if may_commit_inline and not self._busy and not self._pending:
                 self._busy = True
                 return True
-            self._waiting.append(job)
+            self._pending.append(job)
             if not self._busy:
                 self._changed.notify()
             return False
 
     def close(self) -> None:
-        """Finish what was accepted, then close the connection; may be called twice."""
+        """Commit the queued jobs, then close the connection. Idempotent."""
         with self._changed:
             self._closing = True
             self._changed.notify()
         self._thread.join()
 
-    def _work(self) -> None:
-        while jobs := self._next():
+    def _writer_loop(self) -> None:
+        while jobs := self._wait_for_jobs():
             self._commit(jobs)
-        with contextlib.suppress(sqlite3.Error):  # all is in the log anyway, which is read again
+        with contextlib.suppress(sqlite3.Error):  # the next open recovers from the WAL
             self._db.execute("PRAGMA wal_checkpoint(TRUNCATE)")
         self._db.close()
 
-    def _next(self) -> list[_Job[Any]]:
+    def _wait_for_jobs(self) -> list[_Job[Any]]:
         with self._changed:
-            while self._busy or not (self._waiting or self._closing):
+            while self._busy or not (self._pending or self._closing):
                 self._changed.wait()
             self._busy = True
-            jobs, self._waiting = self._waiting[:MOST], self._waiting[MOST:]
+            jobs, self._pending = (
+                self._pending[:MAX_JOBS_PER_COMMIT],
+                self._pending[MAX_JOBS_PER_COMMIT:],
+            )
             return jobs
 
     def _commit(self, jobs: list[_Job[Any]]) -> None:
         try:
-            self._with_room(jobs)
+            self._transact_with_disk_full_retry(jobs)
             for job in jobs:
                 if job.error is None:
-                    self._finish(job)
-        except Exception as error:  # noqa: BLE001  # whatever it is belongs to the callers
+                    self._run_callback(job)
+        except Exception as error:  # noqa: BLE001  # re-raised in the callers' threads
             self._fail(jobs, error)
         finally:
             with self._changed:
                 self._busy = False
-                if self._waiting or self._closing:
+                if self._pending or self._closing:
                     self._changed.notify()
         for job in jobs:
             job.done.release()
 
-    def _finish(self, job: _Job[Any]) -> None:
+    def _run_callback(self, job: _Job[Any]) -> None:
         try:
             job.finish()
-        except Exception:  # noqa: BLE001  # it is committed, and all callers must have their answers
-            _log.exception("Telling of a write failed", extra={"action": "tell_failed"})
+        except Exception:  # noqa: BLE001  # already committed, so callers must get their results
+            _log.exception("A post-commit callback failed", extra={"action": "tell_failed"})
 
-    def _with_room(self, jobs: list[_Job[Any]]) -> None:
-        """Do all jobs; those that found the disk full once more, after the ballast was removed."""
+    def _transact_with_disk_full_retry(self, jobs: list[_Job[Any]]) -> None:
+        """Run all jobs. If the disk is full, release the ballast and retry the affected jobs once."""
         try:
-            self._together(jobs)
-            left = [job for job in jobs if _is_full(job.error)]
+            self._transact(jobs)
+            to_retry = [job for job in jobs if _is_disk_full(job.error)]
         except sqlite3.Error as error:
-            if not _is_full(error):
+            if not _is_disk_full(error):
                 raise
-            left = jobs
-        if left:
+            to_retry = jobs
+        if to_retry:
             self._ballast.release()
             self._db.execute("PRAGMA wal_checkpoint(TRUNCATE)")
-            for job in left:
+            for job in to_retry:
                 job.error = None
-            self._together(left)
+            self._transact(to_retry)
 
-    def _together(self, jobs: list[_Job[Any]]) -> None:
-        """All jobs in one transaction; where one fails, in another where each is for itself."""
+    def _transact(self, jobs: list[_Job[Any]]) -> None:
+        """Run all jobs in one transaction. If one fails, start over with a savepoint around each job."""
         db = self._db
         try:
             db.execute("BEGIN IMMEDIATE")
             try:
-                for group in _grouped(jobs):
-                    _run(db, group)
+                for group in _group_jobs(jobs):
+                    _run_jobs(db, group)
             except Exception:
-                if not db.in_transaction:  # SQLite gave up the whole: disk full, an I/O error
+                if not db.in_transaction:  # SQLite already rolled back: disk full or I/O error
                     raise
                 db.execute("ROLLBACK")
                 db.execute("BEGIN IMMEDIATE")
                 for job in jobs:
-                    self._attempt_alone(job)
+                    self._run_in_savepoint(job)
             db.execute("COMMIT")
         finally:
             if db.in_transaction:
                 db.execute("ROLLBACK")
 
-    def _attempt_alone(self, job: _Job[Any]) -> None:
+    def _run_in_savepoint(self, job: _Job[Any]) -> None:
         self._db.execute("SAVEPOINT job")
         try:
-            _run(self._db, [job])
+            _run_jobs(self._db, [job])
         except Exception as error:
             if not self._db.in_transaction:
                 raise

@@ -1,4 +1,4 @@
-"""From a folder to scores, by the command line."""
+"""From a problem directory to scores, through the CLI."""
 
 from __future__ import annotations
 
@@ -10,9 +10,9 @@ import pytest
 
 from accord.client import Client
 from tests.support.command_line import accord
-from tests.support.platforms import RunningPlatform
+from tests.support.running_server import RunningServer
 
-TWICE = """
+TWO_PASS_VALIDATOR = """
 import pathlib, sys
 output, folder = sys.stdin.read().split()[0], pathlib.Path(sys.argv[3])
 if (folder / "first").exists():
@@ -23,11 +23,11 @@ sys.exit(42)
 """
 
 
-def problem(platform: RunningPlatform, *args: str) -> subprocess.CompletedProcess[str]:
-    """Run ``accord problem``; its output is text."""
-    done = accord(platform, "problem", *args, COLUMNS="200")
+def run_problem_command(server: RunningServer, *args: str) -> subprocess.CompletedProcess[str]:
+    """Run ``accord problem`` and decode its output."""
+    result = accord(server, "problem", *args, COLUMNS="200")
     return subprocess.CompletedProcess(
-        args, done.returncode, done.stdout.decode(), done.stderr.decode()
+        args, result.returncode, result.stdout.decode(), result.stderr.decode()
     )
 
 
@@ -52,58 +52,61 @@ def folder(tmp_path: Path) -> Path:
     return root
 
 
-def test_a_folder_becomes_a_problem_whose_programs_are_judged_as_they_must_be(platform, folder):
-    done = problem(platform, "push", str(folder))
-    assert done.returncode == 0, done.stderr
-    assert "sum version 1: 3 tests, 2 points" in done.stdout
-    assert "accepted/sum.py      accepted      accepted" in done.stdout
-    assert "wrong answer in test 2: Line 1 differs: expected -2, got 12." in done.stdout
-    assert "The time limit is 1 s" in done.stderr
-    with Client(platform.url) as client:
-        assert [one.name for one in client.problems(text="sum")] == [
+def test_push_creates_problem_and_verifies_its_submissions(server, folder):
+    result = run_problem_command(server, "push", str(folder))
+    assert result.returncode == 0, result.stderr
+    assert "sum version 1: 3 tests, 2 points" in result.stdout
+    assert "accepted/sum.py      accepted      accepted" in result.stdout
+    assert "wrong answer in test 2: Line 1 differs: expected -2, got 12." in result.stdout
+    assert "The time limit is 1 s" in result.stderr
+    with Client(server.url) as client:
+        assert [item.name for item in client.problems(text="sum")] == [
             "sum"
         ]  # none for trials is left
         assert client.scores("sum") == []
         assert client.problem("sum").limits["cpu"] == 1
 
 
-def test_a_version_whose_accepted_program_fails_is_not_used_unless_it_is_wanted(platform, folder):
+def test_version_with_failing_accepted_submission_is_rejected_unless_forced(server, folder):
     (folder / "secret/2.ans").write_text("2\n")
-    done = problem(platform, "push", str(folder), "--name", "broken")
-    assert done.returncode == 1
-    assert "accepted/sum.py did not end as it must" in done.stderr
-    assert "There is no problem broken" in problem(platform, "show", "broken").stderr
-    assert problem(platform, "push", str(folder), "--name", "broken", "--anyway").returncode == 0
-    assert problem(platform, "delete", "broken").returncode == 0
+    result = run_problem_command(server, "push", str(folder), "--name", "broken")
+    assert result.returncode == 1
+    assert "accepted/sum.py got an unexpected verdict" in result.stderr
+    assert "There is no problem broken" in run_problem_command(server, "show", "broken").stderr
+    assert (
+        run_problem_command(server, "push", str(folder), "--name", "broken", "--anyway").returncode
+        == 0
+    )
+    assert run_problem_command(server, "delete", "broken").returncode == 0
 
 
-def test_a_checker_that_refuses_a_model_answer_is_found(platform, folder):
+def test_push_detects_checker_that_rejects_expected_output(server, folder):
     (folder / "checker.py").write_text(
         "import sys\nif open(sys.argv[2]).read() == '4\\n':\n    print('no')\n    sys.exit(1)\n"
     )
-    done = problem(platform, "push", str(folder), "--name", "strict")
-    assert done.returncode == 1
-    assert "the model answers did not end as it must" in done.stderr
-    assert "wrong answer in test 1: no" in done.stdout
+    result = run_problem_command(server, "push", str(folder), "--name", "strict")
+    assert result.returncode == 1
+    assert "the model answers got an unexpected verdict" in result.stderr
+    assert "wrong answer in test 1: no" in result.stdout
 
 
-def test_a_validator_with_several_passes_is_not_proved_by_answers(platform, tmp_path):
+def test_multi_pass_validator_is_not_run_on_expected_outputs(server, tmp_path):
     files = {
         "problem.yaml": "name: Two\nproblem_format_version: 2023-07-draft\ntype: [pass-fail, multi-pass]\n",
         "data/secret/1.in": "3",
         "data/secret/1.ans": "",
-        "output_validator/validate.py": TWICE,
+        "output_validator/validate.py": TWO_PASS_VALIDATOR,
         "submissions/accepted/double.py": "print(int(input()) * 2)",
     }
     for name, text in files.items():
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_text(text)
-    done = problem(platform, "push", str(tmp_path), "--name", "twice")
-    assert done.returncode == 0, done.stdout + done.stderr
-    assert "accepted/double.py  accepted  accepted" in done.stdout
+    result = run_problem_command(server, "push", str(tmp_path), "--name", "twice")
+    assert result.returncode == 0, result.stdout + result.stderr
+    assert "accepted/double.py  accepted  accepted" in result.stdout
 
 
-def test_a_validator_gets_the_constants_and_the_arguments_of_each_group(platform, tmp_path):
+def test_a_validator_gets_the_constants_and_the_arguments_of_each_group(server, tmp_path):
     validate = "import sys\nsys.exit(42 if int(input()) + {{more}} == int(sys.argv[4]) else 43)\n"
     files = {
         "problem.yaml": "name: N\nproblem_format_version: 2023-07-draft\nconstants: {more: 1}\n",
@@ -118,12 +121,12 @@ def test_a_validator_gets_the_constants_and_the_arguments_of_each_group(platform
         path = tmp_path / name
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_text(text)
-    done = problem(platform, "push", str(tmp_path), "--name", "groups")
-    assert done.returncode == 0, done.stdout + done.stderr
-    assert "accepted/same.py   accepted  accepted" in done.stdout
+    result = run_problem_command(server, "push", str(tmp_path), "--name", "groups")
+    assert result.returncode == 0, result.stdout + result.stderr
+    assert "accepted/same.py   accepted  accepted" in result.stdout
 
 
-TALK = """\
+TWO_PASS_INTERACTOR = """\
 import os, sys
 
 given, answer, feedback = sys.argv[1:4]
@@ -137,13 +140,13 @@ sys.exit(42)
 """
 
 
-def test_the_interactor_of_a_package_talks_with_a_submission_twice(platform, tmp_path):
-    """It gives the program what that has said itself: twice the double is the fourfold."""
+def test_multi_pass_interactor_runs_submission_twice(server, tmp_path):
+    """The second pass gets the output of the first, so doubling twice yields four times the input."""
     files = {
         "problem.yaml": "type: [interactive, multi-pass]\nlimits: {time_limit: 5}\n",
         "data/secret/1.in": "3\n",
         "data/secret/1.ans": "12\n",
-        "output_validator/talk.py": TALK,
+        "output_validator/talk.py": TWO_PASS_INTERACTOR,
         "submissions/accepted/double.py": "print(2 * int(input()))",
         "submissions/wrong_answer/same.py": "print(input())",
     }
@@ -151,27 +154,27 @@ def test_the_interactor_of_a_package_talks_with_a_submission_twice(platform, tmp
         path = tmp_path / "talk" / name
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_text(text)
-    done = problem(platform, "push", str(tmp_path / "talk"))
-    assert done.returncode == 0, done.stderr + done.stdout
-    assert "accepted/double.py" in done.stdout
+    result = run_problem_command(server, "push", str(tmp_path / "talk"))
+    assert result.returncode == 0, result.stderr + result.stdout
+    assert "accepted/double.py" in result.stdout
 
 
-def test_a_correction_is_judged_anew_and_can_be_taken_back(platform, folder, tmp_path):
-    assert problem(platform, "push", str(folder), "--name", "again").returncode == 0
+def test_corrected_version_is_rejudged_and_can_be_rolled_back(server, folder, tmp_path):
+    assert run_problem_command(server, "push", str(folder), "--name", "again").returncode == 0
     (tmp_path / "mine.py").write_text("print(sum(abs(int(n)) for n in input().split()))")
-    done = problem(platform, "submit", "again", str(tmp_path / "mine.py"))
-    assert "wrong_answer 1 of 2 points" in done.stdout
-    assert done.returncode == 1
+    result = run_problem_command(server, "submit", "again", str(tmp_path / "mine.py"))
+    assert "wrong_answer 1 of 2 points" in result.stdout
+    assert result.returncode == 1
     (folder / "secret/2.in").write_text("5 7\n")
     (folder / "secret/2.ans").write_text("12\n")
     (folder / "submissions/wrong_answer/abs.py").unlink()
-    pushed = problem(platform, "push", str(folder), "--name", "again")
+    pushed = run_problem_command(server, "push", str(folder), "--name", "again")
     assert "accord problem rejudge again" in pushed.stderr
-    assert problem(platform, "rejudge", "again", "--wait").returncode == 0
-    (row,) = json.loads(problem(platform, "scores", "again", "--json").stdout)
+    assert run_problem_command(server, "rejudge", "again", "--wait").returncode == 0
+    (row,) = json.loads(run_problem_command(server, "scores", "again", "--json").stdout)
     assert (row["score"], row["versions"]) == (2, {"1": 1, "2": 2})
-    assert problem(platform, "use", "again", "1").returncode == 0
-    (row,) = json.loads(problem(platform, "scores", "again", "--json").stdout)
+    assert run_problem_command(server, "use", "again", "1").returncode == 0
+    (row,) = json.loads(run_problem_command(server, "scores", "again", "--json").stdout)
     assert row["score"] == 1
 
 
@@ -200,18 +203,18 @@ def test_programs_get_the_points_of_the_tests_that_they_pass(client):
     client.put_problem("adding", {"groups": groups, "limits": {"wall": 10}})
     programs = {SUM: 12, "print(7)": 1, "syntax error": 0}
     tasks = [client.submit_to("adding", source, language="python") for source in programs]
-    done = [client.wait(task.id, 60) for task in tasks]
-    assert [task.score for task in done] == list(programs.values())
-    assert [task.most_score for task in done] == [12] * 3
-    assert done[0].status == "success"
+    finished = [client.wait(task.id, 60) for task in tasks]
+    assert [task.score for task in finished] == list(programs.values())
+    assert [task.most_score for task in finished] == [12] * 3
+    assert finished[0].status == "success"
     batch = client.submit_all_to("adding", [{"language": "python", "source": SUM}] * 3)
     assert client.wait_batch(batch.id, 60).ok
     (score,) = client.scores("adding")
     assert (score.score, score.attempts) == (12, 6)
 
 
-def test_a_program_carries_nothing_of_a_hidden_test_out_of_its_box(client):
-    """Also who made the problem, who sees everything that is kept, finds none of it."""
+def test_program_cannot_leak_hidden_test_case(client):
+    """Not even the problem's owner, who can see everything stored, finds any of it."""
     sample = {"sample": True, "cases": [{"stdin": "shown", "expected": "shown"}]}
     hidden = {"cases": [{"stdin": SECRET, "expected": SECRET}]}
     client.put_problem("spied", {"groups": [hidden, sample]})

@@ -1,4 +1,4 @@
-"""The scaler that starts processes on this machine keeps the port's contract."""
+"""LocalScaler satisfies the Scaler contract."""
 
 from __future__ import annotations
 
@@ -12,12 +12,12 @@ import pytest
 from accord.apps.autoscale.scalers.local import LocalScaler
 from accord.boot import pidfile
 from accord.clock import SystemClock, SystemIds
-from accord.config import Pool, Settings
+from accord.config import PoolSettings, Settings
 from tests.support.suites.scaler_suite import ScalerSuite
 
 
 class TestLocalScaler(ScalerSuite):
-    """On real processes, which find no judicator."""
+    """Uses real processes, with no judicator to connect to."""
 
     def setup_method(self):
         self.folder = Path(tempfile.mkdtemp(prefix="accord-"))
@@ -29,27 +29,27 @@ class TestLocalScaler(ScalerSuite):
         assert list(self.folder.iterdir()) == []
         shutil.rmtree(self.folder)
 
-    def open_scaler(self, pool: Pool):
+    def open_scaler(self, pool: PoolSettings):
         settings = Settings(data=str(self.folder))
         return LocalScaler(pool, settings, SystemClock(), SystemIds())
 
-    def test_a_removal_that_was_cut_off_is_repeated(self, monkeypatch):
-        (name,) = self.grown(1)
+    def test_interrupted_removal_can_be_repeated(self, monkeypatch):
+        (name,) = self.grow_to(1)
 
-        def cut_off(identity, number):
+        def interrupt(identity, number):
             raise KeyboardInterrupt
 
         with monkeypatch.context() as patched:
-            patched.setattr(pidfile, "send", cut_off)
+            patched.setattr(pidfile, "send_signal", interrupt)
             with pytest.raises(KeyboardInterrupt):
                 self.scaler.remove([name])
-        assert self.scaler.machines() == [name]
+        assert self.scaler.list_machines() == [name]
 
     def processes(self) -> list[int]:
-        """Whatever runs with this folder in its command line."""
-        found = psutil.process_iter(["pid", "cmdline", "status"])
+        """Return the pids of processes with this directory in their command line."""
+        processes = psutil.process_iter(["pid", "cmdline", "status"])
         return [
             p.pid
-            for p in found
+            for p in processes
             if any(str(self.folder) in word for word in p.info["cmdline"] or ())
         ]

@@ -1,4 +1,4 @@
-"""Connections that say nothing do not take the places of others."""
+"""Idle connections do not starve other clients."""
 
 from __future__ import annotations
 
@@ -10,47 +10,53 @@ from pathlib import Path
 
 import pytest
 
-from accord.gateway.http.slow_clients import PATIENCE, Doorman, client_of, is_over, waiting
-from accord.tls.credentials import MARK
+from accord.gateway.http.slow_clients import (
+    AUTH_TIMEOUT_SECONDS,
+    SlowClientReaper,
+    accept_queue_length,
+    is_disconnected,
+    proxied_client_host,
+)
+from accord.tls.credentials import PROXY_PEER_PREFIX
 from tests.support.clock import FakeClock
 
 
-class Door:
-    """A server that accepts connections and never answers, and keeps six."""
+class SilentServer:
+    """A server that accepts connections, never responds, and is limited to six."""
 
     def __init__(self, stack: ExitStack) -> None:
         self._stack = stack
         self._server = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
         port = self._server.getsockname()[1]
         self.clock = FakeClock()
-        self.doorman = Doorman([port], 6, self.clock)
+        self.doorman = SlowClientReaper([port], 6, self.clock)
 
-    def come(self, number: int, user: str | None = None) -> list[socket.socket]:
-        """Clients, one after the other; strangers where no user is given."""
-        return [self._client(user) for _ in range(number)]
+    def connect(self, count: int, user: str | None = None) -> list[socket.socket]:
+        """Connect ``count`` clients in turn; they are anonymous if ``user`` is None."""
+        return [self._client(user) for _ in range(count)]
 
     def _client(self, user: str | None) -> socket.socket:
         client = self._stack.enter_context(socket.create_connection(self._server.getsockname()))
         accepted = self._stack.enter_context(self._server.accept()[0])
         if user is not None:
-            self.doorman.greet(accepted.fileno(), user)
-        self.doorman.step()
+            self.doorman.mark_authenticated(accepted.fileno(), user)
+        self.doorman.reap()
         self.clock.advance(0.1)
         return client
 
 
 @pytest.fixture
-def door() -> Iterator[Door]:
+def silent_server() -> Iterator[SilentServer]:
     with ExitStack() as stack:
-        yield Door(stack)
+        yield SilentServer(stack)
 
 
-def ended(clients: list[socket.socket]) -> list[bool]:
-    """Which of them were sent away."""
-    return [_is_ended(client) for client in clients]
+def closed_flags(clients: list[socket.socket]) -> list[bool]:
+    """Return, for each client, whether the server closed its connection."""
+    return [_is_closed(client) for client in clients]
 
 
-def _is_ended(client: socket.socket) -> bool:
+def _is_closed(client: socket.socket) -> bool:
     client.setblocking(False)
     try:
         return client.recv(1) == b""
@@ -58,70 +64,74 @@ def _is_ended(client: socket.socket) -> bool:
         return False
 
 
-def test_who_says_nothing_leaves_places_to_others(door: Door) -> None:
-    silent = door.come(7)
-    assert ended(silent) == [True] + [False] * 6
-    assert ended(door.come(1, "bob")) == [False]
+def test_oldest_idle_connection_is_evicted(silent_server: SilentServer) -> None:
+    silent = silent_server.connect(7)
+    assert closed_flags(silent) == [True] + [False] * 6
+    assert closed_flags(silent_server.connect(1, "bob")) == [False]
 
 
-def test_a_stranger_has_some_seconds_and_a_user_as_long_as_it_takes(door: Door) -> None:
-    (stranger,), (user,), (local,) = door.come(1), door.come(1, "ann"), door.come(1, "")
-    door.clock.advance(PATIENCE - 1)
-    door.doorman.step()
-    assert ended([stranger, user, local]) == [False] * 3
-    door.clock.advance(2)
-    door.doorman.step()
-    assert ended([stranger, user, local]) == [True, False, False]
+def test_only_anonymous_connections_time_out(silent_server: SilentServer) -> None:
+    (anonymous,), (user,), (local,) = (
+        silent_server.connect(1),
+        silent_server.connect(1, "ann"),
+        silent_server.connect(1, ""),
+    )
+    silent_server.clock.advance(AUTH_TIMEOUT_SECONDS - 1)
+    silent_server.doorman.reap()
+    assert closed_flags([anonymous, user, local]) == [False] * 3
+    silent_server.clock.advance(2)
+    silent_server.doorman.reap()
+    assert closed_flags([anonymous, user, local]) == [True, False, False]
 
 
-def test_a_client_that_has_hung_up_needs_no_answer() -> None:
+def test_client_disconnect_is_detected() -> None:
     with socket.create_server(("127.0.0.1", 0)) as server:
         client = socket.create_connection(server.getsockname())
         with server.accept()[0] as accepted:
-            assert not is_over(accepted.fileno())
+            assert not is_disconnected(accepted.fileno())
             client.sendall(b"GET")
-            assert not is_over(accepted.fileno())
+            assert not is_disconnected(accepted.fileno())
             accepted.recv(3)
             client.close()
-            assert is_over(accepted.fileno())
+            assert is_disconnected(accepted.fileno())
 
 
 def test_connections_that_wait_to_be_accepted_are_counted() -> None:
     with socket.create_server(("127.0.0.1", 0)) as server:
-        assert waiting([server]) == 0
+        assert accept_queue_length([server]) == 0
         with socket.create_connection(server.getsockname()):
-            assert waiting([server]) == 1
+            assert accept_queue_length([server]) == 1
             server.accept()[0].close()
-            assert waiting([server]) == 0
+            assert accept_queue_length([server]) == 0
 
 
-def test_who_has_the_most_connections_loses_the_oldest(door: Door) -> None:
-    bob, ann = door.come(2, "bob"), door.come(5, "ann")
-    assert ended(bob) == [False] * 2
-    assert ended(ann) == [True] + [False] * 4
+def test_user_with_most_connections_loses_the_oldest(silent_server: SilentServer) -> None:
+    bob, ann = silent_server.connect(2, "bob"), silent_server.connect(5, "ann")
+    assert closed_flags(bob) == [False] * 2
+    assert closed_flags(ann) == [True] + [False] * 4
 
 
-def test_on_this_machine_alone_one_user_may_have_all_places(door: Door) -> None:
-    assert ended(door.come(8, "")) == [False] * 8
+def test_local_user_has_no_connection_limit(silent_server: SilentServer) -> None:
+    assert closed_flags(silent_server.connect(8, "")) == [False] * 8
 
 
-def test_other_sockets_of_the_process_are_left_alone(door: Door) -> None:
+def test_other_sockets_of_the_process_are_left_alone(silent_server: SilentServer) -> None:
     one, other = socket.socketpair()
     with one, other, socket.create_server(("127.0.0.1", 0)) as elsewhere:
         client = socket.create_connection(elsewhere.getsockname())
         with client, elsewhere.accept()[0]:
-            door.come(8)
-            door.clock.advance(2 * PATIENCE)
-            door.doorman.step()
-            assert ended([client, one]) == [False] * 2
+            silent_server.connect(8)
+            silent_server.clock.advance(2 * AUTH_TIMEOUT_SECONDS)
+            silent_server.doorman.reap()
+            assert closed_flags([client, one]) == [False] * 2
             assert elsewhere.getsockname()
 
 
-def test_the_client_of_a_connection_is_known_also_behind_the_front(tmp_path: Path) -> None:
-    with socket.socket(socket.AF_UNIX) as listener, socket.socket(socket.AF_UNIX) as front:
+def test_client_address_is_known_behind_the_proxy(tmp_path: Path) -> None:
+    with socket.socket(socket.AF_UNIX) as listener, socket.socket(socket.AF_UNIX) as proxy_socket:
         listener.bind(str(tmp_path / "s"))
         listener.listen()
-        front.bind(MARK + f"10.0.0.7/{os.getpid()}/0".encode())
-        front.connect(str(tmp_path / "s"))
+        proxy_socket.bind(PROXY_PEER_PREFIX + f"10.0.0.7/{os.getpid()}/0".encode())
+        proxy_socket.connect(str(tmp_path / "s"))
         with listener.accept()[0] as connection:
-            assert client_of(connection.fileno()) == "10.0.0.7"
+            assert proxied_client_host(connection.fileno()) == "10.0.0.7"

@@ -1,4 +1,4 @@
-"""Webhooks: whom they call, what they say, and how often."""
+"""Webhooks: allowed URLs, payloads and retries."""
 
 from __future__ import annotations
 
@@ -16,14 +16,14 @@ from accord.core.lifecycle.status import Status
 from accord.core.model.errors import Invalid
 from accord.core.model.replica import Stage
 from accord.core.model.spec import Assimilation
-from accord.judicator.daemons.webhook import NAME, Webhook
+from accord.judicator.daemons.webhook import WEBHOOK_ASSIMILATOR, WebhookAssimilator
 from accord.judicator.signing import StoreSigner, verify
-from tests.support.judicator_world import World
+from tests.support.judicator_harness import JudicatorHarness
 from tests.support.suites.batch_suite import a_sweep
 
 
 class Receiver:
-    """A program that is called. ``answers`` are the next statuses; then 204."""
+    """A webhook endpoint. It responds with the status codes in ``answers``, then with 204."""
 
     def __init__(self) -> None:
         self.calls: list[tuple[dict[str, str], bytes]] = []
@@ -47,35 +47,39 @@ class Receiver:
 
 @pytest.fixture
 def receiver() -> Iterator[Receiver]:
-    found = Receiver()
-    thread = threading.Thread(target=found.server.serve_forever, args=(0.01,))
+    receiver = Receiver()
+    thread = threading.Thread(target=receiver.server.serve_forever, args=(0.01,))
     thread.start()
-    yield found
-    found.server.shutdown()
+    yield receiver
+    receiver.server.shutdown()
     thread.join()
-    found.server.server_close()
+    receiver.server.server_close()
 
 
 @pytest.fixture
-def world(tmp_path: Path, receiver: Receiver) -> World:
-    found = World(tmp_path)
-    found.handlers[NAME] = Webhook(StoreSigner(found.store), found.clock, [receiver.url])
-    found.new_judicator()
-    return found
+def world(tmp_path: Path, receiver: Receiver) -> JudicatorHarness:
+    world = JudicatorHarness(tmp_path)
+    world.handlers[WEBHOOK_ASSIMILATOR] = WebhookAssimilator(
+        StoreSigner(world.store), world.clock, [receiver.url]
+    )
+    world.new_judicator()
+    return world
 
 
 def hook(url: str) -> Assimilation:
-    return Assimilation(handler=NAME, options={"url": url})
+    return Assimilation(handler=WEBHOOK_ASSIMILATOR, options={"url": url})
 
 
-def test_the_end_of_a_task_is_told_once_and_signed(world: World, receiver: Receiver) -> None:
+def test_task_completion_is_delivered_once_and_signed(
+    world: JudicatorHarness, receiver: Receiver
+) -> None:
     task = world.add(assimilate=hook(receiver.url))
     machine = world.machine()
     machine.finish(*machine.poll(vacant=1).assign)
     world.work()
     ((headers, body),) = receiver.calls
-    told = json.loads(body)
-    assert (told["type"], told["data"]["id"], told["data"]["status"]) == (
+    payload = json.loads(body)
+    assert (payload["type"], payload["data"]["id"], payload["data"]["status"]) == (
         "task.done",
         task.id,
         "success",
@@ -86,8 +90,8 @@ def test_the_end_of_a_task_is_told_once_and_signed(world: World, receiver: Recei
 
 
 @pytest.mark.parametrize("answer", [500, 404, 302])
-def test_who_does_not_take_it_is_called_again_with_the_same_id(
-    world: World, receiver: Receiver, answer: int
+def test_failed_delivery_is_retried_with_the_same_id(
+    world: JudicatorHarness, receiver: Receiver, answer: int
 ) -> None:
     receiver.answers = [answer]
     task = world.add(assimilate=hook(receiver.url))
@@ -101,7 +105,7 @@ def test_who_does_not_take_it_is_called_again_with_the_same_id(
     assert world.store.get([task.id])[task.id].assimilate_state is Stage.DONE
 
 
-def test_nobody_is_called_for_longer_than_three_days(world: World, receiver: Receiver) -> None:
+def test_retries_stop_after_three_days(world: JudicatorHarness, receiver: Receiver) -> None:
     receiver.answers = [500] * 9999
     task = world.add(assimilate=hook(receiver.url))
     machine = world.machine()
@@ -113,7 +117,7 @@ def test_nobody_is_called_for_longer_than_three_days(world: World, receiver: Rec
     assert world.store.get([task.id])[task.id].assimilate_state is Stage.DONE
 
 
-def test_only_allowed_addresses_can_be_named(world: World, receiver: Receiver) -> None:
+def test_only_allowed_urls_are_accepted(world: JudicatorHarness, receiver: Receiver) -> None:
     origin = receiver.url.removesuffix("/hooks")
     for url in (
         "https://example.org",
@@ -131,11 +135,11 @@ def test_only_allowed_addresses_can_be_named(world: World, receiver: Receiver) -
             world.add(assimilate=hook(url))
     world.add(assimilate=hook(f"{receiver.url}/a?b=c"))
     with pytest.raises(Invalid, match="not allowed"):
-        Webhook(StoreSigner(world.store), world.clock, ()).check({"url": receiver.url})
+        WebhookAssimilator(StoreSigner(world.store), world.clock, ()).check({"url": receiver.url})
 
 
-def test_the_end_of_a_batch_is_told_and_again_after_a_retry(
-    world: World, receiver: Receiver
+def test_batch_completion_is_delivered_again_after_a_retry(
+    world: JudicatorHarness, receiver: Receiver
 ) -> None:
     batch = world.judicator.create_batch(a_sweep(2, on_finish=hook(receiver.url)))
     machine = world.machine(slots=2)
@@ -166,8 +170,8 @@ def test_the_end_of_a_batch_is_told_and_again_after_a_retry(
     assert receiver.calls[1][0]["webhook-id"] != headers["webhook-id"]
 
 
-def test_a_bad_address_does_not_delay_the_others_of_its_host(
-    world: World, receiver: Receiver
+def test_failing_url_does_not_delay_others_on_its_host(
+    world: JudicatorHarness, receiver: Receiver
 ) -> None:
     receiver.answers = [404]
     for name in ("bad", "good"):

@@ -1,4 +1,4 @@
-"""A pool on this machine, as the user of ``accord up`` meets it."""
+"""A local executor pool, as a user of ``accord up`` sees it."""
 
 from __future__ import annotations
 
@@ -8,77 +8,83 @@ import re
 import psutil
 import pytest
 
-from accord.boot.data_dir import Layout
+from accord.boot.data_dir import DataLayout
 from tests.support.command_line import accord
-from tests.support.platforms import RunningPlatform
-from tests.support.waiting import until
+from tests.support.running_server import RunningServer
+from tests.support.waiting import poll_until
 
-pytestmark = pytest.mark.timeout(300)  # each starts several platforms' worth of processes
+pytestmark = pytest.mark.timeout(300)  # each starts several servers' worth of processes
 
 POOL = {"name": "lab", "maximum": 2, "cooldown": 2, "slots": 1}
-LEASE = "2"
-"""Seconds; a removal waits for one."""
+LEASE_SECONDS = "2"
+"""Removing an executor waits for one lease."""
 
 
 @pytest.fixture
 def own(tmp_path):
-    """A platform with one slot of its own, and a pool."""
-    running = RunningPlatform(
+    """A server with one slot of its own, and a pool."""
+    running = RunningServer(
         tmp_path / "data",
         ACCORD_SCALING_POOLS=json.dumps([POOL]),
         ACCORD_EXECUTOR_SLOTS="1",
-        ACCORD_EXECUTOR_LEASE=LEASE,
-        ACCORD_JUDICATOR_LEASE=LEASE,
+        ACCORD_EXECUTOR_LEASE=LEASE_SECONDS,
+        ACCORD_JUDICATOR_LEASE=LEASE_SECONDS,
     )
     running.start()
     yield running
     running.stop()
 
 
-def machines(platform) -> dict[str, int]:
-    """The processes of the pool's executors, by name."""
-    folders = (platform.data / "pools" / "lab").glob("*/")
-    found = {path.name: Layout(path).pid_file("boot").running() for path in folders}
-    return {name: identity.pid for name, identity in found.items() if identity}
+def executor_pids(server) -> dict[str, int]:
+    """Return the pids of the pool's executors, by name."""
+    folders = (server.data / "pools" / "lab").glob("*/")
+    identities = {path.name: DataLayout(path).pid_file("boot").read_if_alive() for path in folders}
+    return {name: identity.pid for name, identity in identities.items() if identity}
 
 
-def pool(platform):
-    return platform.get("/api/v1/pools/lab")[1]
+def pool(server):
+    return server.get("/api/v1/pools/lab")[1]
 
 
-def test_executors_come_with_the_work_outlive_their_judicator_and_go(own):
-    """The platform's one slot is taken for as long as the test wants."""
-    long = own.submit(
+def test_pool_scales_up_survives_judicator_restart_and_scales_down(own):
+    """A long task occupies the server's only slot throughout."""
+    blocker = own.submit(
         language="python", source="import time\ntime.sleep(600)\n", limits={"wall": 600}
     )
-    until(lambda: own.get(f"/api/v1/tasks/{long}")[1]["status"] == "running", 60)
-    id_ = own.submit(language="python", source="print(1)\n")
-    (name,) = until(lambda: machines(own), what="an executor is started")
-    pid = machines(own)[name]
+    poll_until(lambda: own.get(f"/api/v1/tasks/{blocker}")[1]["status"] == "running", 60)
+    task_id = own.submit(language="python", source="print(1)\n")
+    (name,) = poll_until(lambda: executor_pids(own), description="an executor is started")
+    pid = executor_pids(own)[name]
     own.wait_replaced("judicator", own.kill("judicator"))
-    task = own.wait_done(id_)
+    task = own.wait_done(task_id)
     assert task["status"] == "success"
-    assert (task["replicas"][0]["executor"], machines(own)) == (name, {name: pid})
+    assert (task["replicas"][0]["executor"], executor_pids(own)) == (name, {name: pid})
 
-    until(lambda: not machines(own), 60, what="the idle one ends")
-    until(lambda: len(own.get("/api/v1/executors")[1]["items"]) == 1, what="it is forgotten")
+    poll_until(lambda: not executor_pids(own), 60, description="the idle one ends")
+    poll_until(
+        lambda: len(own.get("/api/v1/executors")[1]["items"]) == 1, description="it is forgotten"
+    )
     assert own.get("/api/v1/pools/lab")[1]["wanted"] == 0
-    said = accord(own, "scaling", "show", "lab").stdout.decode()
-    assert re.search(r"start 1", said)
-    assert re.search(rf"remove {name}", said)
-    accord(own, "cancel", long)  # else the platform would wait for it as it stops
+    output = accord(own, "scaling", "show", "lab").stdout.decode()
+    assert re.search(r"start 1", output)
+    assert re.search(rf"remove {name}", output)
+    accord(own, "cancel", blocker)  # else the server would wait for it as it stops
 
 
-def test_nothing_is_left_of_a_pool_where_the_platform_stops_or_is_killed(own):
+def test_pool_is_removed_when_server_stops_or_is_killed(own):
     assert accord(own, "scaling", "fix", "lab", "2").returncode == 0
-    until(lambda: len(machines(own)) == 2, what="two are started")
-    seen = [psutil.Process(pid) for pid in machines(own).values()]
+    poll_until(lambda: len(executor_pids(own)) == 2, description="two are started")
+    processes = [psutil.Process(pid) for pid in executor_pids(own).values()]
     own.kill("boot")
-    until(lambda: not any(p.is_running() for p in seen), 60, what="they end with the platform")
+    poll_until(
+        lambda: not any(p.is_running() for p in processes),
+        60,
+        description="they exit with the server",
+    )
 
     own.start()
-    assert until(lambda: len(machines(own)) == 2, what="two are started")
-    seen = [psutil.Process(pid) for pid in machines(own).values()]
+    assert poll_until(lambda: len(executor_pids(own)) == 2, description="two are started")
+    processes = [psutil.Process(pid) for pid in executor_pids(own).values()]
     assert own.stop() == 0
-    assert not any(p.is_running() for p in seen)
+    assert not any(p.is_running() for p in processes)
     assert not (own.data / "pools").exists()

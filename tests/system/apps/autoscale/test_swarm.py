@@ -11,27 +11,27 @@ import pytest
 import yaml
 
 from accord.client import AccordClientError, Client
-from tests.support.waiting import until
+from tests.support.waiting import poll_until
 from tests.system.docker_engine import DEPLOY, Engine
 
 pytestmark = pytest.mark.timeout(2400)  # the first waits for the image
-PATIENCE = 300.0
+TIMEOUT_SECONDS = 300.0
 POOL = {"name": "more", "scaler": "swarm", "target": "accord_executor", "maximum": 1, "cooldown": 5}
 JUDICATOR = "accord_judicator"
 
 
-def on_one_machine(made: Path, socket: Path) -> dict[str, Any]:
-    """The published file, changed where all judicators share a machine: names and volumes, and an update of
-    all at once. ``made`` has what the file finds beside ``deploy/``.
+def single_host_stack(generated: Path, socket: Path) -> dict[str, Any]:
+    """Return the stack file adapted to judicators on one host: names, volumes and a simultaneous update.
+    ``generated`` holds the files that the stack expects next to ``deploy/``.
     """
-    found: dict[str, Any] = yaml.safe_load((DEPLOY / "docker-stack.yml").read_text("utf-8"))
-    for secret in found["secrets"].values():
-        secret["file"] = secret["file"].replace("..", str(made))
+    definition: dict[str, Any] = yaml.safe_load((DEPLOY / "docker-stack.yml").read_text("utf-8"))
+    for secret in definition["secrets"].values():
+        secret["file"] = secret["file"].replace("..", str(generated))
     judicator, gateway, executor = (
-        found["services"][name] for name in ("judicator", "gateway", "executor")
+        definition["services"][name] for name in ("judicator", "gateway", "executor")
     )
     judicator["hostname"] = "judicator-{{.Task.Slot}}"
-    found["volumes"]["judicator"] = {"name": "judicator-{{.Task.Slot}}"}
+    definition["volumes"]["judicator"] = {"name": "judicator-{{.Task.Slot}}"}
     judicator["deploy"]["placement"]["max_replicas_per_node"] = 3
     judicator["deploy"]["update_config"] = {"parallelism": 0, "order": "stop-first"}
     judicator["environment"]["ACCORD_SCALING_POOLS"] = json.dumps([POOL])
@@ -40,80 +40,104 @@ def on_one_machine(made: Path, socket: Path) -> dict[str, Any]:
     gateway["deploy"]["replicas"] = 1
     # kernels of test machines may lack what Swarm's load balancer needs
     gateway["ports"] = [{"target": 7000, "published": 7000, "mode": "host"}]
-    return found
+    return definition
 
 
 @pytest.fixture(scope="module")
 def stack(engine: Engine) -> Iterator[Client]:
-    """The stack, deployed as its first lines say; an administrator's client."""
+    """Deploy the stack as its header comment describes, and yield an admin client."""
     init = ["cluster", "init", "--data", "/made/authority", "--tokens", "/made/tokens"]
-    made = engine.folder / "made"
-    made.mkdir()
-    engine.docker("run", "--rm", "--user=0:0", f"--volume={made}:/made", "accord", *init)
+    generated = engine.folder / "made"
+    generated.mkdir()
+    engine.docker("run", "--rm", "--user=0:0", f"--volume={generated}:/made", "accord", *init)
     engine.socket.chmod(0o666)  # as for members of its group
     engine.docker("swarm", "init", f"--advertise-addr={engine.host}")
     try:
         (node,) = engine.docker("node", "ls", "--quiet").split()
         engine.docker("node", "update", "--label-add=accord.judicator=true", node)
         file = engine.folder / "stack.yml"
-        file.write_text(yaml.safe_dump(on_one_machine(made, engine.socket)), "utf-8")
+        file.write_text(yaml.safe_dump(single_host_stack(generated, engine.socket)), "utf-8")
         engine.docker("stack", "deploy", f"--compose-file={file}", "accord")
-        until(lambda: succeeds(engine, "accord", "health"), PATIENCE, "a judicator works")
+        poll_until(
+            lambda: succeeds_in_judicator(engine, "accord", "health"),
+            TIMEOUT_SECONDS,
+            "a judicator works",
+        )
         create = ["accord", "token", "create", "--user", "me", "--role", "admin"]
-        token = engine.docker("exec", judicators(engine)[0], *create)
+        token = engine.docker("exec", judicator_containers(engine)[0], *create)
         with Client(f"http://{engine.host}:7000", token, timeout=70) as client:
-            until(lambda: answers(client), PATIENCE, "the site answers")
+            poll_until(lambda: are_judicators_healthy(client), TIMEOUT_SECONDS, "the site responds")
             yield client
     finally:
         engine.docker("swarm", "leave", "--force")
-        until(lambda: not engine.docker("ps", "--all", "--quiet"), PATIENCE, "its ports are free")
+        poll_until(
+            lambda: not engine.docker("ps", "--all", "--quiet"),
+            TIMEOUT_SECONDS,
+            "its ports are free",
+        )
 
 
-def judicators(engine: Engine) -> list[str]:
-    """Their containers."""
+def judicator_containers(engine: Engine) -> list[str]:
     label = f"--filter=label=com.docker.swarm.service.name={JUDICATOR}"
     return engine.docker("ps", "--quiet", label).split()
 
 
-def succeeds(engine: Engine, *command: str) -> bool:
+def succeeds_in_judicator(engine: Engine, *command: str) -> bool:
     """Whether a judicator's container is there, and the command succeeds in it."""
-    return any(engine.succeeds("exec", one, *command) for one in judicators(engine)[:1])
+    return any(
+        engine.succeeds("exec", container, *command)
+        for container in judicator_containers(engine)[:1]
+    )
 
 
-def answers(client: Client, number: int = 3) -> bool:
-    """Whether so many judicators are there and work."""
+def are_judicators_healthy(client: Client, count: int = 3) -> bool:
+    """Return whether exactly ``count`` judicators are up and healthy."""
     try:
-        found = client.judicators()
-        return len(found) == number and not any(judicator.trouble for judicator in found)
+        statuses = client.judicators()
+        return len(statuses) == count and not any(judicator.trouble for judicator in statuses)
     except AccordClientError:
         return False
 
 
 def test_a_pool_of_the_stack_starts_an_executor_for_work_and_removes_it(engine, stack):
-    # its box counts processes by uid, and the judicators beside it have the same
+    # its sandbox counts processes by uid, and the judicators beside it have the same
     assert stack.run("import os; os.system('echo 42')", language="python").stdout == "42\n"
     assert "more-" in engine.docker("service", "ls")
-    until(lambda: "more-" not in engine.docker("service", "ls"), PATIENCE, "it is removed")
-    until(lambda: not stack.executors(), PATIENCE, "it is not listed any more")
+    poll_until(
+        lambda: "more-" not in engine.docker("service", "ls"), TIMEOUT_SECONDS, "it is removed"
+    )
+    poll_until(lambda: not stack.executors(), TIMEOUT_SECONDS, "it is not listed any more")
 
 
-def test_judicators_go_on_with_other_addresses_all_at_once_and_one_alone_by_recover(engine, stack):
+def test_judicators_survive_address_changes_and_one_recovers_alone(engine, stack):
     before = stack.submit("print(1)", language="python")
-    move(engine)
-    until(lambda: answers(stack), PATIENCE, "they have found each other")
-    assert stack.wait(before.id, PATIENCE).stdout == "1\n"
+    restart_with_new_addresses(engine)
+    poll_until(lambda: are_judicators_healthy(stack), TIMEOUT_SECONDS, "they have found each other")
+    assert stack.wait(before.id, TIMEOUT_SECONDS).stdout == "1\n"
     engine.docker("service", "scale", "--detach", f"{JUDICATOR}=1")
-    until(lambda: len(judicators(engine)) == 1, PATIENCE, "the others are gone for good")
-    move(engine)
+    poll_until(
+        lambda: len(judicator_containers(engine)) == 1,
+        TIMEOUT_SECONDS,
+        "the others are gone for good",
+    )
+    restart_with_new_addresses(engine)
     # Without a majority the node never becomes healthy, so nothing else tells that its servers are up.
-    until(lambda: succeeds(engine, "accord", "recover", "--yes"), PATIENCE, "it goes on alone")
-    until(lambda: answers(stack, 1), PATIENCE, "the site reaches it")
+    poll_until(
+        lambda: succeeds_in_judicator(engine, "accord", "recover", "--yes"),
+        TIMEOUT_SECONDS,
+        "it recovers alone",
+    )
+    poll_until(lambda: are_judicators_healthy(stack, 1), TIMEOUT_SECONDS, "the site reaches it")
     assert stack.get(before.id).stdout == "1\n"
 
 
-def move(engine: Engine) -> None:
+def restart_with_new_addresses(engine: Engine) -> None:
     """Start all judicators again, each with another address."""
-    former = {*judicators(engine)}
+    former = {*judicator_containers(engine)}
     engine.docker("service", "update", "--force", "--detach", JUDICATOR)
-    until(lambda: {*judicators(engine)} - former, PATIENCE, "there are others")
-    until(lambda: not former & {*judicators(engine)}, PATIENCE, "all are others")
+    poll_until(
+        lambda: {*judicator_containers(engine)} - former, TIMEOUT_SECONDS, "there are others"
+    )
+    poll_until(
+        lambda: not former & {*judicator_containers(engine)}, TIMEOUT_SECONDS, "all are others"
+    )

@@ -1,4 +1,4 @@
-"""``accord chaos`` as its users run it: what it says at the end, and that it leaves nothing behind."""
+"""``accord chaos`` as users run it: its final report, and that it leaves nothing behind."""
 
 from __future__ import annotations
 
@@ -16,15 +16,15 @@ import pytest
 
 from accord.boot.child_server import ETCD, MONGOD, find_program
 from accord.core.model.errors import Unavailable
-from tests.support.absent import absent
-from tests.support.platforms import clean_env
-from tests.support.waiting import until
+from tests.support.missing_dependency import skip_missing_dependency
+from tests.support.running_server import clean_env
+from tests.support.waiting import poll_until
 from tests.system.scenes import scene
 
 pytestmark = pytest.mark.timeout(300)
-SMALL = ("--judicators", "1", "--executors", "1", "--seed", "3")
-START = 120.0
-"""Seconds for a cluster to come up on a machine that does much else."""
+SMALL_CLUSTER = ("--judicators", "1", "--executors", "1", "--seed", "3")
+STARTUP_TIMEOUT_SECONDS = 120.0
+"""Enough for a cluster to start on a busy machine."""
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -34,78 +34,90 @@ def programs() -> None:
         find_program(ETCD)
         find_program(MONGOD)
     except Unavailable as error:
-        absent(error.message)
+        skip_missing_dependency(error.message)
 
 
 @contextmanager
-def chaos(where: Path, first_uid: int, *options: str) -> Iterator[subprocess.Popen[str]]:
-    """The command, under way. Afterwards nothing runs that has to do with its directory."""
-    argv = [sys.executable, "-m", "accord", "chaos", *SMALL, "--dir", str(where), *options]
+def run_chaos(directory: Path, first_uid: int, *options: str) -> Iterator[subprocess.Popen[str]]:
+    """Start the command. On exit, assert that no process or mount refers to its directory."""
+    argv = [
+        sys.executable,
+        "-m",
+        "accord",
+        "chaos",
+        *SMALL_CLUSTER,
+        "--dir",
+        str(directory),
+        *options,
+    ]
     env = clean_env(ACCORD_EXECUTOR_FIRST_UID=str(first_uid))  # they run side by side
     with subprocess.Popen(argv, stdout=subprocess.PIPE, env=env, text=True) as process:
         try:
             yield process
         finally:
             process.send_signal(signal.SIGTERM)
-    assert [p for p in psutil.process_iter(["cmdline"]) if str(where) in str(p.info)] == []
-    assert str(where) not in Path("/proc/mounts").read_text()
+    assert [p for p in psutil.process_iter(["cmdline"]) if str(directory) in str(p.info)] == []
+    assert str(directory) not in Path("/proc/mounts").read_text()
 
 
-def report(where: Path) -> dict[str, Any]:
-    found: dict[str, Any] = json.loads((where / "report.json").read_text())
-    return found
+def read_report(directory: Path) -> dict[str, Any]:
+    document: dict[str, Any] = json.loads((directory / "report.json").read_text())
+    return document
 
 
 @scene
-def test_a_cluster_that_keeps_its_promises_is_told_so_and_only_the_report_stays(folder):
-    where = folder / "proof"
-    with chaos(
-        where, 410000, "--faults", "kill", "--minutes", "0.1", "--programs", "20"
+def test_clean_run_reports_success_and_leaves_only_the_report(folder):
+    directory = folder / "proof"
+    with run_chaos(
+        directory, 410000, "--faults", "kill", "--minutes", "0.1", "--programs", "20"
     ) as process:
-        said, _ = process.communicate()
+        output, _ = process.communicate()
     assert process.returncode == 0
-    assert "No promise was broken." in said
-    assert "work flowed again after" in said
-    assert "Right programs that were judged as right: 20." in said
-    assert {path.name for path in where.iterdir()} == {"report.html", "report.json"}
-    assert report(where)["violations"] == []
-    assert report(where)["done"] == report(where)["added"] > 0
+    assert "No promise was broken." in output
+    assert "work flowed again after" in output
+    assert "Right programs that were judged as right: 20." in output
+    assert {path.name for path in directory.iterdir()} == {"report.html", "report.json"}
+    assert read_report(directory)["violations"] == []
+    assert read_report(directory)["done"] == read_report(directory)["added"] > 0
 
 
 @scene
-def test_a_history_that_breaks_a_promise_is_refused(folder):
-    """Its boxes write down what ran; we write there that a program ran once more."""
-    where = folder / "proof"
-    ledger = where / "ledgers" / "scene-1"
-    with chaos(where, 420000, "--faults", "kill", "--minutes", "5") as process:
-        run = until(lambda: ledger.exists() and ledger.read_text().partition("\n")[0], START)
+def test_invariant_violation_fails_the_run(folder):
+    """Sandboxes record each run in a ledger; the test forges a duplicate entry."""
+    directory = folder / "proof"
+    ledger = directory / "ledgers" / "scene-1"
+    with run_chaos(directory, 420000, "--faults", "kill", "--minutes", "5") as process:
+        run = poll_until(
+            lambda: ledger.exists() and ledger.read_text().partition("\n")[0],
+            STARTUP_TIMEOUT_SECONDS,
+        )
         with ledger.open("a") as file:
             file.write(f"{run}\n")
-        said, _ = process.communicate()
+        output, _ = process.communicate()
     task, replica = str(run).split()
     broken = f"ran twice: replica {replica} of {task} ran 2 times"
     assert process.returncode == 1
-    assert broken in said
-    assert f"All logs are in {where}" in said
-    assert report(where)["violations"] == [broken]
-    assert len(report(where)["faults"]) == 1, "it ends where it is fresh"
-    assert broken in (where / "report.html").read_text()
-    assert task in (where / "history.json").read_text()
-    assert task in (where / "nodes" / "judicator-1" / "logs" / "judicator.log").read_text()
+    assert broken in output
+    assert f"All logs are in {directory}" in output
+    assert read_report(directory)["violations"] == [broken]
+    assert len(read_report(directory)["faults"]) == 1, "it stops at the first violation"
+    assert broken in (directory / "report.html").read_text()
+    assert task in (directory / "history.json").read_text()
+    assert task in (directory / "nodes" / "judicator-1" / "logs" / "judicator.log").read_text()
 
 
 @scene
-def test_ctrl_c_ends_it_with_a_report_of_what_was(folder):
-    where = folder / "proof"
-    with chaos(where, 430000, "--faults", "kill", "--minutes", "5") as process:
+def test_ctrl_c_stops_with_a_partial_report(folder):
+    directory = folder / "proof"
+    with run_chaos(directory, 430000, "--faults", "kill", "--minutes", "5") as process:
         lines = process.stdout or ()
         assert any("work flowed again" in line for line in lines)
-        until(lambda: (where / "ledgers" / "scene-2").exists(), START)
+        poll_until(lambda: (directory / "ledgers" / "scene-2").exists(), STARTUP_TIMEOUT_SECONDS)
         process.send_signal(signal.SIGINT)
         process.send_signal(signal.SIGINT)  # by somebody impatient
-        said, _ = process.communicate()
+        output, _ = process.communicate()
     assert process.returncode == 130
-    assert "No promise was broken." in said
-    assert report(where)["interrupted"]
-    assert len(report(where)["faults"]) == 1
-    assert {path.name for path in where.iterdir()} == {"report.html", "report.json"}
+    assert "No promise was broken." in output
+    assert read_report(directory)["interrupted"]
+    assert len(read_report(directory)["faults"]) == 1
+    assert {path.name for path in directory.iterdir()} == {"report.html", "report.json"}

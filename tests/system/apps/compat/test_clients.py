@@ -1,4 +1,4 @@
-"""Clients of other services that run code, as they come from the registries, work by setting an address."""
+"""Published clients of other code execution services work unchanged, given only Accord's URL."""
 
 from __future__ import annotations
 
@@ -17,46 +17,46 @@ from typing import Literal
 import httpx
 import pytest
 
-from tests.support.absent import absent
-from tests.support.platforms import RunningPlatform
-from tests.support.waiting import until
-from tests.system.apps.compat.rewards import reward_of_verl, right_program
+from tests.support.missing_dependency import skip_missing_dependency
+from tests.support.running_server import RunningServer
+from tests.support.waiting import poll_until
+from tests.system.apps.compat.rewards import correct_completion, load_verl_reward
 
-DOORS = "sandboxfusion,piston,judge0,mcp"
+COMPAT_APIS = "sandboxfusion,piston,judge0,mcp"
 
 
 @pytest.fixture(scope="module")
-def platform(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningPlatform]:
-    """A platform with all doors."""
-    folder: Path = tmp_path_factory.mktemp("doors")
-    running = RunningPlatform(folder / "data", [f"--gateway-doors={DOORS}"])
+def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningServer]:
+    """A server with all compatible APIs enabled."""
+    directory: Path = tmp_path_factory.mktemp("doors")
+    running = RunningServer(directory / "data", [f"--gateway-doors={COMPAT_APIS}"])
     running.start()
     yield running
     running.stop()
 
 
-def test_thousands_of_silent_connections_keep_nobody_out(platform):
-    _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
-    there = ("127.0.0.1", int(platform.url.rpartition(":")[2]))
+def test_thousands_of_idle_connections_do_not_block_others(server):
+    _, hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (hard_limit, hard_limit))
+    address = ("127.0.0.1", int(server.url.rpartition(":")[2]))
     with ExitStack() as opened:
 
         def connect(host):
-            return opened.enter_context(socket.create_connection(there, 60, (host, 0)))
+            return opened.enter_context(socket.create_connection(address, 60, (host, 0)))
 
         first = connect("127.0.0.1")
         silent = [connect("127.0.0.2") for _ in range(2100)]
         assert silent[0].recv(1) == b""
         # It is older than all of them, so it would be gone if they had only run out of time.
-        first.sendall(b"GET /api/v1/health HTTP/1.1\r\nHost: localhost:%d\r\n\r\n" % there[1])
+        first.sendall(b"GET /api/v1/health HTTP/1.1\r\nHost: localhost:%d\r\n\r\n" % address[1])
         assert first.recv(12) == b"HTTP/1.1 200"
-        assert platform.get("/api/v1/health")[0] == 200
+        assert server.get("/api/v1/health")[0] == 200
 
 
 # -- SandboxFusion ---------------------------------------------------------------------------
 
 
-def test_the_client_of_sandbox_fusion_runs_programs(platform):
+def test_the_client_of_sandbox_fusion_runs_programs(server):
     from sandbox_fusion import RunCodeRequest, RunStatus, run_code
 
     request = RunCodeRequest(
@@ -66,27 +66,27 @@ def test_the_client_of_sandbox_fusion_runs_programs(platform):
         files={"a.txt": "d29ybGQ="},
         fetch_files=["b.txt"],
     )
-    found = run_code(request, endpoint=platform.url)
-    assert found.status is RunStatus.Success
-    assert (found.run_result.stdout, found.run_result.return_code) == ("hello world\n", 0)
-    assert found.files == {"b.txt": "bWFkZQ=="}
+    result = run_code(request, endpoint=server.url)
+    assert result.status is RunStatus.Success
+    assert (result.run_result.stdout, result.run_result.return_code) == ("hello world\n", 0)
+    assert result.files == {"b.txt": "bWFkZQ=="}
 
-    wrong = run_code(RunCodeRequest(code="int main(", language="cpp"), endpoint=platform.url)
+    wrong = run_code(RunCodeRequest(code="int main(", language="cpp"), endpoint=server.url)
     assert wrong.status is RunStatus.Failed
     assert wrong.compile_result.return_code != 0
     assert "error" in wrong.compile_result.stderr
     assert wrong.run_result is None
 
     slow = RunCodeRequest(code="while True: pass", language="python", run_timeout=1)
-    assert run_code(slow, endpoint=platform.url).run_result.status == "TimeLimitExceeded"
+    assert run_code(slow, endpoint=server.url).run_result.status == "TimeLimitExceeded"
 
 
-def test_verl_rewards_programs_by_what_they_print(platform):
-    score = reward_of_verl()
-    url = f"{platform.url}/run_code"
-    completion, cases = right_program(1)
+def test_verl_rewards_programs_by_what_they_print(server):
+    score = load_verl_reward()
+    url = f"{server.url}/run_code"
+    completion, cases = correct_completion(1)
     assert score(url, None, 256, completion, cases, timeout=10)[0] == 1.0
-    _, others = right_program(2)
+    _, others = correct_completion(2)
     assert score(url, None, 256, completion, others, timeout=10)[0] == 0.0
 
 
@@ -129,118 +129,120 @@ class Solution:
         ("exit()", {"type": "assert", "test": "assert one() == 1"}, [False]),
     ],
 )
-def test_all_tests_of_a_problem_go_in_one_request(platform, completion, tests, passed):
+def test_all_tests_of_a_problem_go_in_one_request(server, completion, tests, passed):
     config = {"language": "python", "run_timeout": 10, "provided_data": {"test_cases": tests}}
-    answer = httpx.post(
-        f"{platform.url}/common_evaluate_batch",
+    response = httpx.post(
+        f"{server.url}/common_evaluate_batch",
         json={"completion": completion, "config": config},
         timeout=60,
     )
-    found = answer.json()
-    assert [one["passed"] for one in found["tests"]] == passed, found
-    assert found["accepted"] is all(passed)
+    result = response.json()
+    assert [item["passed"] for item in result["tests"]] == passed, result
+    assert result["accepted"] is all(passed)
 
 
 # -- Piston ----------------------------------------------------------------------------------
 
 
-def test_the_client_of_piston_runs_programs(platform):
+def test_the_client_of_piston_runs_programs(server):
     from ultra_piston import File, PistonClient
     from ultra_piston.errors import BadRequestError
 
-    client = PistonClient(base_url=f"{platform.url}/api/v2/")
-    versions = {one.language: one.version for one in client.get_runtimes()}
+    client = PistonClient(base_url=f"{server.url}/api/v2/")
+    versions = {item.language: item.version for item in client.get_runtimes()}
     assert versions["python"].startswith("3.")
     program = File(name="my.py", content="import sys\nprint(input(), sys.argv[1:])\nsys.exit(3)")
-    found = client.post_execute("python", "3.x", program, stdin="in", args=["a"])
-    assert (found.run.stdout, found.run.code, found.run.signal) == ("in ['a']\n", 3, None)
+    result = client.post_execute("python", "3.x", program, stdin="in", args=["a"])
+    assert (result.run.stdout, result.run.code, result.run.signal) == ("in ['a']\n", 3, None)
     broken = client.post_execute("c++", "*", File(content="int main("))
     assert broken.compile.code != 0
     with pytest.raises(BadRequestError):
         client.post_execute("python", "2.7", program)
 
 
-def test_the_client_of_piston_for_node_runs_programs(platform, tmp_path):
+def test_the_client_of_piston_for_node_runs_programs(server, tmp_path):
     modules = Path(sys.prefix) / "node_modules"
     if not shutil.which("node") or not (modules / "piston-client").exists():
-        absent("piston-client is not there. Install npm, then: make test-system")
+        skip_missing_dependency("piston-client is not there. Install npm, then: make test-system")
     script = tmp_path / "run.mjs"
     script.write_text(
         f"import piston from '{modules}/piston-client/index.js';\n"
-        f"const client = piston({{server: '{platform.url}'}});\n"
+        f"const client = piston({{server: '{server.url}'}});\n"
         "console.log(JSON.stringify(await client.execute('python', 'print(6 * 7)')));\n"
     )
-    done = subprocess.run(["node", script], capture_output=True, text=True, check=True)
-    assert json.loads(done.stdout)["run"]["stdout"] == "42\n"
+    result = subprocess.run(["node", script], capture_output=True, text=True, check=True)
+    assert json.loads(result.stdout)["run"]["stdout"] == "42\n"
 
 
 # -- Judge0 ----------------------------------------------------------------------------------
 
 
-def test_the_client_of_judge0_runs_programs(platform):
+def test_the_client_of_judge0_runs_programs(server):
     import judge0
 
-    client = judge0.Client(endpoint=platform.url, headers={"X-Auth-Token": "any"})
+    client = judge0.Client(endpoint=server.url, headers={"X-Auth-Token": "any"})
     program = "name = input()\nprint('Hello', name)"
     cases = [judge0.TestCase("Ann", "Hello Ann"), judge0.TestCase("Bob", "Hello Ann")]
-    found = judge0.run(client=client, source_code=program, language=judge0.PYTHON, test_cases=cases)
-    assert [one.status for one in found] == [judge0.Status.ACCEPTED, judge0.Status.WRONG_ANSWER]
-    assert found[0].stdout == "Hello Ann\n"
+    result = judge0.run(
+        client=client, source_code=program, language=judge0.PYTHON, test_cases=cases
+    )
+    assert [item.status for item in result] == [judge0.Status.ACCEPTED, judge0.Status.WRONG_ANSWER]
+    assert result[0].stdout == "Hello Ann\n"
     broken = judge0.run(client=client, source_code="int main(", language=judge0.CPP)
     assert broken.status == judge0.Status.COMPILATION_ERROR
     assert "error" in broken.compile_output
 
 
-def test_the_other_client_of_judge0_runs_programs_of_several_files(platform):
+def test_the_other_client_of_judge0_runs_programs_of_several_files(server):
     from judge0_client import Judge0Client, MultiFileSubmission, SubmissionStatusId
 
     async def run():
-        async with Judge0Client(platform.url) as client:
+        async with Judge0Client(server.url) as client:
             files = {"run": "cat a.txt; exit 2", "a.txt": "made"}
-            made = await client.create_submission(MultiFileSubmission(additional_files=files))
+            submission = await client.create_submission(MultiFileSubmission(additional_files=files))
             while True:
-                found = await client.get_submission(made.token)
-                if found.status.id > SubmissionStatusId.PROCESSING:
-                    return found
+                result = await client.get_submission(submission.token)
+                if result.status.id > SubmissionStatusId.PROCESSING:
+                    return result
 
-    found = asyncio.run(run())
-    assert found.status.id == SubmissionStatusId.RUNTIME_ERROR_NZEC
-    assert (found.stdout, found.message) == ("made", "runtime error")
+    result = asyncio.run(run())
+    assert result.status.id == SubmissionStatusId.RUNTIME_ERROR_NZEC
+    assert (result.stdout, result.message) == ("made", "runtime error")
 
 
 # -- MCP -------------------------------------------------------------------------------------
 
 
-def mcp_client(platform, over, **options):
+def mcp_client(server, over, **options):
     """Return the official client."""
     from mcp import Client, StdioServerParameters
 
-    arguments = ["-m", "accord", "mcp", "--url", platform.url]
+    arguments = ["-m", "accord", "mcp", "--url", server.url]
     stdio = StdioServerParameters(command=sys.executable, args=arguments)
-    return Client(f"{platform.url}/mcp" if over == "http" else stdio, **options)
+    return Client(f"{server.url}/mcp" if over == "http" else stdio, **options)
 
 
 @pytest.mark.parametrize("mode", ["2026-07-28", "legacy"])
 @pytest.mark.parametrize("over", ["http", "stdio"])
-def test_language_models_get_tools(platform, mode, over):
+def test_mcp_client_can_use_the_tools(server, mode, over):
     async def use():
-        async with mcp_client(platform, over, mode=mode) as client:
+        async with mcp_client(server, over, mode=mode) as client:
 
             async def call(name, **arguments):
-                found = await client.call_tool(name, arguments)
-                return found.content[0].model_dump()["text"], found
+                result = await client.call_tool(name, arguments)
+                return result.content[0].model_dump()["text"], result
 
             tools = {tool.name for tool in (await client.list_tools()).tools}
             assert {"run_code", "judge", "read_file", "explain"} <= tools
             code = "print(input())\nopen('made.txt', 'w').write('content')"
-            said, found = await call("run_code", code=code, stdin="hello")
-            assert "hello" in said
-            task = found.structured_content["id"]
+            output, result = await call("run_code", code=code, stdin="hello")
+            assert "hello" in output
+            task = result.structured_content["id"]
             assert (await call("read_file", task=task, path="made.txt"))[0] == "content"
             assert "0" in (await call("explain", task=task))[0]
             tests = [{"input": "1", "expected": "1"}, {"input": "2", "expected": "3"}]
-            said, _ = await call("judge", code="print(input())", tests=tests)
-            assert "1 of 2 tests are right" in said
+            output, _ = await call("judge", code="print(input())", tests=tests)
+            assert "1 of 2 tests are right" in output
             assert (await call("explain", task="nothing"))[1].is_error
 
     asyncio.run(use())
@@ -280,36 +282,38 @@ def tasks_extension(meanwhile):
     return Tasks()
 
 
-def test_long_runs_of_language_models_outlive_the_gateway_and_run_once(platform):
+def test_long_mcp_calls_survive_gateway_restart_and_run_once(server):
     def items(path):
-        return platform.get(f"/api/v1/{path}")[1]["items"]
+        return server.get(f"/api/v1/{path}")[1]["items"]
 
-    def steer(verb):
-        name = until(lambda: items("executors"), what="an executor")[0]["name"]
-        httpx.post(f"{platform.url}/api/v1/executors/{name}/{verb}", timeout=60).raise_for_status()
+    def control_executor(verb):
+        name = poll_until(lambda: items("executors"), description="an executor")[0]["name"]
+        httpx.post(f"{server.url}/api/v1/executors/{name}/{verb}", timeout=60).raise_for_status()
 
     def kill():
-        until(lambda: len(items("tasks?status=pending")) == 2, 100, what="both programs wait")
-        platform.wait_replaced("gateway", platform.kill("gateway"))
-        platform.wait_healthy()
-        steer("release")
+        poll_until(
+            lambda: len(items("tasks?status=pending")) == 2, 100, description="both programs wait"
+        )
+        server.wait_replaced("gateway", server.kill("gateway"))
+        server.wait_healthy()
+        control_executor("release")
 
     async def run(over, **options):
-        async with mcp_client(platform, over, **options) as client:
-            found = await client.call_tool("run_code", {"code": "print(42)"})
-            while not found.structured_content:
-                found = await client.call_tool("wait", {"task": found.content[0].text.split()[1]})
-            return found.structured_content
+        async with mcp_client(server, over, **options) as client:
+            result = await client.call_tool("run_code", {"code": "print(42)"})
+            while not result.structured_content:
+                result = await client.call_tool("wait", {"task": result.content[0].text.split()[1]})
+            return result.structured_content
 
     async def both():
         tasks = tasks_extension(lambda: asyncio.to_thread(kill))
         return await asyncio.gather(run("http", extensions=[tasks]), run("stdio", mode="legacy"))
 
     before = {task["id"] for task in items("tasks")}
-    steer("drain")
+    control_executor("drain")
     try:
         results = asyncio.run(both())
     finally:
-        steer("release")
-    assert [one["stdout"] for one in results] == ["42\n"] * 2
+        control_executor("release")
+    assert [item["stdout"] for item in results] == ["42\n"] * 2
     assert len({task["id"] for task in items("tasks")} - before) == 2

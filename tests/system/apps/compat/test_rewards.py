@@ -1,4 +1,4 @@
-"""The rewards of a training job: right programs get 1, whatever is killed meanwhile."""
+"""Rewards of a training job: correct programs score 1, whichever service is killed meanwhile."""
 
 from __future__ import annotations
 
@@ -10,29 +10,29 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.platforms import SERVICES, RunningPlatform
-from tests.support.waiting import until
-from tests.system.apps.compat.rewards import reward_of_verl, right_program
+from tests.support.running_server import SERVICES, RunningServer
+from tests.support.waiting import poll_until
+from tests.system.apps.compat.rewards import correct_completion, load_verl_reward
 
-CLIENTS = 16
+CLIENT_COUNT = 16
 
 
 @pytest.fixture
-def platform(tmp_path: Path) -> Iterator[RunningPlatform]:
-    """A platform with the door of SandboxFusion."""
+def server(tmp_path: Path) -> Iterator[RunningServer]:
+    """A server with the SandboxFusion-compatible API."""
     config = tmp_path / "accord.toml"
     config.write_text('[gateway]\ndoors = ["sandboxfusion"]\n')
-    running = RunningPlatform(tmp_path / "data", ["--config", str(config)])
+    running = RunningServer(tmp_path / "data", ["--config", str(config)])
     running.start()
     yield running
     running.stop()
 
 
-class Job:
-    """Scores right programs by verl's own function, as a training job does."""
+class TrainingJob:
+    """Scores correct programs with verl's own reward function."""
 
     def __init__(self, url: str) -> None:
-        self._score = reward_of_verl()
+        self._score = load_verl_reward()
         self._url = f"{url}/run_code"
         self._lock = threading.Lock()
         self.done = 0
@@ -41,32 +41,34 @@ class Job:
         return self.done > number
 
     def reward(self, number: int) -> float:
-        completion, cases = right_program(number)
+        completion, cases = correct_completion(number)
         score, _ = self._score(self._url, None, 256, completion, cases, timeout=10)
         with self._lock:
             self.done += 1
         return score
 
 
-def rewards(platform: RunningPlatform, number: int, kills: int) -> list[float]:
-    """Score so many programs while services are killed in turns, each once work flows again."""
-    job = Job(platform.url)
-    with ThreadPoolExecutor(CLIENTS) as clients:
-        found = [clients.submit(job.reward, n) for n in range(number)]
+def score_while_killing(server: RunningServer, count: int, kills: int) -> list[float]:
+    """Score ``count`` programs while killing the services in turn, each after work has resumed."""
+    job = TrainingJob(server.url)
+    with ThreadPoolExecutor(CLIENT_COUNT) as clients:
+        futures = [clients.submit(job.reward, n) for n in range(count)]
         for kill in range(kills):
-            wanted = number * kill // kills
-            until(partial(job.has_done, wanted), 300, f"more than {wanted} programs are scored")
+            threshold = count * kill // kills
+            poll_until(
+                partial(job.has_done, threshold), 300, f"more than {threshold} programs are scored"
+            )
             service = SERVICES[kill % len(SERVICES)]
-            platform.wait_replaced(service, platform.kill(service))
-        return [one.result() for one in found]
+            server.wait_replaced(service, server.kill(service))
+        return [future.result() for future in futures]
 
 
 @pytest.mark.timeout(420)
-def test_right_programs_get_their_reward_while_services_are_killed(platform):
-    assert rewards(platform, 60, len(SERVICES)) == [1.0] * 60
+def test_correct_programs_get_their_reward_while_services_are_killed(server):
+    assert score_while_killing(server, 60, len(SERVICES)) == [1.0] * 60
 
 
 @pytest.mark.soak
 @pytest.mark.timeout(0)
-def test_no_reward_of_a_long_run_is_lost(platform):
-    assert rewards(platform, 2000, 30) == [1.0] * 2000
+def test_no_reward_of_a_long_run_is_lost(server):
+    assert score_while_killing(server, 2000, 30) == [1.0] * 2000

@@ -8,15 +8,15 @@ from pathlib import Path
 import pytest
 
 from accord.apps.autoscale.client import PoolStub
-from accord.apps.autoscale.handler import PoolRecords
+from accord.apps.autoscale.handler import PoolHandler
 from accord.apps.autoscale.planner import PoolRecord, RemovalPhase, ScalingDecision
-from accord.config import Pool
+from accord.config import PoolSettings
 from accord.core.model.ids import ExecutorName
 from accord.core.model.user import Role
 from tests.support.site import Site, a_site
 
 LAB = PoolRecord(
-    pool=Pool(name="lab", maximum=4),
+    pool=PoolSettings(name="lab", maximum=4),
     wanted=2,
     leaving={ExecutorName("lab-1"): RemovalPhase.DRAINING},
     trouble="No <room> is left.",
@@ -46,13 +46,13 @@ def guarded(tmp_path: Path) -> Iterator[Site]:
 
 
 def a_pool(site: Site) -> Site:
-    site.judicator.leader.extension_loops[0].stop()
-    there = PoolStub(site.judicator.channel).pools().get("lab")
-    assert PoolRecords(site.store, ["lab"]).put(LAB, there)
+    site.judicator.leader.extension_runners[0].stop()
+    current = PoolStub(site.judicator.channel).list_pools().get("lab")
+    assert PoolHandler(site.store, ["lab"]).replace_if_unchanged(LAB, current)
     return site
 
 
-def test_a_pool_tells_how_many_are_wanted_and_why(site: Site) -> None:
+def test_pool_reports_its_desired_size_and_decisions(site: Site) -> None:
     pool = site.get("/api/v1/pools/lab").json or {}
     assert (pool["wanted"], pool["maximum"], pool["leaving"]) == (2, 4, {"lab-1": "draining"})
     latest, first = pool["decisions"]
@@ -65,12 +65,12 @@ def test_a_pool_tells_how_many_are_wanted_and_why(site: Site) -> None:
     assert site.get("/api/v1/pools/attic").status_code == 404
 
 
-def test_only_an_administrator_keeps_a_pool_at_a_number(guarded: Site) -> None:
+def test_only_an_administrator_pins_the_pool_size(guarded: Site) -> None:
     site = guarded
     reader, admin = (site.token("ada", role) for role in (Role.READER, Role.ADMIN))
     path = "/api/v1/pools/lab/fixed"
-    for verb, where in (("PUT", f"{path}/3"), ("DELETE", path), ("POST", "/pools/lab")):
-        assert site.call(verb, where, token=reader).status_code == 403, verb
+    for verb, url in (("PUT", f"{path}/3"), ("DELETE", path), ("POST", "/pools/lab")):
+        assert site.call(verb, url, token=reader).status_code == 403, verb
     assert (site.call("PUT", f"{path}/3", token=admin).json or {})["fixed"] == 3
     refused = site.call("PUT", f"{path}/5", token=admin)
     assert refused.status_code == 422
@@ -78,20 +78,20 @@ def test_only_an_administrator_keeps_a_pool_at_a_number(guarded: Site) -> None:
     assert (site.call("DELETE", path, token=admin).json or {})["fixed"] is None
 
 
-def test_the_page_shows_decisions_and_trouble(site: Site) -> None:
+def test_page_shows_decisions_and_errors(site: Site) -> None:
     page = site.get("/pools").text
-    for said in ("Tasks wait.", "drain lab-1", "5 any", "No &lt;room&gt; is left."):
-        assert said in page
+    for text in ("Tasks wait.", "drain lab-1", "5 any", "No &lt;room&gt; is left."):
+        assert text in page
     assert "lab needs 2 executors (maximum 4)" in site.get("/executors").text
     site.call("POST", "/pools/lab", data={"number": "1"})
-    assert PoolStub(site.judicator.channel).pools().all[0].fixed == 1
+    assert PoolStub(site.judicator.channel).list_pools().all[0].fixed == 1
     for number in ("", "-1", "1.5", "9" * 5000):
         assert site.call("POST", "/pools/lab", data={"number": number}).status_code == 422
     site.call("POST", "/pools/lab", data={"number": "1", "follow": "1"})
-    assert PoolStub(site.judicator.channel).pools().all[0].fixed is None
+    assert PoolStub(site.judicator.channel).list_pools().all[0].fixed is None
 
 
-def test_prometheus_reads_the_wanted_number(site: Site) -> None:
-    told = site.get("/metrics").text
-    assert 'accord_pool_wanted_executors{pool="lab"} 2.0' in told
-    assert 'accord_pool_failing{pool="lab"} 1.0' in told
+def test_metrics_export_the_desired_size(site: Site) -> None:
+    metrics = site.get("/metrics").text
+    assert 'accord_pool_wanted_executors{pool="lab"} 2.0' in metrics
+    assert 'accord_pool_failing{pool="lab"} 1.0' in metrics

@@ -1,4 +1,4 @@
-"""How many executors a pool should have, and which may go; more of it is tested with the leader's duty."""
+"""Desired pool size and which executors may be removed. See also the controller's tests."""
 
 from __future__ import annotations
 
@@ -9,23 +9,23 @@ import msgspec
 import pytest
 
 from accord.apps.autoscale.planner import (
-    DECISIONS,
+    MAX_DECISION_HISTORY,
     PoolMachine,
     PoolRecord,
+    PoolSnapshot,
     RemovalPhase,
     ScalingTimers,
-    View,
-    decide,
     forecast,
+    plan_pool,
 )
-from accord.config import Pool
+from accord.config import PoolSettings
 from accord.core.model.ids import ExecutorName, RegistrationId
 from accord.core.model.limits import MIB
 from accord.core.scheduling.executor import Executor, ExecutorInfo, ExecutorState, Isolation
 from accord.core.scheduling.matching import RequirementClass
 
-SETTLED = 15.0
-POOL = Pool(name="lab", maximum=10, cooldown=60.0)
+SETTLE_SECONDS = 15.0
+POOL = PoolSettings(name="lab", maximum=10, cooldown=60.0)
 PYTHON = RequirementClass(language="python", memory=512 * MIB, takes=512 * MIB)
 WIDE = RequirementClass(language="python", cpus=4, memory=512 * MIB, takes=512 * MIB)
 GO = RequirementClass(language="go", memory=512 * MIB, takes=512 * MIB)
@@ -49,13 +49,17 @@ def a_machine(name="lab-1", *held, state=ExecutorState.ONLINE):
     return PoolMachine(ExecutorName(name), an_executor(name, state), held)
 
 
-KNOWN = PoolRecord(pool=POOL, offer=an_executor().info, offered=1e9)
+RECORD = PoolRecord(pool=POOL, offer=an_executor().info, offered=1e9)
 
 
 def a_view(*machines, now=1e9, **fields):
     executors = {m.name: m.executor.state for m in machines if m.executor}
-    default: dict[str, Any] = {"waiting": {}, "weakest": "none", "settled": SETTLED}
-    return View(now=now, machines=machines, executors=executors, **default | fields)
+    default: dict[str, Any] = {
+        "pending": {},
+        "min_isolation": "none",
+        "drain_settle_seconds": SETTLE_SECONDS,
+    }
+    return PoolSnapshot(now=now, machines=machines, executors=executors, **default | fields)
 
 
 @pytest.mark.parametrize(
@@ -70,16 +74,16 @@ def a_view(*machines, now=1e9, **fields):
         ({GO: 7}, (), 0),  # nobody there has it
     ],
 )
-def test_as_many_are_wanted_as_the_tasks_fill(waiting, held, wanted):
+def test_desired_size_fits_the_tasks(waiting, held, wanted):
     machines = [a_machine("lab-1", *held)] if held else []
-    plan = decide(POOL, KNOWN, ScalingTimers(), a_view(*machines, waiting=waiting))
-    assert plan.known.wanted == wanted
+    plan = plan_pool(POOL, RECORD, ScalingTimers(), a_view(*machines, pending=waiting))
+    assert plan.record.wanted == wanted
 
 
 def test_what_a_pool_cannot_take_is_left_for_the_next_one():
     small = msgspec.structs.replace(POOL, maximum=1)
-    plan = decide(small, KNOWN, ScalingTimers(), a_view(waiting={PYTHON: 6, GO: 2}))
-    assert plan.left == {PYTHON: 2, GO: 2}
+    plan = plan_pool(small, RECORD, ScalingTimers(), a_view(pending={PYTHON: 6, GO: 2}))
+    assert plan.unserved == {PYTHON: 2, GO: 2}
 
 
 @pytest.mark.parametrize(
@@ -89,145 +93,147 @@ def test_what_a_pool_cannot_take_is_left_for_the_next_one():
         ({"maximum": 0}, {}, {}, {}),
         ({}, {"fixed": 0}, {}, {}),
         ({}, {"offer": None}, {}, {}),
-        ({}, {}, {}, {"grows": False}),
-        ({}, {}, {"late": True}, {}),
+        ({}, {}, {}, {"can_grow": False}),
+        ({}, {}, {"start_timed_out": True}, {}),
     ],
 )
 def test_a_pool_that_may_get_no_executors_leaves_all_tasks_for_the_next_one(
     pool, known, watch, view
 ):
     pool = msgspec.structs.replace(POOL, **pool)
-    known = msgspec.structs.replace(KNOWN, **known)
-    plan = decide(pool, known, ScalingTimers(**watch), a_view(waiting={PYTHON: 6}, **view))
-    assert plan.left == {PYTHON: 6}
+    known = msgspec.structs.replace(RECORD, **known)
+    plan = plan_pool(pool, known, ScalingTimers(**watch), a_view(pending={PYTHON: 6}, **view))
+    assert plan.unserved == {PYTHON: 6}
 
 
-def test_where_a_machine_does_not_start_in_time_the_next_pool_gets_its_tasks_until_one_does():
+def test_next_pool_gets_the_tasks_while_a_machine_is_late_to_start():
     starting, now = PoolMachine(ExecutorName("lab-1")), 1e9
-    known, watch, left = KNOWN, ScalingTimers(), []
+    record, timers, left = RECORD, ScalingTimers(), []
     for machine in (starting, starting, starting, a_machine("lab-1", *[PYTHON] * 4)):
-        plan = decide(POOL, known, watch, a_view(machine, now=now, waiting={PYTHON: 2}))
-        known, watch = plan.known, plan.watch
-        left.append(plan.left)
+        plan = plan_pool(POOL, record, timers, a_view(machine, now=now, pending={PYTHON: 2}))
+        record, timers = plan.record, plan.timers
+        left.append(plan.unserved)
         now += POOL.patience / 2
     assert left == [{}, {}, {PYTHON: 2}, {}]
 
 
 def test_a_machine_that_cannot_be_removed_counts_for_the_maximum():
     pool = msgspec.structs.replace(POOL, maximum=1)
-    known = msgspec.structs.replace(KNOWN, leaving={ExecutorName("lab-1"): RemovalPhase.REMOVED})
+    record = msgspec.structs.replace(RECORD, leaving={ExecutorName("lab-1"): RemovalPhase.REMOVED})
     stuck = a_machine(state=ExecutorState.DRAINING)
-    plan = decide(pool, known, ScalingTimers(), a_view(stuck, waiting={PYTHON: 1}))
-    assert (plan.remove, plan.total) == (("lab-1",), 0)
+    plan = plan_pool(pool, record, ScalingTimers(), a_view(stuck, pending={PYTHON: 1}))
+    assert (plan.remove, plan.grow_to) == (("lab-1",), 0)
 
 
-def test_what_a_person_took_out_of_work_fills_its_pool():
+def test_quarantined_executor_counts_toward_the_maximum():
     pool = msgspec.structs.replace(POOL, maximum=1)
     held = a_machine(state=ExecutorState.QUARANTINED)
-    assert decide(pool, KNOWN, ScalingTimers(), a_view(held, waiting={PYTHON: 1})).left == {
+    assert plan_pool(pool, RECORD, ScalingTimers(), a_view(held, pending={PYTHON: 1})).unserved == {
         PYTHON: 1
     }
 
 
 @pytest.mark.parametrize(("others_come", "taken_back"), [(False, ("lab-1",)), (True, ())])
-def test_machines_without_a_name_count_only_for_a_while_after_the_last_one_came(
-    others_come, taken_back
-):
+def test_unnamed_machines_count_only_for_a_while_after_the_last_arrival(others_come, taken_back):
     """As pods that a quota forbids: a drained executor is better than they are."""
-    nobody, now = PoolMachine(ExecutorName("")), 1e9
-    known = msgspec.structs.replace(KNOWN, leaving={ExecutorName("lab-1"): RemovalPhase.DRAINING})
-    drained, watch, back = a_machine(state=ExecutorState.DRAINING), ScalingTimers(), []
+    unnamed, now = PoolMachine(ExecutorName("")), 1e9
+    record = msgspec.structs.replace(RECORD, leaving={ExecutorName("lab-1"): RemovalPhase.DRAINING})
+    drained, timers, back = a_machine(state=ExecutorState.DRAINING), ScalingTimers(), []
     for number in range(3):
         others = [a_machine(f"new-{number}", WIDE)] if others_come else []
-        there = a_view(drained, nobody, *others, now=now, waiting={PYTHON: 1}, settled=1e9)
-        plan = decide(POOL, known, watch, there)
-        known, watch = plan.known, plan.watch
-        back.append(plan.back)
+        view = a_view(
+            drained, unnamed, *others, now=now, pending={PYTHON: 1}, drain_settle_seconds=1e9
+        )
+        plan = plan_pool(POOL, record, timers, view)
+        record, timers = plan.record, plan.timers
+        back.append(plan.resume)
         now += POOL.patience / 2
     assert back == [(), (), taken_back]
 
 
-def test_those_that_are_not_there_yet_go_before_idle_ones():
-    known = msgspec.structs.replace(KNOWN, fixed=1)
+def test_starting_machines_are_removed_before_idle_ones():
+    record = msgspec.structs.replace(RECORD, fixed=1)
     machines = a_machine("lab-1"), PoolMachine(ExecutorName("lab-2")), PoolMachine(ExecutorName(""))
-    plan = decide(POOL, known, ScalingTimers(), a_view(*machines))
-    assert plan.known.leaving == {"lab-2": RemovalPhase.DRAINING}
+    plan = plan_pool(POOL, record, ScalingTimers(), a_view(*machines))
+    assert plan.record.leaving == {"lab-2": RemovalPhase.DRAINING}
 
 
 def test_short_tasks_may_share_a_slot():
     short = msgspec.structs.replace(POOL, tasks_per_slot=10)
-    assert decide(short, KNOWN, ScalingTimers(), a_view(waiting={PYTHON: 80})).known.wanted == 2
+    assert (
+        plan_pool(short, RECORD, ScalingTimers(), a_view(pending={PYTHON: 80})).record.wanted == 2
+    )
 
 
-def test_it_shrinks_to_the_most_that_was_needed_of_late_and_not_ever():
+def test_pool_shrinks_to_its_recent_peak_not_its_all_time_peak():
     machines = [a_machine(f"lab-{n}") for n in range(1, 6)]
-    known, watch, wanted = KNOWN, ScalingTimers(), []
+    record, timers, wanted = RECORD, ScalingTimers(), []
     gone: set[str] = set()
     for second in range(0, 200, 10):
-        busy = [m._replace(held=(WIDE,)) for m in machines[: 3 if second < 30 else 1]]
-        there = [*busy, *machines[len(busy) :]]
-        there = [m for m in there if m.name not in gone]
-        plan = decide(POOL, known, watch, a_view(*there, now=1e9 + second))
-        known, watch = plan.known, plan.watch
-        wanted.append(known.wanted)
-        gone |= known.leaving.keys()
+        busy = [m._replace(running=(WIDE,)) for m in machines[: 3 if second < 30 else 1]]
+        present = [*busy, *machines[len(busy) :]]
+        present = [m for m in present if m.name not in gone]
+        plan = plan_pool(POOL, record, timers, a_view(*present, now=1e9 + second))
+        record, timers = plan.record, plan.timers
+        wanted.append(record.wanted)
+        gone |= record.leaving.keys()
     assert wanted == [5] * 6 + [3] * 6 + [1] * 8
 
 
-def test_decisions_are_kept_only_where_something_changes_and_only_so_many():
-    known, watch = KNOWN, ScalingTimers()
+def test_decision_history_records_only_changes_and_is_capped():
+    record, timers = RECORD, ScalingTimers()
     for n in range(300):
         waiting = {PYTHON: 4 * (1 + n // 2 % 3)}
-        plan = decide(POOL, known, watch, a_view(now=1e9 + n, waiting=waiting))
-        known, watch = plan.known, plan.watch
-    assert len(known.decisions) == DECISIONS
-    assert known.decisions[-1].at - known.decisions[0].at >= 2 * (DECISIONS - 1)
+        plan = plan_pool(POOL, record, timers, a_view(now=1e9 + n, pending=waiting))
+        record, timers = plan.record, plan.timers
+    assert len(record.decisions) == MAX_DECISION_HISTORY
+    assert record.decisions[-1].at - record.decisions[0].at >= 2 * (MAX_DECISION_HISTORY - 1)
 
 
 @pytest.mark.parametrize("seed", range(2))
-def test_a_thousand_plans_remove_nothing_but_what_was_drained_and_empty_for_long(seed):
+def test_random_plans_remove_only_machines_drained_and_empty_long_enough(seed):
     """Whatever comes, goes, is lost, released by hand, or forgotten by a new leader."""
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     pool = msgspec.structs.replace(POOL, cooldown=3.0)
     states = list(ExecutorState)
-    known, watch, now, made = KNOWN, ScalingTimers(), 1e9, 0
+    record, timers, now, created = RECORD, ScalingTimers(), 1e9, 0
     machines: dict[str, PoolMachine] = {}
     empty: dict[str, float] = {}
     removed = 0
     for _ in range(1000):
-        now += chance.choice((1.0, 1.0, 5.0))
+        now += rng.choice((1.0, 1.0, 5.0))
         for name, machine in machines.items():
-            executor = machine.executor or (an_executor(name) if chance.random() < 0.5 else None)
-            if executor and chance.random() < 0.02:
-                executor = an_executor(name, chance.choice(states))
-            may = executor and executor.state is ExecutorState.ONLINE
-            more = (chance.choice((PYTHON, WIDE)),) if may and chance.random() < 0.1 else ()
-            held = machine.held[1:] if chance.random() < 0.2 else machine.held
+            executor = machine.executor or (an_executor(name) if rng.random() < 0.5 else None)
+            if executor and rng.random() < 0.02:
+                executor = an_executor(name, rng.choice(states))
+            is_online = executor and executor.state is ExecutorState.ONLINE
+            more = (rng.choice((PYTHON, WIDE)),) if is_online and rng.random() < 0.1 else ()
+            held = machine.running[1:] if rng.random() < 0.2 else machine.running
             machines[name] = PoolMachine(machine.name, executor, held + more)
-            quiet = executor and executor.state is ExecutorState.DRAINING and not (held + more)
-            empty = {n: t for n, t in empty.items() if n != name or quiet}
-            empty |= {name: empty.get(name, now)} if quiet else {}
-        waiting = {PYTHON: chance.randint(1, 60)} if chance.random() < 0.05 else {}
-        if chance.random() < 0.02:
-            watch = ScalingTimers()
-        plan = decide(pool, known, watch, a_view(*machines.values(), now=now, waiting=waiting))
-        known, watch = plan.known, plan.watch
+            is_drained = executor and executor.state is ExecutorState.DRAINING and not (held + more)
+            empty = {n: t for n, t in empty.items() if n != name or is_drained}
+            empty |= {name: empty.get(name, now)} if is_drained else {}
+        waiting = {PYTHON: rng.randint(1, 60)} if rng.random() < 0.05 else {}
+        if rng.random() < 0.02:
+            timers = ScalingTimers()
+        plan = plan_pool(pool, record, timers, a_view(*machines.values(), now=now, pending=waiting))
+        record, timers = plan.record, plan.timers
         for name in plan.remove:
             machine = machines.pop(name)
             removed += 1
             dead = machine.executor is None or machine.executor.state is ExecutorState.LOST
-            assert not machine.held
-            assert dead or now - empty[name] >= SETTLED
-        for name, state in [(n, ExecutorState.ONLINE) for n in plan.back] + [
+            assert not machine.running
+            assert dead or now - empty[name] >= SETTLE_SECONDS
+        for name, state in [(n, ExecutorState.ONLINE) for n in plan.resume] + [
             (n, ExecutorState.DRAINING) for n in plan.drain
         ]:
             machines[name] = machines[name]._replace(executor=an_executor(name, state))
-        while not plan.remove and len(machines) < plan.total:
-            made += 1
-            machines[f"lab-{made}"] = PoolMachine(ExecutorName(f"lab-{made}"))
+        while not plan.remove and len(machines) < plan.grow_to:
+            created += 1
+            machines[f"lab-{created}"] = PoolMachine(ExecutorName(f"lab-{created}"))
         assert len(machines) <= POOL.maximum
     assert removed > 10
-    assert RemovalPhase.REMOVED not in [known.leaving.get(m.name) for m in machines.values()]
+    assert RemovalPhase.REMOVED not in [record.leaving.get(m.name) for m in machines.values()]
 
 
 @pytest.mark.parametrize(
@@ -242,7 +248,7 @@ def test_a_thousand_plans_remove_nothing_but_what_was_drained_and_empty_for_long
     ],
 )
 def test_the_forecast_names_the_first_pool_that_serves_a_class(changes, sentence):
-    dry_run = PoolRecord(pool=Pool(name="dry", dry_run=True))
-    later = msgspec.structs.replace(KNOWN, pool=Pool(name="later"))
-    pools = [dry_run, msgspec.structs.replace(KNOWN, **changes), later]
+    dry_run = PoolRecord(pool=PoolSettings(name="dry", dry_run=True))
+    later = msgspec.structs.replace(RECORD, pool=PoolSettings(name="later"))
+    pools = [dry_run, msgspec.structs.replace(RECORD, **changes), later]
     assert forecast(pools, [PYTHON, GO], "none") == {PYTHON: sentence}

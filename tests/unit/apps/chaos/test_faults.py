@@ -1,38 +1,46 @@
-"""Which faults come, and in which order."""
+"""Selection and order of injected faults."""
 
 from itertools import islice
 
-from accord.apps.chaos.faults import FAULTS, KINDS, Means, left_out, order
+from accord.apps.chaos.faults import (
+    FAULT_KINDS,
+    FAULTS,
+    ChaosCapabilities,
+    shuffle_forever,
+    skipped_faults,
+)
 
 
-def first(count, seed, faults=FAULTS):
-    return [(fault.what, pick) for fault, pick in islice(order(faults, seed), count)]
+def first_faults(count, seed, faults=FAULTS):
+    return [
+        (fault.description, pick) for fault, pick in islice(shuffle_forever(faults, seed), count)
+    ]
 
 
 def test_a_seed_gives_the_same_faults_to_the_same_nodes():
-    assert first(100, 4711) == first(100, 4711)
-    assert first(100, 4711) != first(100, 4712)
+    assert first_faults(100, 4711) == first_faults(100, 4711)
+    assert first_faults(100, 4711) != first_faults(100, 4712)
 
 
-def test_every_fault_comes_before_any_comes_again():
-    came = [what for what, _ in first(3 * len(FAULTS), 1)]
-    rounds = [came[n::1][: len(FAULTS)] for n in range(0, len(came), len(FAULTS))]
-    assert all(sorted(one) == sorted(fault.what for fault in FAULTS) for one in rounds)
+def test_every_fault_occurs_before_any_repeats():
+    sequence = [what for what, _ in first_faults(3 * len(FAULTS), 1)]
+    rounds = [sequence[n::1][: len(FAULTS)] for n in range(0, len(sequence), len(FAULTS))]
+    assert all(sorted(round_) == sorted(fault.description for fault in FAULTS) for round_ in rounds)
     assert rounds[0] != rounds[1]
 
 
-def test_a_whole_cluster_on_a_machine_that_allows_all_leaves_nothing_out():
-    assert left_out(Means()) == {}
-    assert {fault.kind for fault in FAULTS} == {*KINDS}
+def test_full_cluster_on_a_capable_host_skips_no_fault():
+    assert skipped_faults(ChaosCapabilities()) == {}
+    assert {fault.kind for fault in FAULTS} == {*FAULT_KINDS}
 
 
-def test_what_the_machine_does_not_allow_is_left_out_with_the_reason():
-    absent = left_out(Means(missing={"cut": "network namespaces need root"}))
-    assert {*absent} == {fault.what for fault in FAULTS if fault.kind == "cut"}
-    assert {*absent.values()} == {"network namespaces need root"}
+def test_unsupported_fault_is_skipped_with_the_reason():
+    skipped = skipped_faults(ChaosCapabilities(unsupported={"cut": "network namespaces need root"}))
+    assert {*skipped} == {fault.description for fault in FAULTS if fault.kind == "cut"}
+    assert {*skipped.values()} == {"network namespaces need root"}
 
 
-def test_nothing_is_played_that_would_leave_nobody_to_do_the_work():
-    alone = left_out(Means(judicators=1, executors=1))
-    played = {fault.what for fault in FAULTS if fault.what not in alone}
-    assert played == {fault.what for fault in FAULTS if fault.kind in {"kill", "power"}}
+def test_faults_that_need_a_spare_node_are_skipped_without_one():
+    alone = skipped_faults(ChaosCapabilities(judicators=1, executors=1))
+    played = {fault.description for fault in FAULTS if fault.description not in alone}
+    assert played == {fault.description for fault in FAULTS if fault.kind in {"kill", "power"}}

@@ -1,17 +1,17 @@
-"""The checker finds each kind of bad history: one made by hand for each."""
+"""The invariant check detects each kind of violation in a hand-made history."""
 
 from typing import Any
 
 import pytest
 
-from accord.apps.chaos.invariants import History, violations
+from accord.apps.chaos.invariants import History, find_violations
 
 
 def replica(number=0, outcome="success", canonical=True) -> dict[str, Any]:
     return {"number": number, "outcome": outcome, "canonical": canonical}
 
 
-def good() -> History:
+def valid_history() -> History:
     lost_once = [replica(0, "no_reply", False), replica(1)]
     return History(
         acknowledged={"a": "A", "b": "B"},
@@ -22,13 +22,13 @@ def good() -> History:
         ledger=[("A", 0), ("B", 0), ("B", 1)],
         reads=[("A", "pending"), ("B", "running"), ("A", "success"), ("A", "success")],
         claims=[("A", 0, "e0"), ("B", 0, "e0"), ("B", 1, "e1")],
-        taken=[("A", 0), ("B", 1)],
+        stored_results=[("A", 0), ("B", 1)],
         terms=[(1, "j0"), (2, "j1"), (3, "j0")],
     )
 
 
 def test_a_good_history_passes():
-    assert violations(good()) == []
+    assert find_violations(valid_history()) == []
 
 
 def lose(h: History) -> None:
@@ -36,7 +36,7 @@ def lose(h: History) -> None:
     h.ledger.remove(("A", 0))
 
 
-def stick(h: History) -> None:
+def leave_stuck(h: History) -> None:
     h.tasks["A"] = {"status": "running", "replicas": [replica(0, None, False)]}
 
 
@@ -45,11 +45,11 @@ def fail(h: History) -> None:
 
 
 def forget_later(h: History) -> None:
-    h.read_again({"B": "success"})
+    h.update_statuses({"B": "success"})
 
 
 def change_later(h: History) -> None:
-    h.read_again({"A": "success", "B": "run_failed"})
+    h.update_statuses({"A": "success", "B": "run_failed"})
 
 
 def add_twice(h: History) -> None:
@@ -65,7 +65,7 @@ def run_unnoticed(h: History) -> None:
     h.ledger.append(("A", 7))
 
 
-def invent(h: History) -> None:
+def drop_from_ledger(h: History) -> None:
     h.ledger.remove(("A", 0))
 
 
@@ -90,7 +90,7 @@ def claim_twice(h: History) -> None:
 
 
 def take_twice(h: History) -> None:
-    h.taken.append(("B", 1))
+    h.stored_results.append(("B", 1))
 
 
 def lead_together(h: History) -> None:
@@ -101,14 +101,14 @@ def lead_together(h: History) -> None:
     ("spoil", "word"),
     [
         (lose, "lost"),
-        (stick, "stuck"),
+        (leave_stuck, "stuck"),
         (fail, "failed"),
         (forget_later, "lost"),
         (change_later, "changed"),
         (add_twice, "added twice"),
         (run_twice, "ran twice"),
         (run_unnoticed, "unnoticed"),
-        (invent, "invented"),
+        (drop_from_ledger, "invented"),
         (accept_two, "wrong result"),
         (succeed_without_result, "wrong result"),
         (forget_the_end, "changed"),
@@ -119,30 +119,30 @@ def lead_together(h: History) -> None:
     ],
 )
 def test_each_violation_is_found(spoil, word):
-    history = good()
+    history = valid_history()
     spoil(history)
-    assert any(found.startswith(word) for found in violations(history))
+    assert any(violation.startswith(word) for violation in find_violations(history))
 
 
-def test_a_late_result_beside_the_one_that_counts_is_allowed():
-    history = good()
+def test_late_result_beside_the_canonical_one_is_allowed():
+    history = valid_history()
     history.tasks["B"]["replicas"] = [replica(0, canonical=False), replica(1)]
-    assert violations(history) == []
+    assert find_violations(history) == []
 
 
-def test_an_unanswered_submission_may_have_been_added_once():
-    history = good()
+def test_unacknowledged_submission_may_have_been_added_once():
+    history = valid_history()
     add_twice(history)
-    history.unsure.add("c")
-    assert violations(history) == []
+    history.unacknowledged.add("c")
+    assert find_violations(history) == []
 
 
-def test_histories_that_follow_each_other_are_judged_as_one():
-    history, later = good(), good()
-    history.add(History(acknowledged={"c": "C"}, terms=[*later.terms, (4, "j1")]))
-    assert violations(history) == ["lost: C (key c) was acknowledged and is not there"]
-    history.add(
+def test_consecutive_histories_are_checked_as_one():
+    history, later = valid_history(), valid_history()
+    history.merge(History(acknowledged={"c": "C"}, terms=[*later.terms, (4, "j1")]))
+    assert find_violations(history) == ["lost: C (key c) was acknowledged and is not there"]
+    history.merge(
         History(tasks={"C": {"status": "success", "replicas": [replica()]}}, ledger=[("C", 0)])
     )
-    history.read_again(dict.fromkeys("ABC", "success"))
-    assert violations(history) == []
+    history.update_statuses(dict.fromkeys("ABC", "success"))
+    assert find_violations(history) == []

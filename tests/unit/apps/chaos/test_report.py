@@ -1,21 +1,21 @@
-"""The report says what was, to a person and to a program."""
+"""The campaign report, as HTML and as JSON."""
 
 import json
 import re
 
 import pytest
 
-from accord.apps.chaos.campaign import Played
-from accord.apps.chaos.report import CampaignReport, as_json, as_page, summed
+from accord.apps.chaos.campaign import FaultResult
+from accord.apps.chaos.report import CampaignReport, render_html, render_json, with_totals
 
 
-def played(at=0.0, flowed=1.0, **more) -> Played:
+def a_fault(at=0.0, flowed=1.0, **more) -> FaultResult:
     usual = {"kind": "kill", "what": "the gateway is killed", "whom": "gateway-1"}
     counts = {"added": 10, "done": 10, "again": 1, "violations": []}
-    return Played(**{**usual, **counts, "at": at, "flowed": flowed, **more})
+    return FaultResult(**{**usual, **counts, "at": at, "flowed": flowed, **more})
 
 
-def report(*faults: Played, **more) -> CampaignReport:
+def a_report(*faults: FaultResult, **more) -> CampaignReport:
     fixed = {
         "seed": 4711,
         "again": "accord chaos --seed 4711",
@@ -26,41 +26,41 @@ def report(*faults: Played, **more) -> CampaignReport:
         "nodes": {"judicator": 3, "gateway": 1},
         "violations": [v for fault in faults for v in fault.violations],
     }
-    return summed(CampaignReport(**{**fixed, "faults": faults, **more}))
+    return with_totals(CampaignReport(**{**fixed, "faults": faults, **more}))
 
 
-def test_its_figures_follow_from_the_faults():
-    found = report(played(0, 2.0), played(20, 9.0), played(40, 4.0))
-    assert (found.median, found.worst) == (4.0, 9.0)
-    assert (found.added, found.done, found.again_run) == (30, 30, 3)
-    assert found.sentence == "No promise was broken."
+def test_statistics_are_computed_from_the_faults():
+    summary = a_report(a_fault(0, 2.0), a_fault(20, 9.0), a_fault(40, 4.0))
+    assert (summary.median, summary.worst) == (4.0, 9.0)
+    assert (summary.added, summary.done, summary.again_run) == (30, 30, 3)
+    assert summary.summary == "No promise was broken."
 
 
-def test_work_that_never_flowed_again_has_no_time():
-    found = report(played(0, 2.0), played(20, None, violations=["stopped: it hangs"]))
-    assert (found.median, found.worst) == (2.0, 2.0)
-    assert found.sentence == "1 promise was broken."
-    assert "never" in as_page(found)
+def test_fault_without_recovery_has_no_recovery_time():
+    summary = a_report(a_fault(0, 2.0), a_fault(20, None, violations=["stopped: it hangs"]))
+    assert (summary.median, summary.worst) == (2.0, 2.0)
+    assert summary.summary == "1 promise was broken."
+    assert "never" in render_html(summary)
 
 
-def test_where_nothing_was_played_nothing_is_proved():
-    assert report().sentence == "No fault was played, so nothing is proved."
-    assert "nothing is proved" in as_page(report())
+def test_campaign_without_faults_proves_nothing():
+    assert a_report().summary == "No fault was played, so nothing is proved."
+    assert "nothing is proved" in render_html(a_report())
 
 
 @pytest.mark.parametrize("interrupted", [False, True])
-def test_the_page_tells_all_and_needs_nothing_but_itself(interrupted):
-    broken = played(40, 4.0, violations=["ran twice: replica 0 of <A>"])
-    page = as_page(
-        report(
-            played(20, 9.0),
+def test_html_report_is_complete_and_self_contained(interrupted):
+    broken = a_fault(40, 4.0, violations=["ran twice: replica 0 of <A>"])
+    page = render_html(
+        a_report(
+            a_fault(20, 9.0),
             broken,
             interrupted=interrupted,
             evidence="/proof",
             left_out={"the disk of a mongod is full": "small disks need root"},
         )
     )
-    for told in (
+    for text in (
         "1 promise was broken.",
         "ran twice: replica 0 of &lt;A&gt;",
         "/proof",
@@ -71,12 +71,12 @@ def test_the_page_tells_all_and_needs_nothing_but_itself(interrupted):
         "etcd 3.5.16",
         "accord chaos --seed 4711",
     ):
-        assert told in page
+        assert text in page
     assert ("ended before its time" in page) == interrupted
     assert not re.search(r"<script|<link|src=|https?://|url\(", page)
 
 
-def test_a_program_reads_the_same():
-    found = json.loads(as_json(report(played(1.5, 2.0))))
-    assert found["faults"][0]["at"] == 1.5
-    assert (found["seed"], found["worst"], found["violations"]) == (4711, 2.0, [])
+def test_json_report_has_the_same_data():
+    summary = json.loads(render_json(a_report(a_fault(1.5, 2.0))))
+    assert summary["faults"][0]["at"] == 1.5
+    assert (summary["seed"], summary["worst"], summary["violations"]) == (4711, 2.0, [])

@@ -1,4 +1,4 @@
-"""Problems over HTTP: made by teachers, submitted to by others, judged anew."""
+"""Problems over HTTP: creation by teachers, submissions and rejudging."""
 
 from __future__ import annotations
 
@@ -12,16 +12,23 @@ import pytest
 from accord.apps.problems.client import ProblemStub
 from accord.apps.problems.model import ProblemQuery
 from accord.clock import SystemClock
-from accord.core.grading.cases import result_of_cases
+from accord.core.grading.cases import combine_case_results
 from accord.core.model.ids import UserName
-from accord.core.model.result import EMPTY, CaseResult, ErrorClass, Failure, StepResult, Verdict
+from accord.core.model.result import (
+    EMPTY_CONTENT,
+    CaseResult,
+    ErrorClass,
+    Failure,
+    StepResult,
+    Verdict,
+)
 from accord.core.model.user import Role
-from accord.gateway.http.parsing import LINES
+from accord.gateway.http.parsing import NDJSON_TYPE
 from accord.judicator.daemons.file_deleter import SweepBlobs
 from accord.stores import backup
-from tests.support.certified import Shifted
 from tests.support.memory import MemoryBlobs, MemoryStore
 from tests.support.site import Site
+from tests.support.tls_credentials import OffsetClock
 
 PROBLEMS = "/api/v1/problems"
 SUM = {
@@ -36,24 +43,24 @@ SUM = {
 PROGRAM = {"language": "python", "source": "print(sum(map(int, input().split())))"}
 
 
-def put(site: Site, token: str, name: str = "sum", **changes: Any) -> dict[str, Any]:
-    answer = site.call("PUT", f"{PROBLEMS}/{name}", json=SUM | changes, token=token)
-    assert answer.status_code == 201, answer.text
-    return answer.json or {}
+def put_problem(site: Site, token: str, name: str = "sum", **changes: Any) -> dict[str, Any]:
+    response = site.call("PUT", f"{PROBLEMS}/{name}", json=SUM | changes, token=token)
+    assert response.status_code == 201, response.text
+    return response.json or {}
 
 
 def submit(site: Site, token: str, name: str = "sum") -> dict[str, Any]:
-    answer = site.post(f"{PROBLEMS}/{name}/submissions", json=PROGRAM, token=token)
-    assert answer.status_code == 201, answer.text
-    return answer.json or {}
+    response = site.post(f"{PROBLEMS}/{name}/submissions", json=PROGRAM, token=token)
+    assert response.status_code == 201, response.text
+    return response.json or {}
 
 
-def judge(site: Site, points: float, verdict: Verdict = Verdict.OK) -> None:
-    """Play an executor that comes to these points."""
+def finish_with_points(site: Site, points: float, verdict: Verdict = Verdict.OK) -> None:
+    """Act as an executor that awards these points."""
     job = site.executor.take()
     case = CaseResult(verdict=verdict, exit_code=0, wall_time=0.1)
     step = StepResult(exit_code=0, wall_time=0.1)
-    result = result_of_cases(None, [case, case], [step, step], EMPTY, EMPTY)
+    result = combine_case_results(None, [case, case], [step, step], EMPTY_CONTENT, EMPTY_CONTENT)
     site.executor.finish(job, msgspec.structs.replace(result, points=points))
 
 
@@ -66,50 +73,50 @@ def people(guarded: Site) -> dict[str, str]:
 def test_a_program_is_submitted_to_a_problem_and_gets_its_score(
     guarded: Site, people: dict[str, str]
 ) -> None:
-    made = put(guarded, people["tina"])
-    assert (made["version"], made["most_score"]) == (1, 100)
-    shown = guarded.get(f"{PROBLEMS}/sum", token=people["sam"]).json or {}
-    assert shown["statement"] == "Add the numbers."
-    assert [one["stdin"] for one in shown["samples"]] == ["1 2\n"]
+    created = put_problem(guarded, people["tina"])
+    assert (created["version"], created["most_score"]) == (1, 100)
+    problem = guarded.get(f"{PROBLEMS}/sum", token=people["sam"]).json or {}
+    assert problem["statement"] == "Add the numbers."
+    assert [item["stdin"] for item in problem["samples"]] == ["1 2\n"]
     task = submit(guarded, people["sam"])
     assert (task["problem"], task["problem_version"], task["score"]) == ("sum", 1, None)
-    judge(guarded, 40, Verdict.WRONG_ANSWER)
+    finish_with_points(guarded, 40, Verdict.WRONG_ANSWER)
     done = guarded.get(task["links"]["self"], token=people["sam"]).json or {}
     assert (done["status"], done["score"], done["most_score"]) == ("wrong_answer", 40, 100)
 
 
-def test_only_teachers_make_problems_and_only_who_made_one_changes_it(
+def test_only_teachers_create_problems_and_only_the_owner_changes_one(
     guarded: Site, people: dict[str, str]
 ) -> None:
-    put(guarded, people["tina"])
+    put_problem(guarded, people["tina"])
     path = f"{PROBLEMS}/sum"
     assert guarded.call("PUT", path, json=SUM, token=people["sam"]).status_code == 403
     taken = guarded.call("PUT", path, json=SUM, token=people["tom"])
     assert (taken.status_code, (taken.json or {})["code"]) == (409, "name_taken")
     for method, body in (("DELETE", None), ("PATCH", {"version": 1})):
         for name in ("sam", "tom"):
-            found = guarded.call(method, path, json=body, token=people[name])
-            assert found.status_code == 403, (method, name)
-    changed = put(guarded, people["root"], title="Better")
+            response = guarded.call(method, path, json=body, token=people[name])
+            assert response.status_code == 403, (method, name)
+    changed = put_problem(guarded, people["root"], title="Better")
     assert (changed["version"], changed["owner"]) == (2, "tina")
     assert guarded.call("DELETE", path, token=people["tina"]).status_code == 204
     assert guarded.get(path, token=people["tina"]).status_code == 404
     taken = guarded.call("PUT", path, json=SUM, token=people["tom"])
     assert taken.status_code == 409, "he would get what was submitted to her"
-    assert put(guarded, people["tina"])["version"] == 3  # numbers are not given twice
+    assert put_problem(guarded, people["tina"])["version"] == 3  # numbers are not given twice
 
 
 def test_a_problem_is_seen_by_its_audience_from_when_it_opens(
     guarded: Site, people: dict[str, str]
 ) -> None:
-    put(guarded, people["tina"], "mine", audience={})
-    put(guarded, people["tina"], "sams", audience={"users": ["sam"]})
-    put(guarded, people["tina"], "later", opens=4e9)
-    put(guarded, people["tina"], "closed", closes=1.0)
+    put_problem(guarded, people["tina"], "mine", audience={})
+    put_problem(guarded, people["tina"], "sams", audience={"users": ["sam"]})
+    put_problem(guarded, people["tina"], "later", opens=4e9)
+    put_problem(guarded, people["tina"], "closed", closes=1.0)
 
     def listed(name: str, query: str = "") -> list[str]:
-        answer = guarded.get(f"{PROBLEMS}{query}", token=people[name])
-        return [one["name"] for one in (answer.json or {})["items"]]
+        response = guarded.get(f"{PROBLEMS}{query}", token=people[name])
+        return [item["name"] for item in (response.json or {})["items"]]
 
     assert listed("tina") == listed("root") == ["closed", "later", "mine", "sams"]
     assert listed("sam") == ["closed", "sams"]
@@ -117,22 +124,22 @@ def test_a_problem_is_seen_by_its_audience_from_when_it_opens(
     assert listed("tina", "?text=MIN&limit=1") == ["mine"]
     assert listed("tina", "?cursor=later&limit=1") == ["mine"]
     for name in ("mine", "later", "none"):
-        answer = guarded.post(f"{PROBLEMS}/{name}/submissions", json=PROGRAM, token=people["sam"])
-        assert answer.status_code == 404, name
+        response = guarded.post(f"{PROBLEMS}/{name}/submissions", json=PROGRAM, token=people["sam"])
+        assert response.status_code == 404, name
     closed = guarded.post(f"{PROBLEMS}/closed/submissions", json=PROGRAM, token=people["sam"])
     assert closed.status_code == 403
 
 
-def test_a_test_without_an_answer_is_refused(guarded: Site, people: dict[str, str]) -> None:
+def test_case_without_expected_output_is_rejected(guarded: Site, people: dict[str, str]) -> None:
     groups = [{"cases": [{"stdin": "1", "expected": "1"}, {"stdin": "2"}]}]
-    answer = guarded.call("PUT", f"{PROBLEMS}/a", json={"groups": groups}, token=people["tina"])
-    assert answer.status_code == 422
-    assert "The test 2 has no answer" in answer.text
-    assert (answer.json or {})["field"] == "groups.0.cases.1.expected"
+    response = guarded.call("PUT", f"{PROBLEMS}/a", json={"groups": groups}, token=people["tina"])
+    assert response.status_code == 422
+    assert "The test 2 has no answer" in response.text
+    assert (response.json or {})["field"] == "groups.0.cases.1.expected"
 
 
 def test_the_problem_decides_all_but_the_program(guarded: Site, people: dict[str, str]) -> None:
-    put(guarded, people["tina"], languages=["python"], limits={"wall": 2}, attempts=1)
+    put_problem(guarded, people["tina"], languages=["python"], limits={"wall": 2}, attempts=1)
     path = f"{PROBLEMS}/sum/submissions"
     changes: list[dict[str, Any]] = [
         {"limits": {"wall": 9}},
@@ -141,8 +148,8 @@ def test_the_problem_decides_all_but_the_program(guarded: Site, people: dict[str
         {"tests": {}},
     ]
     for change in changes:
-        answer = guarded.post(path, json=PROGRAM | change, token=people["sam"])
-        assert answer.status_code == 422, change
+        response = guarded.post(path, json=PROGRAM | change, token=people["sam"])
+        assert response.status_code == 422, change
     task = submit(guarded, people["sam"])
     assert task["spec"]["execute"]["limits"]["wall"] == 2
     again = guarded.post(path, json=PROGRAM, token=people["sam"])
@@ -152,7 +159,7 @@ def test_the_problem_decides_all_but_the_program(guarded: Site, people: dict[str
 
 
 def test_a_list_of_programs_makes_a_batch(guarded: Site, people: dict[str, str]) -> None:
-    put(guarded, people["tina"])
+    put_problem(guarded, people["tina"])
     path = f"{PROBLEMS}/sum/submissions"
     batch = guarded.post(path, json=[PROGRAM] * 3, token=people["sam"])
     assert (batch.status_code, (batch.json or {})["total"]) == (201, 3)
@@ -163,56 +170,56 @@ def test_a_list_of_programs_makes_a_batch(guarded: Site, people: dict[str, str])
     assert (streamed.status_code, (streamed.json or {})["total"]) == (201, 2)
     listed = guarded.get(path, token=people["sam"]).json or {}
     assert listed["total"] == 5
-    assert {one["problem"] for one in listed["items"]} == {"sum"}
+    assert {item["problem"] for item in listed["items"]} == {"sum"}
 
 
-def test_what_a_machine_fails_at_has_no_score_and_is_no_attempt(
+def test_internal_failure_has_no_score_and_uses_no_attempt(
     guarded: Site, people: dict[str, str]
 ) -> None:
-    put(guarded, people["tina"], attempts=1)
+    put_problem(guarded, people["tina"], attempts=1)
     task = submit(guarded, people["sam"])
     broken = Failure(error_class=ErrorClass.BAD_INPUT, message="The checker died on 3 4.")
     guarded.executor.finish(guarded.executor.take(), broken)
-    found = guarded.get(task["links"]["self"], token=people["sam"]).json or {}
-    assert (found["status"], found["score"]) == ("failed", None)
+    body = guarded.get(task["links"]["self"], token=people["sam"]).json or {}
+    assert (body["status"], body["score"]) == ("failed", None)
     retried = guarded.post(f"{task['links']['self']}/retry", token=people["sam"])
     assert retried.status_code == 201
-    judge(guarded, 100)
+    finish_with_points(guarded, 100)
     scores = guarded.get(f"{PROBLEMS}/sum/scores", token=people["sam"]).json or {}
-    assert [(one["score"], one["attempts"]) for one in scores["items"]] == [(100, 1)]
+    assert [(item["score"], item["attempts"]) for item in scores["items"]] == [(100, 1)]
     again = guarded.post(f"/api/v1/tasks/{(retried.json or {})['id']}/retry", token=people["sam"])
     assert again.status_code == 403  # it was judged
 
 
 def test_nobody_gets_an_attempt_back_by_purging(guarded: Site, people: dict[str, str]) -> None:
-    put(guarded, people["tina"], attempts=2)
+    put_problem(guarded, people["tina"], attempts=2)
     link = submit(guarded, people["sam"])["links"]["self"]
     lines = guarded.post(f"{PROBLEMS}/sum/submissions", json=[PROGRAM], token=people["sam"])
     batch = f"/api/v1/batches/{(lines.json or {})['id']}"
     for _ in range(2):
-        judge(guarded, 40, Verdict.WRONG_ANSWER)
+        finish_with_points(guarded, 40, Verdict.WRONG_ANSWER)
     assert (guarded.get(f"{batch}?wait=5", token=people["sam"]).json or {})["status"] == "done"
     for path in (link, batch):
         assert guarded.post(f"{path}/purge", token=people["sam"]).status_code == 403
     assert guarded.post(f"{link}/purge", token=people["tina"]).status_code == 204
 
 
-def test_a_correction_is_judged_anew_and_both_scores_stay(
+def test_corrected_problem_is_rejudged_and_both_scores_remain(
     guarded: Site, people: dict[str, str]
 ) -> None:
-    put(guarded, people["tina"])
+    put_problem(guarded, people["tina"])
     tasks = [submit(guarded, people[name]) for name in ("sam", "tom")]
     for _ in tasks:
-        judge(guarded, 40, Verdict.WRONG_ANSWER)
-    assert put(guarded, people["tina"])["version"] == 2
+        finish_with_points(guarded, 40, Verdict.WRONG_ANSWER)
+    assert put_problem(guarded, people["tina"])["version"] == 2
     path = f"{PROBLEMS}/sum"
     batch = guarded.post(f"{path}/rejudge", json={"user": "sam"}, token=people["tina"])
     assert (batch.status_code, (batch.json or {})["total"]) == (201, 1)
-    judge(guarded, 100)
+    finish_with_points(guarded, 100)
 
     def scores(name: str = "tina") -> dict[str, Any]:
-        found = guarded.get(f"{path}/scores", token=people[name]).json or {}
-        return {one["user"]: (one["score"], one["versions"]) for one in found["items"]}
+        body = guarded.get(f"{path}/scores", token=people[name]).json or {}
+        return {item["user"]: (item["score"], item["versions"]) for item in body["items"]}
 
     assert scores() == {"sam": (100, {"1": 40, "2": 100}), "tom": (40, {"1": 40})}
     assert scores("tom") == {"tom": (40, {"1": 40})}
@@ -222,7 +229,7 @@ def test_a_correction_is_judged_anew_and_both_scores_stay(
     guarded.call("PATCH", path, json={"version": 2}, token=people["tina"])
     rest = guarded.post(f"{path}/rejudge", json={}, token=people["tina"])
     assert (rest.json or {})["total"] == 1
-    judge(guarded, 100)
+    finish_with_points(guarded, 100)
     again = guarded.post(f"{path}/rejudge", json={}, token=people["tina"])
     assert (again.status_code, "has judged everything" in again.text) == (409, True)
     new = guarded.get(f"{path}/submissions?user=sam", token=people["tina"]).json or {}
@@ -230,27 +237,27 @@ def test_a_correction_is_judged_anew_and_both_scores_stay(
     assert (task["retry_of"], task["problem_version"]) == (tasks[0]["id"], 2)
 
 
-def test_the_tests_of_a_problem_stay_as_long_as_it_does_also_in_a_backup(
+def test_case_packs_live_as_long_as_the_problem_and_are_backed_up(
     guarded: Site, people: dict[str, str], tmp_path: Path
 ) -> None:
-    put(guarded, people["tina"])
-    put(guarded, people["tina"])
+    put_problem(guarded, people["tina"])
+    put_problem(guarded, people["tina"])
     packs = [
-        ProblemStub(guarded.judicator.channel).problem("sum", n, "").tests.pack.digest
+        ProblemStub(guarded.judicator.channel).get_problem("sum", n, "").tests.pack.digest
         for n in (1, 2)
     ]
-    store, blobs = guarded.store, guarded.judicator.shared.blobs
+    store, blobs = guarded.store, guarded.judicator.context.blobs
     sweep = SweepBlobs(
-        store, blobs, SystemClock(), grace=1.0, roots=guarded.judicator.extensions.blob_roots
+        store, blobs, SystemClock(), grace=1.0, get_roots=guarded.judicator.extensions.blob_roots
     )
     sweep.run(store.now() + 9)
     assert {*packs} <= {*blobs.digests()}
-    assert store.kept_below("problem")
+    assert store.scan_prefix("problem")
     with (tmp_path / "backup").open("wb") as out:
-        backup.write(store, blobs, out, "1")
+        backup.write_backup(store, blobs, out, "1")
     new, new_blobs = MemoryStore(SystemClock()), MemoryBlobs(SystemClock())
-    backup.restore(tmp_path / "backup", new, new_blobs)
-    assert new.kept_below("problem") == store.kept_below("problem")
+    backup.restore_backup(tmp_path / "backup", new, new_blobs)
+    assert new.scan_prefix("problem") == store.scan_prefix("problem")
     assert [new_blobs.size_for(digest, UserName("tina")) is not None for digest in packs] == [
         True
     ] * 2
@@ -260,29 +267,29 @@ def test_the_tests_of_a_problem_stay_as_long_as_it_does_also_in_a_backup(
 
 
 def test_a_submission_whose_runs_differ_is_unstable(guarded: Site, people: dict[str, str]) -> None:
-    put(guarded, people["tina"], redundancy={"min_quorum": 3, "distinct": "none"})
+    put_problem(guarded, people["tina"], redundancy={"min_quorum": 3, "distinct": "none"})
     task = submit(guarded, people["sam"])
     for points in (100, 40, 100):
-        judge(guarded, points, Verdict.OK if points == 100 else Verdict.WRONG_ANSWER)
-    found = guarded.get(task["links"]["self"], token=people["sam"]).json or {}
-    assert (found["score"], found["unstable"]) == (100, True)
+        finish_with_points(guarded, points, Verdict.OK if points == 100 else Verdict.WRONG_ANSWER)
+    body = guarded.get(task["links"]["self"], token=people["sam"]).json or {}
+    assert (body["score"], body["unstable"]) == (100, True)
     task = submit(guarded, people["sam"])
     for _ in range(3):
-        judge(guarded, 100)
-    found = guarded.get(task["links"]["self"], token=people["sam"]).json or {}
-    assert (found["score"], found["unstable"]) == (100, False)
+        finish_with_points(guarded, 100)
+    body = guarded.get(task["links"]["self"], token=people["sam"]).json or {}
+    assert (body["score"], body["unstable"]) == (100, False)
 
 
 def test_nobody_gets_more_attempts_by_cancelling_and_retrying(
     guarded: Site, people: dict[str, str]
 ) -> None:
     sam = people["sam"]
-    put(guarded, people["tina"], attempts=1)
+    put_problem(guarded, people["tina"], attempts=1)
     link = submit(guarded, sam)["links"]["self"]
     guarded.call("DELETE", link, token=sam)
-    made = guarded.post(f"{PROBLEMS}/sum/submissions", json=[PROGRAM], token=sam).json or {}
-    judge(guarded, 40, Verdict.WRONG_ANSWER)
-    for path in (link, f"/api/v1/batches/{made['id']}", f"/batches/{made['id']}"):
+    created = guarded.post(f"{PROBLEMS}/sum/submissions", json=[PROGRAM], token=sam).json or {}
+    finish_with_points(guarded, 40, Verdict.WRONG_ANSWER)
+    for path in (link, f"/api/v1/batches/{created['id']}", f"/batches/{created['id']}"):
         assert guarded.post(f"{path}/retry", token=sam).status_code == 403, path
     assert guarded.post(f"{link}/retry", token=people["tina"]).status_code == 201
 
@@ -290,9 +297,9 @@ def test_nobody_gets_more_attempts_by_cancelling_and_retrying(
 def test_a_stream_that_began_in_time_takes_no_late_programs(
     guarded: Site, people: dict[str, str]
 ) -> None:
-    clock, extensions = Shifted(), guarded.app.extensions
+    clock, extensions = OffsetClock(), guarded.app.extensions
     extensions["accord"] = msgspec.structs.replace(extensions["accord"], clock=clock)
-    put(guarded, people["tina"], closes=clock.now() + 3600)
+    put_problem(guarded, people["tina"], closes=clock.now() + 3600)
 
     class Late(io.BytesIO):
         def readinto(self, buffer: Any) -> int:
@@ -300,21 +307,19 @@ def test_a_stream_that_began_in_time_takes_no_late_programs(
             return super().readinto(buffer)
 
     for kind, status in ((io.BytesIO, 201), (Late, 403)):
-        sent = {"input_stream": kind(msgspec.json.encode(PROGRAM)), "content_type": LINES}
-        answer = guarded.post(f"{PROBLEMS}/sum/submissions", token=people["sam"], **sent)
-        assert answer.status_code == status
+        sent = {"input_stream": kind(msgspec.json.encode(PROGRAM)), "content_type": NDJSON_TYPE}
+        response = guarded.post(f"{PROBLEMS}/sum/submissions", token=people["sam"], **sent)
+        assert response.status_code == status
 
 
-def test_no_problem_makes_work_or_lists_without_an_end(
-    guarded: Site, people: dict[str, str]
-) -> None:
+def test_problem_size_and_audience_are_limited(guarded: Site, people: dict[str, str]) -> None:
     for changes in (
         {"groups": [{"cases": [{"expected": ""}] * 5001}] * 2},
         {"audience": {"users": ["x" * 65]}},
         {"audience": {"users": ["x"] * 1001}},
     ):
-        answer = guarded.call("PUT", f"{PROBLEMS}/sum", json=SUM | changes, token=people["tom"])
-        assert answer.status_code == 422
-    put(guarded, people["tom"], audience={"users": ["sam"]})
-    (listed,) = ProblemStub(guarded.judicator.channel).problems(ProblemQuery()).items
+        response = guarded.call("PUT", f"{PROBLEMS}/sum", json=SUM | changes, token=people["tom"])
+        assert response.status_code == 422
+    put_problem(guarded, people["tom"], audience={"users": ["sam"]})
+    (listed,) = ProblemStub(guarded.judicator.channel).list_problems(ProblemQuery()).items
     assert (listed.audience.users, listed.blobs) == ((), ())

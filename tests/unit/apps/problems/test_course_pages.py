@@ -11,14 +11,14 @@ import pytest
 from accord.core.model.result import Verdict
 from accord.core.model.user import Role
 from tests.support.site import Site
-from tests.unit.apps.problems.test_api import PROGRAM, judge, put, submit
-from tests.unit.gateway.http.test_auth import MACHINES, PAGE
+from tests.unit.apps.problems.test_api import PROGRAM, finish_with_points, put_problem, submit
+from tests.unit.gateway.http.test_auth import ACCEPT_HTML, INFRASTRUCTURE_PATTERN
 
-TOKEN = re.compile(r"^[\w.@-]+,([\w-]+),(http://\S+)/sign-in#\1$", re.MULTILINE)
+TOKEN_PATTERN = re.compile(r"^[\w.@-]+,([\w-]+),(http://\S+)/sign-in#\1$", re.MULTILINE)
 
 
-class Class:
-    """A course of a teacher, at whose site everybody reads pages."""
+class Classroom:
+    """A teacher's course, with helpers to read its pages and post its forms."""
 
     def __init__(self, site: Site) -> None:
         self.site = site
@@ -27,27 +27,27 @@ class Class:
 
     def page(self, path: str, token: str | None = None, status: int = 200) -> str:
         """Read a page, by default as the teacher."""
-        answer = self.site.get(path, token=token or self.tina, headers=PAGE)
-        assert answer.status_code == status, answer.text
-        return html.unescape(answer.text)
+        response = self.site.get(path, token=token or self.tina, headers=ACCEPT_HTML)
+        assert response.status_code == status, response.text
+        return html.unescape(response.text)
 
     def post(self, path: str, token: str | None = None, **fields: Any) -> Any:
         """Post a form."""
-        return self.site.post(path, token=token or self.tina, headers=PAGE, data=fields)
+        return self.site.post(path, token=token or self.tina, headers=ACCEPT_HTML, data=fields)
 
     def add(self, people: str, **more: Any) -> list[str]:
-        """Add people by the form; their new tokens."""
-        shown = self.post("/courses/algo/people", people=people, **more)
-        assert shown.status_code == 200, shown.text
-        return [token for token, _ in TOKEN.findall(html.unescape(shown.text))]
+        """Add people through the form, and return their new tokens."""
+        response = self.post("/courses/algo/people", people=people, **more)
+        assert response.status_code == 200, response.text
+        return [token for token, _ in TOKEN_PATTERN.findall(html.unescape(response.text))]
 
 
 @pytest.fixture
-def course(guarded: Site) -> Class:
-    return Class(guarded)
+def course(guarded: Site) -> Classroom:
+    return Classroom(guarded)
 
 
-def test_people_are_added_by_a_list_or_a_table(course: Class) -> None:
+def test_people_are_added_by_a_list_or_a_table(course: Classroom) -> None:
     assert len(course.add("Name;E-Mail\r\nAda L.;ada@uni.example\r\nBob;bob@uni.example")) == 2
     (new,) = course.add("ada@uni.example\r\nzoe")
     assert "There are no problems yet" in course.page("/problems", new)
@@ -56,54 +56,54 @@ def test_people_are_added_by_a_list_or_a_table(course: Class) -> None:
     assert "zoe" in course.page("/courses/algo")
     course.post("/courses/algo/leave", user="zoe")
     assert "zoe" not in course.page("/courses/algo")
-    wrong = course.post("/courses/algo/people", people="name\r\n!?")
-    assert (wrong.status_code, "makes no user name" in wrong.text) == (422, True)
+    rejected = course.post("/courses/algo/people", people="name\r\n!?")
+    assert (rejected.status_code, "makes no user name" in rejected.text) == (422, True)
 
 
-def test_the_form_of_a_course_sets_its_problems_in_their_order(course: Class) -> None:
+def test_the_form_of_a_course_sets_its_problems_in_their_order(course: Classroom) -> None:
     for name in ("one", "two"):
-        put(course.site, course.tina, name, title=name.title(), audience={})
+        put_problem(course.site, course.tina, name, title=name.title(), audience={})
     (sam,) = course.add("sam")
     course.post("/courses/algo", title="Better", problems="two\r\none", teachers="")
-    shown = course.page("/problems", sam)
-    assert "Better" in shown
-    assert shown.index("Two") < shown.index("One")
-    wrong = course.post("/courses/algo", title="Better", problems="three", teachers="")
-    assert (wrong.status_code, "There is no problem three" in wrong.text) == (422, True)
+    page_text = course.page("/problems", sam)
+    assert "Better" in page_text
+    assert page_text.index("Two") < page_text.index("One")
+    rejected = course.post("/courses/algo", title="Better", problems="three", teachers="")
+    assert (rejected.status_code, "There is no problem three" in rejected.text) == (422, True)
 
 
-def test_a_statement_does_no_harm(course: Class) -> None:
-    harm = "<script>a()</script>\n\n**bold** <img src=x onerror=a()> [x](javascript:a())"
-    put(course.site, course.tina, statement=harm)
-    text = course.site.get("/problems/sum", token=course.tina, headers=PAGE).text
+def test_statement_is_sanitized(course: Classroom) -> None:
+    malicious = "<script>a()</script>\n\n**bold** <img src=x onerror=a()> [x](javascript:a())"
+    put_problem(course.site, course.tina, statement=malicious)
+    text = course.site.get("/problems/sum", token=course.tina, headers=ACCEPT_HTML).text
     assert "<strong>bold</strong>" in text
     for part in ("a()", "onerror", "javascript:"):
         assert part not in text
 
 
-def test_a_submission_is_followed_without_a_word_of_the_machines(course: Class) -> None:
-    put(course.site, course.tina, audience={"everybody": True})
+def test_submission_pages_show_no_infrastructure_details(course: Classroom) -> None:
+    put_problem(course.site, course.tina, audience={"everybody": True})
     course.site.token("sam", Role.SUBMITTER)
     for token in (*course.add("ann"), course.site.token("sam", Role.SUBMITTER)):
         sent = course.post("/problems/sum", token, **PROGRAM)
         assert sent.headers["Location"] == "/problems/sum#attempts"
         assert "data-live" in course.page("/problems/sum", token)
-        judge(course.site, 40, Verdict.WRONG_ANSWER)
-        shown = course.page("/problems/sum", token)
-        assert ("40 of 100" in shown, "data-live" in shown) == (True, False)
-        (task,) = set(re.findall(r'"(/tasks/\w{26})"', shown))
-        for text in (shown, course.page(task, token)):
-            assert not MACHINES.search(text), text
-        assert "Points" in shown
-    wrong = course.post("/problems/sum", token, language="cobol", source="x = 1\r\n")
-    assert (wrong.status_code, "x = 1" in wrong.text) == (422, True)
+        finish_with_points(course.site, 40, Verdict.WRONG_ANSWER)
+        page_text = course.page("/problems/sum", token)
+        assert ("40 of 100" in page_text, "data-live" in page_text) == (True, False)
+        (task,) = set(re.findall(r'"(/tasks/\w{26})"', page_text))
+        for text in (page_text, course.page(task, token)):
+            assert not INFRASTRUCTURE_PATTERN.search(text), text
+        assert "Points" in page_text
+    rejected = course.post("/problems/sum", token, language="cobol", source="x = 1\r\n")
+    assert (rejected.status_code, "x = 1" in rejected.text) == (422, True)
 
 
-def test_scores_are_shown_to_teachers_and_to_each_student_their_own(course: Class) -> None:
-    put(course.site, course.tina, audience={"courses": ["algo"]})
+def test_scores_are_shown_to_teachers_and_to_each_student_their_own(course: Classroom) -> None:
+    put_problem(course.site, course.tina, audience={"courses": ["algo"]})
     sam, _ = course.add("sam\r\nzoe")
     submit(course.site, sam)
-    judge(course.site, 40, Verdict.WRONG_ANSWER)
+    finish_with_points(course.site, 40, Verdict.WRONG_ANSWER)
     assert course.site.get("/courses/scores", token=course.tina).headers["Location"] == (
         "/courses/algo/scores"
     )

@@ -1,9 +1,9 @@
-"""Tokens that a course gave end when an administrator gives the name away."""
+"""Course tokens end when an administrator issues a token for the same user name."""
 
 from __future__ import annotations
 
-from accord.apps.problems.course_handler import CourseBook
-from accord.cli.admin.users import new_token
+from accord.apps.problems.course_handler import CourseHandler
+from accord.cli.admin.users import create_token
 from accord.core.model.ids import UserName
 from accord.core.model.user import Role
 from tests.support.clock import FakeClock, FakeIds
@@ -12,7 +12,7 @@ from tests.support.memory import MemoryStore
 
 def test_no_teacher_keeps_a_token_for_a_name_that_an_administrator_gives_away():
     store, dean = MemoryStore(FakeClock()), UserName("dean")
-    CourseBook(store, FakeIds()).enrol("algo", "tom", [dean, UserName("sam")], False)
-    new_token(store, dean, Role.TEACHER)
-    alive = {(one.user, one.course) for one in store.tokens() if one.alive(store.now())}
+    CourseHandler(store, FakeIds()).enroll("algo", "tom", [dean, UserName("sam")], False)
+    create_token(store, dean, Role.TEACHER)
+    alive = {(token.user, token.course) for token in store.tokens() if token.is_valid(store.now())}
     assert alive == {("dean", ""), ("sam", "algo")}

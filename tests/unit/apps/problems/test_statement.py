@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from accord.apps.problems.statement import formula, statement
+from accord.apps.problems.statement import render_formula, render_statement
 
 
 def test_no_statement_takes_long_or_becomes_much_longer() -> None:
-    assert formula(r"\sqrt[" * 40).startswith("<i>√")  # of which a parser may try all ways
-    assert formula("^" * 999 + r"\frac" * 9)
-    assert statement("$abc$" + "&#57344;0&#57345;" * 99).count("abc") == 1
+    assert render_formula(r"\sqrt[" * 40).startswith("<i>√")  # of which a parser may try all ways
+    assert render_formula("^" * 999 + r"\frac" * 9)
+    assert render_statement("$abc$" + "&#57344;0&#57345;" * 99).count("abc") == 1

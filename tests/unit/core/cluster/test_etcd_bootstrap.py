@@ -1,4 +1,4 @@
-"""Who begins a cluster: at most one, whatever anybody sees and in whatever order."""
+"""At most one node bootstraps an etcd cluster, whatever each node sees and in any order."""
 
 import itertools
 
@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from accord.core.cluster.etcd_bootstrap import (
-    Begin,
+    Bootstrap,
     EtcdCluster,
     EtcdMember,
     InitialMember,
@@ -17,7 +17,7 @@ from accord.core.cluster.etcd_bootstrap import (
     decide_by_discovery,
     decide_by_join,
     decide_by_members,
-    initial_cluster,
+    format_initial_cluster,
 )
 
 ADDRESSES = ["10.0.0.9", "10.0.0.10", "10.0.0.11"]
@@ -53,38 +53,40 @@ class TestDiscovered:
     def decide(self, own, heard, size=0):
         return decide_by_discovery(initial_member(own), own, heard, size)
 
-    def test_who_is_alone_begins(self):
-        assert self.decide(B, {}) == Begin(initial_members=(initial_member(B),))
+    def test_lone_node_bootstraps(self):
+        assert self.decide(B, {}) == Bootstrap(initial_members=(initial_member(B),))
 
-    def test_the_lowest_address_begins_alone_once_all_others_say_that_they_wait(self):
-        assert self.decide(A, {B: waiting(B), C: waiting(C)}) == Begin(
+    def test_lowest_address_bootstraps_once_all_others_are_waiting(self):
+        assert self.decide(A, {B: waiting(B), C: waiting(C)}) == Bootstrap(
             initial_members=(initial_member(A),)
         )
 
-    def test_the_order_is_that_of_numbers(self):
+    def test_addresses_are_ordered_numerically(self):
         assert isinstance(self.decide(B, {A: waiting(A)}), Wait)
 
-    def test_silence_is_no_answer(self):
+    def test_unresponsive_peer_blocks_bootstrap(self):
         step = self.decide(A, {B: waiting(B), C: None})
         assert isinstance(step, Wait)
-        assert C in step.why
+        assert C in step.reason
 
-    def test_with_a_known_size_so_many_begin_together(self):
+    def test_initial_size_nodes_bootstrap_together(self):
         assert isinstance(self.decide(A, {B: waiting(B)}, size=3), Wait)
         step = self.decide(A, {C: waiting(C), B: waiting(B)}, size=3)
-        assert step == Begin(initial_members=ALL)
-        assert self.decide(A, {C: waiting(C), B: waiting(B)}, size=2) == Begin(
+        assert step == Bootstrap(initial_members=ALL)
+        assert self.decide(A, {C: waiting(C), B: waiting(B)}, size=2) == Bootstrap(
             initial_members=ALL[:2]
         )
 
-    def test_who_is_counted_on_follows_the_one_that_has_begun(self):
-        heard = {A: cluster(A, B, works=False)}
-        assert self.decide(B, heard, 2) == Begin(initial_members=ALL[:2], follows=True)
-        assert isinstance(self.decide(C, heard, 2), Wait)
+    def test_listed_member_follows_the_node_that_bootstrapped(self):
+        responses = {A: cluster(A, B, works=False)}
+        assert self.decide(B, responses, 2) == Bootstrap(
+            initial_members=ALL[:2], already_started=True
+        )
+        assert isinstance(self.decide(C, responses, 2), Wait)
 
-    def test_a_cluster_that_works_is_joined_whoever_is_silent(self):
-        found = cluster(C)
-        assert self.decide(A, {B: None, C: found}) == Join(cluster=found)
+    def test_healthy_cluster_is_joined_despite_unresponsive_peers(self):
+        existing = cluster(C)
+        assert self.decide(A, {B: None, C: existing}) == Join(cluster=existing)
 
     @given(
         sights=st.fixed_dictionaries(
@@ -92,46 +94,47 @@ class TestDiscovered:
         ),
         order=st.permutations(ADDRESSES),
     )
-    def test_of_two_that_know_of_each_other_never_both_begin(self, sights, order):
-        """Each asks whom it sees. Who has begun no longer says that it waits; who was asked by one
-        that is about to begin does not begin (``boot.etcd.discovery``).
+    def test_two_nodes_that_see_each_other_never_both_bootstrap(self, sights, order):
+        """Each node probes the peers it sees. A node that has bootstrapped no longer reports that it is
+        waiting. A node probed by one that is about to bootstrap does not bootstrap
+        (``boot.etcd.discovery``).
         """
         begun, promised = set(), set()
         for own in order:
-            heard = {o: None if o in begun else waiting(o) for o in sights[own]}
-            step = self.decide(own, heard)
-            if own == min([own, *heard], key=ADDRESSES.index):
-                promised |= {o for o, answer in heard.items() if answer}
-            if isinstance(step, Begin) and own not in promised:
+            responses = {o: None if o in begun else waiting(o) for o in sights[own]}
+            step = self.decide(own, responses)
+            if own == min([own, *responses], key=ADDRESSES.index):
+                promised |= {o for o, response in responses.items() if response}
+            if isinstance(step, Bootstrap) and own not in promised:
                 begun.add(own)
         for one, other in itertools.permutations(begun, 2):
             assert other not in sights[one]
 
 
 class TestListed:
-    def test_they_begin_with_the_same_list_once_most_are_there(self):
+    def test_listed_members_bootstrap_once_a_majority_is_up(self):
         assert isinstance(decide_by_members(ALL, {B: None, C: None}), Wait)
-        assert decide_by_members(ALL, {B: waiting(B), C: None}) == Begin(initial_members=ALL)
+        assert decide_by_members(ALL, {B: waiting(B), C: None}) == Bootstrap(initial_members=ALL)
 
-    def test_who_has_begun_already_counts(self):
-        assert decide_by_members(ALL, {B: cluster(*ADDRESSES, works=False), C: None}) == Begin(
+    def test_bootstrapped_member_counts_toward_the_majority(self):
+        assert decide_by_members(ALL, {B: cluster(*ADDRESSES, works=False), C: None}) == Bootstrap(
             initial_members=ALL
         )
 
     def test_one_of_two_waits_for_the_other(self):
         assert isinstance(decide_by_members(ALL[:2], {B: None}), Wait)
 
-    def test_lists_that_differ_are_told_of(self):
+    def test_mismatched_member_lists_are_reported(self):
         step = decide_by_members(ALL, {B: cluster(A, B, works=False), C: None})
         assert isinstance(step, Wait)
-        assert "the list must be the same" in step.why
+        assert "the list must be the same" in step.reason
 
-    def test_who_lost_its_data_joins_the_cluster_that_there_is(self):
-        found = cluster(*ADDRESSES)
-        assert decide_by_members(ALL, {B: found, C: None}) == Join(cluster=found)
+    def test_node_that_lost_its_data_joins_the_existing_cluster(self):
+        existing = cluster(*ADDRESSES)
+        assert decide_by_members(ALL, {B: existing, C: None}) == Join(cluster=existing)
 
 
-def test_who_was_told_whom_to_join_never_begins():
+def test_node_configured_to_join_never_bootstraps():
     assert isinstance(decide_by_join({}), Wait)
     assert isinstance(decide_by_join({A: waiting(A)}), Wait)
     assert isinstance(decide_by_join({A: cluster(A, B, works=False)}), Wait)
@@ -139,10 +142,10 @@ def test_who_was_told_whom_to_join_never_begins():
 
 
 @pytest.mark.parametrize("name", ["", "n10"])
-def test_every_member_has_a_name_of_its_own_in_the_list_for_etcd(name):
+def test_initial_cluster_gives_every_member_a_unique_name(name):
     (a, b) = cluster(A, B).members
     nameless = EtcdMember(id=255, name="", peers=("http://x:1",), clients=(), learner=False)
     joiner = EtcdMember(id=b.id, name=name, peers=b.peers, clients=(), learner=True)
-    assert initial_cluster(initial_member(B), [a, joiner, nameless]) == (
+    assert format_initial_cluster(initial_member(B), [a, joiner, nameless]) == (
         f"n9=http://{A}:2380,n10=http://{B}:2380,ff=http://x:1"
     )

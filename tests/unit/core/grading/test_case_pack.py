@@ -1,4 +1,4 @@
-"""Packs of tests: what is put in comes out by offset, and damage is noticed."""
+"""Test case packs: contents are read back by offset, and corruption is detected."""
 
 from __future__ import annotations
 
@@ -8,28 +8,33 @@ import msgspec
 import pytest
 
 from accord.core.grading import case_pack
-from accord.core.grading.case_pack import Pack
-from accord.core.grading.cases import spec_for
+from accord.core.grading.case_pack import PackReader
+from accord.core.grading.cases import spec_for_case
 from accord.core.model.errors import Corrupt
 from accord.core.model.limits import Limits
-from accord.core.model.result import CaseResult, Content, Verdict, content
+from accord.core.model.result import CaseResult, Content, Verdict, inline_content
 from accord.core.model.spec import (
     Case,
+    CasePackRef,
+    CustomChecker,
+    ExpectedLines,
     Interactor,
-    LinesAnswer,
-    ProgramAnswer,
-    RegexForm,
+    RegexFormat,
     Source,
-    Tests,
     contents_in,
 )
 from tests.support.builders import a_spec, a_step
 
 LARGE = b"x" * 100_000
 CASES = (
-    Case(name="one", stdin=content(b"1"), expected=content(b"2")),
-    Case(stdin=content(LARGE), expected=content(b"2"), points=2.5, limits=Limits(wall=5.0)),
-    Case(stdin=content(b""), points=4, limits=Limits(memory=1 << 30)),
+    Case(name="one", stdin=inline_content(b"1"), expected=inline_content(b"2")),
+    Case(
+        stdin=inline_content(LARGE),
+        expected=inline_content(b"2"),
+        points=2.5,
+        limits=Limits(wall=5.0),
+    ),
+    Case(stdin=inline_content(b""), points=4, limits=Limits(memory=1 << 30)),
 )
 
 
@@ -37,116 +42,125 @@ def a_set(**changes: Any) -> case_pack.TestSet:
     return case_pack.TestSet(**{"cases": CASES, "salt": b"salt", **changes})
 
 
-def written(tests: case_pack.TestSet) -> bytes:
-    return b"".join(case_pack.packed(tests, lambda _: ()))
+def pack_bytes(tests: case_pack.TestSet) -> bytes:
+    return b"".join(case_pack.encode_pack(tests, lambda _: ()))
 
 
-def opened(data: bytes, *, most: int = 1 << 30) -> Pack:
-    return Pack(lambda offset, size: data[offset : offset + min(size, most)])
+def open_pack(data: bytes, *, max_read_bytes: int = 1 << 30) -> PackReader:
+    return PackReader(lambda offset, size: data[offset : offset + min(size, max_read_bytes)])
 
 
 def read_all(data: bytes) -> None:
-    found = opened(data)
-    for _, one in contents_in(found.tests):
-        b"".join(found.chunks(one))
+    pack = open_pack(data)
+    for _, item in contents_in(pack.tests):
+        b"".join(pack.chunks(item))
 
 
-def given(tests: case_pack.TestSet, problem: str = "") -> Tests:
-    return case_pack.described(tests, content(written(tests)), problem)
+def pack_ref(tests: case_pack.TestSet, problem: str = "") -> CasePackRef:
+    return case_pack.make_pack_ref(tests, inline_content(pack_bytes(tests)), problem)
 
 
-def test_each_content_is_read_by_itself():
-    judge = ProgramAnswer(
-        source=Source(files={"judge.py": content(b"import sys")}), execute=a_step()
+def test_each_content_is_readable_independently():
+    checker = CustomChecker(
+        source=Source(files={"judge.py": inline_content(b"import sys")}), execute=a_step()
     )
-    found = opened(written(a_set(expected=judge, files={"lib.py": content(b"lib")})), most=1000)
-    assert [case.name for case in found.tests.cases] == ["one", "", ""]
-    large = found.tests.cases[1].stdin
+    pack = open_pack(
+        pack_bytes(a_set(expected=checker, files={"lib.py": inline_content(b"lib")})),
+        max_read_bytes=1000,
+    )
+    assert [case.name for case in pack.tests.cases] == ["one", "", ""]
+    large = pack.tests.cases[1].stdin
     assert large is not None
     assert large.inline is None
-    assert b"".join(found.chunks(large)) == LARGE
-    assert b"".join(found.chunks(found.tests.files["lib.py"])) == b"lib"
-    assert content(b"import sys") in found
-    assert content(b"something else") not in found
+    assert b"".join(pack.chunks(large)) == LARGE
+    assert b"".join(pack.chunks(pack.tests.files["lib.py"])) == b"lib"
+    assert inline_content(b"import sys") in pack
+    assert inline_content(b"something else") not in pack
 
 
-def test_contents_that_are_blobs_are_read_for_the_pack():
-    blob = msgspec.structs.replace(content(LARGE), inline=None)
+def test_blob_contents_are_fetched_into_the_pack():
+    blob = msgspec.structs.replace(inline_content(LARGE), inline=None)
     tests = a_set(cases=(Case(stdin=blob),))
-    data = b"".join(case_pack.packed(tests, lambda one: (LARGE,) if one == blob else ()))
-    assert b"".join(opened(data).chunks(blob)) == LARGE
+    data = b"".join(case_pack.encode_pack(tests, lambda item: (LARGE,) if item == blob else ()))
+    assert b"".join(open_pack(data).chunks(blob)) == LARGE
     with pytest.raises(Corrupt):
-        b"".join(case_pack.packed(tests, lambda _: (b"other bytes",)))
+        b"".join(case_pack.encode_pack(tests, lambda _: (b"other bytes",)))
 
 
-def test_equal_tests_make_different_packs():
-    assert content(written(a_set())).digest != content(written(a_set(salt=b"other"))).digest
+def test_salt_changes_the_pack_digest():
+    assert (
+        inline_content(pack_bytes(a_set())).digest
+        != inline_content(pack_bytes(a_set(salt=b"other"))).digest
+    )
 
 
 @pytest.mark.parametrize("at", [0, 20, 45, 60, -1])
-def test_damage_is_noticed(at):
-    data = bytearray(written(a_set()))
+def test_corruption_is_detected(at):
+    data = bytearray(pack_bytes(a_set()))
     data[at] ^= 1
     with pytest.raises(Corrupt):
         read_all(bytes(data))
 
 
-def test_a_pack_that_ends_too_soon_is_noticed():
-    data = written(a_set())
+def test_truncated_pack_is_detected():
+    data = pack_bytes(a_set())
     with pytest.raises(Corrupt):
-        opened(data[:30])
-    found = opened(data[:-1])
-    last = found.tests.cases[1].stdin
+        open_pack(data[:30])
+    pack = open_pack(data[:-1])
+    last = pack.tests.cases[1].stdin
     assert last is not None
     with pytest.raises(Corrupt):
-        b"".join(found.chunks(last))
+        b"".join(pack.chunks(last))
 
 
-def test_a_task_says_what_its_tests_may_take():
-    found = given(a_set(expected=ProgramAnswer(execute=a_step(limits=Limits(wall=7.0)))))
-    assert (found.number, found.points, found.judging) == (3, 7.5, 7.0)
-    assert found.limits == Limits(wall=60.0, memory=1 << 30)
+def test_pack_ref_summarizes_count_points_and_limits():
+    ref = pack_ref(a_set(expected=CustomChecker(execute=a_step(limits=Limits(wall=7.0)))))
+    assert (ref.number, ref.points, ref.judging) == (3, 7.5, 7.0)
+    assert ref.limits == Limits(wall=60.0, memory=1 << 30)
 
 
-def test_a_group_counts_as_a_whole():
+def test_group_scores_all_or_nothing():
     groups = (
         case_pack.TestGroup(name="samples", sample=True, number=1),
         case_pack.TestGroup(name="all", points=10.0, number=2),
     )
     tests = a_set(groups=groups)
     ok, wrong = CaseResult(verdict=Verdict.OK), CaseResult(verdict=Verdict.WRONG_ANSWER)
-    assert case_pack.samples_of(tests) == {0}
-    assert case_pack.most_points(tests) == 11
-    assert case_pack.points_made(tests, [ok, ok, ok]) == 11
-    assert case_pack.points_made(tests, [ok, ok, wrong]) == 1
-    assert case_pack.points_made(tests, [wrong, ok]) == 0  # the third was not run
+    assert case_pack.sample_indexes(tests) == {0}
+    assert case_pack.max_points(tests) == 11
+    assert case_pack.earned_points(tests, [ok, ok, ok]) == 11
+    assert case_pack.earned_points(tests, [ok, ok, wrong]) == 1
+    assert case_pack.earned_points(tests, [wrong, ok]) == 0  # the third was not run
 
 
-def test_the_checks_of_a_problem_are_its_own():
-    own = a_spec(check=(RegexForm(pattern="a"),), tests=given(a_set()))
-    assert case_pack.expanded(own, a_set()).check == own.check
+def test_submission_cannot_override_the_checks_of_a_problem():
+    own = a_spec(check=(RegexFormat(pattern="a"),), tests=pack_ref(a_set()))
+    assert case_pack.expand_spec(own, a_set()).check == own.check
     submitted = a_spec(
         check=own.check,
-        expected=ProgramAnswer(execute=a_step()),
-        tests=given(a_set(), problem="sums"),
+        expected=CustomChecker(execute=a_step()),
+        tests=pack_ref(a_set(), problem="sums"),
     )
-    found = case_pack.expanded(submitted, a_set())
-    assert (found.check, found.expected, found.tests) == ((), LinesAnswer(), None)
+    expanded = case_pack.expand_spec(submitted, a_set())
+    assert (expanded.check, expanded.expected, expanded.tests) == ((), ExpectedLines(), None)
 
 
 def test_files_of_a_problem_replace_those_of_the_submission():
-    files: dict[str, Content] = {"main.py": content(b"1"), "test.py": content(b"cheat")}
-    spec = a_spec(source=Source(files=files), tests=given(a_set()))
-    found = case_pack.expanded(spec, a_set(files={"test.py": content(b"assert")})).source
-    assert found is not None
-    assert found.files == {"main.py": content(b"1"), "test.py": content(b"assert")}
+    files: dict[str, Content] = {
+        "main.py": inline_content(b"1"),
+        "test.py": inline_content(b"cheat"),
+    }
+    spec = a_spec(source=Source(files=files), tests=pack_ref(a_set()))
+    source = case_pack.expand_spec(spec, a_set(files={"test.py": inline_content(b"assert")})).source
+    assert source is not None
+    assert source.files == {"main.py": inline_content(b"1"), "test.py": inline_content(b"assert")}
 
 
-def test_a_case_has_more_arguments_for_its_judge() -> None:
-    judge: dict[str, Any] = {"source": Source(), "execute": a_step(args=("strict",))}
+def test_case_arguments_are_appended_to_the_checker_command() -> None:
+    fields: dict[str, Any] = {"source": Source(), "execute": a_step(args=("strict",))}
     case = Case(judge_args=("3",))
-    for spec in (a_spec(expected=ProgramAnswer(**judge)), a_spec(interactor=Interactor(**judge))):
-        found = spec_for(spec, case)
-        judged = found.interactor or found.expected
-        assert isinstance(judged, ProgramAnswer | Interactor)
-        assert judged.execute.args == ("strict", "3")
+    for spec in (a_spec(expected=CustomChecker(**fields)), a_spec(interactor=Interactor(**fields))):
+        case_spec = spec_for_case(spec, case)
+        checker = case_spec.interactor or case_spec.expected
+        assert isinstance(checker, CustomChecker | Interactor)
+        assert checker.execute.args == ("strict", "3")

@@ -1,4 +1,4 @@
-"""Several runs as one result: what compares, certifies and explains results needs to know no more."""
+"""Merging test case runs into one result, so that other code need not know about test cases."""
 
 from __future__ import annotations
 
@@ -7,103 +7,109 @@ from typing import Any
 import msgspec
 import pytest
 
-from accord.core.grading.cases import points_of, result_of_cases, score_of
+from accord.core.grading.cases import combine_case_results, points_per_case, score_of
 from accord.core.lifecycle.certificate import result_digest
 from accord.core.lifecycle.transitioner import delay_bound
-from accord.core.lifecycle.validator import agree
+from accord.core.lifecycle.validator import replicas_agree
 from accord.core.model.limits import Limits
-from accord.core.model.parameters import fill
+from accord.core.model.parameters import fill_template
 from accord.core.model.policy import Policy
-from accord.core.model.result import EMPTY, CaseResult, Result, Verdict, content
+from accord.core.model.result import EMPTY_CONTENT, CaseResult, Result, Verdict, inline_content
 from accord.core.model.spec import (
     Case,
-    CsvForm,
+    CsvFormat,
+    CustomChecker,
     DefaultComparator,
     ExactComparator,
-    LinesAnswer,
+    ExpectedLines,
     LinesComparator,
-    ProgramAnswer,
 )
 from tests.support.builders import a_spec, a_step, a_step_result, a_task
-from tests.support.judicator_parts import a_new
+from tests.support.judicator_helpers import a_task_request
 
 OK, WRONG, SLOW = Verdict.OK, Verdict.WRONG_ANSWER, Verdict.TIME_LIMIT
 
 
-def of(*verdicts: Verdict, printed: bytes = b"") -> Result:
+def merged_result(*verdicts: Verdict, printed: bytes = b"") -> Result:
     cases = [CaseResult(verdict=verdict) for verdict in verdicts]
     steps = [
         a_step_result(exit_code=n, wall_time=1.0, cpu_time=0.5, peak_memory=n)
         for n in range(len(verdicts))
     ]
-    return result_of_cases(None, cases, steps, content(printed), EMPTY)
+    return combine_case_results(None, cases, steps, inline_content(printed), EMPTY_CONTENT)
 
 
 @pytest.mark.parametrize(
     ("verdicts", "verdict", "exit_code"),
     [((OK, OK), OK, 1), ((OK, SLOW, WRONG), SLOW, 1), ((WRONG, OK), WRONG, 0)],
 )
-def test_the_verdict_is_that_of_the_first_that_failed_and_times_add_up(
-    verdicts, verdict, exit_code
-):
-    found = of(*verdicts)
-    assert found.verdict is verdict
-    assert found.execute is not None
-    assert found.execute.exit_code == exit_code
-    assert found.execute.wall_time == len(verdicts)
-    assert found.execute.peak_memory == len(verdicts) - 1
+def test_first_failure_sets_the_verdict_and_times_add_up(verdicts, verdict, exit_code):
+    result = merged_result(*verdicts)
+    assert result.verdict is verdict
+    assert result.execute is not None
+    assert result.execute.exit_code == exit_code
+    assert result.execute.wall_time == len(verdicts)
+    assert result.execute.peak_memory == len(verdicts) - 1
 
 
-def test_points_are_made_by_the_cases_that_are_right():
+def test_only_passed_cases_earn_points():
     cases = tuple(Case(points=n) for n in (1, 2.5, 4))
     spec = a_spec(cases=cases)
-    assert points_of(spec, of(OK, WRONG)) == (1, 0)
-    assert score_of(spec, of(OK, WRONG, OK)) == (5, 7.5)
+    assert points_per_case(spec, merged_result(OK, WRONG)) == (1, 0)
+    assert score_of(spec, merged_result(OK, WRONG, OK)) == (5, 7.5)
     assert score_of(spec, None) == (0, 7.5)
-    assert score_of(a_spec(), of(OK)) is None
+    assert score_of(a_spec(), merged_result(OK)) is None
 
 
-def test_runs_that_failed_in_other_cases_do_not_agree():
-    assert agree(LinesComparator(), of(OK, WRONG, OK), of(OK, WRONG, OK, printed=b"x"))
-    assert not agree(LinesComparator(), of(OK, WRONG, OK), of(OK, WRONG, WRONG))
+def test_runs_that_failed_different_cases_disagree():
+    assert replicas_agree(
+        LinesComparator(), merged_result(OK, WRONG, OK), merged_result(OK, WRONG, OK, printed=b"x")
+    )
+    assert not replicas_agree(
+        LinesComparator(), merged_result(OK, WRONG, OK), merged_result(OK, WRONG, WRONG)
+    )
 
 
 @pytest.mark.parametrize("comparator", [DefaultComparator(), ExactComparator()])
-def test_the_same_output_of_other_cases_is_another(comparator):
+def test_same_output_split_differently_across_cases_disagrees(comparator):
     def split(at):
         cases = (CaseResult(verdict=OK, stdout=(0, at)), CaseResult(verdict=OK, stdout=(at, 3)))
-        return msgspec.structs.replace(of(OK, OK, printed=b"123"), cases=cases)
+        return msgspec.structs.replace(merged_result(OK, OK, printed=b"123"), cases=cases)
 
-    assert agree(comparator, split(1), split(1))
-    assert not agree(comparator, split(1), split(2))
+    assert replicas_agree(comparator, split(1), split(1))
+    assert not replicas_agree(comparator, split(1), split(2))
 
 
-def test_who_claims_cases_of_a_program_that_did_not_compile_agrees_with_nobody():
+def test_case_results_for_a_compile_error_never_agree():
     honest = Result(verdict=Verdict.COMPILE_ERROR, compile=a_step_result(exit_code=1))
     liar = msgspec.structs.replace(honest, cases=(CaseResult(verdict=OK),))
-    assert not agree(DefaultComparator(), honest, liar)
-    assert not agree(DefaultComparator(), of(OK, WRONG), of(OK, WRONG, printed=b"x"))
-    assert not agree(LinesComparator(), of(OK, SLOW, OK), of(OK, SLOW, SLOW))
-    assert result_digest(of(WRONG, OK)) != result_digest(of(WRONG, WRONG))
+    assert not replicas_agree(DefaultComparator(), honest, liar)
+    assert not replicas_agree(
+        DefaultComparator(), merged_result(OK, WRONG), merged_result(OK, WRONG, printed=b"x")
+    )
+    assert not replicas_agree(
+        LinesComparator(), merged_result(OK, SLOW, OK), merged_result(OK, SLOW, SLOW)
+    )
+    assert result_digest(merged_result(WRONG, OK)) != result_digest(merged_result(WRONG, WRONG))
 
 
-def test_the_time_to_report_covers_all_cases_and_their_judges():
+def test_delay_bound_covers_all_cases_and_their_checkers():
     step = a_step(limits=Limits(wall=10.0))
-    judge = ProgramAnswer(execute=a_step(limits=Limits(wall=3.0)))
+    checker = CustomChecker(execute=a_step(limits=Limits(wall=3.0)))
     cases = (Case(), Case(limits=Limits(wall=20.0)))
-    task = a_task(spec=a_spec(execute=step, cases=cases, expected=judge))
+    task = a_task(spec=a_spec(execute=step, cases=cases, expected=checker))
     assert delay_bound(task, Policy(grace=1.0)) == 10 + 20 + 2 * 3 + 1
 
 
 def test_a_template_fills_expected_outputs_and_cases():
     def held(text: str) -> Any:
-        return content(text.encode())
+        return inline_content(text.encode())
 
     cases = (Case(name="{n}", stdin=held("{n}"), expected=held("{n}!")),)
-    expected = LinesAnswer(text=held("is {n}"))
-    checks = (CsvForm(file="{n}.csv", columns=("{n}",)),)
-    new = a_new(cases=cases, expected=expected, check=checks)
-    spec = fill(new, {"n": 5}).spec
+    expected = ExpectedLines(text=held("is {n}"))
+    checks = (CsvFormat(file="{n}.csv", columns=("{n}",)),)
+    new = a_task_request(cases=cases, expected=expected, check=checks)
+    spec = fill_template(new, {"n": 5}).spec
     assert spec.cases == (Case(name="5", stdin=held("5"), expected=held("5!")),)
     assert spec.expected == msgspec.structs.replace(expected, text=held("is 5"))
-    assert spec.check == (CsvForm(file="5.csv", columns=("{n}",)),)
+    assert spec.check == (CsvFormat(file="5.csv", columns=("{n}",)),)

@@ -1,46 +1,54 @@
-"""The word of checker programs: what their exit codes, messages and files mean."""
+"""Checker protocols: the meaning of exit codes, messages and feedback files."""
 
 from __future__ import annotations
 
 import pytest
 
-from accord.core.grading.checker_protocols import FEEDBACK, MESSAGE, JudgeAnswer, call_of, ruling_of
-from accord.core.grading.checks import Asked, Ruling
+from accord.core.grading.checker_protocols import (
+    FEEDBACK_DIR,
+    JUDGE_MESSAGE_PATH,
+    CheckerOutput,
+    checker_spec,
+    parse_custom_checker_output,
+)
+from accord.core.grading.checks import Check, CheckResult
 from accord.core.model.errors import Invalid
 from accord.core.model.result import StepResult, Verdict
-from accord.core.model.spec import ProgramAnswer
+from accord.core.model.spec import CustomChecker
 from tests.support.builders import a_step
 
 
-def ruled(
+def check_result(
     protocol: str,
     code: int | None,
-    complained: str = "",
+    stderr: str = "",
     *,
-    said: str = "",
+    stdout: str = "",
     points: float = 1.0,
     limit: str | None = None,
-    **left: str,
-) -> Ruling | None:
-    program = ProgramAnswer(execute=a_step(), protocol=protocol)
-    answer = JudgeAnswer(
+    **files: str,
+) -> CheckResult | None:
+    program = CustomChecker(execute=a_step(), protocol=protocol)
+    checker_output = CheckerOutput(
         verdict=Verdict.RUNTIME_ERROR if code or limit else Verdict.OK,
         step=StepResult(exit_code=code, limit=limit),
-        said=said.encode(),
-        complained=complained.encode(),
-        left={f"{FEEDBACK}{name}.txt": text.encode() for name, text in left.items()},
+        stdout=stdout.encode(),
+        stderr=stderr.encode(),
+        feedback_files={f"{FEEDBACK_DIR}{name}.txt": text.encode() for name, text in files.items()},
     )
-    return ruling_of(Asked(check=program, answers=True, points=points), program, answer)
+    return parse_custom_checker_output(
+        Check(config=program, checks_correctness=True, points=points), program, checker_output
+    )
 
 
-def told(ruling: Ruling | None) -> tuple[str, str, float]:
-    assert ruling is not None
-    assert ruling.finding is not None
-    return ruling.verdict, ruling.finding.message, ruling.share
+def summarize(result: CheckResult | None) -> tuple[str, str, float]:
+    assert result is not None
+    assert result.feedback is not None
+    return result.verdict, result.feedback.message, result.share
 
 
 @pytest.mark.parametrize(
-    ("code", "complained", "expected"),
+    ("code", "stderr", "expected"),
     [
         (1, "wrong answer 2nd words differ\n", ("wrong_answer", "2nd words differ", 1)),
         (1, "debugging\nwrong answer no", ("wrong_answer", "no", 1)),
@@ -52,20 +60,20 @@ def told(ruling: Ruling | None) -> tuple[str, str, float]:
         (0, "partially correct (0) nothing", ("wrong_answer", "nothing", 0)),
     ],
 )
-def test_a_testlib_checker_is_understood(code, complained, expected):
-    assert told(ruled("testlib", code, complained, points=10)) == expected
+def test_testlib_checker_output_is_parsed(code, stderr, expected):
+    assert summarize(check_result("testlib", code, stderr, points=10)) == expected
 
 
-def test_all_points_are_a_right_output():
-    assert ruled("testlib", 0, "ok 3 numbers") is None
-    assert ruled("testlib", 7, "points 10 all", points=10) is None
-    assert ruled("testlib", 7, "points 12 more than there are", points=10) is None
-    assert ruled("kattis", 42) is None
-    assert ruled("kattis", 42, score="10", points=10) is None
+def test_full_points_mean_accepted():
+    assert check_result("testlib", 0, "ok 3 numbers") is None
+    assert check_result("testlib", 7, "points 10 all", points=10) is None
+    assert check_result("testlib", 7, "points 12 more than there are", points=10) is None
+    assert check_result("kattis", 42) is None
+    assert check_result("kattis", 42, score="10", points=10) is None
 
 
 @pytest.mark.parametrize(
-    ("code", "left", "expected"),
+    ("code", "files", "expected"),
     [
         (43, {"judgemessage": "31 is not 30\nmore"}, ("wrong_answer", "31 is not 30", 1)),
         (43, {}, ("wrong_answer", "The output validator rejected the output.", 1)),
@@ -74,12 +82,12 @@ def test_all_points_are_a_right_output():
         (42, {"score": "0"}, ("wrong_answer", "The output gets 0% of the points.", 0)),
     ],
 )
-def test_an_output_validator_is_understood(code, left, expected):
-    assert told(ruled("kattis", code, points=10, **left)) == expected
+def test_kattis_validator_output_is_parsed(code, files, expected):
+    assert summarize(check_result("kattis", code, points=10, **files)) == expected
 
 
 @pytest.mark.parametrize(
-    ("protocol", "code", "complained", "more"),
+    ("protocol", "code", "stderr", "more"),
     [
         ("testlib", 1, "Traceback (most recent call last):", {}),
         ("testlib", 3, "FAIL the answer is missing", {}),
@@ -91,18 +99,18 @@ def test_an_output_validator_is_understood(code, left, expected):
         ("accord", 1, "wrong answer", {}),
     ],
 )
-def test_a_checker_that_breaks_never_makes_a_wrong_answer(protocol, code, complained, more):
+def test_broken_checker_never_causes_wrong_answer(protocol, code, stderr, more):
     with pytest.raises(Invalid, match="The program in expected failed"):
-        ruled(protocol, code, complained, **more)
+        check_result(protocol, code, stderr, **more)
 
 
 def test_each_protocol_has_its_arguments():
     own = a_step(command=("./judge",), args=("strict",))
     calls = {
-        name: call_of(ProgramAnswer(execute=own, protocol=name), 0).execute.args
+        name: checker_spec(CustomChecker(execute=own, protocol=name), 0).execute.args
         for name in ("accord", "testlib", "kattis")
     }
     paths = ("results/stdin", "results/stdout", "results/answer")
     assert calls["accord"] == calls["testlib"] == ("strict", *paths)
     assert calls["kattis"] == ("results/stdin", "results/answer", "results/feedback/", "strict")
-    assert MESSAGE.startswith("results/feedback/")
+    assert JUDGE_MESSAGE_PATH.startswith("results/feedback/")

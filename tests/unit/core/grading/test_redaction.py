@@ -1,4 +1,4 @@
-"""What is shown of a submission to a problem with so many tests that only some results are at hand."""
+"""Redaction for problems with so many test cases that only some results are stored inline."""
 
 from __future__ import annotations
 
@@ -7,45 +7,59 @@ from typing import Any
 import msgspec
 import pytest
 
-from accord.core.grading.cases import result_of_cases, without_most
-from accord.core.grading.redaction import DIFFERENCES, SCORE, TESTS, disclosed
-from accord.core.model.result import EMPTY, CaseResult, Finding, Result, Verdict, content
-from accord.core.model.spec import Tests
+from accord.core.grading.cases import combine_case_results, spill_case_results
+from accord.core.grading.redaction import (
+    SHOW_DIFFERENCES,
+    SHOW_SCORE,
+    SHOW_TESTS,
+    redact_hidden_cases,
+)
+from accord.core.model.result import (
+    EMPTY_CONTENT,
+    CaseResult,
+    Feedback,
+    Result,
+    Verdict,
+    inline_content,
+)
+from accord.core.model.spec import CasePackRef
 from tests.support.builders import a_replica, a_spec, a_step_result, a_task
 
-FINDING = Finding(check="lines", message="Line 1 differs: expected 42, got 1.")
-WRONG = CaseResult(verdict=Verdict.WRONG_ANSWER, exit_code=7, finding=FINDING)
+FEEDBACK = Feedback(check="lines", message="Line 1 differs: expected 42, got 1.")
+WRONG = CaseResult(verdict=Verdict.WRONG_ANSWER, exit_code=7, finding=FEEDBACK)
 RIGHT = CaseResult(verdict=Verdict.OK, exit_code=0)
 
 
-def shown(cases: list[CaseResult], show: str) -> Result:
-    """Return what a submitter sees of these results. The first two tests are samples."""
+def redacted_result(cases: list[CaseResult], show: str) -> Result:
+    """Return what a submitter sees of these results. The first two test cases are samples."""
     steps = [a_step_result(exit_code=case.exit_code) for case in cases]
-    whole = without_most(
-        result_of_cases(None, cases, steps, EMPTY, EMPTY), cases, content(b"secret")
+    full_result = spill_case_results(
+        combine_case_results(None, cases, steps, EMPTY_CONTENT, EMPTY_CONTENT),
+        cases,
+        inline_content(b"secret"),
     )
-    found: dict[str, Any] = {"number": len(cases), "points": 1.0, "samples": 2, "show": show}
-    tests = Tests(pack=content(b"?"), problem="sums", **found)
-    task = a_task(spec=a_spec(tests=tests), replicas=(a_replica(result=whole),))
-    result = disclosed(task).replicas[0].result
+    fields: dict[str, Any] = {"number": len(cases), "points": 1.0, "samples": 2, "show": show}
+    tests = CasePackRef(pack=inline_content(b"?"), problem="sums", **fields)
+    task = a_task(spec=a_spec(tests=tests), replicas=(a_replica(result=full_result),))
+    result = redact_hidden_cases(task).replicas[0].result
     assert result is not None
     return result
 
 
-@pytest.mark.parametrize("show", [SCORE, TESTS, DIFFERENCES])
-def test_a_hidden_test_that_failed_comes_first_and_stays_hidden(show: str) -> None:
-    found = shown([RIGHT] * 149 + [WRONG], show)
-    hidden = [case for case in found.cases if case.place == 149]
+@pytest.mark.parametrize("show", [SHOW_SCORE, SHOW_TESTS, SHOW_DIFFERENCES])
+def test_failed_hidden_case_is_listed_first_but_stays_redacted(show: str) -> None:
+    result = redacted_result([RIGHT] * 149 + [WRONG], show)
+    hidden = [case for case in result.cases if case.place == 149]
     assert [(case.verdict, case.exit_code, case.finding) for case in hidden] == (
-        [] if show == SCORE else [(Verdict.WRONG_ANSWER, None, None)]
+        [] if show == SHOW_SCORE else [(Verdict.WRONG_ANSWER, None, None)]
     )
-    assert (found.finding is not None) is (show == DIFFERENCES)
-    assert found.execute is not None
-    assert found.execute.exit_code is None
-    assert b"secret" not in msgspec.msgpack.encode(found)
+    assert (result.finding is not None) is (show == SHOW_DIFFERENCES)
+    assert result.execute is not None
+    assert result.execute.exit_code is None
+    assert b"secret" not in msgspec.msgpack.encode(result)
 
 
 def test_a_sample_that_failed_is_shown() -> None:
-    found = shown([RIGHT, WRONG] + [RIGHT] * 148, SCORE)
-    assert [case.place for case in found.cases] == [1, 0]
-    assert found.finding == found.cases[0].finding == FINDING
+    result = redacted_result([RIGHT, WRONG] + [RIGHT] * 148, SHOW_SCORE)
+    assert [case.place for case in result.cases] == [1, 0]
+    assert result.finding == result.cases[0].finding == FEEDBACK

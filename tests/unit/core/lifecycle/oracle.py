@@ -1,4 +1,4 @@
-"""What a task's document means, once more, as dumbly as it can be said."""
+"""A naive reference implementation of a task's status and deadlines."""
 
 from __future__ import annotations
 
@@ -6,18 +6,18 @@ from accord.core.lifecycle.status import Status
 from accord.core.model.replica import Replica
 from accord.core.model.task import Task
 
-WENT_WRONG = ("client_error", "no_reply", "validate_error", "aborted", "detached")
+FAULT_OUTCOMES = ("client_error", "no_reply", "validate_error", "aborted", "detached")
 
 
 def naive_status(task: Task) -> Status:
-    """What ``view.status_of`` says without phases, from the words of the document alone."""
+    """Compute a task's status, ignoring phases, from the raw fields of its document."""
     running = [r for r in task.replicas if r.state == "in_progress"]
-    judged = task.judging is not None and task.judging.state == "in_progress"
+    comparing = task.judging is not None and task.judging.state == "in_progress"
     cancelled = bool(task.error_mask & 16)
     for replica in task.replicas:
         if replica.number == task.canonical:
-            return _of_result(replica)
-    if cancelled and (running or judged):
+            return _status_of_result(replica)
+    if cancelled and (running or comparing):
         return Status("cancelling")
     if cancelled:
         return Status("cancelled")
@@ -27,12 +27,12 @@ def naive_status(task: Task) -> Status:
         return Status("running")
     if task.need_validate:
         return Status("validating")
-    if [r for r in task.replicas if r.outcome in WENT_WRONG]:
+    if [r for r in task.replicas if r.outcome in FAULT_OUTCOMES]:
         return Status("retrying")
     return Status("pending")
 
 
-def _of_result(replica: Replica) -> Status:
+def _status_of_result(replica: Replica) -> Status:
     assert replica.result is not None
     verdict = str(replica.result.verdict)
     if verdict == "ok":
@@ -44,8 +44,8 @@ def _of_result(replica: Replica) -> Status:
     return Status("run_failed" if replica.result.execute else "compile_failed")
 
 
-def missed(task: Task) -> str:
-    """Which time the task would be looked at too late for, in words; empty where for none."""
+def missed_deadlines(task: Task) -> str:
+    """Describe the deadlines that fall before the task's ``transition_time``; empty if there are none."""
     cancelling = bool(task.error_mask & 16) and task.done_time is None
     times: list[tuple[float, str]] = []
     for replica in task.replicas:
@@ -55,9 +55,9 @@ def missed(task: Task) -> str:
             times.append((replica.report_deadline or 0, f"the deadline of {replica.number}"))
     run = task.judging
     if run is not None and run.state == "in_progress" and not cancelling:
-        times.append((run.deadline or 0, "the deadline of the judging run"))
+        times.append((run.deadline or 0, "the deadline of the comparison run"))
     if run is not None and run.state == "unsent" and run.not_before > 0:
-        times.append((run.not_before, "the back-off of the judging run"))
+        times.append((run.not_before, "the back-off of the comparison run"))
     if task.done_time is None:
         times.append((1e17, "the safety net"))
         if task.spec.deadline is not None and not cancelling:

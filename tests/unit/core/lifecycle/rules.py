@@ -1,8 +1,8 @@
-"""The transitioner and the validator once more, as dumbly as they can be said.
+"""A naive reference implementation of the transitioner and the validator.
 
-Plain dictionaries, one long procedure each, nothing shared with the code that is tested: it is
-written after the text of the rules (docs/reference/redundancy.md), in their order, with their
-numbers. ``plain`` makes such dictionaries of a task, so that both can be compared.
+It uses plain dictionaries and one long procedure each, and shares no code with the real one. It follows
+the numbered rules of docs/reference/redundancy.md in order. ``to_workunit`` converts a task so that both
+can be compared.
 """
 
 from __future__ import annotations
@@ -12,12 +12,12 @@ from typing import Any
 from accord.core.model.policy import Policy
 from accord.core.model.task import Task
 
-Wu = dict[str, Any]
+Workunit = dict[str, Any]
 NEVER = 1e18
 
 
-def plain(task: Task) -> Wu:
-    """What the rules know of a task."""
+def to_workunit(task: Task) -> Workunit:
+    """Return the fields of a task that the rules use."""
     policy = task.spec.redundancy
     return {
         "quorum": policy.min_quorum if task.quorum is None else task.quorum,
@@ -34,11 +34,11 @@ def plain(task: Task) -> Wu:
         "files": str(task.file_delete_state),
         "tt": task.transition_time,
         "hr": task.hr_class,
-        "results": [_plain_replica(r) for r in task.replicas],
+        "results": [_replica_to_dict(r) for r in task.replicas],
     }
 
 
-def _plain_replica(replica: Any) -> Wu:
+def _replica_to_dict(replica: Any) -> Workunit:
     result = replica.result
     return {
         "number": replica.number,
@@ -59,16 +59,18 @@ def _plain_replica(replica: Any) -> Wu:
     }
 
 
-def transition(wu: Wu, now: float, policy: Policy) -> None:
+def transition(wu: Workunit, now: float, policy: Policy) -> None:
     """T1-T16, in place."""
     results = wu["results"]
-    gone = any(r["number"] == wu["canonical"] and r["files"] != "init" for r in results)  # T1, Q7
+    canonical_deleted = any(
+        r["number"] == wu["canonical"] and r["files"] != "init" for r in results
+    )  # T1, Q7
     fresh = False
     for r in results:
         if r["state"] == "in_progress" and r["deadline"] < now:  # T2
             r.update(state="over", outcome="no_reply", started=True)
         if r["outcome"] == "success" and r["validity"] == "init":  # T3
-            if gone:
+            if canonical_deleted:
                 r["validity"] = "too_late"
             else:
                 fresh = True
@@ -89,7 +91,7 @@ def transition(wu: Wu, now: float, policy: Policy) -> None:
     if fresh and nsucc >= wu["quorum"]:  # T5
         wu["need_validate"] = True
     need = max(0, wu["target"] - unsent - inprog - nsucc)
-    room = wu["max_total"] - ntotal
+    remaining = wu["max_total"] - ntotal
     if wu["canonical"] is None:  # Q1
         if any(r["outcome"] == "couldnt_send" for r in results):  # T6
             wu["mask"] |= 1
@@ -105,7 +107,7 @@ def transition(wu: Wu, now: float, policy: Policy) -> None:
         # Q10: BOINC fails a task though what still runs may give its quorum
         waits = unsent + inprog > 0 or fresh
         hopeless = not waits or unsent + inprog + nsucc < wu["quorum"]
-        if room < 0 or (room == 0 and need > 0 and hopeless):  # T9
+        if remaining < 0 or (remaining == 0 and need > 0 and hopeless):  # T9
             wu["mask"] |= 8
     if wu["mask"] or wu["canonical"] is not None:  # T10, Q6
         for r in results:
@@ -116,14 +118,14 @@ def transition(wu: Wu, now: float, policy: Policy) -> None:
                 r["validity"] = "no_check"
         if wu["mask"] and wu["assimilate"] == "init":
             wu["assimilate"] = "ready"
-    settled2 = all(  # T12
+    all_validated = all(  # T12
         r["state"] == "over" and not (r["outcome"] == "success" and r["validity"] == "init")
         for r in results
     )
-    settled = settled2 and not any(
+    settled = all_validated and not any(
         r["outcome"] == "no_reply" and r["deadline"] > now for r in results
     )
-    if settled2 and wu["assimilate"] == "init" and wu["canonical"] is not None:  # T13
+    if all_validated and wu["assimilate"] == "init" and wu["canonical"] is not None:  # T13
         wu["assimilate"] = "ready"
     if wu["assimilate"] == "done":  # T14
         until = max([r["received"] for r in results], default=0) + policy.delete_delay
@@ -133,14 +135,14 @@ def transition(wu: Wu, now: float, policy: Policy) -> None:
             for r in results:
                 kept = r["number"] == wu["canonical"] and not settled
                 dead = r["outcome"] in ("client_error", "validate_error", "no_reply")  # Q5
-                looked_at = r["outcome"] == "success" and r["validity"] != "init"
-                if r["files"] == "init" and (dead or looked_at) and not kept:
+                validated = r["outcome"] == "success" and r["validity"] != "init"
+                if r["files"] == "init" and (dead or validated) and not kept:
                     r["files"] = "ready"
     for r in results:
         if r["state"] == "unsent" and r["held"] <= now:
             r["held"] = 0
     if not wu["mask"] and wu["canonical"] is None:  # T11
-        _create(wu, min(need, room), nover, nerr, now, policy)
+        _create(wu, min(need, remaining), nover, nerr, now, policy)
     tt = NEVER  # T15
     until = max([r["received"] for r in results], default=0) + policy.delete_delay
     if wu["assimilate"] == "done" and now < until:
@@ -157,7 +159,7 @@ def transition(wu: Wu, now: float, policy: Policy) -> None:
     wu["tt"] = tt
 
 
-def _create(wu: Wu, need: int, nover: int, nerr: int, now: float, policy: Policy) -> None:
+def _create(wu: Workunit, need: int, nover: int, nerr: int, now: float, policy: Policy) -> None:
     results = wu["results"]
     if need <= 0:
         return
@@ -200,12 +202,12 @@ def _create(wu: Wu, need: int, nover: int, nerr: int, now: float, policy: Policy
 
 
 def agree(one: str, other: str) -> bool:
-    """Neighbouring digits agree: it is not transitive."""
+    """Adjacent numbers agree, so agreement is not transitive."""
     return abs(int(one) - int(other)) <= 1
 
 
-def validate(wu: Wu, now: float) -> None:  # V1-V7, in place
-    """A text of ``!`` cannot be read, one of ``~`` cannot be read for now."""
+def validate(wu: Workunit, now: float) -> None:  # V1-V7, in place
+    """An output of ``!`` is unreadable, and ``~`` is temporarily unreadable."""
     if not wu["need_validate"]:
         return
     results = wu["results"]
@@ -256,13 +258,13 @@ def validate(wu: Wu, now: float) -> None:  # V1-V7, in place
         wu["tt"] = min(wu["tt"], now + 6 * 3600)
 
 
-def _validate_late(wu: Wu, now: float) -> None:
+def _validate_late(wu: Workunit, now: float) -> None:
     """V1."""
     results = wu["results"]
-    found = [r for r in results if r["number"] == wu["canonical"]]
-    if not found:
+    matches = [r for r in results if r["number"] == wu["canonical"]]
+    if not matches:
         return
-    canonical = found[0]
+    canonical = matches[0]
     wu["need_validate"] = False
     for r in results:
         if r["outcome"] != "success" or r["validity"] not in ("init", "inconclusive"):

@@ -1,4 +1,4 @@
-"""What is due about a batch, and what its user sees."""
+"""Batches: the next step, the status, task ids and parameter templates."""
 
 from typing import Any
 
@@ -7,43 +7,43 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from accord.core.lifecycle.batch import (
-    ALWAYS,
+    ALWAYS_DUE,
     Batch,
+    BatchCounters,
     BatchSource,
     BatchStatus,
     BatchStep,
     BatchView,
-    Counters,
+    due_thresholds,
     explain_batch,
-    marks_of,
     next_step,
     status_of_batch,
 )
 from accord.core.lifecycle.status import Status
 from accord.core.model.errors import Invalid
 from accord.core.model.ids import (
-    MOST_ATTEMPTS,
-    MOST_MEMBERS,
+    MAX_ATTEMPTS_PER_INDEX,
+    MAX_BATCH_INDEXES,
     BatchId,
     TaskId,
     UserName,
-    member,
-    place,
+    batch_task_id,
+    index_and_attempt,
 )
 from accord.core.model.parameters import (
     Axis,
-    Range,
-    Rows,
-    Values,
-    at,
+    ListAxis,
+    RangeAxis,
+    TableAxis,
     check_axes,
-    fill,
-    filler,
+    fill_template,
     grid_size,
+    make_substituter,
+    parameters_at,
 )
-from accord.core.model.result import content
+from accord.core.model.result import inline_content
 from accord.core.model.spec import Source
-from tests.support.judicator_parts import a_new, a_step
+from tests.support.judicator_helpers import a_step, a_task_request
 
 BATCH = BatchId("01ARZ3NDEKTSV4RRFFQ69G5FAV")
 
@@ -62,29 +62,35 @@ def a_batch(**changes):
 
 
 def counters(**counts):
-    return Counters(counts={Status(k): n for k, n in counts.items()})
+    return BatchCounters(counts={Status(k): n for k, n in counts.items()})
 
 
-FINISH = a_new()
+REDUCE_TASK = a_task_request()
 
 STEPS = [
     (a_batch(), counters(pending=1, success=2), False, BatchStep.NOTHING, BatchStatus.RUNNING),
-    (a_batch(), counters(success=3), False, BatchStep.CONCLUDE, BatchStatus.RUNNING),
-    (a_batch(), counters(), False, BatchStep.CONCLUDE, BatchStatus.RUNNING),
+    (a_batch(), counters(success=3), False, BatchStep.MARK_DONE, BatchStatus.RUNNING),
+    (a_batch(), counters(), False, BatchStep.MARK_DONE, BatchStatus.RUNNING),
     (a_batch(closed=None), counters(success=3), False, BatchStep.NOTHING, BatchStatus.RECEIVING),
-    (a_batch(finish=FINISH), counters(success=3), False, BatchStep.FINISH, BatchStatus.FINISHING),
     (
-        a_batch(finish=FINISH, finish_task=TaskId("t")),
+        a_batch(finish=REDUCE_TASK),
+        counters(success=3),
+        False,
+        BatchStep.REDUCE,
+        BatchStatus.FINISHING,
+    ),
+    (
+        a_batch(finish=REDUCE_TASK, finish_task=TaskId("t")),
         counters(success=3),
         False,
         BatchStep.NOTHING,
         BatchStatus.FINISHING,
     ),
     (
-        a_batch(finish=FINISH, finish_task=TaskId("t")),
+        a_batch(finish=REDUCE_TASK, finish_task=TaskId("t")),
         counters(success=3),
         True,
-        BatchStep.CONCLUDE,
+        BatchStep.MARK_DONE,
         BatchStatus.FINISHING,
     ),
     (a_batch(done=2.0), counters(success=3), False, BatchStep.NOTHING, BatchStatus.DONE),
@@ -114,11 +120,11 @@ STEPS = [
         a_batch(cancel_requested_at=2.0, total=9),
         counters(cancelled=3),
         False,
-        BatchStep.CONCLUDE,
+        BatchStep.MARK_DONE,
         BatchStatus.CANCELLING,
     ),
     (
-        a_batch(cancel_requested_at=2.0, finish=FINISH, finish_task=TaskId("t")),
+        a_batch(cancel_requested_at=2.0, finish=REDUCE_TASK, finish_task=TaskId("t")),
         counters(success=3),
         False,
         BatchStep.CANCEL,
@@ -137,36 +143,38 @@ STEPS = [
 
 
 @pytest.mark.parametrize(("batch", "counts", "finished", "step", "status"), STEPS)
-def test_what_is_due_and_what_is_shown(batch, counts, finished, step, status):
-    assert next_step(batch, counts, finished=finished) is step
+def test_next_step_and_status(batch, counts, finished, step, status):
+    assert next_step(batch, counts, reduce_done=finished) is step
     assert status_of_batch(batch, counts) is status
 
 
 @pytest.mark.parametrize(("batch", "counts", "finished", "step", "status"), STEPS)
-def test_whatever_is_due_is_found(batch, counts, finished, step, status):
-    marks = marks_of(batch)
-    found = counts.open <= marks.open or counts.waiting <= marks.waiting
-    assert found or step is BatchStep.NOTHING
+def test_marks_select_every_batch_with_a_due_step(batch, counts, finished, step, status):
+    marks = due_thresholds(batch)
+    selected = counts.open <= marks.open or counts.pending <= marks.pending
+    assert selected or step is BatchStep.NOTHING
 
 
-def test_what_waits_for_tasks_alone_is_not_looked_at_meanwhile():
-    assert marks_of(a_batch()).open == 0
-    assert marks_of(a_batch(closed=None)).open < 0
-    assert marks_of(a_batch(done=2.0)).open < 0
-    assert marks_of(a_batch(cancel_requested_at=2.0)).open == ALWAYS
+def test_batch_waiting_only_for_its_tasks_is_not_selected():
+    assert due_thresholds(a_batch()).open == 0
+    assert due_thresholds(a_batch(closed=None)).open < 0
+    assert due_thresholds(a_batch(done=2.0)).open < 0
+    assert due_thresholds(a_batch(cancel_requested_at=2.0)).open == ALWAYS_DUE
 
 
-@given(st.integers(0, MOST_MEMBERS - 1), st.integers(0, MOST_ATTEMPTS - 1))
-def test_a_place_is_read_back_from_its_id(index, attempt):
-    id_ = member(BATCH, index, attempt)
-    assert place(id_) == (index, attempt)
+@given(st.integers(0, MAX_BATCH_INDEXES - 1), st.integers(0, MAX_ATTEMPTS_PER_INDEX - 1))
+def test_index_and_attempt_round_trip_through_the_id(index, attempt):
+    id_ = batch_task_id(BATCH, index, attempt)
+    assert index_and_attempt(id_) == (index, attempt)
     assert len(id_) == 26
     assert id_[:19] == BATCH[:19]
 
 
 @given(st.lists(st.tuples(st.integers(0, 999), st.integers(0, 9)), min_size=2))
-def test_ids_sort_by_place_then_attempt(places):
-    assert [place(i) for i in sorted(member(BATCH, *p) for p in places)] == sorted(places)
+def test_ids_sort_by_index_then_attempt(places):
+    assert [
+        index_and_attempt(i) for i in sorted(batch_task_id(BATCH, *p) for p in places)
+    ] == sorted(places)
 
 
 axes = st.lists(
@@ -185,21 +193,21 @@ axes = st.lists(
 
 @given(axes)
 def test_a_grid_is_the_product_of_its_axes_last_one_fastest(described):
-    made: list[Axis] = []
+    grid_axes: list[Axis] = []
     expected: list[dict[str, Any]] = [{}]
     for number, axis in enumerate(described):
         name = f"p{number}"
         if isinstance(axis, tuple):
             start, stop, step = axis
-            made.append(Range(name=name, start=start, stop=stop, step=step))
+            grid_axes.append(RangeAxis(name=name, start=start, stop=stop, step=step))
             values = [start + i * step for i in range(round((stop - start) / step))]
         else:
-            made.append(Values(name=name, values=tuple(axis)))
+            grid_axes.append(ListAxis(name=name, values=tuple(axis)))
             values = axis
         expected = [{**row, name: value} for row in expected for value in values]
-    check_axes(made)
-    assert grid_size(made) == len(expected)
-    assert [at(made, n) for n in range(len(expected))] == expected
+    check_axes(grid_axes)
+    assert grid_size(grid_axes) == len(expected)
+    assert [parameters_at(grid_axes, n) for n in range(len(expected))] == expected
 
 
 @pytest.mark.parametrize(
@@ -215,54 +223,58 @@ def test_a_grid_is_the_product_of_its_axes_last_one_fastest(described):
     ],
 )
 def test_a_placeholder_is_filled_once(text, filled):
-    assert filler({"n": 5, "c": "{n}"})(text) == filled
+    assert make_substituter({"n": 5, "c": "{n}"})(text) == filled
 
 
-def test_every_place_that_may_hold_a_placeholder_is_filled():
-    step = a_step(command=("{n}", "x"), args=("{n}",), env={"K": "{n}"}, stdin=content(b"{n}\xff"))
-    template = a_new(
+def test_placeholders_are_filled_in_every_supported_field():
+    step = a_step(
+        command=("{n}", "x"), args=("{n}",), env={"K": "{n}"}, stdin=inline_content(b"{n}\xff")
+    )
+    template = a_task_request(
         name="{n}",
         labels={"l": "{n}"},
         execute=step,
         compile=a_step(command="make {n}"),
-        source=Source(files={"{n}.txt": content(b"{n}")}),
+        source=Source(files={"{n}.txt": inline_content(b"{n}")}),
         outputs=("{n}/*",),
     )
-    made = fill(template, {"n": "v"})
-    spec = made.spec
-    assert (made.name, made.labels, spec.outputs) == ("v", {"l": "v"}, ("v/*",))
+    filled = fill_template(template, {"n": "v"})
+    spec = filled.spec
+    assert (filled.name, filled.labels, spec.outputs) == ("v", {"l": "v"}, ("v/*",))
     assert spec.execute.command == ("v", "x")
     assert (spec.execute.args, spec.execute.env) == (("v",), {"K": "v"})
-    assert spec.execute.stdin == content(b"v\xff")
+    assert spec.execute.stdin == inline_content(b"v\xff")
     assert spec.compile
     assert spec.compile.command == "make v"
     assert spec.source
-    assert spec.source.files == {"v.txt": content(b"{n}")}
+    assert spec.source.files == {"v.txt": inline_content(b"{n}")}
 
 
-def test_two_files_that_come_to_have_one_name_are_refused():
-    template = a_new(source=Source(files={"{n}": content(b"a"), "x": content(b"b")}))
+def test_file_name_collision_after_filling_is_rejected():
+    template = a_task_request(
+        source=Source(files={"{n}": inline_content(b"a"), "x": inline_content(b"b")})
+    )
     with pytest.raises(Invalid):
-        fill(template, {"n": "x"})
+        fill_template(template, {"n": "x"})
 
 
-def test_a_table_comes_first():
-    rows = Rows(names=("a",), rows=content(b'["1"]\n'), size=1)
-    check_axes([rows, Values(name="b", values=(1,))])
+def test_table_must_be_the_first_axis():
+    rows = TableAxis(names=("a",), rows=inline_content(b'["1"]\n'), size=1)
+    check_axes([rows, ListAxis(name="b", values=(1,))])
     with pytest.raises(Invalid):
-        check_axes([Values(name="b", values=(1,)), rows])
+        check_axes([ListAxis(name="b", values=(1,)), rows])
 
 
 def test_counters_add_up():
-    found = Counters().changed({Status.PENDING: 3}, 0, 5.0)
-    found = found.changed({Status.PENDING: -2, Status.SUCCESS: 2}, 2, 15.0)
-    found = found.changed({Status.PENDING: -1, Status.FAILED: 1}, 1, 25.0)
-    assert found.counts == {Status.SUCCESS: 2, Status.FAILED: 1}
-    assert (found.open, found.waiting, found.done) == (0, 0, 3)
-    assert found.ended == {1: 2, 2: 1}
-    assert found.rate(30.0) == 3 / 20
-    assert found.rate(1000.0) == 0.0
-    later = found.changed({}, 1, 10_000.0)
+    totals = BatchCounters().with_deltas({Status.PENDING: 3}, 0, 5.0)
+    totals = totals.with_deltas({Status.PENDING: -2, Status.SUCCESS: 2}, 2, 15.0)
+    totals = totals.with_deltas({Status.PENDING: -1, Status.FAILED: 1}, 1, 25.0)
+    assert totals.counts == {Status.SUCCESS: 2, Status.FAILED: 1}
+    assert (totals.open, totals.pending, totals.done) == (0, 0, 3)
+    assert totals.ended == {1: 2, 2: 1}
+    assert totals.throughput(30.0) == 3 / 20
+    assert totals.throughput(1000.0) == 0.0
+    later = totals.with_deltas({}, 1, 10_000.0)
     assert later.ended == {1000: 1}
 
 
@@ -270,20 +282,20 @@ def test_a_batch_says_how_its_tasks_failed_most_frequent_first() -> None:
     counts = {Status.SUCCESS: 1, Status.FAILED: 2, Status.RUN_FAILED: 1700}
     batch = Batch(id=BATCH, user=UserName("ada"), source=BatchSource.LIST, created=0.0, total=1703)
     view = BatchView(
-        batch=batch, counters=Counters(counts=counts), status=BatchStatus.DONE, now=9.0
+        batch=batch, counters=BatchCounters(counts=counts), status=BatchStatus.DONE, now=9.0
     )
     assert "1,702 failed (1,700 run failed, 2 failed)" in explain_batch(view)
 
 
-def test_values_fill_in_no_more_than_a_task_may_hold() -> None:
-    few_bytes = a_new(execute=a_step(args=("{x}" * 200,)))
-    assert fill(few_bytes, {"x": "y" * 600}).spec.execute.args == ("y" * 120_000,)
+def test_filled_template_must_respect_the_task_size_limit() -> None:
+    few_bytes = a_task_request(execute=a_step(args=("{x}" * 200,)))
+    assert fill_template(few_bytes, {"x": "y" * 600}).spec.execute.args == ("y" * 120_000,)
     with pytest.raises(Invalid, match="128 KiB"):
-        fill(few_bytes, {"x": "y" * 1000})
+        fill_template(few_bytes, {"x": "y" * 1000})
 
 
 def test_a_template_has_a_bounded_number_of_parameters() -> None:
     names = tuple(f"p{n}" for n in range(64))
-    check_axes([Rows(names=names, rows=content(b""), size=1)])
+    check_axes([TableAxis(names=names, rows=inline_content(b""), size=1)])
     with pytest.raises(Invalid, match="65 parameters"):
-        check_axes([Rows(names=(*names, "more"), rows=content(b""), size=1)])
+        check_axes([TableAxis(names=(*names, "more"), rows=inline_content(b""), size=1)])

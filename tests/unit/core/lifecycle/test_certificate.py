@@ -26,14 +26,21 @@ from accord.core.lifecycle.certificate import (
     to_pem,
     written,
 )
-from accord.core.lifecycle.events import Judged, JudgingClaimed, Reported, Tick
+from accord.core.lifecycle.events import ComparisonClaimed, ComparisonReported, Reported, Tick
 from accord.core.lifecycle.validator import validate
 from accord.core.model.errors import Invalid, NoResult, NotDone
 from accord.core.model.ids import ExecutorName, RegistrationId, TaskId
 from accord.core.model.limits import Limits
 from accord.core.model.policy import Policy
-from accord.core.model.replica import Judgement, Judging, JudgingState, Outcome, Stage, Validity
-from accord.core.model.result import Content, Verdict, content
+from accord.core.model.replica import (
+    ComparisonResult,
+    ComparisonRun,
+    ComparisonState,
+    Outcome,
+    Stage,
+    Validity,
+)
+from accord.core.model.result import Content, Verdict, inline_content
 from accord.core.model.spec import (
     ExactComparator,
     FilesComparator,
@@ -48,14 +55,14 @@ from accord.core.model.task import ErrorMask, Task
 from tests.support.builders import (
     NOW,
     a_compile_step,
+    a_finished_replica,
     a_result,
     a_spec,
     a_step,
     a_step_result,
     a_task,
     a_task_of,
-    over,
-    spelled_all,
+    replica_codes,
 )
 
 KEY = bytes(range(32))
@@ -78,7 +85,9 @@ def judged(codes: str, **changes: Any) -> Task:
 
 def test_of_one_result_it_says_that_nobody_confirmed_it():
     task = validate(
-        a_task(replicas=(over(owner="lab"),), need_validate=True, name="sum"), NOW, POLICY
+        a_task(replicas=(a_finished_replica(owner="lab"),), need_validate=True, name="sum"),
+        NOW,
+        POLICY,
     )
     task = replace(task, done_time=NOW + 1)
     statement = stated(task)
@@ -87,7 +96,7 @@ def test_of_one_result_it_says_that_nobody_confirmed_it():
     assert (statement.quorum, statement.agreed, statement.verdict) == (1, 1, Verdict.OK)
     assert (statement.added, statement.decided, statement.issued) == (NOW, NOW + 1, NOW + 60)
     assert statement.comparator == {"type": "default"}
-    assert statement.stdout == CertifiedPart(digest=content(b"hello\n").digest, size=6)
+    assert statement.stdout == CertifiedPart(digest=inline_content(b"hello\n").digest, size=6)
     [run] = statement.runs
     assert (run.number, run.executor, run.owner) == (0, "e1", "lab")
     assert (run.outcome, run.validity, run.verdict) == (Outcome.SUCCESS, Validity.VALID, "ok")
@@ -111,7 +120,7 @@ def test_of_several_it_counts_those_that_agreed_and_lists_every_run_that_was_sen
 
 def test_a_straggler_that_agrees_counts_once_it_is_in():
     task = judged("S=a S=a")
-    more = replace(task, replicas=(*task.replicas, over(2, result=a_result(b"a"))))
+    more = replace(task, replicas=(*task.replicas, a_finished_replica(2, result=a_result(b"a"))))
     assert stated(more).agreed == 2
     late = validate(replace(more, need_validate=True), NOW, POLICY)
     assert stated(late).agreed == 3
@@ -140,11 +149,13 @@ def test_who_judged_is_stated_and_a_program_by_its_digest():
     )
     task = state_machine.decide(task, end, NOW, POLICY).task
     task = state_machine.decide(
-        task, JudgingClaimed(executor=e9, registration=s9, owner="judge"), NOW, POLICY
+        task, ComparisonClaimed(executor=e9, registration=s9, owner="judge"), NOW, POLICY
     ).task
     with pytest.raises(NotDone, match="validating"):
         stated(task)
-    answer = Judged(number=1, executor=e9, registration=s9, end=Judgement(groups=((0, 1),)))
+    answer = ComparisonReported(
+        number=1, executor=e9, registration=s9, end=ComparisonResult(groups=((0, 1),))
+    )
     statement = stated(state_machine.decide(task, answer, NOW, POLICY).task)
     assert (statement.agreed, statement.judged_by) == (2, "e9")
     assert set(statement.comparator) == {"type", "digest"}
@@ -157,13 +168,13 @@ def test_a_majority_of_the_quorum_suffices():
 
 
 def test_who_judged_stays_on_record_while_a_late_result_is_judged():
-    later = Judging(number=1, candidates=(0, 2), state=JudgingState.UNSENT)
+    later = ComparisonRun(number=1, candidates=(0, 2), state=ComparisonState.UNSENT)
     task = a_task_of("SV=a SV=b S=c", canonical=0, judging=later, judged_by=ExecutorName("e9"))
     assert stated(task).judged_by == "e9"
 
 
 def test_nobody_judged_where_a_judging_run_gave_no_answer():
-    out = Judging(state=JudgingState.IN_PROGRESS, executor=ExecutorName("e9"))
+    out = ComparisonRun(state=ComparisonState.IN_PROGRESS, executor=ExecutorName("e9"))
     assert stated(a_task_of("SV=a SV=a", canonical=0, judging=out)).judged_by is None
 
 
@@ -174,23 +185,33 @@ def test_a_result_that_an_audit_disputes_is_certified_with_the_dispute():
 
 
 def test_only_runs_to_a_verdict_agree():
-    lost = over(2, Outcome.NO_REPLY, validity=Validity.VALID)
+    lost = a_finished_replica(2, Outcome.NO_REPLY, validity=Validity.VALID)
     task = judged("S=a S=a")
     assert stated(replace(task, replicas=(*task.replicas, lost))).agreed == 2
 
 
 def test_kept_files_are_stated_and_a_program_that_did_not_compile_put_out_nothing():
-    kept = {"b/é.csv": content(b"1"), "a": content(b"")}
+    kept = {"b/é.csv": inline_content(b"1"), "a": inline_content(b"")}
     result = a_result(kept=kept)
-    statement = stated(judged("S S", replicas=(over(0, result=result), over(1, result=result))))
+    statement = stated(
+        judged(
+            "S S",
+            replicas=(a_finished_replica(0, result=result), a_finished_replica(1, result=result)),
+        )
+    )
     assert {path: piece.size for path, piece in statement.kept.items()} == {"b/é.csv": 1, "a": 0}
     broken = a_result(verdict=Verdict.COMPILE_ERROR, compile=a_step_result(), execute=None)
-    statement = stated(judged("S S", replicas=(over(0, result=broken), over(1, result=broken))))
+    statement = stated(
+        judged(
+            "S S",
+            replicas=(a_finished_replica(0, result=broken), a_finished_replica(1, result=broken)),
+        )
+    )
     assert (statement.verdict, statement.stdout) == (Verdict.COMPILE_ERROR, None)
 
 
 def test_it_stays_the_same_when_files_are_deleted_by_their_age():
-    task = judged("S=a S=a", spec=a_spec(min_quorum=2, data=content(b"zip")))
+    task = judged("S=a S=a", spec=a_spec(min_quorum=2, data=inline_content(b"zip")))
     gone = replace(
         task,
         file_delete_state=Stage.DONE,
@@ -238,7 +259,7 @@ def test_a_chosen_result_that_too_few_agree_with_is_not_certified():
 
 def blob(data: bytes) -> Content:
     """As it is written once it lies in the blob store."""
-    return replace(content(data), inline=None)
+    return replace(inline_content(data), inline=None)
 
 
 def test_where_contents_are_stored_makes_no_difference():
@@ -251,23 +272,23 @@ def test_where_contents_are_stored_makes_no_difference():
             comparator=ProgramComparator(execute=a_step(stdin=put(b"p"))),
         )
 
-    assert spec_digest(spec(content)) == spec_digest(spec(blob))
+    assert spec_digest(spec(inline_content)) == spec_digest(spec(blob))
     step = a_step_result(stdout=b"")
 
     def result(put: Any) -> Any:
         return a_result(execute=replace(step, stdout=put(b"out")), kept={"a": put(b"b")})
 
-    assert result_digest(result(content)) == result_digest(result(blob))
+    assert result_digest(result(inline_content)) == result_digest(result(blob))
 
 
-SPEC = a_spec(data=content(b"zip"), language="c")
+SPEC = a_spec(data=inline_content(b"zip"), language="c")
 
 
 @pytest.mark.parametrize(
     "changes",
     [
         {"data": None},
-        {"data": content(b"zap")},
+        {"data": inline_content(b"zap")},
         {"language": "cpp"},
         {"network": True},
         {"execute": a_step(command="/bin/echo hello")},
@@ -299,7 +320,7 @@ def test_a_certificate_confirms_no_guess_of_a_secret():
     assert told["execute"].items() >= plain.items()
 
 
-RESULT = a_result(kept={"a": content(b"b")})
+RESULT = a_result(kept={"a": inline_content(b"b")})
 STEP = a_step_result()
 
 
@@ -308,12 +329,12 @@ STEP = a_step_result()
     [
         {"verdict": Verdict.RUNTIME_ERROR},
         {"kept": {}},
-        {"kept": {"b": content(b"b")}},
-        {"kept": {"a": content(b"c")}},
+        {"kept": {"b": inline_content(b"b")}},
+        {"kept": {"a": inline_content(b"c")}},
         {"execute": None},
         {"execute": replace(STEP, exit_code=1)},
         {"execute": replace(STEP, exit_code=None, signal=9)},
-        {"execute": replace(STEP, stdout=content(b"x"))},
+        {"execute": replace(STEP, stdout=inline_content(b"x"))},
     ],
 )
 def test_whatever_comparators_see_is_in_the_digest_of_a_result(changes):
@@ -325,7 +346,7 @@ def test_whatever_comparators_see_is_in_the_digest_of_a_result(changes):
     [
         {"compile": a_step_result(b"warning")},
         {"execute": replace(STEP, wall_time=9.0, cpu_time=8.0, peak_memory=7, processes=6)},
-        {"execute": replace(STEP, stderr=content(b"at 12:30"))},
+        {"execute": replace(STEP, stderr=inline_content(b"at 12:30"))},
         {"kept_dropped": ("too-large",)},
     ],
 )
@@ -405,4 +426,4 @@ def test_what_is_no_key_is_refused(text):
 
 
 def test_the_task_of_these_tests_is_valid():
-    assert spelled_all(judged("S=x S=a S=a")) == "SI SV SV"
+    assert replica_codes(judged("S=x S=a S=a")) == "SI SV SV"

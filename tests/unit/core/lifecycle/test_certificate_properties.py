@@ -20,11 +20,11 @@ from accord.core.lifecycle.certificate import (
 )
 from accord.core.lifecycle.validator import validate
 from accord.core.model.policy import Policy
-from accord.core.model.result import content
+from accord.core.model.result import inline_content
 from accord.core.model.spec import NumbersComparator
 from accord.core.model.task import Task
 from accord.judicator.signing import StoreSigner, verify
-from tests.support.builders import NOW, a_result, a_task_id, a_task_of, over
+from tests.support.builders import NOW, a_finished_replica, a_result, a_task_id, a_task_of
 from tests.support.clock import FakeClock
 from tests.support.memory.store import MemoryStore
 
@@ -35,7 +35,7 @@ KEY = SIGNER.public_key
 
 def a_done_task(number: int) -> Task:
     """A task whose result two of three agreed on."""
-    kept = {"a/b.csv": content(b"1,2"), "é": content(b"")}
+    kept = {"a/b.csv": inline_content(b"1,2"), "é": inline_content(b"")}
     task = a_task_of(
         "",
         id=a_task_id(number),
@@ -44,9 +44,9 @@ def a_done_task(number: int) -> Task:
         need_validate=True,
         done_time=NOW + 7.25,
         replicas=(
-            over(0, result=a_result(b"7", kept=kept), owner="lab", executor="e0"),
-            over(1, result=a_result(b"70", kept=kept), executor="e1"),
-            over(2, result=a_result(b"7.0", kept=kept), executor="e2"),
+            a_finished_replica(0, result=a_result(b"7", kept=kept), owner="lab", executor="e0"),
+            a_finished_replica(1, result=a_result(b"70", kept=kept), executor="e1"),
+            a_finished_replica(2, result=a_result(b"7.0", kept=kept), executor="e2"),
         ),
     )
     return validate(task, NOW, Policy())

@@ -7,8 +7,8 @@ from typing import Any
 import msgspec
 import pytest
 
-from accord.core.lifecycle.validator import PARSE_MOST, agree, unreadable
-from accord.core.model.result import Result, Verdict, content
+from accord.core.lifecycle.validator import MAX_PARSE_BYTES, replicas_agree, unreadable_reason
+from accord.core.model.result import Result, Verdict, inline_content
 from accord.core.model.spec import (
     Comparator,
     DefaultComparator,
@@ -23,8 +23,8 @@ from accord.core.model.spec import (
 from tests.support.builders import a_result, a_step, a_step_result
 
 
-def default(one: Result, other: Result) -> bool | None:
-    return agree(DefaultComparator(), one, other)
+def agree_by_default(one: Result, other: Result) -> bool | None:
+    return replicas_agree(DefaultComparator(), one, other)
 
 
 def result(**changes: Any) -> Result:
@@ -38,14 +38,14 @@ def result(**changes: Any) -> Result:
         result(exit_code=None, signal=11),
         result(stdout=b"hello"),
         a_result(verdict=Verdict.WRONG_ANSWER),
-        a_result(kept={"out.txt": content(b"1")}),
+        a_result(kept={"out.txt": inline_content(b"1")}),
         a_result(execute=None),
     ],
-    ids=["exit code", "signal", "stdout", "verdict", "kept files", "not executed"],
+    ids=["exit code", "signal", "stdout", "verdict", "output files", "not executed"],
 )
 def test_results_differ_by_what_the_program_did(other: Result) -> None:
-    assert not default(result(), other)
-    assert not default(other, result())
+    assert not agree_by_default(result(), other)
+    assert not agree_by_default(other, result())
 
 
 @pytest.mark.parametrize(
@@ -56,22 +56,24 @@ def test_results_differ_by_what_the_program_did(other: Result) -> None:
         a_result(compile=a_step_result(b"gcc 13")),
         a_result(kept_dropped=("big",)),
     ],
-    ids=["stderr", "usage", "what the compiler printed", "what was not kept"],
+    ids=["stderr", "usage", "what the compiler printed", "dropped output files"],
 )
 def test_results_agree_whatever_else_differs(other: Result) -> None:
-    assert default(result(), other)
+    assert agree_by_default(result(), other)
 
 
-def test_kept_files_are_compared_by_content_not_order() -> None:
-    one = a_result(kept={"a": content(b"1"), "b": content(b"2")})
-    two = a_result(kept={"b": content(b"2"), "a": content(b"1")})
-    assert default(one, two)
-    assert not default(one, a_result(kept={"a": content(b"1"), "b": content(b"3")}))
+def test_output_files_are_compared_by_content_not_order() -> None:
+    one = a_result(kept={"a": inline_content(b"1"), "b": inline_content(b"2")})
+    two = a_result(kept={"b": inline_content(b"2"), "a": inline_content(b"1")})
+    assert agree_by_default(one, two)
+    assert not agree_by_default(
+        one, a_result(kept={"a": inline_content(b"1"), "b": inline_content(b"3")})
+    )
 
 
 # -- how it ended ------------------------------------------------------------------------
 
-EVERY: list[Comparator] = [
+ALL_COMPARATORS: list[Comparator] = [
     DefaultComparator(),
     ExactComparator(),
     LinesComparator(),
@@ -83,15 +85,15 @@ EVERY: list[Comparator] = [
 ]
 
 
-@pytest.mark.parametrize("comparator", EVERY, ids=lambda c: type(c).__name__)
+@pytest.mark.parametrize("comparator", ALL_COMPARATORS, ids=lambda c: type(c).__name__)
 def test_results_that_ended_differently_never_agree(comparator: Comparator) -> None:
     crashed = result(exit_code=None, signal=11)
     failed = a_result(verdict=Verdict.RUNTIME_ERROR, execute=a_step_result(exit_code=3))
-    assert agree(comparator, result(), crashed) is False
-    assert agree(comparator, result(), failed) is False
+    assert replicas_agree(comparator, result(), crashed) is False
+    assert replicas_agree(comparator, result(), failed) is False
 
 
-@pytest.mark.parametrize("comparator", EVERY, ids=lambda c: type(c).__name__)
+@pytest.mark.parametrize("comparator", ALL_COMPARATORS, ids=lambda c: type(c).__name__)
 @pytest.mark.parametrize(
     "failed",
     [
@@ -102,27 +104,27 @@ def test_results_that_ended_differently_never_agree(comparator: Comparator) -> N
     ids=lambda r: str(r.verdict),
 )
 def test_two_that_fail_alike_agree(comparator: Comparator, failed: Result) -> None:
-    assert agree(comparator, failed, failed) is True
+    assert replicas_agree(comparator, failed, failed) is True
 
 
-def test_how_much_got_out_before_a_limit_does_not_count() -> None:
+def test_partial_output_before_a_limit_is_ignored() -> None:
     slow, later = (
         a_result(verdict=Verdict.TIME_LIMIT, execute=a_step_result(out, signal=signal))
         for out, signal in ((b"1 2", 9), (b"1 2 3", 24))
     )
-    assert all(agree(comparator, slow, later) is True for comparator in EVERY)
+    assert all(replicas_agree(comparator, slow, later) is True for comparator in ALL_COMPARATORS)
     in_compiler = a_result(verdict=Verdict.TIME_LIMIT, execute=None, compile=a_step_result())
-    assert agree(DefaultComparator(), slow, in_compiler) is False
+    assert replicas_agree(DefaultComparator(), slow, in_compiler) is False
 
 
-def test_what_a_program_printed_before_it_failed_counts_byte_for_byte_or_not_at_all() -> None:
+def test_output_of_failed_runs_is_compared_exactly_or_ignored() -> None:
     one, other = (
         a_result(verdict=Verdict.RUNTIME_ERROR, execute=a_step_result(out, exit_code=1))
         for out in (b"1", b"2")
     )
-    assert agree(DefaultComparator(), one, other) is False
-    assert agree(ExactComparator(), one, other) is False
-    assert agree(JsonComparator(), one, other) is True
+    assert replicas_agree(DefaultComparator(), one, other) is False
+    assert replicas_agree(ExactComparator(), one, other) is False
+    assert replicas_agree(JsonComparator(), one, other) is True
 
 
 # -- by comparator -----------------------------------------------------------------------
@@ -159,12 +161,12 @@ def test_what_a_program_printed_before_it_failed_counts_byte_for_byte_or_not_at_
 def test_standard_output_is_interpreted(
     comparator: Comparator, one: bytes, other: bytes, same: bool
 ) -> None:
-    assert agree(comparator, a_result(one), a_result(other)) is same
-    assert agree(comparator, a_result(other), a_result(one)) is same
+    assert replicas_agree(comparator, a_result(one), a_result(other)) is same
+    assert replicas_agree(comparator, a_result(other), a_result(one)) is same
 
 
-def test_kept_files_count_only_for_the_default_and_where_they_are_named() -> None:
-    one, other = (a_result(kept={"out.txt": content(data)}) for data in (b"1", b"2"))
+def test_output_files_matter_only_to_the_default_and_files_comparators() -> None:
+    one, other = (a_result(kept={"out.txt": inline_content(data)}) for data in (b"1", b"2"))
     for comparator in (
         ExactComparator(),
         LinesComparator(),
@@ -172,50 +174,52 @@ def test_kept_files_count_only_for_the_default_and_where_they_are_named() -> Non
         NumbersComparator(),
         JsonComparator(),
     ):
-        assert agree(comparator, one, other) is True
-    assert agree(DefaultComparator(), one, other) is False
-    assert agree(FilesComparator(paths=("out.txt",)), one, other) is False
+        assert replicas_agree(comparator, one, other) is True
+    assert replicas_agree(DefaultComparator(), one, other) is False
+    assert replicas_agree(FilesComparator(paths=("out.txt",)), one, other) is False
 
 
 def test_named_files_are_compared_and_nothing_else() -> None:
-    kept = {"out.txt": content(b"1")}
+    kept = {"out.txt": inline_content(b"1")}
     one = a_result(b"x", kept=kept)
-    other = a_result(b"y", kept={**kept, "log": content(b"noise")})
-    assert agree(FilesComparator(paths=("out.txt",)), one, other) is True
+    other = a_result(b"y", kept={**kept, "log": inline_content(b"noise")})
+    assert replicas_agree(FilesComparator(paths=("out.txt",)), one, other) is True
 
 
-def test_named_files_that_neither_kept_agree_only_where_all_is_the_same() -> None:
+def test_results_lacking_a_named_file_agree_only_if_identical() -> None:
     named = FilesComparator(paths=("out.txt", "more.txt"))
-    one = a_result(b"x", kept={"out.txt": content(b"1")})
-    assert agree(named, one, one) is True
-    assert agree(named, one, a_result(b"y", kept=one.kept)) is False
+    one = a_result(b"x", kept={"out.txt": inline_content(b"1")})
+    assert replicas_agree(named, one, one) is True
+    assert replicas_agree(named, one, a_result(b"y", kept=one.kept)) is False
 
 
-def test_a_users_program_is_asked_only_where_the_bytes_differ() -> None:
+def test_program_comparator_is_needed_only_if_the_bytes_differ() -> None:
     program = ProgramComparator(execute=a_step())
-    assert agree(program, a_result(b"1"), a_result(b"1")) is True
-    assert agree(program, a_result(b"1"), a_result(b"2")) is None
+    assert replicas_agree(program, a_result(b"1"), a_result(b"1")) is True
+    assert replicas_agree(program, a_result(b"1"), a_result(b"2")) is None
 
 
 # -- what core cannot decide ---------------------------------------------------------------
 
-LARGE = b"1 " * PARSE_MOST
+LARGE = b"1 " * MAX_PARSE_BYTES
 
 
-def stored(data: bytes) -> Result:
+def result_in_blob_store(data: bytes) -> Result:
     """A result whose standard output lies in the blob store."""
-    away = msgspec.structs.replace(content(data), inline=None)
-    return a_result(execute=msgspec.structs.replace(a_step_result(), stdout=away))
+    blob = msgspec.structs.replace(inline_content(data), inline=None)
+    return a_result(execute=msgspec.structs.replace(a_step_result(), stdout=blob))
 
 
-@pytest.mark.parametrize("comparator", EVERY[2:6], ids=lambda c: type(c).__name__)
-@pytest.mark.parametrize("large", [a_result(LARGE), stored(b"1")], ids=["large", "not at hand"])
-def test_what_core_does_not_read_only_a_judging_run_can_tell(
+@pytest.mark.parametrize("comparator", ALL_COMPARATORS[2:6], ids=lambda c: type(c).__name__)
+@pytest.mark.parametrize(
+    "large", [a_result(LARGE), result_in_blob_store(b"1")], ids=["large", "in blob store"]
+)
+def test_large_or_offloaded_output_needs_a_comparison_run(
     comparator: Comparator, large: Result
 ) -> None:
-    assert agree(comparator, large, a_result(b"1 2")) is None
-    assert agree(comparator, large, large) is True
-    assert not unreadable(comparator, large)
+    assert replicas_agree(comparator, large, a_result(b"1 2")) is None
+    assert replicas_agree(comparator, large, large) is True
+    assert not unreadable_reason(comparator, large)
 
 
 @pytest.mark.parametrize(
@@ -227,7 +231,7 @@ def test_what_core_does_not_read_only_a_judging_run_can_tell(
         (FilesComparator(paths=("a",)), a_result()),
     ],
 )
-def test_what_is_not_what_was_asked_for_is_unreadable(comparator: Comparator, bad: Result) -> None:
-    assert unreadable(comparator, bad)
+def test_malformed_or_missing_output_is_unreadable(comparator: Comparator, bad: Result) -> None:
+    assert unreadable_reason(comparator, bad)
     failed = msgspec.structs.replace(bad, verdict=Verdict.RUNTIME_ERROR)
-    assert not unreadable(comparator, failed)
+    assert not unreadable_reason(comparator, failed)

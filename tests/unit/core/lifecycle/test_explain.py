@@ -7,77 +7,84 @@ from typing import Any
 import msgspec
 import pytest
 
-from accord.core.lifecycle.explain import Surroundings, explain
+from accord.core.lifecycle.explain import ClusterSnapshot, explain
 from accord.core.lifecycle.status import Status, status_of
 from accord.core.model.ids import ExecutorName
 from accord.core.model.limits import Limits
-from accord.core.model.replica import Judging, JudgingState, Outcome, Phase, Stage, Validity
-from accord.core.model.result import Finding, Raised, Verdict
-from accord.core.model.spec import Requires
+from accord.core.model.replica import (
+    ComparisonRun,
+    ComparisonState,
+    Outcome,
+    Phase,
+    Stage,
+    Validity,
+)
+from accord.core.model.result import ExceptionInfo, Feedback, Verdict
+from accord.core.model.spec import Requirements
 from accord.core.model.task import ErrorMask, Task
 from accord.core.scheduling.executor import ExecutorState, Isolation, Standing
 from accord.core.scheduling.matching import requirement_class
 from tests.support.builders import (
     NOW,
     a_compile_step,
+    a_finished_replica,
     a_replica,
     a_result,
+    a_sent_replica,
     a_spec,
     a_step,
     a_step_result,
     a_task,
     a_task_of,
     an_executor,
-    over,
-    sent,
 )
 
 
-def told(task: Task, **around: Any) -> str:
+def explanation(task: Task, **snapshot: Any) -> str:
     fields: dict[str, Any] = {
         "now": NOW,
         "executors": (an_executor("e1"), an_executor("e2")),
-        "weakest": "bwrap+poll",
+        "min_isolation": "bwrap+poll",
     }
-    return explain(task, Surroundings(**fields | around))
+    return explain(task, ClusterSnapshot(**fields | snapshot))
 
 
 # -- waiting -------------------------------------------------------------------------------
 
 
-def test_a_task_that_waits_tells_how_many_match_and_its_place() -> None:
+def test_pending_task_reports_matching_executors_and_queue_position() -> None:
     executors = (an_executor("e1"), an_executor("e2", languages={"go": "1.22"}))
     task = a_task(spec=a_spec(language="cpp"))
-    assert told(task, executors=executors, position=3) == (
+    assert explanation(task, executors=executors, queue_position=3) == (
         "Waiting for an executor. 1 of 2 online executors can run it."
         " 3 tasks are before it in the queue."
     )
-    assert "It is the next in the queue." in told(task)
+    assert "It is the next in the queue." in explanation(task)
 
 
-def test_a_task_that_waits_for_a_pool_is_not_said_to_need_a_person() -> None:
+def test_task_waiting_for_a_pool_does_not_ask_to_start_an_executor() -> None:
     task = a_task(spec=a_spec(language="cpp"))
     forecasts = {requirement_class(task): "Pool lab starts an executor for it."}
-    assert told(task, executors=(), forecasts=forecasts) == (
+    assert explanation(task, executors=(), forecasts=forecasts) == (
         "Waiting for an executor. Pool lab starts an executor for it."
     )
-    assert "It is the next in the queue." in told(task, forecasts=forecasts)
-    assert "Start one" in told(task, executors=())
+    assert "It is the next in the queue." in explanation(task, forecasts=forecasts)
+    assert "Start one" in explanation(task, executors=())
 
 
-def test_a_task_that_waits_tells_which_executors_are_kept_from_its_class() -> None:
-    kept = [Standing(task_class="cpp", note="n"), Standing(task_class="any", note="other")]
-    executors = [an_executor(f"e{n}", standings=tuple(kept)) for n in range(5)]
+def test_pending_task_lists_executors_blocked_for_its_class() -> None:
+    standings = [Standing(task_class="cpp", note="n"), Standing(task_class="any", note="other")]
+    executors = [an_executor(f"e{n}", standings=tuple(standings)) for n in range(5)]
     task = a_task(spec=a_spec(language="cpp"))
-    text = told(task, executors=(*executors, an_executor("e9")))
+    text = explanation(task, executors=(*executors, an_executor("e9")))
     assert text.endswith(" These executors do not get it now: e0 (n), e1 (n), e2 (n), and 2 more.")
-    assert "do not get it" not in told(
+    assert "do not get it" not in explanation(
         a_task(spec=a_spec(language="c")), executors=tuple(executors)
     )
 
 
-def test_a_language_that_no_executor_has_is_named_with_those_there_are() -> None:
-    text = told(a_task(spec=a_spec(language="go")), now=NOW + 600)
+def test_missing_language_is_named_with_the_available_ones() -> None:
+    text = explanation(a_task(spec=a_spec(language="go")), now=NOW + 600)
     assert text == (
         "Waiting for an executor. No executor has language go. Available: c, cpp, python."
         " If no such executor comes, the task fails as unsendable in 50 min."
@@ -87,35 +94,35 @@ def test_a_language_that_no_executor_has_is_named_with_those_there_are() -> None
 @pytest.mark.parametrize(
     ("spec", "words"),
     [
-        ({"requires": Requires(tags=("gpu",))}, "No executor has tag gpu. Available: none."),
+        ({"requires": Requirements(tags=("gpu",))}, "No executor has tag gpu. Available: none."),
         (
-            {"language": "python", "requires": Requires(language_version="3.12")},
+            {"language": "python", "requires": Requirements(language_version="3.12")},
             "No executor has language python 3.12. Available: 3.11.",
         ),
         (
-            {"language": "go", "requires": Requires(language_version="1")},
+            {"language": "go", "requires": Requirements(language_version="1")},
             "No executor has language go. Available: c, cpp, python.",
         ),
-        ({"requires": Requires(cpus=16)}, "No executor has 16 cores."),
+        ({"requires": Requirements(cpus=16)}, "No executor has 16 cores."),
         (
-            {"requires": Requires(isolation="bwrap+cgv2")},
+            {"requires": Requirements(isolation="bwrap+cgv2")},
             "No executor has isolation bwrap+cgv2. Available: bwrap+poll.",
         ),
     ],
 )
-def test_what_no_executor_has_is_named(spec: dict[str, Any], words: str) -> None:
+def test_unmet_requirement_is_named(spec: dict[str, Any], words: str) -> None:
     weak = (an_executor(isolation=Isolation(level="bwrap+poll")),)
-    assert words in told(a_task(spec=a_spec(**spec)), executors=weak)
+    assert words in explanation(a_task(spec=a_spec(**spec)), executors=weak)
 
 
-def test_where_each_executor_lacks_something_else_each_is_told() -> None:
+def test_different_unmet_requirements_are_listed_per_executor() -> None:
     executors = (an_executor("e1", tags=("gpu",)), an_executor("e2", languages={"go": "1.22"}))
-    task = a_task(spec=a_spec(language="go", requires=Requires(tags=("gpu",))))
-    assert "e1 lacks language go; e2 lacks tag gpu" in told(task, executors=executors)
+    task = a_task(spec=a_spec(language="go", requires=Requirements(tags=("gpu",))))
+    assert "e1 lacks language go; e2 lacks tag gpu" in explanation(task, executors=executors)
 
 
 def test_a_cluster_without_executors_says_so() -> None:
-    assert "There is no executor. Start one." in told(a_task(), executors=())
+    assert "There is no executor. Start one." in explanation(a_task(), executors=())
 
 
 def test_executors_that_match_but_take_no_work_are_named_with_their_state() -> None:
@@ -123,27 +130,29 @@ def test_executors_that_match_but_take_no_work_are_named_with_their_state() -> N
         an_executor("e1", state=ExecutorState.DRAINING),
         an_executor("e2", state=ExecutorState.LOST),
     )
-    assert "e1 is draining, e2 is lost" in told(a_task(), executors=executors)
+    assert "e1 is draining, e2 is lost" in explanation(a_task(), executors=executors)
 
 
 def test_a_task_that_is_about_to_fail_as_unsendable_says_so() -> None:
     task = a_task(spec=a_spec(language="go"))
-    assert "about to fail as unsendable" in told(task, now=NOW + 4000)
+    assert "about to fail as unsendable" in explanation(task, now=NOW + 4000)
 
 
-def test_a_task_in_its_back_off_tells_what_failed_and_when_the_next_attempt_is() -> None:
-    task = a_task(replicas=(over(0, Outcome.CLIENT_ERROR), a_replica(1, not_before=NOW + 4)))
-    assert told(task) == (
+def test_task_in_backoff_reports_the_failure_and_the_next_attempt() -> None:
+    task = a_task(
+        replicas=(a_finished_replica(0, Outcome.CLIENT_ERROR), a_replica(1, not_before=NOW + 4))
+    )
+    assert explanation(task) == (
         "Attempt 1 failed on e1: The disk is full. At most 9 more attempts will follow."
         " The next attempt starts in 4 s."
     )
 
 
-def test_a_task_that_waits_again_tells_which_executors_come_later() -> None:
-    task = a_task(replicas=(over(0, Outcome.CLIENT_ERROR), a_replica(1)))
-    assert "2 of 2 online executors can run it" in told(task)
-    assert "Other executors come first, because it failed on e1." in told(task)
-    assert "Other executors" not in told(task, executors=(an_executor("e1"),))
+def test_retrying_task_reports_deprioritized_executors() -> None:
+    task = a_task(replicas=(a_finished_replica(0, Outcome.CLIENT_ERROR), a_replica(1)))
+    assert "2 of 2 online executors can run it" in explanation(task)
+    assert "Other executors come first, because it failed on e1." in explanation(task)
+    assert "Other executors" not in explanation(task, executors=(an_executor("e1"),))
 
 
 # -- running -------------------------------------------------------------------------------
@@ -159,95 +168,107 @@ def test_a_task_that_waits_again_tells_which_executors_come_later() -> None:
         (Phase.JUDGING, "Checking its output"),
     ],
 )
-def test_a_task_that_runs_tells_where_since_when_and_until_when(
+def test_running_task_reports_executor_elapsed_time_and_deadline(
     phase: Phase | None, doing: str
 ) -> None:
     phases = {0: phase} if phase else {}
-    assert told(a_task(replicas=(sent(),)), now=NOW + 3, phases=phases) == (
+    assert explanation(a_task(replicas=(a_sent_replica(),)), now=NOW + 3, phases=phases) == (
         f"{doing} on e1, sent 3 s ago. If it does not end within 1.6 min, it is tried again."
     )
 
 
-def test_a_task_that_runs_again_tells_what_failed_before() -> None:
-    text = told(a_task(replicas=(over(0, Outcome.CLIENT_ERROR), sent(1))))
+def test_retried_task_reports_the_earlier_failure() -> None:
+    text = explanation(
+        a_task(replicas=(a_finished_replica(0, Outcome.CLIENT_ERROR), a_sent_replica(1)))
+    )
     assert "Attempt 1 failed on e1: The disk is full." in text
 
 
 def test_results_that_are_compared_are_counted() -> None:
-    task = a_task(replicas=(over(0), over(1)), need_validate=True, min_quorum=2, target_replicas=2)
-    assert told(task) == "2 of 2 results are being compared."
+    task = a_task(
+        replicas=(a_finished_replica(0), a_finished_replica(1)),
+        need_validate=True,
+        min_quorum=2,
+        target_replicas=2,
+    )
+    assert explanation(task) == "2 of 2 results are being compared."
 
 
-def judged(**run: Any) -> str:
-    judging = Judging(candidates=(0, 1), **run)
-    return told(
-        a_task(replicas=(over(0), over(1)), need_validate=True, min_quorum=2, judging=judging)
+def comparison_explanation(**run: Any) -> str:
+    comparison = ComparisonRun(candidates=(0, 1), **run)
+    return explanation(
+        a_task(
+            replicas=(a_finished_replica(0), a_finished_replica(1)),
+            need_validate=True,
+            min_quorum=2,
+            judging=comparison,
+        )
     )
 
 
-def test_a_task_that_waits_for_a_judging_run_tells_where_that_is() -> None:
-    assert judged() == (
+def test_state_of_the_comparison_run_is_reported() -> None:
+    assert comparison_explanation() == (
         "2 of 2 results are being compared. The comparison waits for an executor that"
         " made none of the results. 1 of 2 online executors can run it. It is the next in the queue."
     )
-    out = judged(state=JudgingState.IN_PROGRESS, executor="e9")
+    out = comparison_explanation(state=ComparisonState.IN_PROGRESS, executor="e9")
     assert out == "2 of 2 results are being compared. The comparison runs on e9."
-    again = judged(message="The disk is full.", attempts=1, not_before=NOW + 2)
+    again = comparison_explanation(message="The disk is full.", attempts=1, not_before=NOW + 2)
     assert again == (
         "2 of 2 results are being compared. The last comparison failed: The disk is full."
         " The next comparison starts in 2 s."
     )
 
 
-def test_results_that_are_there_are_told_while_others_are_waited_for() -> None:
-    one = told(a_task_of("S=a U"))
+def test_received_results_are_reported_while_waiting_for_more() -> None:
+    one = explanation(a_task_of("S=a U"))
     assert one.startswith("1 of 2 results has arrived. Waiting for an executor.")
-    two = told(a_task_of("SC=a SC=b U", target_replicas=3))
+    two = explanation(a_task_of("SC=a SC=b U", target_replicas=3))
     assert two.startswith(
         "2 of 3 results have arrived, but too few agree. Waiting for an executor."
     )
 
 
-def test_where_all_executors_have_run_it_another_is_asked_for() -> None:
+def test_another_executor_is_suggested_if_all_have_run_the_task() -> None:
     task = a_task_of("S=a U")
-    alone = told(task, executors=(an_executor("e0"),))
+    alone = explanation(task, executors=(an_executor("e0"),))
     assert (
         "All executors that can run it have run it already (e0). The next result must come from"
         " another executor. Start another executor, or submit it with redundancy.distinct none."
         " If no such executor comes, the task fails as unsendable in"
     ) in alone
-    assert "is the next in the queue" in told(
+    assert "is the next in the queue" in explanation(
         task, executors=(an_executor("e0"), an_executor("e5"))
     )
 
 
-def test_a_replica_that_waits_while_another_runs_is_told() -> None:
-    text = told(a_task_of("P U"), executors=(an_executor("e0"),))
+def test_unsent_replica_is_reported_beside_a_running_one() -> None:
+    text = explanation(a_task_of("P U"), executors=(an_executor("e0"),))
     assert "Starting on e0" in text
     assert "1 more replica waits for an executor. All executors that can run it have run it" in text
 
 
-def test_how_many_results_agree_is_told_at_the_end() -> None:
+def test_finished_task_reports_how_many_results_agree() -> None:
     ended = a_task_of("SV=a SV=a SI=b", canonical=0, target_replicas=3, done_time=NOW)
-    assert told(ended).endswith(" 2 of 3 results agree.")
+    assert explanation(ended).endswith(" 2 of 3 results agree.")
 
 
-def test_a_task_that_is_being_cancelled_tells_who_has_to_answer() -> None:
-    task = a_task(replicas=(sent(),), error_mask=int(ErrorMask.CANCELLED))
-    assert told(task).startswith("Cancelling: e1 is stopping the program.")
+def test_cancelling_task_names_the_executor_it_waits_for() -> None:
+    task = a_task(replicas=(a_sent_replica(),), error_mask=int(ErrorMask.CANCELLED))
+    assert explanation(task).startswith("Cancelling: e1 is stopping the program.")
 
 
 # -- the end -------------------------------------------------------------------------------
 
 
-def done(**result: Any) -> Task:
+def finished_task(**result: Any) -> Task:
     spec = a_spec(
         compile=a_compile_step(),
         execute=a_step(limits=Limits(wall=10.0, memory=256 << 20)),
     )
     return a_task(
         spec=spec,
-        replicas=(over(0, result=a_result(**result), validity=Validity.VALID),),
+        replicas=(a_finished_replica(0, result=a_result(**result), validity=Validity.VALID),),
         canonical=0,
         done_time=NOW,
         assimilate_state=Stage.DONE,
@@ -298,35 +319,35 @@ def done(**result: Any) -> Task:
         ),
     ],
 )
-def test_a_program_that_ran_tells_what_it_did_and_what_to_do(
-    result: dict[str, Any], text: str
-) -> None:
-    assert told(done(**result)) == text
+def test_finished_program_reports_its_exit_and_advice(result: dict[str, Any], text: str) -> None:
+    assert explanation(finished_task(**result)) == text
 
 
-def test_what_a_program_raised_and_how_often_it_was_tried_is_told() -> None:
-    raised = Raised(type="ValueError", message="no\nway.", kinds=("ValueError",))
+def test_exception_and_attempt_count_are_reported() -> None:
+    raised = ExceptionInfo(type="ValueError", message="no\nway.", kinds=("ValueError",))
     step = a_step_result(exit_code=1, raised=raised)
-    task = done(verdict=Verdict.RUNTIME_ERROR, execute=step)
-    assert told(task).endswith(r" It raised ValueError: no\nway. See stderr for the place.")
-    before = over(1, outcome=Outcome.RETRIED, result=task.replicas[0].result)
+    task = finished_task(verdict=Verdict.RUNTIME_ERROR, execute=step)
+    assert explanation(task).endswith(
+        r" It raised ValueError: no\nway. See stderr for the traceback."
+    )
+    before = a_finished_replica(1, outcome=Outcome.RETRIED, result=task.replicas[0].result)
     again = msgspec.structs.replace(task, replicas=(*task.replicas, before))
-    assert told(again).endswith(" It took 2 attempts.")
+    assert explanation(again).endswith(" It took 2 attempts.")
 
 
 @pytest.mark.parametrize("message", ["Line 2 is empty.", "Line 2 is empty"])
-def test_the_message_of_a_check_is_told_as_a_sentence(message: str) -> None:
-    finding = Finding(check="program", message=message)
-    text = told(done(verdict=Verdict.FORMAT_ERROR, finding=finding))
+def test_feedback_is_reported_as_a_sentence(message: str) -> None:
+    feedback = Feedback(check="program", message=message)
+    text = explanation(finished_task(verdict=Verdict.FORMAT_ERROR, finding=feedback))
     assert text.endswith("(format error). Line 2 is empty.")
 
 
-def test_a_program_that_misses_the_network_is_told_that_it_is_off() -> None:
+def test_network_error_explains_that_the_network_is_off() -> None:
     step = a_step_result(exit_code=1, stderr=b"curl: (6) Could not resolve host: x.org")
-    text = told(done(verdict=Verdict.RUNTIME_ERROR, execute=step))
+    text = explanation(finished_task(verdict=Verdict.RUNTIME_ERROR, execute=step))
     assert "the network is off for this task" in text
-    task = done(verdict=Verdict.RUNTIME_ERROR, execute=step)
-    assert "network" not in told(msgspec.structs.replace(task, spec=a_spec(network=True)))
+    task = finished_task(verdict=Verdict.RUNTIME_ERROR, execute=step)
+    assert "network" not in explanation(msgspec.structs.replace(task, spec=a_spec(network=True)))
 
 
 @pytest.mark.parametrize(
@@ -349,46 +370,48 @@ def test_a_program_that_misses_the_network_is_told_that_it_is_off() -> None:
         (ErrorMask.BAD_INPUT, "has an error", "Correct the task"),
     ],
 )
-def test_a_failed_task_tells_why_and_what_to_do(mask: ErrorMask, why: str, what_to_do: str) -> None:
-    faults = (over(0, Outcome.CLIENT_ERROR), over(1, Outcome.NO_REPLY))
+def test_failed_task_reports_reason_and_advice(mask: ErrorMask, why: str, what_to_do: str) -> None:
+    faults = (a_finished_replica(0, Outcome.CLIENT_ERROR), a_finished_replica(1, Outcome.NO_REPLY))
     task = a_task(
         spec=a_spec(deadline=50.0),
-        replicas=(*faults, over(2, Outcome.CLIENT_ERROR, message="Bad zip.")),
+        replicas=(*faults, a_finished_replica(2, Outcome.CLIENT_ERROR, message="Bad zip.")),
         error_mask=int(mask),
         done_time=NOW,
     )
-    text = told(task)
+    text = explanation(task)
     assert why in text
     assert "Attempt 3 failed on e1: Bad zip." in text
     assert what_to_do in text
 
 
-def test_a_cancelled_task_tells_how_long_it_took() -> None:
+def test_cancelled_task_reports_how_long_cancellation_took() -> None:
     task = a_task(
-        replicas=(over(0, Outcome.ABORTED),),
+        replicas=(a_finished_replica(0, Outcome.ABORTED),),
         error_mask=int(ErrorMask.CANCELLED),
         cancel_requested_at=NOW,
         done_time=NOW + 0.25,
     )
-    assert told(task) == (
+    assert explanation(task) == (
         "Cancelled after 250 ms. Nothing of it runs any more. Retry starts it again as a new task."
     )
 
 
 def test_every_status_that_a_task_can_have_is_explained() -> None:
     """Skipped is for a dependency that failed, which no task can have."""
-    from accord.core.lifecycle.explain import _TEXTS
+    from accord.core.lifecycle.explain import _EXPLAINERS
 
-    assert set(_TEXTS) == set(Status)
+    assert set(_EXPLAINERS) == set(Status)
 
 
 @pytest.mark.parametrize("verdict", [Verdict.WRONG_ANSWER, Verdict.FORMAT_ERROR])
-def test_a_judged_output_is_told_by_its_verdict(verdict: Verdict) -> None:
-    task = done(verdict=verdict)
+def test_checked_output_reports_its_verdict(verdict: Verdict) -> None:
+    task = finished_task(verdict=verdict)
     assert status_of(task).value == verdict.value
-    assert f"({verdict.replace('_', ' ')})" in told(task)
+    assert f"({verdict.replace('_', ' ')})" in explanation(task)
 
 
-def test_an_unnamed_executor_does_not_trip_it() -> None:
-    task = a_task(replicas=(over(0, Outcome.NO_REPLY, executor=ExecutorName("x")), a_replica(1)))
-    assert "Attempt 1 failed on x: no reply." in told(task)
+def test_unknown_executor_does_not_break_the_explanation() -> None:
+    task = a_task(
+        replicas=(a_finished_replica(0, Outcome.NO_REPLY, executor=ExecutorName("x")), a_replica(1))
+    )
+    assert "Attempt 1 failed on x: no reply." in explanation(task)

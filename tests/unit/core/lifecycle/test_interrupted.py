@@ -1,7 +1,7 @@
-"""Stop after the k-th write, whichever it is, and the end is the same.
+"""A crash at any write leaves the outcome unchanged.
 
-A story is told once without interruption, and once for each of its writes with the process dying
-just before or just after it: what was decided is then not stored, or it is and nobody was told.
+Each scenario runs once uninterrupted, then once per write with a crash just before or just after it:
+either the decision is not stored, or it is stored and nobody is notified.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from accord.core.model.spec import ProgramComparator, Spec
 from tests.support.builders import a_spec, a_step
 from tests.unit.core.lifecycle.cluster import AFTER, BEFORE, Cluster, Host
 
-Story = Callable[[Cluster], None]
+Scenario = Callable[[Cluster], None]
 
 
 def one_success(cluster: Cluster) -> None:
@@ -27,21 +27,21 @@ def one_success(cluster: Cluster) -> None:
 
 
 def a_fault_first(cluster: Cluster) -> None:
-    id_ = cluster.submit(a_spec())
-    attempt(cluster, 0, id_, "internal_fail")
+    task_id = cluster.submit(a_spec())
+    run_replica(cluster, 0, task_id, "internal_fail")
     cluster.now += 1.5
 
 
 def an_executor_vanishes(cluster: Cluster) -> None:
-    id_ = cluster.submit(a_spec())
-    cluster.claim(cluster.hosts[0], id_)
+    task_id = cluster.submit(a_spec())
+    cluster.claim(cluster.hosts[0], task_id)
     cluster.vanish(cluster.hosts[0])
     cluster.expire(cluster.hosts[0])
 
 
 def a_result_comes_late(cluster: Cluster) -> None:
-    id_ = cluster.submit(a_spec(delay_bound=10.0))
-    cluster.claim(cluster.hosts[0], id_)
+    task_id = cluster.submit(a_spec(delay_bound=10.0))
+    cluster.claim(cluster.hosts[0], task_id)
     cluster.now += 11
     cluster.sweep()
     for host, key in cluster.runs():
@@ -51,8 +51,8 @@ def a_result_comes_late(cluster: Cluster) -> None:
 
 
 def bad_input(cluster: Cluster) -> None:
-    id_ = cluster.submit(a_spec())
-    attempt(cluster, 0, id_, "bad_input")
+    task_id = cluster.submit(a_spec())
+    run_replica(cluster, 0, task_id, "bad_input")
 
 
 def two_that_agree(cluster: Cluster) -> None:
@@ -60,123 +60,125 @@ def two_that_agree(cluster: Cluster) -> None:
 
 
 def two_that_differ_and_a_third(cluster: Cluster) -> None:
-    id_ = cluster.submit(two())
+    task_id = cluster.submit(quorum_of_two())
     for host, stdout in enumerate((b"a", b"b", b"a")):
-        attempt(cluster, host, id_, "result", stdout)
+        run_replica(cluster, host, task_id, "result", stdout)
 
 
 def none_that_agree(cluster: Cluster) -> None:
-    id_ = cluster.submit(two(max_success_replicas=2))
+    task_id = cluster.submit(quorum_of_two(max_success_replicas=2))
     for host, stdout in enumerate((b"a", b"b", b"c")):
-        attempt(cluster, host, id_, "result", stdout)
+        run_replica(cluster, host, task_id, "result", stdout)
 
 
 def a_straggler_after_the_end(cluster: Cluster) -> None:
     """Its result is on its way when the others agree."""
-    id_ = cluster.submit(two(target_replicas=3))
+    task_id = cluster.submit(quorum_of_two(target_replicas=3))
     late = cluster.hosts[2]
-    claimed(cluster, late, id_)
+    claim_with_retries(cluster, late, task_id)
     for host in (0, 1):
-        attempt(cluster, host, id_, "result")
+        run_replica(cluster, host, task_id, "result")
     for key in list(late.runs):
         cluster.end(late, key, "result", b"b")
 
 
-def judged(cluster: Cluster) -> None:
-    """A program says that b and c are the same."""
-    id_ = cluster.submit(two(comparator=A_PROGRAM))
+def settled_by_a_comparison_run(cluster: Cluster) -> None:
+    """The comparator program considers b and c equal."""
+    task_id = cluster.submit(quorum_of_two(comparator=PROGRAM_COMPARATOR))
     for host, stdout in enumerate((b"b", b"c")):
-        attempt(cluster, host, id_, "result", stdout)
-    judging(cluster, 2, id_, "answer")
+        run_replica(cluster, host, task_id, "result", stdout)
+    run_comparison(cluster, 2, task_id, "answer")
 
 
-def a_judging_run_that_fails_first(cluster: Cluster) -> None:
-    id_ = cluster.submit(two(comparator=A_PROGRAM))
+def a_comparison_run_fails_once(cluster: Cluster) -> None:
+    task_id = cluster.submit(quorum_of_two(comparator=PROGRAM_COMPARATOR))
     for host, stdout in enumerate((b"b", b"c")):
-        attempt(cluster, host, id_, "result", stdout)
-    judging(cluster, 2, id_, "fail")
+        run_replica(cluster, host, task_id, "result", stdout)
+    run_comparison(cluster, 2, task_id, "fail")
     cluster.now += 10
 
 
-def a_judging_run_that_is_lost(cluster: Cluster) -> None:
-    id_ = cluster.submit(two(comparator=A_PROGRAM))
+def a_comparison_run_is_lost(cluster: Cluster) -> None:
+    task_id = cluster.submit(quorum_of_two(comparator=PROGRAM_COMPARATOR))
     for host, stdout in enumerate((b"b", b"c")):
-        attempt(cluster, host, id_, "result", stdout)
-    cluster.claim_judging(cluster.hosts[2], id_)
+        run_replica(cluster, host, task_id, "result", stdout)
+    cluster.claim_comparison(cluster.hosts[2], task_id)
     cluster.vanish(cluster.hosts[2])
     cluster.expire(cluster.hosts[2])
 
 
-def cancelled_while_it_is_judged(cluster: Cluster) -> None:
-    id_ = cluster.submit(two(comparator=A_PROGRAM))
+def cancelled_during_comparison(cluster: Cluster) -> None:
+    task_id = cluster.submit(quorum_of_two(comparator=PROGRAM_COMPARATOR))
     for host, stdout in enumerate((b"b", b"c")):
-        attempt(cluster, host, id_, "result", stdout)
-    cluster.claim_judging(cluster.hosts[2], id_)
+        run_replica(cluster, host, task_id, "result", stdout)
+    cluster.claim_comparison(cluster.hosts[2], task_id)
     for _ in range(3):
-        cluster.step(id_, CancelRequested())
+        cluster.step(task_id, CancelRequested())
 
 
-def one_that_is_trusted(cluster: Cluster) -> None:
-    id_ = cluster.submit(two(adaptive=True))
-    attempt(cluster, 0, id_, "result")
+def adaptive_on_a_trusted_executor(cluster: Cluster) -> None:
+    task_id = cluster.submit(quorum_of_two(adaptive=True))
+    run_replica(cluster, 0, task_id, "result")
 
 
-def one_that_is_not_trusted(cluster: Cluster) -> None:
-    id_ = cluster.submit(two(adaptive=True))
-    attempt(cluster, 1, id_, "result")
+def adaptive_on_an_untrusted_executor(cluster: Cluster) -> None:
+    task_id = cluster.submit(quorum_of_two(adaptive=True))
+    run_replica(cluster, 1, task_id, "result")
 
 
-def of_one_platform(cluster: Cluster) -> None:
-    id_ = cluster.submit(two(homogeneous="os"))
-    attempt(cluster, 0, id_, "result")
+def homogeneous_redundancy(cluster: Cluster) -> None:
+    task_id = cluster.submit(quorum_of_two(homogeneous="os"))
+    run_replica(cluster, 0, task_id, "result")
 
 
-A_PROGRAM = ProgramComparator(execute=a_step())
+PROGRAM_COMPARATOR = ProgramComparator(execute=a_step())
 
 
-def two(**policy: Any) -> Spec:
+def quorum_of_two(**policy: Any) -> Spec:
     return a_spec(**{"min_quorum": 2, "target_replicas": 2, **policy})
 
 
-def claimed(cluster: Cluster, host: Host, id_: TaskId) -> None:
-    """Asked for until it is heard of, or until there is nothing to be had."""
+def claim_with_retries(cluster: Cluster, host: Host, task_id: TaskId) -> None:
+    """Claim until the host has a run, or there is nothing to claim."""
     for _ in range(4):
-        cluster.claim(host, id_)
-        cluster.poll(host)  # what was written but not told is sent again
+        cluster.claim(host, task_id)
+        cluster.poll(host)  # resends a claim whose response was lost
         if host.runs:
             return
 
 
-def attempt(cluster: Cluster, host: int, id_: TaskId, how: str, stdout: bytes = b"a") -> None:
-    """A replica runs its course on a host; each step is repeated until it is heard of."""
+def run_replica(
+    cluster: Cluster, host: int, task_id: TaskId, how: str, stdout: bytes = b"a"
+) -> None:
+    """Run one replica on a host, repeating each step until it is acknowledged."""
     chosen = cluster.hosts[host]
-    claimed(cluster, chosen, id_)
+    claim_with_retries(cluster, chosen, task_id)
     for key in list(chosen.runs):
         cluster.end(chosen, key, how, stdout)
     while chosen.spool:
         cluster.deliver(chosen, chosen.spool[0])
 
 
-def judging(cluster: Cluster, host: int, id_: TaskId, how: str) -> None:
+def run_comparison(cluster: Cluster, host: int, task_id: TaskId, how: str) -> None:
     chosen = cluster.hosts[host]
     for _ in range(4):
-        if id_ not in chosen.judgings:
-            cluster.claim_judging(chosen, id_)
+        if task_id not in chosen.comparisons:
+            cluster.claim_comparison(chosen, task_id)
             cluster.poll(chosen)
-    if id_ in chosen.judgings:
-        cluster.end_judging(chosen, id_, how)
+    if task_id in chosen.comparisons:
+        cluster.end_comparison(chosen, task_id, how)
     while chosen.spool:
         cluster.deliver(chosen, chosen.spool[0])
 
 
 def cancelled_while_it_runs(cluster: Cluster) -> None:
-    id_ = cluster.submit(a_spec())
-    cluster.claim(cluster.hosts[0], id_)
-    for _ in range(3):  # a user whose request was not answered repeats it
-        cluster.step(id_, CancelRequested())
+    task_id = cluster.submit(a_spec())
+    cluster.claim(cluster.hosts[0], task_id)
+    for _ in range(3):  # a user who gets no response repeats it
+        cluster.step(task_id, CancelRequested())
 
 
-STORIES: dict[Story, Status] = {
+EXPECTED_STATUS: dict[Scenario, Status] = {
     one_success: Status.SUCCESS,
     a_fault_first: Status.SUCCESS,
     an_executor_vanishes: Status.SUCCESS,
@@ -187,20 +189,20 @@ STORIES: dict[Story, Status] = {
     two_that_differ_and_a_third: Status.SUCCESS,
     none_that_agree: Status.FAILED,
     a_straggler_after_the_end: Status.SUCCESS,
-    judged: Status.SUCCESS,
-    a_judging_run_that_fails_first: Status.SUCCESS,
-    a_judging_run_that_is_lost: Status.SUCCESS,
-    cancelled_while_it_is_judged: Status.CANCELLED,
-    one_that_is_trusted: Status.SUCCESS,
-    one_that_is_not_trusted: Status.SUCCESS,
-    of_one_platform: Status.SUCCESS,
+    settled_by_a_comparison_run: Status.SUCCESS,
+    a_comparison_run_fails_once: Status.SUCCESS,
+    a_comparison_run_is_lost: Status.SUCCESS,
+    cancelled_during_comparison: Status.CANCELLED,
+    adaptive_on_a_trusted_executor: Status.SUCCESS,
+    adaptive_on_an_untrusted_executor: Status.SUCCESS,
+    homogeneous_redundancy: Status.SUCCESS,
 }
 
 
-def told(story: Story, crash_at: int, crash: str) -> Cluster:
-    """The story, its end, and a month later."""
+def run_scenario(scenario: Scenario, crash_at: int, crash: str) -> Cluster:
+    """Run the scenario until its tasks end, then let the retention period pass."""
     cluster = Cluster(hosts=3, crash_at=crash_at, crash=crash)
-    story(cluster)
+    scenario(cluster)
     cluster.heal()
     for _ in range(3):
         cluster.now += cluster.policy.delete_delay
@@ -208,8 +210,8 @@ def told(story: Story, crash_at: int, crash: str) -> Cluster:
     return cluster
 
 
-def ends(cluster: Cluster) -> list[tuple[Status, set[Stage]]]:
-    """How the tasks ended, and what became of their files."""
+def final_states(cluster: Cluster) -> list[tuple[Status, set[Stage]]]:
+    """Return each task's status and the deletion states of its files."""
     return [
         (
             status_of(task),
@@ -220,11 +222,11 @@ def ends(cluster: Cluster) -> list[tuple[Status, set[Stage]]]:
 
 
 @pytest.mark.parametrize("crash", [BEFORE, AFTER])
-@pytest.mark.parametrize("story", STORIES, ids=lambda story: story.__name__)
-def test_an_interrupted_story_ends_as_the_uninterrupted_one(story: Story, crash: str) -> None:
-    writes = told(story, -1, "").writes
+@pytest.mark.parametrize("story", EXPECTED_STATUS, ids=lambda story: story.__name__)
+def test_crash_at_any_write_does_not_change_the_outcome(story: Scenario, crash: str) -> None:
+    writes = run_scenario(story, -1, "").writes
     assert writes >= 2
     for k in range(1, writes + 1):
-        cluster = told(story, k, crash)
-        expected = [(STORIES[story], {Stage.DONE})]
-        assert ends(cluster) == expected, f"interrupted {crash} {k}"
+        cluster = run_scenario(story, k, crash)
+        expected = [(EXPECTED_STATUS[story], {Stage.DONE})]
+        assert final_states(cluster) == expected, f"interrupted {crash} {k}"

@@ -1,8 +1,7 @@
-"""Whatever goes wrong, no task is lost, none has two results for one replica, and each ends.
+"""Under any faults, no task is lost, no replica has two results, and every task ends.
 
-``cluster`` is what it goes wrong in, and notices at once what must never happen; ``trouble`` is
-what goes wrong. After each run the trouble stops, and every task must come to an end within a
-bounded number of honest rounds.
+``cluster`` simulates the cluster and checks the invariants; ``trouble`` injects the faults. After each run
+the faults stop, and every task must end within a bounded number of rounds.
 """
 
 from __future__ import annotations
@@ -23,11 +22,11 @@ from hypothesis.stateful import (
 )
 
 from accord.core.lifecycle.status import Reason
-from tests.unit.core.lifecycle.trouble import HAPPENINGS, POLICIES, Trouble
+from tests.unit.core.lifecycle.trouble import ACTIONS, POLICIES, FaultInjector
 
 RUNS, STEPS = 100, 50
-WALKS, LONG = 800, 120
-COUNTED: Counter[str] = Counter()
+WALKS, WALK_STEPS = 800, 120
+COVERAGE: Counter[str] = Counter()
 
 policies = st.sampled_from(POLICIES)
 happenings = st.one_of(
@@ -35,45 +34,45 @@ happenings = st.one_of(
         st.sampled_from(
             [(what, dict(zip(of, args, strict=True))) for args in product(*of.values())]
         )
-        for often, what, of in HAPPENINGS
+        for often, what, of in ACTIONS
         for _ in range(often)
     ]
 )
 
 
-UNSHRUNK = [phase for phase in Phase if phase is not Phase.shrink]
-"""To shorten a failure could take five minutes; without this line it would be done."""
+PHASES_WITHOUT_SHRINK = [phase for phase in Phase if phase is not Phase.shrink]
+"""Shrinking a failure can take five minutes, so it is disabled."""
 
 
 class Machine(RuleBasedStateMachine):
-    """Trouble as hypothesis plays it."""
+    """Fault injection driven by hypothesis."""
 
     quorum = 1
 
     def __init__(self) -> None:
         super().__init__()
-        self.trouble = Trouble(self.quorum)
+        self.injector = FaultInjector(self.quorum)
 
     @initialize(policy=policies)
-    def begins(self, policy: dict[str, Any]) -> None:
-        self.trouble.submit(policy)
+    def submit_first_task(self, policy: dict[str, Any]) -> None:
+        self.injector.submit(policy)
 
     @rule(happening=happenings)
-    def happens(self, happening: tuple[str, dict[str, Any]]) -> None:
-        self.trouble.happens(*happening)
+    def apply_action(self, happening: tuple[str, dict[str, Any]]) -> None:
+        self.injector.apply(*happening)
 
     def teardown(self) -> None:
-        self.trouble.ends(COUNTED)
+        self.injector.finish(COVERAGE)
 
 
-class MachineOfTwo(Machine):
+class QuorumOfTwoMachine(Machine):
     """The same where two results must agree."""
 
     quorum = 2
 
 
-def play(machine: type[Machine], runs: int) -> None:
-    COUNTED.clear()
+def run_machine(machine: type[Machine], runs: int) -> None:
+    COVERAGE.clear()
     run_state_machine_as_test(
         machine,
         settings=settings(
@@ -81,44 +80,44 @@ def play(machine: type[Machine], runs: int) -> None:
             stateful_step_count=STEPS,
             deadline=None,
             suppress_health_check=list(HealthCheck),
-            phases=UNSHRUNK,
+            phases=PHASES_WITHOUT_SHRINK,
         ),
     )
 
 
 @pytest.mark.parametrize("runs", [RUNS, pytest.param(20 * RUNS, marks=pytest.mark.soak)])
-def test_whatever_goes_wrong_nothing_is_lost_or_doubled_and_all_ends(runs: int) -> None:
-    play(Machine, runs)
-    assert COUNTED["runs of 40 steps"] >= runs // 2, COUNTED
+def test_faults_never_lose_or_duplicate_results_and_every_task_ends(runs: int) -> None:
+    run_machine(Machine, runs)
+    assert COVERAGE["runs of 40 steps"] >= runs // 2, COVERAGE
 
 
 @pytest.mark.parametrize("runs", [RUNS // 2, pytest.param(10 * RUNS, marks=pytest.mark.soak)])
-def test_the_same_holds_where_two_results_must_agree(runs: int) -> None:
-    play(MachineOfTwo, runs)
+def test_invariants_hold_with_a_quorum_of_two(runs: int) -> None:
+    run_machine(QuorumOfTwoMachine, runs)
 
 
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("walks", [WALKS, pytest.param(20 * WALKS, marks=pytest.mark.soak)])
 @pytest.mark.parametrize("quorum", [1, 2])
-def test_the_same_holds_on_long_random_walks(quorum: int, walks: int) -> None:
-    """Without shrinking, but far more of it; and it meets every end that there is."""
-    met: Counter[str] = Counter()
+def test_invariants_hold_on_long_random_walks(quorum: int, walks: int) -> None:
+    """No shrinking, but far more steps. Also checks that the walks reach every outcome."""
+    coverage: Counter[str] = Counter()
     seed = random.randrange(2**32)
     for number in range(walks // quorum):
         print(f"seed {seed + number}, quorum {quorum}")  # noqa: T201 - shown when it fails
-        walk(seed + number, quorum, met)
-    assert met["runs of 40 steps"] == walks // quorum
-    assert quorum == 1 or met["judging runs"] >= 10
-    missed = {Reason.NO_CONSENSUS, Reason.DEPENDENCY_FAILED}  # rare, and not of a single task
-    for end in {"success", "cancelled", *Reason} - missed:  # it is no proof of what it never met
-        assert met[end] >= 1, (end, met)
+        random_walk(seed + number, quorum, coverage)
+    assert coverage["runs of 40 steps"] == walks // quorum
+    assert quorum == 1 or coverage["judging runs"] >= 10
+    exempt = {Reason.NO_CONSENSUS, Reason.DEPENDENCY_FAILED}  # rare, and not of a single task
+    for end in {"success", "cancelled", *Reason} - exempt:  # an unreached outcome is untested
+        assert coverage[end] >= 1, (end, coverage)
 
 
-def walk(seed: int, quorum: int, met: Counter[str]) -> None:
-    chance = random.Random(seed)
-    weights = [often for often, _, _ in HAPPENINGS]
-    trouble = Trouble(quorum)
-    trouble.submit(chance.choice(POLICIES))
-    for _, what, choices in chance.choices(HAPPENINGS, weights, k=LONG):
-        trouble.happens(what, {name: chance.choice(of) for name, of in choices.items()})
-    trouble.ends(met)
+def random_walk(seed: int, quorum: int, coverage: Counter[str]) -> None:
+    rng = random.Random(seed)
+    weights = [weight for weight, _, _ in ACTIONS]
+    injector = FaultInjector(quorum)
+    injector.submit(rng.choice(POLICIES))
+    for _, action, choices in rng.choices(ACTIONS, weights, k=WALK_STEPS):
+        injector.apply(action, {name: rng.choice(options) for name, options in choices.items()})
+    injector.finish(coverage)

@@ -1,7 +1,7 @@
-"""Transition and validation of tasks in any state, beside a dumb second telling of the rules.
+"""The transitioner and the validator agree with a naive reference implementation in any state.
 
-The states are drawn without regard to what can come about: several outcomes mixed, a canonical
-replica that failed, masks beside results.
+States are drawn whether or not they are reachable: mixed outcomes, a failed canonical replica, error masks
+beside results.
 """
 
 from __future__ import annotations
@@ -28,11 +28,11 @@ from accord.core.model.spec import (
     ProgramComparator,
 )
 from accord.core.model.task import NEVER, Task
-from tests.support.builders import CODES, NOW, a_coded_replica, a_step, a_task_of, spelled_all
+from tests.support.builders import CODES, NOW, a_coded_replica, a_step, a_task_of, replica_codes
 from tests.unit.core.lifecycle import rules
 
 SUCCESSES = ("S", "S", "S", "SV", "SI", "SC", "SN", "SL")
-REST = tuple(code for code in CODES if not code.startswith("S"))
+OTHER_CODES = tuple(code for code in CODES if not code.startswith("S"))
 POLICIES: dict[str, tuple[Any, ...]] = {
     "min_quorum": (1, 2, 2, 3),
     "max_error_replicas": (1, 3),
@@ -66,101 +66,112 @@ BAD_INPUT: dict[str, tuple[Any, ...]] = {
 }
 
 
-A_PROGRAM = ProgramComparator(execute=a_step())
+PROGRAM_COMPARATOR = ProgramComparator(execute=a_step())
 
 
-class Chance:
-    """Draws from tuples: by hypothesis, which shrinks, or by a seed, which is fast."""
+class Sampler:
+    """Draws from tuples, with hypothesis (which shrinks) or a seeded generator (which is fast)."""
 
     def __init__(self, source: Any) -> None:
         self._source = source
 
-    def of(self, choices: Any) -> Any:
+    def choose(self, choices: Any) -> Any:
         if isinstance(self._source, random.Random):
             return self._source.choice(choices)
         return self._source(st.sampled_from(choices))
 
-    def each(self, choices: dict[str, tuple[Any, ...]]) -> dict[str, Any]:
-        return {name: self.of(some) for name, some in choices.items()}
+    def choose_each(self, choices: dict[str, tuple[Any, ...]]) -> dict[str, Any]:
+        return {name: self.choose(options) for name, options in choices.items()}
 
 
-def a_replica_of_any_state(chance: Chance, number: int) -> Replica:
-    code = chance.of(SUCCESSES) if chance.of((True, False)) else chance.of(REST)
+def a_replica_of_any_state(sampler: Sampler, number: int) -> Replica:
+    code = (
+        sampler.choose(SUCCESSES) if sampler.choose((True, False)) else sampler.choose(OTHER_CODES)
+    )
     if code == "VE":
         code = "VE=1"
     if code.startswith("S"):
-        code += chance.of(("=1", "=1", "=2", "=3", "=4", "!", "=~"))
-    facts = chance.each(TIMES)
+        code += sampler.choose(("=1", "=1", "=2", "=3", "=4", "!", "=~"))
+    facts = sampler.choose_each(TIMES)
     if code in ("U", "I"):
-        return a_coded_replica(number, code, not_before=chance.of((0.0, NOW - 1, NOW + 7)))
+        return a_coded_replica(number, code, not_before=sampler.choose((0.0, NOW - 1, NOW + 7)))
     if code == "P":
         return a_coded_replica(number, code, report_deadline=facts["report_deadline"])
     if code in ("CS", "D"):
         facts = {"file_delete_state": facts["file_delete_state"]}
     if code == "H":
-        facts["returns"] = chance.of((0, 0, 1, 2, 5, 1500))
-    if code == "E" and chance.of((True, False)):
-        facts |= chance.each(BAD_INPUT)
+        facts["returns"] = sampler.choose((0, 0, 1, 2, 5, 1500))
+    if code == "E" and sampler.choose((True, False)):
+        facts |= sampler.choose_each(BAD_INPUT)
     return a_coded_replica(number, code, **facts)
 
 
-def a_task_of_any_state(chance: Chance) -> Task:
-    count = chance.of(range(7))
-    replicas = tuple(a_replica_of_any_state(chance, n) for n in range(count))
-    fields = {**chance.each(POLICIES), **chance.each(FIELDS)}
-    canonical = chance.of((None, None, None, *range(count), 99))
+def a_task_of_any_state(sampler: Sampler) -> Task:
+    count = sampler.choose(range(7))
+    replicas = tuple(a_replica_of_any_state(sampler, n) for n in range(count))
+    fields = {**sampler.choose_each(POLICIES), **sampler.choose_each(FIELDS)}
+    canonical = sampler.choose((None, None, None, *range(count), 99))
     return a_task_of("", replicas=replicas, canonical=canonical, **fields)
 
 
-class ByDigits:
-    """The comparison that the dumb one makes."""
+class DigitComparison:
+    """The comparison that the reference implementation uses."""
 
-    def read(self, replica: Replica) -> Readability:
-        text = rules._plain_replica(replica)["text"]
-        return {"!": Readability.UNREADABLE, "~": Readability.LATER}.get(text, Readability.GOOD)
+    def readability(self, replica: Replica) -> Readability:
+        text = rules._replica_to_dict(replica)["text"]
+        return {"!": Readability.UNREADABLE, "~": Readability.RETRY_LATER}.get(
+            text, Readability.READABLE
+        )
 
-    def agree(self, one: Replica, other: Replica) -> bool | None:
-        texts = [rules._plain_replica(r)["text"] for r in (one, other)]
+    def agree(self, first: Replica, second: Replica) -> bool | None:
+        texts = [rules._replica_to_dict(r)["text"] for r in (first, second)]
         return "~" not in texts and "!" not in texts and rules.agree(*texts)
 
 
-def compare(task: Task, cluster: Policy) -> None:
-    """Both passes, of both tellings."""
-    expected = rules.plain(task)
+def assert_matches_reference(task: Task, cluster: Policy) -> None:
+    """Run both passes in both implementations and compare the results."""
+    expected = rules.to_workunit(task)
     rules.transition(expected, NOW, cluster)
     after = transitioner.transition(task, NOW, cluster)
-    assert rules.plain(after) == expected, spelled_all(task)
-    expected = rules.plain(task)
+    assert rules.to_workunit(after) == expected, replica_codes(task)
+    expected = rules.to_workunit(task)
     rules.validate(expected, NOW)
-    after = validator.validate(task, NOW, cluster, ByDigits())
-    assert rules.plain(after) == expected, spelled_all(task)
+    after = validator.validate(task, NOW, cluster, DigitComparison())
+    assert rules.to_workunit(after) == expected, replica_codes(task)
 
 
 @settings(max_examples=100, deadline=None)
 @given(st.data())
-def test_the_rules_say_the_same_twice(data: Any) -> None:
-    chance = Chance(data.draw)
-    compare(a_task_of_any_state(chance), Policy(**chance.each(CLUSTER)))
+def test_rules_match_the_reference_implementation(data: Any) -> None:
+    sampler = Sampler(data.draw)
+    assert_matches_reference(a_task_of_any_state(sampler), Policy(**sampler.choose_each(CLUSTER)))
 
 
 @pytest.mark.parametrize("states", [5_000, pytest.param(200_000, marks=pytest.mark.soak)])
-def test_they_do_on_very_many_states(states: int) -> None:
+def test_rules_match_the_reference_on_many_random_states(states: int) -> None:
     """Without shrinking, but far more of them."""
     seed = random.randrange(2**32)
     print(f"seed {seed}")  # noqa: T201 - shown when it fails
-    chance = Chance(random.Random(seed))
+    sampler = Sampler(random.Random(seed))
     for _ in range(states):
-        compare(a_task_of_any_state(chance), Policy(**chance.each(CLUSTER)))
+        assert_matches_reference(
+            a_task_of_any_state(sampler), Policy(**sampler.choose_each(CLUSTER))
+        )
 
 
 @settings(max_examples=150, deadline=None)
 @given(st.data())
-def test_no_state_of_a_task_is_refused(data: Any) -> None:
-    """By the policy's own comparators, and with judging runs to be asked for."""
-    chance = Chance(data.draw)
-    task = a_task_of_any_state(chance)
-    comparator = chance.of(
-        (NumbersComparator(abs=1.0), JsonComparator(), FilesComparator(paths=("a",)), A_PROGRAM)
+def test_no_task_state_raises(data: Any) -> None:
+    """Uses the real comparators, including one that requests comparison runs."""
+    sampler = Sampler(data.draw)
+    task = a_task_of_any_state(sampler)
+    comparator = sampler.choose(
+        (
+            NumbersComparator(abs=1.0),
+            JsonComparator(),
+            FilesComparator(paths=("a",)),
+            PROGRAM_COMPARATOR,
+        )
     )
     policy = transitioner.replace(task.spec.redundancy, comparator=comparator)
     task = transitioner.replace(task, spec=transitioner.replace(task.spec, redundancy=policy))
@@ -169,14 +180,14 @@ def test_no_state_of_a_task_is_refused(data: Any) -> None:
     assert validator.validate(task, NOW, Policy()).id == task.id
 
 
-SETTLED = 4
-"""Looks after which nothing is left to do, however odd the state was."""
+MAX_TICKS_TO_SETTLE = 4
+"""Ticks after which nothing is left to do, however odd the state was."""
 
 
 @pytest.mark.parametrize("code", ["S S", "S=1 S=2 P", "E E", "N S", "SC SC S=1", "U U", "H U"])
-def test_what_is_decided_stays_so(code: str) -> None:
+def test_ticks_reach_a_fixed_point(code: str) -> None:
     task = a_task_of(code)
-    for _ in range(SETTLED):
+    for _ in range(MAX_TICKS_TO_SETTLE):
         task = decide(task, Tick(), NOW, Policy()).task
     check_invariants(task)
     assert decide(task, Tick(), NOW, Policy()).task is task

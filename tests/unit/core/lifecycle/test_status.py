@@ -9,20 +9,28 @@ import pytest
 from accord.core.lifecycle.status import (
     Reason,
     Status,
+    displayed_replica,
     reason_of,
-    shown_replica,
     status_of,
     summary_of,
 )
 from accord.core.model.replica import Outcome, Phase, Stage, Validity
 from accord.core.model.result import Verdict
 from accord.core.model.task import ErrorMask, Task
-from tests.support.builders import NOW, a_replica, a_result, a_step_result, a_task, over, sent
+from tests.support.builders import (
+    NOW,
+    a_finished_replica,
+    a_replica,
+    a_result,
+    a_sent_replica,
+    a_step_result,
+    a_task,
+)
 
 
-def done(result: Any) -> Task:
+def finished_task(result: Any) -> Task:
     return a_task(
-        replicas=(over(0, result=result, validity=Validity.VALID),),
+        replicas=(a_finished_replica(0, result=result, validity=Validity.VALID),),
         canonical=0,
         done_time=NOW,
         assimilate_state=Stage.READY,
@@ -43,10 +51,8 @@ def done(result: Any) -> Task:
         (Verdict.DISK_LIMIT, Status.RUN_FAILED),
     ],
 )
-def test_the_status_of_a_finished_task_is_told_by_its_verdict(
-    verdict: Verdict, status: Status
-) -> None:
-    assert status_of(done(a_result(verdict=verdict))) is status
+def test_status_of_a_finished_task_follows_its_verdict(verdict: Verdict, status: Status) -> None:
+    assert status_of(finished_task(a_result(verdict=verdict))) is status
     assert status.done
 
 
@@ -55,7 +61,7 @@ def test_the_status_of_a_finished_task_is_told_by_its_verdict(
 )
 def test_a_limit_hit_while_compiling_is_compile_failed(verdict: Verdict) -> None:
     result = a_result(verdict=verdict, compile=a_step_result(limit="wall"), execute=None)
-    assert status_of(done(result)) is Status.COMPILE_FAILED
+    assert status_of(finished_task(result)) is Status.COMPILE_FAILED
 
 
 @pytest.mark.parametrize(
@@ -68,16 +74,14 @@ def test_a_limit_hit_while_compiling_is_compile_failed(verdict: Verdict) -> None
         (Phase.JUDGING, Status.VALIDATING),
     ],
 )
-def test_a_run_in_progress_shows_its_phase_where_it_is_known(
-    phase: Phase | None, status: Status
-) -> None:
-    task = a_task(replicas=(sent(3),))
+def test_running_task_shows_its_phase_if_known(phase: Phase | None, status: Status) -> None:
+    task = a_task(replicas=(a_sent_replica(3),))
     assert status_of(task, {3: phase} if phase else None) is status
     assert not status.done
 
 
 def test_of_several_runs_the_furthest_is_shown() -> None:
-    task = a_task(replicas=(sent(0), sent(1)))
+    task = a_task(replicas=(a_sent_replica(0), a_sent_replica(1)))
     assert status_of(task, {0: Phase.RUNNING, 1: Phase.COMPILING}) is Status.RUNNING
 
 
@@ -93,8 +97,8 @@ def test_of_several_runs_the_furthest_is_shown() -> None:
 def test_a_task_that_waits_again_after_a_fault_is_retrying(
     outcome: Outcome, status: Status
 ) -> None:
-    assert status_of(a_task(replicas=(over(0, outcome), a_replica(1)))) is status
-    running_again = a_task(replicas=(over(0, outcome), sent(1)))
+    assert status_of(a_task(replicas=(a_finished_replica(0, outcome), a_replica(1)))) is status
+    running_again = a_task(replicas=(a_finished_replica(0, outcome), a_sent_replica(1)))
     assert status_of(running_again) is Status.RUNNING
 
 
@@ -111,7 +115,7 @@ def test_a_task_that_waits_again_after_a_fault_is_retrying(
         (ErrorMask.BAD_INPUT | ErrorMask.DEADLINE, Reason.BAD_INPUT),
     ],
 )
-def test_a_failed_task_tells_its_reason(mask: ErrorMask, reason: Reason) -> None:
+def test_failed_task_has_a_reason(mask: ErrorMask, reason: Reason) -> None:
     task = a_task(replicas=(), error_mask=int(mask))
     assert status_of(task) is Status.FAILED
     assert reason_of(task) is reason
@@ -124,47 +128,66 @@ def test_every_bit_of_the_mask_has_a_status() -> None:
 
 
 def test_a_failure_is_final_though_a_run_has_yet_to_be_stopped() -> None:
-    task = a_task(replicas=(sent(),), error_mask=int(ErrorMask.DEADLINE))
+    task = a_task(replicas=(a_sent_replica(),), error_mask=int(ErrorMask.DEADLINE))
     assert status_of(task) is Status.FAILED
 
 
 def test_a_task_that_was_not_sent_has_nothing_to_show() -> None:
-    assert shown_replica(a_task()) is None
+    assert displayed_replica(a_task()) is None
     assert summary_of(a_task()).attempts == 0
 
 
 @pytest.mark.parametrize(
     ("replicas", "shown"),
     [
-        ((over(0, Outcome.CLIENT_ERROR), a_replica(1)), 0),
-        ((over(0, Outcome.CLIENT_ERROR), sent(1)), 1),
-        ((over(0, Outcome.CLIENT_ERROR), over(1, Outcome.NO_REPLY), a_replica(2)), 1),
-        ((over(0, validity=Validity.NO_CHECK), over(1, Outcome.ABORTED)), 0),
+        ((a_finished_replica(0, Outcome.CLIENT_ERROR), a_replica(1)), 0),
+        ((a_finished_replica(0, Outcome.CLIENT_ERROR), a_sent_replica(1)), 1),
+        (
+            (
+                a_finished_replica(0, Outcome.CLIENT_ERROR),
+                a_finished_replica(1, Outcome.NO_REPLY),
+                a_replica(2),
+            ),
+            1,
+        ),
+        (
+            (
+                a_finished_replica(0, validity=Validity.NO_CHECK),
+                a_finished_replica(1, Outcome.ABORTED),
+            ),
+            0,
+        ),
     ],
 )
-def test_a_reader_sees_the_latest_news(replicas: tuple[Any, ...], shown: int) -> None:
-    replica = shown_replica(a_task(replicas=replicas))
+def test_most_informative_replica_is_shown(replicas: tuple[Any, ...], shown: int) -> None:
+    replica = displayed_replica(a_task(replicas=replicas))
     assert replica is not None
     assert replica.number == shown
 
 
-def test_a_reader_sees_the_canonical_result_before_any_other() -> None:
+def test_canonical_replica_is_shown_before_any_other() -> None:
     task = a_task(
-        replicas=(over(0, validity=Validity.VALID), over(1), sent(2)), canonical=0, done_time=NOW
+        replicas=(
+            a_finished_replica(0, validity=Validity.VALID),
+            a_finished_replica(1),
+            a_sent_replica(2),
+        ),
+        canonical=0,
+        done_time=NOW,
     )
-    assert shown_replica(task) is task.replicas[0]
+    assert displayed_replica(task) is task.replicas[0]
 
 
 def test_a_summary_measures_the_execute_step() -> None:
-    task = done(a_result(compile=a_step_result(wall_time=9.0)))
+    task = finished_task(a_result(compile=a_step_result(wall_time=9.0)))
     summary = summary_of(task)
     assert (summary.wall_time, summary.cpu_time) == (0.5, 0.25)
     assert (summary.verdict, summary.executor, summary.attempts) == (Verdict.OK, "e1", 1)
     assert (summary.status, summary.reason) == (Status.SUCCESS, None)
 
 
-def test_a_summary_measures_the_compile_step_where_that_was_the_end() -> None:
+def test_summary_measures_the_compile_step_if_compilation_failed() -> None:
     result = a_result(
         verdict=Verdict.COMPILE_ERROR, compile=a_step_result(wall_time=9.0), execute=None
     )
-    assert summary_of(done(result)).wall_time == 9.0
+    assert summary_of(finished_task(result)).wall_time == 9.0

@@ -31,12 +31,12 @@ from tests.support.builders import (
     a_failure,
     a_replica,
     a_result,
+    a_sent_replica,
     a_step_result,
     a_task_of,
+    replica_code,
+    replica_codes,
     replicas,
-    sent,
-    spelled,
-    spelled_all,
 )
 
 POLICY = Policy(delete_delay=0.0)
@@ -51,12 +51,12 @@ def validated(task: Task) -> Task:
     return validator.validate(task, NOW, POLICY)
 
 
-def wanted(codes: str, **changes: Any) -> Task:
-    """A task that wants validation."""
+def task_to_validate(codes: str, **changes: Any) -> Task:
+    """A task with ``need_validate`` set."""
     return a_task_of(codes, need_validate=True, **changes)
 
 
-def made(before: Task, after: Task) -> list[int]:
+def created_numbers(before: Task, after: Task) -> list[int]:
     """The numbers of the replicas that were created."""
     return [r.number for r in after.replicas if before.replica(r.number) is None]
 
@@ -68,61 +68,64 @@ def file_states(task: Task) -> list[str]:
 # -- T: the transitioner -------------------------------------------------------------------
 
 
-def test_t1_a_task_without_replicas_gets_its_target_and_the_safety_net() -> None:
+def test_t1_task_without_replicas_gets_its_target_and_a_fallback_transition() -> None:
     task = a_task_of("")
     after = transitioned(task)
-    assert made(task, after) == [0, 1]
+    assert created_numbers(task, after) == [0, 1]
     assert after.transition_time == NOW + 10 * DAYS
 
 
 def test_t2_a_replica_past_its_deadline_is_no_reply_and_replaced() -> None:
-    late, fine = sent(0, report_deadline=NOW - 1), sent(1, executor=ExecutorName("e1x"))
+    late, fine = (
+        a_sent_replica(0, report_deadline=NOW - 1),
+        a_sent_replica(1, executor=ExecutorName("e1x")),
+    )
     task = a_task_of("", replicas=(late, fine))
     after = transitioned(task)
     assert after.replicas[0].state is ReplicaState.OVER
     assert after.replicas[0].outcome is Outcome.NO_REPLY
-    assert made(task, after) == [2]
+    assert created_numbers(task, after) == [2]
 
 
 def test_t3_a_replica_due_right_now_is_not_late() -> None:
     task = a_task_of("", replicas=replicas("P P", report_deadline=NOW))
     after = transitioned(task)
-    assert spelled_all(after) == "P P"
+    assert replica_codes(after) == "P P"
     assert after.transition_time == NOW
 
 
 def test_t4_one_success_of_two_waits_for_the_other() -> None:
     after = transitioned(a_task_of("S P"))
-    assert spelled_all(after) == "S P"
+    assert replica_codes(after) == "S P"
     assert not after.need_validate
     assert after.transition_time == NOW + 100
 
 
-def test_t5_enough_fresh_successes_want_validation() -> None:
+def test_t5_enough_new_successes_request_validation() -> None:
     after = transitioned(a_task_of("S S"))
     assert after.need_validate
     assert after.transition_time == NOW + 10 * DAYS
 
 
-def test_t7_an_error_is_made_up_for() -> None:
+def test_t7_failed_replica_is_replaced() -> None:
     task = a_task_of("E P")
     after = transitioned(task)
-    assert made(task, after) == [2]
+    assert created_numbers(task, after) == [2]
     assert after.error_mask == 0
 
 
 def test_t9_too_many_errors_end_the_task() -> None:
     after = transitioned(a_task_of("E E E E U S", max_total_replicas=9))
     assert after.error_mask == ErrorMask.TOO_MANY_ERRORS
-    assert spelled_all(after) == "E E E E D SN"
+    assert replica_codes(after) == "E E E E D SN"
     assert after.assimilate_state is Stage.READY
 
 
-def test_t10_what_was_aborted_is_neither_error_nor_success() -> None:
+def test_t10_aborted_replica_is_neither_error_nor_success() -> None:
     task = a_task_of("G G G P", max_error_replicas=1, max_total_replicas=9)
     after = transitioned(task)
     assert after.error_mask == 0
-    assert made(task, after) == [4]
+    assert created_numbers(task, after) == [4]
 
 
 def test_t11_validate_errors_count_as_errors() -> None:
@@ -131,20 +134,20 @@ def test_t11_validate_errors_count_as_errors() -> None:
     assert after.assimilate_state is Stage.READY
 
 
-def test_t14_no_room_is_no_error_where_nothing_is_missing() -> None:
+def test_t14_reaching_the_replica_limit_is_no_error_if_none_is_needed() -> None:
     after = transitioned(a_task_of("S P", max_total_replicas=2))
     assert after.error_mask == 0
-    assert spelled_all(after) == "S P"
+    assert replica_codes(after) == "S P"
 
 
-def test_t16_an_invalid_success_is_made_up_for() -> None:
+def test_t16_invalid_result_is_replaced() -> None:
     after = transitioned(a_task_of("SI P"))
-    assert spelled_all(after) == "SI P U"
+    assert replica_codes(after) == "SI P U"
     assert not after.need_validate
 
 
 @pytest.mark.parametrize(("codes", "expected"), [("SC SC P", False), ("SC SC S", True)])
-def test_t17_t18_only_something_fresh_wants_validation(codes: str, expected: bool) -> None:
+def test_t17_t18_only_a_new_result_requests_validation(codes: str, expected: bool) -> None:
     after = transitioned(a_task_of(codes, target_replicas=3))
     assert after.need_validate is expected
 
@@ -152,14 +155,14 @@ def test_t17_t18_only_something_fresh_wants_validation(codes: str, expected: boo
 def test_t19_a_replica_that_could_not_be_sent_ends_the_task() -> None:
     after = transitioned(a_task_of("CS S"))
     assert after.error_mask == ErrorMask.COULDNT_SEND
-    assert spelled_all(after) == "CS SN"
+    assert replica_codes(after) == "CS SN"
     assert after.assimilate_state is Stage.READY
 
 
 def test_t24_a_finished_task_makes_nothing_more_and_waits_for_nothing() -> None:
     task = a_task_of("SV SV N", canonical=1, assimilate_state=Stage.READY)
     after = transitioned(task)
-    assert spelled_all(after) == "SV SV N"
+    assert replica_codes(after) == "SV SV N"
     assert after.transition_time == NEVER
 
 
@@ -199,55 +202,55 @@ def test_t31_a_failed_task_keeps_nothing() -> None:
     ],
     ids=["T37", "T38", "lost, except errors", "error, any", "nothing over"],
 )
-def test_t37_t38_what_follows_another_may_be_put_first(
+def test_t37_t38_replacement_replica_can_get_higher_priority(
     codes: str, policy: dict[str, int], bump: int
 ) -> None:
     after = transitioned(a_task_of(codes), **policy)
-    assert [r.priority for r in after.replicas if spelled(r) in "UI"] == [bump]
+    assert [r.priority for r in after.replicas if replica_code(r) in "UI"] == [bump]
 
 
-def test_t39_what_is_held_back_counts_as_unsent() -> None:
-    assert spelled_all(transitioned(a_task_of("I I"))) == "I I"
+def test_t39_replica_in_backoff_counts_as_unsent() -> None:
+    assert replica_codes(transitioned(a_task_of("I I"))) == "I I"
 
 
 # -- V: the validator ----------------------------------------------------------------------
 
 
 def test_v1_two_that_agree_are_valid_and_the_first_is_canonical() -> None:
-    after = validated(wanted("S=a S=a"))
+    after = validated(task_to_validate("S=a S=a"))
     assert after.canonical == 0
-    assert spelled_all(after) == "SV SV"
+    assert replica_codes(after) == "SV SV"
     assert after.assimilate_state is Stage.READY
     assert after.transition_time == NEVER
     assert not after.need_validate
 
 
 def test_v2_two_that_disagree_are_inconclusive_and_a_third_is_wanted() -> None:
-    after = validated(wanted("S=a S=b"))
-    assert spelled_all(after) == "SC SC"
+    after = validated(task_to_validate("S=a S=b"))
+    assert replica_codes(after) == "SC SC"
     assert after.target_replicas == 3
     assert after.canonical is None
     assert after.transition_time == NOW
-    assert spelled_all(transitioned(after)) == "SC SC U"
+    assert replica_codes(transitioned(after)) == "SC SC U"
 
 
-def test_v7_too_few_successes_only_clear_the_wish() -> None:
-    task = wanted("S")
+def test_v7_too_few_successes_only_clear_need_validate() -> None:
+    task = task_to_validate("S")
     assert validated(task) == transitioner.replace(task, need_validate=False)
 
 
-def test_v8_what_was_not_sent_is_not_needed_and_what_runs_is_left() -> None:
-    assert spelled_all(validated(wanted("S=a S=a U P I"))) == "SV SV D P D"
+def test_v8_unsent_replicas_are_dropped_and_running_ones_continue() -> None:
+    assert replica_codes(validated(task_to_validate("S=a S=a U P I"))) == "SV SV D P D"
 
 
 def test_v14_with_a_quorum_of_one_the_first_is_canonical() -> None:
-    assert validated(wanted("S=a", min_quorum=1, target_replicas=1)).canonical == 0
+    assert validated(task_to_validate("S=a", min_quorum=1, target_replicas=1)).canonical == 0
 
 
 # -- S and A: through decide ---------------------------------------------------------------
 
 
-def alone(codes: str = "U", **changes: Any) -> Task:
+def single_replica_task(codes: str = "U", **changes: Any) -> Task:
     """A task of a quorum of one."""
     fields: dict[str, Any] = {"min_quorum": 1, "target_replicas": 1}
     return a_task_of(codes, **fields | changes)
@@ -268,15 +271,15 @@ def report(task: Task, end: Any = None, executor: str = "e0") -> Decision:
     return decide(task, event, NOW, POLICY)
 
 
-def test_s1_a_claim_sets_the_deadline_and_the_next_look() -> None:
-    after = claim(alone(transition_time=NEVER)).task
-    assert spelled_all(after) == "P"
+def test_s1_claim_sets_the_deadline_and_the_transition_time() -> None:
+    after = claim(single_replica_task(transition_time=NEVER)).task
+    assert replica_codes(after) == "P"
     assert after.replicas[0].report_deadline == NOW + 100
     assert after.transition_time == NOW + 100
 
 
 def test_s2_of_two_claims_the_later_is_refused() -> None:
-    first = claim(alone()).task
+    first = claim(single_replica_task()).task
     second = claim(first, "e9")
     assert second.refused
     assert second.task is first
@@ -288,97 +291,100 @@ def test_s3_the_first_sending_commits_a_homogeneous_task_to_its_platform() -> No
     assert first.hr_class == "linux/intel"
     refused = claim(first, "e1", 1, os="Windows", cpu="Intel(R) Xeon(R)")
     assert refused.refused == "the task is committed to linux/intel"
-    assert spelled_all(claim(first, "e1", 1, **linux).task) == "P P"
+    assert replica_codes(claim(first, "e1", 1, **linux).task) == "P P"
 
 
-def wants_two() -> Task:
-    """A task whose two of two are only called for where its executor is not trusted."""
+def adaptive_task() -> Task:
+    """A task that needs a quorum of two only if its executor is not trusted."""
     policy = {"min_quorum": 2, "target_replicas": 2, "adaptive": True}
     return transitioner.replace(a_task_of("U", **policy), quorum=1, target_replicas=1)
 
 
-def known(valid: int) -> Reliability:
-    """Of an executor with so many valid results in a row, all confirmed by others."""
+def record_with_valid(valid: int) -> Reliability:
+    """The record of an executor with this many consecutive valid results, all confirmed by others."""
     name = ExecutorName("e0")
     return Reliability(executor=name, task_class="any", consecutive_valid=valid, checked=valid)
 
 
-def test_s4_an_executor_that_is_not_trusted_calls_for_the_whole_quorum() -> None:
-    trusted = reputation.spared(known(9), TrustPolicy(), 0.5)
-    after = claim(wants_two(), trusted=trusted).task
+def test_s4_untrusted_executor_triggers_the_full_quorum() -> None:
+    trusted = reputation.skips_spot_check(record_with_valid(9), TrustPolicy(), 0.5)
+    after = claim(adaptive_task(), trusted=trusted).task
     assert after.quorum is None
     assert after.target_replicas == 2
-    assert spelled_all(after) == "P U"
+    assert replica_codes(after) == "P U"
 
 
-def test_s5_a_result_of_one_that_is_trusted_stands_alone() -> None:
-    trusted = reputation.spared(known(100), TrustPolicy(), 0.5)
-    sent_once = claim(wants_two(), trusted=trusted).task
-    assert spelled_all(sent_once) == "P"
+def test_s5_trusted_result_needs_no_confirmation() -> None:
+    trusted = reputation.skips_spot_check(record_with_valid(100), TrustPolicy(), 0.5)
+    sent_once = claim(adaptive_task(), trusted=trusted).task
+    assert replica_codes(sent_once) == "P"
     after = report(sent_once).task
     assert after.canonical == 0
-    lessons = reputation.lessons(sent_once, after)
-    learnt = [reputation.learnt(known(100), each, TrustPolicy(), NOW) for each in lessons]
-    assert {record.consecutive_valid for record in learnt} == {100}
+    events = reputation.reputation_events(sent_once, after)
+    records = [
+        reputation.apply_reputation_event(record_with_valid(100), event, TrustPolicy(), NOW)
+        for event in events
+    ]
+    assert {record.consecutive_valid for record in records} == {100}
 
 
 def test_s6_a_late_result_of_a_lost_replica_is_taken() -> None:
-    after = report(alone("N U")).task
-    assert spelled_all(after) == "SV D"
+    after = report(single_replica_task("N U")).task
+    assert replica_codes(after) == "SV D"
     assert after.replicas[0].received_time == NOW
 
 
-def test_s7_a_repeat_changes_nothing() -> None:
-    first = report(alone("P")).task
+def test_s7_duplicate_report_changes_nothing() -> None:
+    first = report(single_replica_task("P")).task
     again = report(first, a_result(b"other"))
     assert again.refused
     assert again.task is first
 
 
 def test_s8_a_report_by_another_executor_changes_nothing() -> None:
-    task = alone("P")
+    task = single_replica_task("P")
     decision = report(task, executor="e7")
     assert decision.refused
     assert decision.task is task
 
 
 def test_s9_a_run_without_a_verdict_is_a_client_error_and_invalid() -> None:
-    after = report(alone("P"), a_failure()).task
+    after = report(single_replica_task("P"), a_failure()).task
     assert after.replicas[0].outcome is Outcome.CLIENT_ERROR
     assert after.replicas[0].validity is Validity.INVALID
 
 
 @pytest.mark.parametrize(("quota", "slots", "most"), [(1, 4, 1), (2, 4, 8)])
 def test_s12_a_quota_of_one_is_one_however_many_slots(quota: int, slots: int, most: int) -> None:
-    record = transitioner.replace(known(0), quota=quota)
-    assert reputation.limit(record, slots, TrustPolicy()) == most
+    record = transitioner.replace(record_with_valid(0), quota=quota)
+    assert reputation.daily_limit(record, slots, TrustPolicy()) == most
 
 
-def ready() -> Task:
-    return report(alone("P")).task
+def task_to_assimilate() -> Task:
+    return report(single_replica_task("P")).task
 
 
 def test_a1_a_handler_that_returned_ends_assimilation() -> None:
-    assert ready().assimilate_state is Stage.READY
-    decided = decide(ready(), Assimilated(), NOW, POLICY).task
+    assert task_to_assimilate().assimilate_state is Stage.READY
+    decided = decide(task_to_assimilate(), Assimilated(), NOW, POLICY).task
     assert decided.assimilate_state is Stage.DONE
     assert decide(decided, Assimilated(), NOW, POLICY).refused
 
 
 def test_a1_a_handler_that_raised_sends_no_event_and_is_called_again() -> None:
-    task = ready()
+    task = task_to_assimilate()
     assert decide(task, Tick(), NOW, POLICY).task is task
 
 
-def test_a2_what_is_due_without_result_and_reason_has_failed() -> None:
+def test_a2_assimilation_without_result_or_error_marks_the_task_failed() -> None:
     damaged = a_task_of("E", assimilate_state=Stage.READY)
     done = decide(damaged, Assimilated(), NOW, POLICY).task
     assert (done.error_mask, done.assimilate_state) == (ErrorMask.NO_CANONICAL, Stage.DONE)
 
 
-def test_results_of_a_decision_are_the_very_ones_that_came() -> None:
+def test_decision_stores_the_reported_result_without_copying() -> None:
     result: Result = a_result(execute=a_step_result(wall_time=0.0, cpu_time=0.0))
-    assert report(alone("P"), result).task.replicas[0].result is result
+    assert report(single_replica_task("P"), result).task.replicas[0].result is result
 
 
 def test_an_unsent_replica_is_one_that_may_be_sent_at_once() -> None:

@@ -1,6 +1,7 @@
-"""Everything that goes on, or goes wrong, in a cluster, each by a name and plain choices.
+"""Everything that can happen in a simulated cluster, as named actions with plain arguments.
 
-So that hypothesis can play it and shrink what it finds, and a random walk can play far more of it.
+In this form hypothesis can generate and shrink action sequences, and a random walk can run far more of
+them.
 """
 
 from __future__ import annotations
@@ -47,32 +48,32 @@ _END = {
     "stdout": (b"a", b"b", b"c"),
 }
 
-HAPPENINGS: Sequence[tuple[int, str, Mapping[str, Sequence[Any]]]] = (
-    # how often, what, and the choices
+ACTIONS: Sequence[tuple[int, str, Mapping[str, Sequence[Any]]]] = (
+    # weight, method name, choices for each argument
     (3, "submit", {"policy": POLICIES}),
     (5, "claim", {**_WHICH, **_FAULT, "arrives": (True, True, False)}),
     (1, "start", _WHICH),
     (4, "end", {**_WHICH, **_END}),
     (5, "deliver", {**_WHICH, **_FAULT}),
-    (2, "one_runs_its_course", {**_WHICH, **_END, **_FAULT}),
-    (3, "judge", {**_WHICH, **_FAULT, "arrives": (True, True, False)}),
-    (3, "judged", {**_WHICH, "how": ("answer", "answer", "fail", "hand back")}),
-    (1, "nobody_can_judge", _WHICH),
+    (2, "run_one_replica", {**_WHICH, **_END, **_FAULT}),
+    (3, "claim_comparison", {**_WHICH, **_FAULT, "arrives": (True, True, False)}),
+    (3, "end_comparison", {**_WHICH, "how": ("answer", "answer", "fail", "hand back")}),
+    (1, "mark_comparison_unsendable", _WHICH),
     (3, "poll", _WHICH),
-    (2, "duties", {}),
+    (2, "run_periodic_jobs", {}),
     (
         3,
         "time_passes",
         {"seconds": (2.0, 8.0, 121.0, 3600.0, 20 * 86400.0), "swept": (False, True)},
     ),
     (1, "cancel", {**_WHICH, "fault": ("", BEFORE, AFTER)}),
-    (1, "an_old_message_comes_again", {"which": range(30)}),
-    (1, "a_clone_reports", {"which": range(30), **_END}),
-    (1, "a_number_is_claimed_that_was_seen_before", {**_WHICH, "number": range(4)}),
+    (1, "redeliver_old_message", {"which": range(30)}),
+    (1, "report_from_clone", {"which": range(30), **_END}),
+    (1, "claim_stale_replica", {**_WHICH, "number": range(4)}),
     (1, "restart", _WHICH),
     (1, "vanish", _WHICH),
     (1, "expire", {**_WHICH, **_FAULT}),
-    (1, "nobody_can_take_it", _WHICH),
+    (1, "mark_unsendable", _WHICH),
     (1, "a_slow_judicator_decides", {**_WHICH, "what": ("tick", "cancel", "lost", "message")}),
     (1, "the_slow_judicator_writes", _WHICH),
 )
@@ -81,7 +82,7 @@ T = TypeVar("T")
 
 
 class NothingToPick(Exception):
-    """What is to happen cannot, as there is nothing to which it could."""
+    """The action has no possible target in the current state."""
 
 
 def pick(items: Sequence[T], which: int) -> T:
@@ -91,14 +92,14 @@ def pick(items: Sequence[T], which: int) -> T:
 
 
 def spec_of(quorum: int, **policy: Any) -> Spec:
-    """Where results must agree, all hosts may be needed more than once: not distinct then."""
+    """Build a spec. With a quorum above one, replicas need not be distinct: a host may be needed twice."""
     quorum = max(quorum, 2) if policy.get("adaptive") else quorum  # fewer are refused
     distinct = "executor" if quorum == 1 else "none"
     policy = {"max_success_replicas": quorum, "distinct": distinct, **policy}
     return a_spec(min_quorum=quorum, target_replicas=quorum, **policy)
 
 
-SLOW: dict[str, Event] = {
+DELAYED_EVENTS: dict[str, Event] = {
     "tick": Tick(),
     "message": Tick(),
     "cancel": CancelRequested(),
@@ -106,27 +107,27 @@ SLOW: dict[str, Event] = {
 }
 
 
-class Trouble:
-    """One run. See the module's docstring."""
+class FaultInjector:
+    """Applies actions to one simulated cluster."""
 
     def __init__(self, quorum: int = 1) -> None:
         self.quorum = quorum
         self.cluster = Cluster(hosts=3)
-        self.slow: list[Decision] = []
+        self.delayed_decisions: list[Decision] = []
         self.steps = 0
         self.broken = False
 
-    def happens(self, what: str, args: dict[str, Any]) -> None:
+    def apply(self, action: str, args: dict[str, Any]) -> None:
         self.steps += 1
         self.broken = True  # until this has gone well
         with contextlib.suppress(NothingToPick):
-            getattr(self, what)(**args)
+            getattr(self, action)(**args)
         self.broken = False
 
     # -- what goes on ----------------------------------------------------------------------
 
     def submit(self, policy: dict[str, Any]) -> None:
-        if len(self.cluster.open()) < 3:
+        if len(self.cluster.open_tasks()) < 3:
             self.cluster.submit(spec_of(self.quorum, **policy))
 
     def claim(self, which: int, fault: str, *, arrives: bool) -> None:
@@ -143,27 +144,27 @@ class Trouble:
         self.cluster.deliver(*pick(self.cluster.messages(), which), fault)
 
     def poll(self, which: int) -> None:
-        self.cluster.poll(pick(self.cluster.busy(), which))
+        self.cluster.poll(pick(self.cluster.busy_hosts(), which))
 
-    def one_runs_its_course(self, which: int, how: str, stdout: bytes, fault: str) -> None:
+    def run_one_replica(self, which: int, how: str, stdout: bytes, fault: str) -> None:
         host, task = pick(self.cluster.claimable(), which)
         self.cluster.claim(host, task)
         if host.runs:
             self.cluster.end(host, list(host.runs)[-1], how, stdout)
             self.cluster.deliver(host, host.spool[-1], fault)
 
-    def judge(self, which: int, fault: str, *, arrives: bool) -> None:
-        host, task = pick(self.cluster.judgeable(), which)
-        self.cluster.claim_judging(host, task, fault, arrives=arrives)
+    def claim_comparison(self, which: int, fault: str, *, arrives: bool) -> None:
+        host, task = pick(self.cluster.claimable_comparisons(), which)
+        self.cluster.claim_comparison(host, task, fault, arrives=arrives)
 
-    def judged(self, which: int, how: str) -> None:
-        self.cluster.end_judging(*pick(self.cluster.judgings(), which), how)
+    def end_comparison(self, which: int, how: str) -> None:
+        self.cluster.end_comparison(*pick(self.cluster.running_comparisons(), which), how)
 
-    def nobody_can_judge(self, which: int) -> None:
-        _, task = pick(self.cluster.judgeable(), which)
-        self.cluster.step(task, Unsendable(judging=True))
+    def mark_comparison_unsendable(self, which: int) -> None:
+        _, task = pick(self.cluster.claimable_comparisons(), which)
+        self.cluster.step(task, Unsendable(comparison=True))
 
-    def duties(self) -> None:
+    def run_periodic_jobs(self) -> None:
         self.cluster.sweep()
         self.cluster.assimilate()
 
@@ -173,67 +174,67 @@ class Trouble:
             self.cluster.sweep()
 
     def cancel(self, which: int, fault: str) -> None:
-        self.cluster.step(pick(self.cluster.open(), which), CancelRequested(), fault)
+        self.cluster.step(pick(self.cluster.open_tasks(), which), CancelRequested(), fault)
 
     # -- what goes wrong -------------------------------------------------------------------
 
-    def an_old_message_comes_again(self, which: int) -> None:
-        again = pick(self.cluster.history[::-1], which)
-        self.cluster.step(again.task, again.event)
+    def redeliver_old_message(self, which: int) -> None:
+        message = pick(self.cluster.history[::-1], which)
+        self.cluster.step(message.task, message.event)
 
-    def a_clone_reports(self, which: int, how: str, stdout: bytes) -> None:
-        """What was reported comes again, in the same name and with other contents."""
-        heard = [m for m in self.cluster.history[::-1] if isinstance(m.event, End)]
-        again = pick(heard, which)
-        assert isinstance(again.event, End)
-        self.cluster.step(again.task, self.cluster.ended(again.event, how, stdout))
+    def report_from_clone(self, which: int, how: str, stdout: bytes) -> None:
+        """Repeat an earlier report under the same identity, with different contents."""
+        delivered = [m for m in self.cluster.history[::-1] if isinstance(m.event, End)]
+        message = pick(delivered, which)
+        assert isinstance(message.event, End)
+        self.cluster.step(message.task, self.cluster.end_event(message.event, how, stdout))
 
-    def a_number_is_claimed_that_was_seen_before(self, which: int, number: int) -> None:
-        """A judicator goes by a list of what waits that is not of now."""
+    def claim_stale_replica(self, which: int, number: int) -> None:
+        """A judicator claims from an outdated list of unsent replicas."""
         host = pick([h for h in self.cluster.hosts if h.alive], which)
-        self.cluster.step(self.task(which), self.cluster.claimed(host, number))
+        self.cluster.step(self.task(which), self.cluster.claim_event(host, number))
 
     def restart(self, which: int) -> None:
-        self.cluster.restart(pick(self.cluster.gone() or self.cluster.busy(), which))
+        self.cluster.restart(pick(self.cluster.dead_hosts() or self.cluster.busy_hosts(), which))
 
     def vanish(self, which: int) -> None:
-        if len(self.cluster.gone()) < 2:
-            self.cluster.vanish(pick(self.cluster.busy(), which))
+        if len(self.cluster.dead_hosts()) < 2:
+            self.cluster.vanish(pick(self.cluster.busy_hosts(), which))
 
     def expire(self, which: int, fault: str) -> None:
-        self.cluster.expire(pick(self.cluster.busy(), which), fault)
+        self.cluster.expire(pick(self.cluster.busy_hosts(), which), fault)
 
-    def nobody_can_take_it(self, which: int) -> None:
-        if which == 0:  # as seldom
+    def mark_unsendable(self, which: int) -> None:
+        if which == 0:  # keeps it rare
             self.cluster.step(pick(self.cluster.claimable(), 0)[1], Unsendable())
 
     def a_slow_judicator_decides(self, which: int, what: str) -> None:
         """Its write comes later, or never."""
-        id_, event = self.task(which), SLOW[what]
+        id_, event = self.task(which), DELAYED_EVENTS[what]
         if what == "message":
             message = pick(self.cluster.messages(), which)[1]
             id_, event = message.task, message.event
-        self.slow.append(self.cluster.decide(id_, event))
+        self.delayed_decisions.append(self.cluster.decide(id_, event))
 
     def the_slow_judicator_writes(self, which: int) -> None:
-        decision = pick(self.slow, which)
-        self.slow.remove(decision)
+        decision = pick(self.delayed_decisions, which)
+        self.delayed_decisions.remove(decision)
         self.cluster.write(decision)
 
     # -- and in the end --------------------------------------------------------------------
 
-    def ends(self, counted: Counter[str]) -> None:
-        """The trouble stops, and all must come to an end; counted is what this run met."""
+    def finish(self, coverage: Counter[str]) -> None:
+        """Stop the faults, assert that every task ends, and add what this run reached to ``coverage``."""
         if self.broken:
-            return  # what was found is enough
+            return  # do not hide the original failure
         self.cluster.heal()
-        counted["runs of 40 steps"] += self.steps >= 40
-        counted["writes"] += self.cluster.writes
-        counted["judging runs"] += sum(
+        coverage["runs of 40 steps"] += self.steps >= 40
+        coverage["writes"] += self.cluster.writes
+        coverage["judging runs"] += sum(
             t.judging.number for t in self.cluster.store.values() if t.judging
         )
         for task in self.cluster.store.values():
-            counted[reason_of(task) or status_of(task)] += 1
+            coverage[reason_of(task) or status_of(task)] += 1
 
     def task(self, which: int) -> TaskId:
         return pick(list(self.cluster.store), which)

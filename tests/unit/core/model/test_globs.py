@@ -6,25 +6,25 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as some
 
-from accord.core.model.globs import matcher
+from accord.core.model.globs import compile_globs
 
-ITEMS = some.sampled_from(["a", "b", "*", "?", "[ab]", "[!a]", "[b-a]", "/", "/", "/**/"])
+GLOB_TOKENS = some.sampled_from(["a", "b", "*", "?", "[ab]", "[!a]", "[b-a]", "/", "/", "/**/"])
 
 
-def fits(pattern: list[str], path: list[str]) -> bool:
-    """The plain way: every number of folders is tried for each ``**``."""
+def naive_match(pattern: list[str], path: list[str]) -> bool:
+    """Reference implementation: try every number of directories for each ``**``."""
     if not pattern:
         return not path
     if pattern[0] == "**":
-        return any(fits(pattern[1:], path[skipped:]) for skipped in range(len(path) + 1))
-    return bool(path) and fnmatchcase(path[0], pattern[0]) and fits(pattern[1:], path[1:])
+        return any(naive_match(pattern[1:], path[skipped:]) for skipped in range(len(path) + 1))
+    return bool(path) and fnmatchcase(path[0], pattern[0]) and naive_match(pattern[1:], path[1:])
 
 
-@given(some.lists(ITEMS, max_size=9), some.text("aab/", max_size=9))
-def test_a_path_matches_as_by_trying_every_way(items, path):
+@given(some.lists(GLOB_TOKENS, max_size=9), some.text("aab/", max_size=9))
+def test_matcher_agrees_with_naive_implementation(items, path):
     glob = "".join(items)
     pattern = [part for part in glob.split("/") if part]
-    assert matcher([glob])(path) == fits(pattern, path.split("/"))
+    assert compile_globs([glob])(path) == naive_match(pattern, path.split("/"))
 
 
 @pytest.mark.parametrize(
@@ -37,6 +37,6 @@ def test_a_path_matches_as_by_trying_every_way(items, path):
     ],
     ids=["stars", "folders", "nearly", "folders with stars"],
 )
-@pytest.mark.timeout(60)  # it takes well under a second; by going back to each star, hours
-def test_no_pattern_takes_long(glob, path):
-    assert not matcher([glob] * 100)(path)
+@pytest.mark.timeout(60)  # it takes well under a second; with backtracking, hours
+def test_no_pattern_causes_catastrophic_backtracking(glob, path):
+    assert not compile_globs([glob] * 100)(path)

@@ -5,17 +5,17 @@ from __future__ import annotations
 import pytest
 
 from accord.core.model.errors import Invalid
-from accord.core.model.languages import PRESETS, preset
-from accord.core.model.result import content
-from tests.support.builders import fill
+from accord.core.model.languages import PRESETS, get_preset
+from accord.core.model.result import inline_content
+from tests.support.builders import spec_from_preset
 
-HELLO = content(b"hello")
+HELLO = inline_content(b"hello")
 
 
 @pytest.mark.parametrize("language", sorted(PRESETS))
 def test_every_preset_fills_a_spec_that_names_its_file(language: str) -> None:
     chosen = PRESETS[language]
-    spec = fill(language, HELLO)
+    spec = spec_from_preset(language, HELLO)
     assert spec.source is not None
     assert spec.source.files == {chosen.file: HELLO}
     assert spec.execute.command == chosen.run
@@ -23,9 +23,9 @@ def test_every_preset_fills_a_spec_that_names_its_file(language: str) -> None:
     assert spec.language == language
 
 
-def test_an_unknown_language_is_refused_with_those_that_there_are() -> None:
+def test_unknown_language_error_lists_the_available_ones() -> None:
     with pytest.raises(Invalid, match=r"cobol.*bash, c, cpp") as refused:
-        preset("cobol")
+        get_preset("cobol")
     assert refused.value.fields["field"] == "language"
 
 
@@ -40,24 +40,30 @@ def test_an_unknown_language_is_refused_with_those_that_there_are() -> None:
         (" Python ", "python"),
     ],
 )
-def test_the_names_that_people_use_are_known(name: str, language: str) -> None:
-    assert preset(name).name == language
+def test_common_aliases_resolve(name: str, language: str) -> None:
+    assert get_preset(name).name == language
 
 
 def test_no_name_or_suffix_stands_for_two_languages() -> None:
-    names = [name for one in PRESETS.values() for name in (one.name, *one.aliases)]
-    suffixes = [suffix for one in PRESETS.values() for suffix in one.suffixes]
+    names = [
+        name
+        for language_preset in PRESETS.values()
+        for name in (language_preset.name, *language_preset.aliases)
+    ]
+    suffixes = [
+        suffix for language_preset in PRESETS.values() for suffix in language_preset.suffixes
+    ]
     assert len(set(names)) == len(names)
     assert len(set(suffixes)) == len(suffixes)
 
 
 def test_one_file_is_compiled_by_its_name_and_several_all_together() -> None:
     c = PRESETS["c"]
-    assert "main.c" in c.compile_of(["main.c", "util.h"])
-    assert "**/*.c" in c.compile_of(["main.c", "lib/util.c"])
-    assert "**/*.c" in c.compile_of(None)
+    assert "main.c" in c.compile_command(["main.c", "util.h"])
+    assert "**/*.c" in c.compile_command(["main.c", "lib/util.c"])
+    assert "**/*.c" in c.compile_command(None)
     ts = PRESETS["typescript"]
-    assert ts.compile_of(None) == ts.compile_of(["main.ts", "util.ts"]) == ts.compile
+    assert ts.compile_command(None) == ts.compile_command(["main.ts", "util.ts"]) == ts.compile
 
 
 @pytest.mark.parametrize(
@@ -69,5 +75,5 @@ def test_one_file_is_compiled_by_its_name_and_several_all_together() -> None:
         ("c", ["app.h"], "*.c"),
     ],
 )
-def test_what_a_program_lacks_is_named(language: str, files: list[str], lacking: str) -> None:
-    assert PRESETS[language].lacks(files) == lacking
+def test_missing_source_file_is_named(language: str, files: list[str], lacking: str) -> None:
+    assert PRESETS[language].missing_file(files) == lacking

@@ -4,24 +4,24 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as some
 
-from accord.core.model.masking import Masker, masked
+from accord.core.model.masking import SecretMasker, mask_secrets
 from accord.core.model.spec import Secret, secrets_of
 from tests.support.builders import a_step
 
-LONG = "".join(chr(ord("a") + n * n % 26) + str(n) for n in range(300))
+LONG_SECRET = "".join(chr(ord("a") + n * n % 26) + str(n) for n in range(300))
 
 
-def told(pieces: list[bytes], secrets: list[str], *, cut: bool = False) -> bytes:
-    found: list[bytes] = []
-    masker = Masker(secrets, found.append)
-    for piece in pieces:
-        masker(piece)
-    masker.end(cut=cut)
-    return b"".join(found)
+def mask_stream(chunks: list[bytes], secrets: list[str], *, cut: bool = False) -> bytes:
+    output: list[bytes] = []
+    masker = SecretMasker(secrets, output.append)
+    for chunk in chunks:
+        masker(chunk)
+    masker.end(truncated=cut)
+    return b"".join(output)
 
 
 @pytest.mark.parametrize(
-    ("text", "secrets", "shown"),
+    ("text", "secrets", "expected"),
     [
         ("key=hunter2;", ["hunter2"], "key=***;"),
         ("hunter2hunter2", ["hunter2"], "******"),
@@ -36,51 +36,54 @@ def told(pieces: list[bytes], secrets: list[str], *, cut: bool = False) -> bytes
         ("nothing", [], "nothing"),
     ],
 )
-def test_secrets_are_masked_wherever_the_text_is_cut(text, secrets, shown):
-    assert masked(text, secrets) == shown
+def test_secrets_are_masked_across_any_chunk_boundary(text, secrets, expected):
+    assert mask_secrets(text, secrets) == expected
     data = text.encode()
-    for at in range(len(data)):
-        assert told([data[:at], data[at:]], secrets) == shown.encode()
-    assert told([data[at : at + 1] for at in range(len(data))], secrets) == shown.encode()
+    for offset in range(len(data)):
+        assert mask_stream([data[:offset], data[offset:]], secrets) == expected.encode()
+    assert (
+        mask_stream([data[offset : offset + 1] for offset in range(len(data))], secrets)
+        == expected.encode()
+    )
 
 
 def test_a_long_secret_is_masked_whole():
-    assert set(masked(f"{LONG}", [LONG])) == {"*"}
+    assert set(mask_secrets(f"{LONG_SECRET}", [LONG_SECRET])) == {"*"}
 
 
-def test_only_what_may_be_a_secret_is_held_back():
-    found: list[bytes] = []
-    masker = Masker(["hunter2"], found.append)
+def test_only_a_possible_secret_prefix_is_buffered():
+    output: list[bytes] = []
+    masker = SecretMasker(["hunter2"], output.append)
     masker(b"name: ")
     masker(b"password: hun")
-    assert found == [b"name: ", b"password: "]
+    assert output == [b"name: ", b"password: "]
     masker(b"dred")
-    assert b"".join(found) == b"name: password: hundred"
+    assert b"".join(output) == b"name: password: hundred"
 
 
-def test_where_a_text_was_cut_short_the_beginning_of_a_secret_is_masked():
-    assert told([b"it is hunt"], ["hunter2"], cut=True) == b"it is ***"
-    assert told([b"it is over"], ["hunter2"], cut=True) == b"it is over"
+def test_secret_prefix_at_the_end_of_truncated_output_is_masked():
+    assert mask_stream([b"it is hunt"], ["hunter2"], cut=True) == b"it is ***"
+    assert mask_stream([b"it is over"], ["hunter2"], cut=True) == b"it is over"
 
 
 @given(some.lists(some.text("ab", max_size=9)), some.lists(some.text("ab", min_size=4, max_size=6)))
-def test_no_secret_is_left_however_alike_they_are(pieces, secrets):
+def test_overlapping_secrets_never_leak(pieces, secrets):
     whole = "".join(pieces)
-    shown = told([piece.encode() for piece in pieces], secrets).decode()
-    assert shown == masked(whole, secrets)
-    assert not any(secret in shown for secret in secrets)
+    output = mask_stream([chunk.encode() for chunk in pieces], secrets).decode()
+    assert output == mask_secrets(whole, secrets)
+    assert not any(secret in output for secret in secrets)
 
 
-def one_by_one(data: bytes, secrets: list[bytes], *, cut: bool) -> bytes:
-    """The plain way: at each byte, the longest secret that begins there."""
-    shown, at = b"", 0
-    while rest := data[at:]:
+def naive_mask(data: bytes, secrets: list[bytes], *, cut: bool) -> bytes:
+    """Reference implementation: at each byte, mask the longest secret that starts there."""
+    output, offset = b"", 0
+    while rest := data[offset:]:
         if cut and any(secret.startswith(rest) and secret != rest for secret in secrets):
-            return shown + b"***"
+            return output + b"***"
         size = max((len(secret) for secret in secrets if rest.startswith(secret)), default=0)
-        shown += b"***" if size else rest[:1]
-        at += size or 1
-    return shown
+        output += b"***" if size else rest[:1]
+        offset += size or 1
+    return output
 
 
 @given(
@@ -88,20 +91,20 @@ def one_by_one(data: bytes, secrets: list[bytes], *, cut: bool) -> bytes:
     some.lists(some.text("abc", min_size=4, max_size=9)),
     some.booleans(),
 )
-def test_the_same_is_masked_as_by_trying_each_secret_at_each_byte(pieces, secrets, cut):
-    data = [piece.encode() for piece in pieces]
-    expected = one_by_one(b"".join(data), [secret.encode() for secret in secrets], cut=cut)
-    assert told(data, secrets, cut=cut) == expected
+def test_masker_agrees_with_naive_implementation(pieces, secrets, cut):
+    data = [chunk.encode() for chunk in pieces]
+    expected = naive_mask(b"".join(data), [secret.encode() for secret in secrets], cut=cut)
+    assert mask_stream(data, secrets, cut=cut) == expected
 
 
 @pytest.mark.parametrize("also", [[], ["aaaa"]], ids=["nothing found", "found everywhere"])
 @pytest.mark.timeout(40)  # it takes a fifth of a second; by trying each secret, a minute
-def test_secrets_that_begin_alike_cost_no_more_than_others(also):
+def test_secrets_with_a_common_prefix_are_not_slower(also):
     secrets = ["a" * 250 + f"{number:03}" for number in range(99)] + also
-    shown = told([b"a" * (64 << 10)] * 16, secrets)
-    assert len(shown) == (1 << 20) * (3 if also else 4) // 4
+    output = mask_stream([b"a" * (64 << 10)] * 16, secrets)
+    assert len(output) == (1 << 20) * (3 if also else 4) // 4
 
 
-def test_the_secrets_of_steps_are_their_values():
+def test_secret_values_are_collected_from_step_environments():
     step = a_step(env={"A": "one", "B": Secret(secret="two")})
     assert secrets_of(step, None) == ("two",)

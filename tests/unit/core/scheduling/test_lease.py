@@ -1,10 +1,10 @@
-"""When a registration is lost."""
+"""When an executor's registration expires."""
 
 from __future__ import annotations
 
 import pytest
 
-from accord.core.scheduling.executor import Contact, Lease, lost
+from accord.core.scheduling.executor import LastContact, Lease, is_lost
 
 LEASE = Lease(lease=15.0, reconnect=3.0)
 
@@ -12,13 +12,13 @@ LEASE = Lease(lease=15.0, reconnect=3.0)
 @pytest.mark.parametrize(
     ("contact", "up_since", "at"),
     [
-        (Contact(last_report=100.0), 0.0, 115.0),
-        (Contact(last_report=100.0, broken_since=101.0), 0.0, 104.0),
-        (Contact(last_report=100.0, broken_since=114.0), 0.0, 115.0),
-        (Contact(last_report=100.0), 110.0, 125.0),
-        (Contact(last_report=100.0, broken_since=101.0), 110.0, 125.0),
-        (Contact(last_report=111.0), 110.0, 126.0),
-        (Contact(last_report=111.0, broken_since=112.0), 110.0, 115.0),
+        (LastContact(last_report=100.0), 0.0, 115.0),
+        (LastContact(last_report=100.0, broken_since=101.0), 0.0, 104.0),
+        (LastContact(last_report=100.0, broken_since=114.0), 0.0, 115.0),
+        (LastContact(last_report=100.0), 110.0, 125.0),
+        (LastContact(last_report=100.0, broken_since=101.0), 110.0, 125.0),
+        (LastContact(last_report=111.0), 110.0, 126.0),
+        (LastContact(last_report=111.0, broken_since=112.0), 110.0, 115.0),
     ],
     ids=[
         "a lease without a report",
@@ -30,8 +30,8 @@ LEASE = Lease(lease=15.0, reconnect=3.0)
         "and the usual time to reconnect",
     ],
 )
-def test_a_registration_is_lost_at_its_moment_and_not_before(
-    contact: Contact, up_since: float, at: float
+def test_registration_expires_exactly_at_its_deadline(
+    contact: LastContact, up_since: float, at: float
 ) -> None:
-    assert not lost(contact, LEASE, up_since, at - 0.001)
-    assert lost(contact, LEASE, up_since, at)
+    assert not is_lost(contact, LEASE, up_since, at - 0.001)
+    assert is_lost(contact, LEASE, up_since, at)

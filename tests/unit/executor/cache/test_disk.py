@@ -1,4 +1,4 @@
-"""The executor's cache: its bound, its checks, what survives, and one fetch for many."""
+"""The disk cache: size limit, integrity checks, restarts and single-flight fetches."""
 
 from __future__ import annotations
 
@@ -8,10 +8,10 @@ from collections.abc import Iterator
 
 import pytest
 
-from accord.executor.cache.disk import DiskCache, SingleFlight, Stopped, pieces
+from accord.executor.cache.disk import DiskCache, SingleFlight, Stopped, read_fd_chunks
 from tests.support.clock import FakeClock
 
-HEAD = 32
+HEADER_BYTES = 32
 
 
 def name(number: int) -> str:
@@ -23,24 +23,24 @@ def read(cache: DiskCache, item: str) -> bytes | None:
     if fd is None:
         return None
     try:
-        return b"".join(pieces(fd))
+        return b"".join(read_fd_chunks(fd))
     finally:
         os.close(fd)
 
 
-def on_disk(root) -> int:
+def disk_usage(root) -> int:
     return sum(path.stat().st_size for path in root.iterdir())
 
 
-def test_what_is_added_is_read_back(tmp_path):
+def test_added_item_is_read_back(tmp_path):
     cache = DiskCache(tmp_path / "cache", 10_000)
     assert cache.add(name(1), iter([b"ab", b"c"]))
     assert read(cache, name(1)) == b"abc"
     assert read(cache, name(2)) is None
-    assert cache.size == on_disk(tmp_path / "cache") == 3 + HEAD
+    assert cache.size == disk_usage(tmp_path / "cache") == 3 + HEADER_BYTES
 
 
-def test_what_was_used_longest_ago_makes_room(tmp_path):
+def test_least_recently_used_item_is_evicted(tmp_path):
     cache = DiskCache(tmp_path / "cache", 1000)
     for number in range(5):
         assert cache.add(name(number), iter([bytes(160)]))
@@ -48,10 +48,10 @@ def test_what_was_used_longest_ago_makes_room(tmp_path):
     assert cache.add(name(5), iter([bytes(160)]))
     assert read(cache, name(1)) is None
     assert read(cache, name(0)) is not None
-    assert cache.size == on_disk(tmp_path / "cache") <= 1000
+    assert cache.size == disk_usage(tmp_path / "cache") <= 1000
 
 
-def test_the_bound_holds_while_items_are_being_added(tmp_path):
+def test_size_limit_holds_during_concurrent_adds(tmp_path):
     root = tmp_path / "cache"
     cache = DiskCache(root, 1000)
     cache.add(name(0), iter([bytes(200)]))
@@ -59,32 +59,32 @@ def test_the_bound_holds_while_items_are_being_added(tmp_path):
     def growing() -> Iterator[bytes]:
         for _ in range(4):
             yield bytes(50)
-            assert on_disk(root) <= 1000
+            assert disk_usage(root) <= 1000
         for number in range(3, 6):
             assert cache.add(name(number), iter([bytes(200)]))
             assert cache.size <= 1000
 
     assert cache.add(name(1), growing())
     assert read(cache, name(1)) == bytes(200)
-    assert cache.size == on_disk(root) <= 1000
+    assert cache.size == disk_usage(root) <= 1000
 
 
-def test_an_item_that_would_drive_out_all_others_is_not_kept(tmp_path):
+def test_oversized_item_is_not_cached(tmp_path):
     cache = DiskCache(tmp_path / "cache", 1000)
-    assert cache.largest == 250 - HEAD
-    assert not cache.add(name(1), iter([bytes(cache.largest + 1)]))
-    assert cache.add(name(1), iter([bytes(cache.largest)]))
-    assert on_disk(tmp_path / "cache") == 250
+    assert cache.max_item_bytes == 250 - HEADER_BYTES
+    assert not cache.add(name(1), iter([bytes(cache.max_item_bytes + 1)]))
+    assert cache.add(name(1), iter([bytes(cache.max_item_bytes)]))
+    assert disk_usage(tmp_path / "cache") == 250
 
 
 def test_a_cache_of_no_bytes_keeps_nothing(tmp_path):
     cache = DiskCache(tmp_path / "cache", 0)
-    assert cache.largest == 0
+    assert cache.max_item_bytes == 0
     assert not cache.add(name(1), iter([b"x"]))
-    assert on_disk(tmp_path / "cache") == 0
+    assert disk_usage(tmp_path / "cache") == 0
 
 
-def test_it_survives_a_restart_with_the_order_of_use(tmp_path):
+def test_lru_order_survives_a_restart(tmp_path):
     root = tmp_path / "cache"
     cache = DiskCache(root, 1000)
     for number in range(5):
@@ -92,15 +92,15 @@ def test_it_survives_a_restart_with_the_order_of_use(tmp_path):
         os.utime(root / name(number), ns=(number, number))
     read(cache, name(0))
     (root / "7.new").write_bytes(b"torn")
-    again = DiskCache(root, 1000)
+    reopened = DiskCache(root, 1000)
     assert not (root / "7.new").exists()
-    assert again.size == cache.size
-    again.add(name(9), iter([bytes(160)]))
-    assert [read(again, name(n)) is None for n in range(5)] == [False, True, False, False, False]
+    assert reopened.size == cache.size
+    reopened.add(name(9), iter([bytes(160)]))
+    assert [read(reopened, name(n)) is None for n in range(5)] == [False, True, False, False, False]
     assert DiskCache(root, 500).size <= 500
 
 
-@pytest.mark.parametrize("damage", [b"", b"short", b"x" * (3 + HEAD)])
+@pytest.mark.parametrize("damage", [b"", b"short", b"x" * (3 + HEADER_BYTES)])
 def test_a_damaged_item_is_dropped_and_never_given_out(tmp_path, damage):
     root = tmp_path / "cache"
     DiskCache(root, 1000).add(name(1), iter([b"abc"]))
@@ -114,7 +114,7 @@ def test_a_damaged_item_is_dropped_and_never_given_out(tmp_path, damage):
     assert read(cache, name(2)) is None
 
 
-def test_an_item_that_fails_on_the_way_leaves_nothing(tmp_path):
+def test_failed_add_leaves_no_file(tmp_path):
     cache = DiskCache(tmp_path / "cache", 1000)
 
     def failing() -> Iterator[bytes]:
@@ -123,38 +123,38 @@ def test_an_item_that_fails_on_the_way_leaves_nothing(tmp_path):
 
     with pytest.raises(LookupError):
         cache.add(name(1), failing())
-    assert (cache.size, on_disk(tmp_path / "cache")) == (0, 0)
+    assert (cache.size, disk_usage(tmp_path / "cache")) == (0, 0)
 
 
-def test_an_open_item_stays_readable_when_it_goes(tmp_path):
+def test_open_item_stays_readable_after_drop(tmp_path):
     cache = DiskCache(tmp_path / "cache", 1000)
     cache.add(name(1), iter([b"abc"]))
     fd = cache.open(name(1))
     assert fd is not None
     cache.drop(name(1))
-    assert b"".join(pieces(fd)) == b"abc"
+    assert b"".join(read_fd_chunks(fd)) == b"abc"
     os.close(fd)
 
 
-# -- one for many ------------------------------------------------------------------------
+# -- single flight-----------------------------------------------------------------------
 
 
-def followers(
+def start_followers(
     flights: SingleFlight, clock: FakeClock, count: int
 ) -> tuple[list[object], list[threading.Thread]]:
-    came: list[object] = []
+    outcomes: list[object] = []
 
     def follow() -> None:
         with flights.join("a", threading.Event()) as flight:
-            came.append((flight.first, flight.done))
-            if flight.first:
-                flight.done = True
+            outcomes.append((flight.is_leader, flight.has_result))
+            if flight.is_leader:
+                flight.has_result = True
 
     threads = [threading.Thread(target=follow) for _ in range(count)]
     for thread in threads:
         thread.start()
     clock.wait_for_waiters(count)
-    return came, threads
+    return outcomes, threads
 
 
 @pytest.mark.parametrize("done", [True, False])
@@ -162,35 +162,35 @@ def test_the_others_wait_for_the_first(done):
     clock = FakeClock()
     flights = SingleFlight(clock)
     with flights.join("a", threading.Event()) as flight:
-        assert flight.first
-        came, threads = followers(flights, clock, 3)
-        flight.done = done
+        assert flight.is_leader
+        outcomes, threads = start_followers(flights, clock, 3)
+        flight.has_result = done
     for thread in threads:
         thread.join()
-    assert came == [(False, done)] * 3
+    assert outcomes == [(False, done)] * 3
 
 
-def test_where_the_first_fails_one_takes_its_place():
+def test_follower_takes_over_if_the_first_fails():
     clock = FakeClock()
     flights = SingleFlight(clock)
     threads: list[threading.Thread] = []
-    came: list[object] = []
+    outcomes: list[object] = []
 
     def lead() -> None:
-        nonlocal came, threads
+        nonlocal outcomes, threads
         with flights.join("a", threading.Event()):
-            came, threads = followers(flights, clock, 3)
+            outcomes, threads = start_followers(flights, clock, 3)
             raise LookupError
 
     with pytest.raises(LookupError):
         lead()
     for thread in threads:
         thread.join()
-    assert came.count((True, None)) >= 1
-    assert set(came) <= {(True, None), (False, True)}
+    assert outcomes.count((True, None)) >= 1
+    assert set(outcomes) <= {(True, None), (False, True)}
 
 
-def test_whoever_waits_can_be_stopped():
+def test_follower_can_be_stopped():
     clock = FakeClock()
     flights = SingleFlight(clock)
     stop = threading.Event()

@@ -1,4 +1,4 @@
-"""The cases of a task on several slots: side by side, in order, and never in the way of other tasks."""
+"""Test cases run in parallel on free slots, keep their order and yield to other tasks."""
 
 from __future__ import annotations
 
@@ -13,16 +13,16 @@ import pytest
 
 from accord.core.model.errors import SandboxError
 from accord.core.model.ids import RegistrationId
-from accord.core.model.result import Failure, Result, Verdict, content
-from accord.core.model.spec import Case, LinesAnswer, Source
-from accord.executor.job_table import NEXT_TASK, Job, JobTable
-from accord.executor.run.cases import preloads_of
+from accord.core.model.result import Failure, Result, Verdict, inline_content
+from accord.core.model.spec import Case, ExpectedLines, Source
+from accord.executor.job_table import NEXT_TASK_GRACE_SECONDS, Job, JobTable
+from accord.executor.run.cases import module_to_preload
 from accord.executor.service import Slot
-from accord.ports.reports import Assignment, Finished
+from accord.ports.reports import Assignment, FinishedReplica
 from accord.ports.sandbox import Command
-from accord.sandbox.guest.unzip import LARGEST_TEXT
+from accord.sandbox.guest.unzip import MAX_TEXT_BYTES
 from tests.support.builders import a_spec, a_step, a_task, a_task_id
-from tests.support.scripted_sandbox import Act
+from tests.support.scripted_sandbox import ScriptedProgram
 from tests.unit.executor.run.test_replica import Bench
 
 S1 = RegistrationId("s1")
@@ -30,7 +30,7 @@ SLOTS = 3
 
 
 class Slots:
-    """An executor's slots at work."""
+    """An executor's slots, each in its own thread."""
 
     def __init__(self, root: Path) -> None:
         self.bench = Bench(root)
@@ -44,23 +44,25 @@ class Slots:
         task = a_task(id=a_task_id(number), spec=a_spec(**spec))
         self.jobs.assign([Assignment(task=task, number=0, registration=S1)])
 
-    def cases(self, acts: Mapping[bytes, Act], **spec: Any) -> None:
-        """Run a task with a case for each act. It is chosen by the input."""
+    def cases(self, acts: Mapping[bytes, ScriptedProgram], **spec: Any) -> None:
+        """Run a task with one test case per act. The case's stdin selects the act."""
         self.sandbox.acts["cat"] = by_input(acts)
-        cases = tuple(Case(stdin=content(name), expected=content(name)) for name in acts)
+        cases = tuple(
+            Case(stdin=inline_content(name), expected=inline_content(name)) for name in acts
+        )
         step = a_step(command=("cat",))
-        self.assign(1, execute=step, expected=LinesAnswer(), cases=cases, **spec)
+        self.assign(1, execute=step, expected=ExpectedLines(), cases=cases, **spec)
 
-    def end(self, number: int = 1) -> Finished:
+    def end(self, number: int = 1) -> FinishedReplica:
         """Wait for the end of a task."""
-        job: Job = next(job for job in self.jobs.all() if job.key[0] == a_task_id(number))
-        with self.jobs.fewer:
-            assert self.jobs.fewer.wait_for(lambda: job.finished is not None, 30)
+        job: Job = next(job for job in self.jobs.all_jobs() if job.key[0] == a_task_id(number))
+        with self.jobs.job_done:
+            assert self.jobs.job_done.wait_for(lambda: job.finished is not None, 30)
         assert job.finished is not None
         return job.finished
 
     def running(self, *names: str) -> None:
-        """Wait until the boxes that are open have run these programs, and no other."""
+        """Wait until the open sandboxes have run exactly these programs."""
         self.sandbox.wait_for(
             lambda sandbox: (
                 sorted(c.argv[0] for b in sandbox.boxes if not b.closed for c in b.commands)
@@ -69,8 +71,8 @@ class Slots:
         )
 
 
-def by_input(acts: Mapping[bytes, Act]) -> Callable[[Command], Act]:
-    def act(command: Command) -> Act:
+def by_input(acts: Mapping[bytes, ScriptedProgram]) -> Callable[[Command], ScriptedProgram]:
+    def act(command: Command) -> ScriptedProgram:
         assert command.stdin is not None
         return acts[os.pread(command.stdin, 100, 0)]
 
@@ -79,18 +81,18 @@ def by_input(acts: Mapping[bytes, Act]) -> Callable[[Command], Act]:
 
 @pytest.fixture
 def slots(tmp_path: Path) -> Iterator[Slots]:
-    found = Slots(tmp_path)
-    for thread in found.threads:
+    instance = Slots(tmp_path)
+    for thread in instance.threads:
         thread.start()
-    yield found
-    found.jobs.stop_all()
-    found.jobs.close()
-    for thread in found.threads:
+    yield instance
+    instance.jobs.stop_all()
+    instance.jobs.close()
+    for thread in instance.threads:
         thread.join(30)
-    assert all(box.closed for box in found.sandbox.boxes)
+    assert all(box.closed for box in instance.sandbox.boxes)
 
 
-def result(finished: Finished) -> Result:
+def result(finished: FinishedReplica) -> Result:
     assert isinstance(finished.end, Result), finished.end
     return finished.end
 
@@ -98,30 +100,30 @@ def result(finished: Finished) -> Result:
 def test_cases_use_the_free_slots_and_their_results_keep_the_order(slots: Slots) -> None:
     first, others = threading.Event(), threading.Event()
     acts = {
-        b"1": Act(echo_stdin=True, until=first),
-        b"2": Act(echo_stdin=True, until=others),
-        b"3": Act(echo_stdin=True, until=others),
-        b"4": Act(stdout=b"?"),
+        b"1": ScriptedProgram(echo_stdin=True, until=first),
+        b"2": ScriptedProgram(echo_stdin=True, until=others),
+        b"3": ScriptedProgram(echo_stdin=True, until=others),
+        b"4": ScriptedProgram(stdout=b"?"),
     }
     slots.cases(acts)
     slots.running("cat", "cat", "cat")
-    assert slots.jobs.vacant() == SLOTS - 1, "the others are free for tasks"
+    assert slots.jobs.vacant_slots() == SLOTS - 1, "the others are free for tasks"
     others.set()
     slots.running("cat")
     first.set()
-    found = result(slots.end())
-    assert [case.verdict for case in found.cases] == ["ok", "ok", "ok", "wrong_answer"]
-    assert found.execute is not None
-    assert found.execute.stdout.inline == b"123?"
+    run_result = result(slots.end())
+    assert [case.verdict for case in run_result.cases] == ["ok", "ok", "ok", "wrong_answer"]
+    assert run_result.execute is not None
+    assert run_result.execute.stdout.inline == b"123?"
 
 
 @pytest.mark.parametrize(("names", "saved"), [(("a",), False), (("a", "b"), True)])
-def test_each_case_finds_the_files_and_a_single_small_one_is_not_saved_for_that(
+def test_each_case_gets_the_files_and_a_single_small_file_is_not_snapshotted(
     slots: Slots, tmp_path: Path, names: tuple[str, ...], saved: bool
 ) -> None:
     ready = threading.Event()
-    source = Source(files=dict.fromkeys(names, content(b"x")))
-    slots.cases({name: Act(until=ready) for name in (b"1", b"2", b"3")}, source=source)
+    source = Source(files=dict.fromkeys(names, inline_content(b"x")))
+    slots.cases({name: ScriptedProgram(until=ready) for name in (b"1", b"2", b"3")}, source=source)
     slots.running("cat", "cat", "cat")
     assert [box.files for box in slots.sandbox.boxes] == [dict.fromkeys(names, b"x")] * 3
     assert any(tmp_path.rglob("prepared")) == saved
@@ -131,14 +133,18 @@ def test_each_case_finds_the_files_and_a_single_small_one_is_not_saved_for_that(
 
 @pytest.mark.parametrize("quorum", [1, 2])
 def test_replicas_that_are_compared_share_no_interpreter(slots: Slots, quorum: int) -> None:
-    slots.cases({b"1": Act()}, min_quorum=quorum, target_replicas=quorum)
+    slots.cases({b"1": ScriptedProgram()}, min_quorum=quorum, target_replicas=quorum)
     slots.end()
-    assert [one.own_interpreter for one in slots.sandbox.boxes[0].commands] == [quorum > 1]
+    assert [command.fresh_interpreter for command in slots.sandbox.boxes[0].commands] == [
+        quorum > 1
+    ]
 
 
-def test_a_task_that_comes_gets_a_slot_at_once_and_the_case_is_run_again(slots: Slots) -> None:
+def test_new_task_preempts_a_case_which_is_rerun(slots: Slots) -> None:
     ready = threading.Event()
-    slots.cases({name: Act(echo_stdin=True, until=ready) for name in (b"1", b"2", b"3")})
+    slots.cases(
+        {name: ScriptedProgram(echo_stdin=True, until=ready) for name in (b"1", b"2", b"3")}
+    )
     slots.running("cat", "cat", "cat")
     slots.assign(2)
     assert result(slots.end(2)).verdict is Verdict.OK
@@ -152,11 +158,13 @@ def test_a_slot_that_has_just_ended_a_task_waits_a_moment_for_the_next(slots: Sl
     ready = threading.Event()
     slots.assign(2)
     slots.end(2)
-    slots.cases({name: Act(echo_stdin=True, until=ready) for name in (b"1", b"2", b"3")})
+    slots.cases(
+        {name: ScriptedProgram(echo_stdin=True, until=ready) for name in (b"1", b"2", b"3")}
+    )
     slots.running("cat")
-    slots.bench.clock.wait_for_wait(NEXT_TASK)
+    slots.bench.clock.wait_for_wait(NEXT_TASK_GRACE_SECONDS)
     slots.running("cat")
-    slots.bench.clock.advance(NEXT_TASK)
+    slots.bench.clock.advance(NEXT_TASK_GRACE_SECONDS)
     slots.running("cat", "cat", "cat")
     ready.set()
     slots.end()
@@ -165,35 +173,35 @@ def test_a_slot_that_has_just_ended_a_task_waits_a_moment_for_the_next(slots: Sl
 def test_the_first_failure_stops_the_cases_after_it_and_no_other(slots: Slots) -> None:
     first, never = threading.Event(), threading.Event()
     acts = {
-        b"1": Act(echo_stdin=True, until=first),
-        b"2": Act(stdout=b"?"),
-        b"3": Act(echo_stdin=True, until=never),
-        b"4": Act(echo_stdin=True, until=never),
+        b"1": ScriptedProgram(echo_stdin=True, until=first),
+        b"2": ScriptedProgram(stdout=b"?"),
+        b"3": ScriptedProgram(echo_stdin=True, until=never),
+        b"4": ScriptedProgram(echo_stdin=True, until=never),
     }
     slots.cases(acts, stop_at_failure=True)
     slots.running("cat")
     first.set()
-    found = result(slots.end())
-    assert [case.verdict for case in found.cases] == ["ok", "wrong_answer"]
-    assert found.execute is not None
-    assert found.execute.stdout.inline == b"1?"
+    run_result = result(slots.end())
+    assert [case.verdict for case in run_result.cases] == ["ok", "wrong_answer"]
+    assert run_result.execute is not None
+    assert run_result.execute.stdout.inline == b"1?"
 
 
 def test_a_cancelled_task_stops_all_its_cases(slots: Slots) -> None:
     never = threading.Event()
-    slots.cases({name: Act(until=never) for name in (b"1", b"2", b"3", b"4")})
+    slots.cases({name: ScriptedProgram(until=never) for name in (b"1", b"2", b"3", b"4")})
     slots.running("cat", "cat", "cat")
     slots.jobs.cancel([(a_task_id(1), 0)], S1)
     assert slots.end().killed
     assert all(box.closed for box in slots.sandbox.boxes)
 
 
-def test_a_box_that_fails_ends_the_whole_run_and_leaves_no_case_behind(slots: Slots) -> None:
+def test_sandbox_failure_ends_the_run_and_all_its_cases(slots: Slots) -> None:
     never = threading.Event()
     acts = {
-        b"1": Act(until=never),
-        b"2": Act(until=never),
-        b"3": Act(fails=SandboxError("The box broke.")),
+        b"1": ScriptedProgram(until=never),
+        b"2": ScriptedProgram(until=never),
+        b"3": ScriptedProgram(fails=SandboxError("The box broke.")),
     }
     slots.cases(acts)
     end = slots.end().end
@@ -211,12 +219,14 @@ def test_a_box_that_fails_ends_the_whole_run_and_leaves_no_case_behind(slots: Sl
         ("import numpy", "random.py", 3, ""),
         ("import numpyro\n# import numpy\n", None, 3, ""),
         pytest.param("\n" * 1_000_000, None, 3, "", id="empty lines"),
-        pytest.param("import numpy" + " " * LARGEST_TEXT, None, 3, "", id="too long to read"),
+        pytest.param("import numpy" + " " * MAX_TEXT_BYTES, None, 3, "", id="too long to read"),
     ],
 )
-def test_a_box_has_numpy_where_many_cases_import_it_and_nothing_else_can_be_meant(
+def test_numpy_is_preloaded_if_many_cases_import_it_unambiguously(
     program: str, other: str | None, cases: int, found: str
 ) -> None:
-    files = {"main.py": content(program.encode())} | ({other: content(b"x")} if other else {})
+    files = {"main.py": inline_content(program.encode())} | (
+        {other: inline_content(b"x")} if other else {}
+    )
     spec = a_spec(source=Source(files=files), cases=(Case(),) * cases)
-    assert preloads_of(spec, lambda _: [program.encode()]) == found
+    assert module_to_preload(spec, lambda _: [program.encode()]) == found

@@ -1,4 +1,4 @@
-"""Runs whose output is checked, and runs for several cases, with scripted boxes."""
+"""Runs with output checks and runs with several test cases, in scripted sandboxes."""
 
 from __future__ import annotations
 
@@ -10,35 +10,42 @@ import msgspec
 import pytest
 
 from accord.core.grading import case_pack, checks
-from accord.core.grading.cases import with_few_findings
-from accord.core.grading.redaction import disclosed
+from accord.core.grading.cases import limit_total_feedback
+from accord.core.grading.redaction import redact_hidden_cases
 from accord.core.lifecycle.status import Status, status_of
 from accord.core.model.errors import SandboxError
 from accord.core.model.policy import Policy
 from accord.core.model.replica import Phase
-from accord.core.model.result import CaseResult, Content, ErrorClass, Finding, Verdict, content
+from accord.core.model.result import (
+    CaseResult,
+    Content,
+    ErrorClass,
+    Feedback,
+    Verdict,
+    inline_content,
+)
 from accord.core.model.spec import (
-    CASES_INLINE,
+    MAX_INLINE_CASES,
     Case,
-    JsonForm,
-    LinesAnswer,
-    ProgramAnswer,
-    RegexForm,
+    CustomChecker,
+    ExpectedLines,
+    JsonFormat,
+    RegexFormat,
     Source,
 )
-from accord.core.model.task import INLINE_STREAM
+from accord.core.model.task import MAX_INLINE_STREAM_BYTES
 from accord.executor.run import cases, checked
-from accord.executor.run.cases import run_of
+from accord.executor.run.cases import run_class_for
 from accord.executor.run.checked import CheckedRun
-from accord.executor.run.checker_runner import FIRST_SLOT
-from accord.executor.run.replica import RunEnd
+from accord.executor.run.checker_runner import FIRST_CHECKER_SLOT
+from accord.executor.run.replica import RunOutcome
 from tests.support.builders import a_compile_step, a_spec, a_step
-from tests.support.scripted_sandbox import Act, ScriptedBox
-from tests.support.virtual_platform import Platform
+from tests.support.scripted_sandbox import ScriptedProgram, ScriptedSandbox
+from tests.support.virtual_cluster import VirtualCluster
 from tests.unit.executor.run.test_replica import Bench, a_zip, failure, result
 
-WELL = b"{}\n"
-REGEX = RegexForm(pattern="a")
+CHECKS_PASSED = b"{}\n"
+REGEX = RegexFormat(pattern="a")
 
 
 @pytest.fixture
@@ -46,25 +53,27 @@ def bench(tmp_path):
     return Bench(tmp_path)
 
 
-def run(bench: Bench, **spec: Any) -> RunEnd:
+def run(bench: Bench, **spec: Any) -> RunOutcome:
     job = bench.assign(**spec)
-    return run_of(job.work.task.spec)(bench.tools, 0, job, job.work).end()
+    return run_class_for(job.required_assignment.task.spec)(
+        bench.tools, 0, job, job.required_assignment
+    ).run()
 
 
-def lines(text: bytes) -> LinesAnswer:
-    return LinesAnswer(text=content(text))
+def lines(text: bytes) -> ExpectedLines:
+    return ExpectedLines(text=inline_content(text))
 
 
-def told(*, exit_code: int = 0, **word: Any) -> Act:
-    """The built-in judge's word."""
-    return Act(stdout=msgspec.json.encode(word), exit_code=exit_code)
+def checker_reply(*, exit_code: int = 0, **fields: Any) -> ScriptedProgram:
+    """A reply of the built-in checker."""
+    return ScriptedProgram(stdout=msgspec.json.encode(fields), exit_code=exit_code)
 
 
-def test_small_texts_are_compared_without_another_box(bench):
+def test_small_outputs_are_compared_without_a_second_sandbox(bench):
     assert result(run(bench, expected=lines(b"hello"))).verdict is Verdict.OK
     wrong = result(run(bench, expected=lines(b"bye")))
     assert wrong.verdict is Verdict.WRONG_ANSWER
-    assert wrong.finding == Finding(
+    assert wrong.finding == Feedback(
         check="lines",
         message="Line 1 differs: expected bye, got hello.",
         where="line 1",
@@ -74,176 +83,204 @@ def test_small_texts_are_compared_without_another_box(bench):
     assert [box.slot for box in bench.sandbox.boxes] == [0, 0]
 
 
-def test_what_interprets_a_pattern_runs_in_a_box_that_never_had_the_program(bench):
-    bench.sandbox.acts["python3"] = told(check=0, message="No.", where="line 1")
-    found = result(run(bench, check=(REGEX,), expected=lines(b"hello")))
-    assert found.verdict is Verdict.FORMAT_ERROR
-    judge = bench.box
-    assert judge.slot == FIRST_SLOT
-    assert judge.files["results/stdout"] == b"hello\n"
-    asked = msgspec.json.decode(judge.files[checks.ASKED])
-    assert [one["type"] for one in asked] == ["regex", "lines"]
-    assert judge.files[asked[1]["answer"]] == b"hello"
+def test_regex_check_runs_in_a_separate_sandbox(bench):
+    bench.sandbox.acts["python3"] = checker_reply(check=0, message="No.", where="line 1")
+    outcome = result(run(bench, check=(REGEX,), expected=lines(b"hello")))
+    assert outcome.verdict is Verdict.FORMAT_ERROR
+    checker = bench.box
+    assert checker.slot == FIRST_CHECKER_SLOT
+    assert checker.files["results/stdout"] == b"hello\n"
+    requested = msgspec.json.decode(checker.files[checks.CHECKER_INPUT_PATH])
+    assert [check["type"] for check in requested] == ["regex", "lines"]
+    assert checker.files[requested[1]["answer"]] == b"hello"
     assert all(box.closed for box in bench.sandbox.boxes)
-    assert [*bench.job.streams] == ["stdout", "stderr"]  # the judge's are nobody's to see
+    assert [*bench.job.streams] == ["stdout", "stderr"]  # the checker's streams are not exposed
 
 
-def test_a_large_output_goes_to_the_judge_whole(bench):
-    large = b"x" * (INLINE_STREAM + 1)
-    bench.sandbox.acts |= {"big": Act(stdout=large), "python3": Act(stdout=WELL)}
+def test_large_output_reaches_the_checker_complete(bench):
+    large = b"x" * (MAX_INLINE_STREAM_BYTES + 1)
+    bench.sandbox.acts |= {
+        "big": ScriptedProgram(stdout=large),
+        "python3": ScriptedProgram(stdout=CHECKS_PASSED),
+    }
     execute = a_step(command=("big",))
     assert result(run(bench, execute=execute, expected=lines(b"x"))).verdict is Verdict.OK
     assert bench.box.files["results/stdout"] == large
 
 
 def test_a_program_that_failed_is_not_checked(bench):
-    bench.sandbox.acts["/bin/echo"] = Act(exit_code=3)
-    found = result(run(bench, expected=lines(b"x")))
-    assert (found.verdict, found.finding) == (Verdict.RUNTIME_ERROR, None)
+    bench.sandbox.acts["/bin/echo"] = ScriptedProgram(exit_code=3)
+    outcome = result(run(bench, expected=lines(b"x")))
+    assert (outcome.verdict, outcome.finding) == (Verdict.RUNTIME_ERROR, None)
 
 
 @pytest.mark.parametrize(
     ("act", "error_class", "said"),
     [
-        (told(check=0, invalid="It is none."), ErrorClass.BAD_INPUT, "does not work: It is none."),
-        (told(check=0, unable="Python is too old."), ErrorClass.INTERNAL_FAIL, "too old"),
-        (Act(stdout=b"?"), ErrorClass.INTERNAL_FAIL, "gave no valid answer"),
-        (told(check=7), ErrorClass.INTERNAL_FAIL, "gave no valid answer"),
-        (Act(exit_code=1, stderr=b"a\nb"), ErrorClass.INTERNAL_FAIL, "ended with exit code 1 (b)"),
-        (Act(signal=9, exit_code=None, limit="cpu"), ErrorClass.BAD_INPUT, "at its limit cpu"),
-        (Act(signal=9, exit_code=None, limit="wall"), ErrorClass.INTERNAL_FAIL, "limit wall"),
-        (Act(fails=SandboxError("The box broke.")), ErrorClass.INTERNAL_FAIL, "The box broke."),
+        (
+            checker_reply(check=0, invalid="It is none."),
+            ErrorClass.BAD_INPUT,
+            "does not work: It is none.",
+        ),
+        (checker_reply(check=0, unable="Python is too old."), ErrorClass.INTERNAL_FAIL, "too old"),
+        (ScriptedProgram(stdout=b"?"), ErrorClass.INTERNAL_FAIL, "printed invalid output"),
+        (checker_reply(check=7), ErrorClass.INTERNAL_FAIL, "printed invalid output"),
+        (
+            ScriptedProgram(exit_code=1, stderr=b"a\nb"),
+            ErrorClass.INTERNAL_FAIL,
+            "ended with exit code 1 (b)",
+        ),
+        (
+            ScriptedProgram(signal=9, exit_code=None, limit="cpu"),
+            ErrorClass.BAD_INPUT,
+            "at its limit cpu",
+        ),
+        (
+            ScriptedProgram(signal=9, exit_code=None, limit="wall"),
+            ErrorClass.INTERNAL_FAIL,
+            "limit wall",
+        ),
+        (
+            ScriptedProgram(fails=SandboxError("The box broke.")),
+            ErrorClass.INTERNAL_FAIL,
+            "The box broke.",
+        ),
     ],
 )
-def test_a_judge_that_fails_never_makes_a_wrong_answer(bench, act, error_class, said):
+def test_checker_failure_is_never_a_wrong_answer(bench, act, error_class, said):
     bench.sandbox.acts["python3"] = act
-    found = failure(run(bench, check=(REGEX,)))
-    assert found.error_class is error_class
-    assert said in found.message
+    outcome = failure(run(bench, check=(REGEX,)))
+    assert outcome.error_class is error_class
+    assert said in outcome.message
 
 
-def test_a_judge_that_does_not_compile_is_its_authors_fault(bench):
-    bench.sandbox.acts["gcc"] = Act(stderr=b"judge.c:1: error\n", exit_code=1)
-    judge = ProgramAnswer(compile=a_compile_step(), execute=a_step(command=("./judge",)))
-    found = failure(run(bench, expected=judge))
-    assert found.error_class is ErrorClass.BAD_INPUT
-    assert "judge.c:1: error" in found.message
+def test_checker_compile_error_is_bad_input(bench):
+    bench.sandbox.acts["gcc"] = ScriptedProgram(stderr=b"judge.c:1: error\n", exit_code=1)
+    checker = CustomChecker(compile=a_compile_step(), execute=a_step(command=("./judge",)))
+    outcome = failure(run(bench, expected=checker))
+    assert outcome.error_class is ErrorClass.BAD_INPUT
+    assert "judge.c:1: error" in outcome.message
 
 
-def test_a_cancelled_task_is_killed_while_it_is_judged(bench):
-    bench.sandbox.acts["python3"] = Act(until=threading.Event())
+def test_cancel_kills_a_running_checker(bench):
+    bench.sandbox.acts["python3"] = ScriptedProgram(until=threading.Event())
     job = bench.assign(check=(REGEX,))
-    ended: list[RunEnd] = []
+    run_end: list[RunOutcome] = []
     thread = threading.Thread(
-        target=lambda: ended.append(CheckedRun(bench.tools, 0, job, job.work).end())
+        target=lambda: run_end.append(
+            CheckedRun(bench.tools, 0, job, job.required_assignment).run()
+        )
     )
     thread.start()
     bench.sandbox.wait_for(lambda sandbox: len(sandbox.runs) == 2)
     assert job.phase is Phase.JUDGING
     bench.jobs.cancel([job.key], job.registration)
     thread.join(30)
-    assert ended[0].finished.killed
+    assert run_end[0].finished.killed
     assert all(box.closed for box in bench.sandbox.boxes)
 
 
-def test_a_judge_whose_box_cannot_be_emptied_takes_the_slot_out_of_service(bench):
-    def broken(_command: object) -> Act:
+def test_checker_sandbox_cleanup_failure_disables_the_slot(bench):
+    def broken(_command: object) -> ScriptedProgram:
         bench.sandbox.close_fails = SandboxError("It hangs.")
-        return Act(stdout=WELL)
+        return ScriptedProgram(stdout=CHECKS_PASSED)
 
     bench.sandbox.acts["python3"] = broken
     assert not run(bench, check=(REGEX,)).reusable
 
 
-def test_a_file_that_was_not_written_is_told(bench):
-    found = result(run(bench, outputs=("*.csv",), check=(JsonForm(file="a.csv"),)))
-    assert found.verdict is Verdict.FORMAT_ERROR
-    assert found.finding is not None
-    assert "The file a.csv is missing" in found.finding.message
+def test_missing_output_file_is_a_format_error(bench):
+    outcome = result(run(bench, outputs=("*.csv",), check=(JsonFormat(file="a.csv"),)))
+    assert outcome.verdict is Verdict.FORMAT_ERROR
+    assert outcome.finding is not None
+    assert "The file a.csv is missing" in outcome.finding.message
 
 
 # -- cases -------------------------------------------------------------------------------
 
 
 def a_case(stdin: bytes, answer: bytes, **changes: Any) -> Case:
-    return Case(stdin=content(stdin), expected=content(answer), **changes)
+    return Case(stdin=inline_content(stdin), expected=inline_content(answer), **changes)
 
 
 CASES = (a_case(b"1", b"1"), a_case(b"2", b"?"), a_case(b"3", b"3"))
 
 
-def judged(bench: Bench, **spec: Any) -> list[tuple[str, str | None]]:
-    spec = {"execute": a_step(command=("cat",)), "expected": LinesAnswer(), **spec}
-    found = result(run(bench, **{"cases": CASES, **spec}))
-    return [(case.verdict, case.finding.found if case.finding else None) for case in found.cases]
+def run_cases(bench: Bench, **spec: Any) -> list[tuple[str, str | None]]:
+    spec = {"execute": a_step(command=("cat",)), "expected": ExpectedLines(), **spec}
+    outcome = result(run(bench, **{"cases": CASES, **spec}))
+    return [(case.verdict, case.finding.found if case.finding else None) for case in outcome.cases]
 
 
-def test_each_case_has_its_own_box_and_one_compile_step_serves_all(bench):
-    bench.sandbox.acts["gcc"] = Act(files={"main": b"\x7fELF"}, modes={"main": 0o755})
+def test_cases_get_separate_sandboxes_and_compile_once(bench):
+    bench.sandbox.acts["gcc"] = ScriptedProgram(files={"main": b"\x7fELF"}, modes={"main": 0o755})
     expected = [("ok", None), ("wrong_answer", "2"), ("ok", None)]
-    assert judged(bench, compile=a_compile_step()) == expected
+    assert run_cases(bench, compile=a_compile_step()) == expected
     assert [argv[0] for argv in bench.sandbox.runs] == ["gcc", "cat", "cat", "cat"]
     assert [box.modes["main"] for box in bench.sandbox.boxes] == [0o755] * 3
 
 
-def test_cases_never_share_a_box(bench, monkeypatch):
-    bench.sandbox.acts["gcc"] = Act(files={"a": b"", "b": b""})
-    monkeypatch.setattr(checked, "_MOST_FILES", 1)
-    found = failure(run(bench, cases=CASES, compile=a_compile_step()))
-    assert found.error_class is ErrorClass.BAD_INPUT
-    assert "cannot be copied" in found.message
+def test_cases_never_share_a_sandbox(bench, monkeypatch):
+    bench.sandbox.acts["gcc"] = ScriptedProgram(files={"a": b"", "b": b""})
+    monkeypatch.setattr(checked, "_MAX_SNAPSHOT_FILES", 1)
+    outcome = failure(run(bench, cases=CASES, compile=a_compile_step()))
+    assert outcome.error_class is ErrorClass.BAD_INPUT
+    assert "cannot be copied" in outcome.message
     assert [argv[0] for argv in bench.sandbox.runs] == ["gcc"]
 
 
-def test_outputs_of_cases_follow_each_other_and_their_files_lie_apart(bench):
-    bench.sandbox.acts["cat"] = Act(echo_stdin=True, files={"out": b"x"})
-    found = result(run(bench, execute=a_step(command=("cat",)), cases=CASES, outputs=("out",)))
-    assert found.execute is not None
-    assert found.execute.stdout.inline == b"123"
-    assert [case.stdout for case in found.cases] == [(0, 1), (1, 2), (2, 3)]
-    assert [*found.kept] == ["1/out", "2/out", "3/out"]
+def test_case_outputs_are_concatenated_and_files_are_per_case(bench):
+    bench.sandbox.acts["cat"] = ScriptedProgram(echo_stdin=True, files={"out": b"x"})
+    outcome = result(run(bench, execute=a_step(command=("cat",)), cases=CASES, outputs=("out",)))
+    assert outcome.execute is not None
+    assert outcome.execute.stdout.inline == b"123"
+    assert [case.stdout for case in outcome.cases] == [(0, 1), (1, 2), (2, 3)]
+    assert [*outcome.kept] == ["1/out", "2/out", "3/out"]
 
 
-def test_a_judge_of_several_cases_is_unpacked_once(bench, monkeypatch):
-    unpacked, unpack = [], ScriptedBox.unpack
+def test_checker_is_unpacked_once_for_all_cases(bench, monkeypatch):
+    unpacked, unpack = [], ScriptedSandbox.unpack
 
-    def counted(box: ScriptedBox, archive: Iterable[bytes], **more: Any) -> None:
+    def counted(box: ScriptedSandbox, archive: Iterable[bytes], **more: Any) -> None:
         unpacked.append(box)
         unpack(box, archive, **more)
 
-    monkeypatch.setattr(ScriptedBox, "unpack", counted)
-    bench.sandbox.acts["./judge"] = Act()
-    source = Source(zip=content(a_zip({"judge": b"#!", "more": b"1"})))
-    judge = ProgramAnswer(source=source, execute=a_step(command=("./judge",)))
-    found = judged(bench, expected=judge)
-    assert [verdict for verdict, _ in found] == ["ok"] * 3
-    judges = [box for box in bench.sandbox.boxes if box.slot == FIRST_SLOT]
-    assert [box.files["more"] for box in judges] == [b"1"] * 3
-    assert unpacked == judges[:1]
+    monkeypatch.setattr(ScriptedSandbox, "unpack", counted)
+    bench.sandbox.acts["./judge"] = ScriptedProgram()
+    source = Source(zip=inline_content(a_zip({"judge": b"#!", "more": b"1"})))
+    checker = CustomChecker(source=source, execute=a_step(command=("./judge",)))
+    outcome = run_cases(bench, expected=checker)
+    assert [verdict for verdict, _ in outcome] == ["ok"] * 3
+    checker_sandboxes = [box for box in bench.sandbox.boxes if box.slot == FIRST_CHECKER_SLOT]
+    assert [box.files["more"] for box in checker_sandboxes] == [b"1"] * 3
+    assert unpacked == checker_sandboxes[:1]
 
 
 def test_a_program_that_does_not_compile_has_no_cases(bench):
-    bench.sandbox.acts["gcc"] = Act(exit_code=1)
-    found = result(run(bench, compile=a_compile_step(), cases=CASES))
-    assert (found.verdict, found.cases) == (Verdict.COMPILE_ERROR, ())
+    bench.sandbox.acts["gcc"] = ScriptedProgram(exit_code=1)
+    outcome = result(run(bench, compile=a_compile_step(), cases=CASES))
+    assert (outcome.verdict, outcome.cases) == (Verdict.COMPILE_ERROR, ())
 
 
-def test_what_is_said_of_many_wrong_cases_fits_into_a_document():
-    finding = Finding(check="lines", message="x" * 300, expected="y" * 100, found="z" * 100)
-    cases = [CaseResult(verdict=Verdict.WRONG_ANSWER, finding=finding)] * CASES_INLINE
-    kept = [case.finding is not None for case in with_few_findings(cases)]
-    assert kept == sorted(kept, reverse=True)
-    assert 20 < sum(kept) < 40
+def test_feedback_of_many_failed_cases_fits_in_a_document():
+    feedback = Feedback(check="lines", message="x" * 300, expected="y" * 100, found="z" * 100)
+    cases = [CaseResult(verdict=Verdict.WRONG_ANSWER, finding=feedback)] * MAX_INLINE_CASES
+    has_feedback = [case.finding is not None for case in limit_total_feedback(cases)]
+    assert has_feedback == sorted(has_feedback, reverse=True)
+    assert 20 < sum(has_feedback) < 40
 
 
-# -- tests that lie apart --------------------------------------------------------------------
+# -- test case packs ----- --------------------------------------------------------------------
 
 
-def apart(bench: Bench, problem: str = "", **changes: Any) -> dict[str, Any]:
-    """A task whose cases lie in a pack."""
+def packed_spec(bench: Bench, problem: str = "", **changes: Any) -> dict[str, Any]:
+    """The spec fields of a task whose test cases are in a pack."""
     tests = case_pack.TestSet(**{"cases": CASES, "salt": b"salt", **changes})
-    blob = bench.blobs.put(b"".join(case_pack.packed(tests, lambda _: ())))
-    return {"execute": a_step(command=("cat",)), "tests": case_pack.described(tests, blob, problem)}
+    blob = bench.blobs.put(b"".join(case_pack.encode_pack(tests, lambda _: ())))
+    return {
+        "execute": a_step(command=("cat",)),
+        "tests": case_pack.make_pack_ref(tests, blob, problem),
+    }
 
 
 SAMPLE_FIRST = (
@@ -252,16 +289,16 @@ SAMPLE_FIRST = (
 )
 
 
-def test_tests_that_lie_apart_are_run_as_if_they_stood_in_the_task(bench):
-    found = result(run(bench, **apart(bench)))
-    assert found.execute is not None
-    assert [case.verdict for case in found.cases] == ["ok", "wrong_answer", "ok"]
-    assert found.execute.stdout.inline == b"123"
-    assert found.points == 2
+def test_packed_cases_run_like_inline_cases(bench):
+    outcome = result(run(bench, **packed_spec(bench)))
+    assert outcome.execute is not None
+    assert [case.verdict for case in outcome.cases] == ["ok", "wrong_answer", "ok"]
+    assert outcome.execute.stdout.inline == b"123"
+    assert outcome.points == 2
 
 
 def test_a_pack_is_fetched_once(bench):
-    spec = apart(bench)
+    spec = packed_spec(bench)
     run(bench, **spec)
     reads = bench.blobs.reads
     assert result(run(bench, **spec)).points == 2
@@ -269,64 +306,69 @@ def test_a_pack_is_fetched_once(bench):
 
 
 def test_a_pack_that_is_too_large_for_the_cache_is_read_in_parts(bench):
-    large = b"x" * bench.cache.largest
+    large = b"x" * bench.cache.max_item_bytes
     cases = (a_case(b"1", b"1"), a_case(large, large))
-    spec = apart(bench, cases=cases)
-    bench.sandbox.acts["python3"] = Act(stdout=WELL)  # it compares long texts
+    spec = packed_spec(bench, cases=cases)
+    bench.sandbox.acts["python3"] = ScriptedProgram(
+        stdout=CHECKS_PASSED
+    )  # compares the long outputs
     assert result(run(bench, **spec)).points == 2
 
 
 def test_a_damaged_pack_is_the_machines_fault(bench):
-    spec = apart(bench)
+    spec = packed_spec(bench)
     blob = spec["tests"].pack
     bench.blobs.data[blob.digest] = b"?" * blob.size
     assert failure(run(bench, **spec)).error_class is ErrorClass.INTERNAL_FAIL
 
 
-def test_nothing_that_a_program_made_of_a_hidden_test_is_kept(bench):
-    bench.sandbox.acts["cat"] = Act(
+def test_output_of_a_hidden_case_is_discarded(bench):
+    bench.sandbox.acts["cat"] = ScriptedProgram(
         echo_stdin=True, stderr=b"err", files={"out": b"x"}, exit_code=1, record=b"{}"
     )
-    spec = apart(bench, problem="sums", groups=SAMPLE_FIRST) | {"outputs": ("out",)}
-    ended = run(bench, **spec)
-    found = result(ended)
-    assert found.execute is not None
-    assert found.execute.stdout.inline == b"1"
-    assert found.execute.stderr.inline == b"err"
-    assert [case.stdout for case in found.cases] == [(0, 1), (1, 1), (1, 1)]
-    assert [*found.kept] == ["1/out"]
-    assert len(ended.files) == 1
+    spec = packed_spec(bench, problem="sums", groups=SAMPLE_FIRST) | {"outputs": ("out",)}
+    run_end = run(bench, **spec)
+    outcome = result(run_end)
+    assert outcome.execute is not None
+    assert outcome.execute.stdout.inline == b"1"
+    assert outcome.execute.stderr.inline == b"err"
+    assert [case.stdout for case in outcome.cases] == [(0, 1), (1, 1), (1, 1)]
+    assert [*outcome.kept] == ["1/out"]
+    assert len(run_end.files) == 1
     assert [capture.size for capture in bench.job.streams.values()] == [1, 3]
-    folder = bench.spool.folder(bench.job.key)
-    assert [path.name for path in folder.iterdir()] == [next(iter(ended.files.values())).name]
+    directory = bench.spool.replica_directory(bench.job.key)
+    assert [path.name for path in directory.iterdir()] == [next(iter(run_end.files.values())).name]
 
 
-def test_what_a_judge_says_of_a_hidden_test_is_not_told(bench):
-    bench.sandbox.acts["./judge"] = Act(exit_code=7, stderr=b"the answer is 42")
-    judge = ProgramAnswer(execute=a_step(command=("./judge",)))
-    found = failure(run(bench, **apart(bench, problem="sums", expected=judge)))
-    assert found.error_class is ErrorClass.JUDGE_FAIL
-    assert found.message == "The output of test 1 could not be judged."
+def test_checker_stderr_on_a_hidden_case_is_not_disclosed(bench):
+    bench.sandbox.acts["./judge"] = ScriptedProgram(exit_code=7, stderr=b"the answer is 42")
+    checker = CustomChecker(execute=a_step(command=("./judge",)))
+    outcome = failure(run(bench, **packed_spec(bench, problem="sums", expected=checker)))
+    assert outcome.error_class is ErrorClass.JUDGE_FAIL
+    assert outcome.message == "The output of test case 1 could not be checked."
 
 
 @pytest.mark.parametrize("executors", [1, 2])
-def test_an_output_that_breaks_a_proved_judge_twice_is_wrong(tmp_path, executors):
-    """Never a machine's fault, and not the submitter's input; the teacher is told."""
-    judge = ProgramAnswer(execute=a_step(command=("./judge",)))
-    tests = case_pack.TestSet(cases=CASES, salt=b"salt", expected=judge)
-    acts = {"cat": Act(echo_stdin=True), "./judge": Act(exit_code=7, stderr=b"the answer is 2")}
-    platform = Platform(tmp_path, Policy(retry_first=0.01))
+def test_output_that_crashes_a_validated_checker_twice_is_wrong(tmp_path, executors):
+    """Neither the machine nor the submitter's input is blamed; only the teacher gets the feedback."""
+    checker = CustomChecker(execute=a_step(command=("./judge",)))
+    tests = case_pack.TestSet(cases=CASES, salt=b"salt", expected=checker)
+    acts = {
+        "cat": ScriptedProgram(echo_stdin=True),
+        "./judge": ScriptedProgram(exit_code=7, stderr=b"the answer is 2"),
+    }
+    cluster = VirtualCluster(tmp_path, Policy(retry_first=0.01))
     try:
         for number in range(executors):
-            platform.executor(acts, data=f"e{number}", name=f"e{number}")
-        platform.judicator.write_blob("a/b", 0, b"".join(case_pack.packed(tests, lambda _: ())))
-        digest, size = platform.judicator.commit_blob("a/b", "alice")
-        described = case_pack.described(tests, Content(digest=digest, size=size), "sums")
+            cluster.executor(acts, data=f"e{number}", name=f"e{number}")
+        cluster.judicator.write_blob("a/b", 0, b"".join(case_pack.encode_pack(tests, lambda _: ())))
+        digest, size = cluster.judicator.commit_blob("a/b", "alice")
+        described = case_pack.make_pack_ref(tests, Content(digest=digest, size=size), "sums")
         described = msgspec.structs.replace(described, show="differences")
         spec = a_spec(execute=a_step(command=("cat",)), tests=described)
-        task = platform.done(platform.add(spec=spec))
+        task = cluster.done(cluster.add(spec=spec))
     finally:
-        platform.close()
+        cluster.close()
     assert status_of(task) is Status.WRONG_ANSWER
     first, second = task.replicas
     assert first.error_class is ErrorClass.JUDGE_FAIL
@@ -335,37 +377,37 @@ def test_an_output_that_breaks_a_proved_judge_twice_is_wrong(tmp_path, executors
     assert [case.verdict for case in second.result.cases] == ["wrong_answer"] * 3
     assert second.result.points == 0
     assert second.result.finding is not None
-    assert "The judge broke on this output" in second.result.finding.message
-    shown = disclosed(task).replicas[1].result
-    assert shown is not None
-    assert shown.finding is None
+    assert "The checker failed on this output" in second.result.finding.message
+    redacted = redact_hidden_cases(task).replicas[1].result
+    assert redacted is not None
+    assert redacted.finding is None
 
 
 def test_a_program_that_does_not_compile_gets_no_points(bench):
-    bench.sandbox.acts["gcc"] = Act(exit_code=1)
-    assert result(run(bench, **apart(bench), compile=a_compile_step())).points == 0
+    bench.sandbox.acts["gcc"] = ScriptedProgram(exit_code=1)
+    assert result(run(bench, **packed_spec(bench), compile=a_compile_step())).points == 0
 
 
-def test_results_of_many_cases_lie_in_a_file_and_the_failed_ones_are_at_hand(bench):
+def test_many_case_results_spill_to_a_file_and_failures_stay_inline(bench):
     cases = [a_case(b"%d" % n, b"%d" % n) for n in range(150)]
     cases[3] = cases[149] = a_case(b"1", b"?")
-    ended = run(bench, **apart(bench, cases=tuple(cases)))
-    found = result(ended)
-    assert found.many is not None
-    assert (found.many.ran, found.many.right, found.points) == (150, 148, 148)
-    assert len(found.cases) == CASES_INLINE
-    assert [case.place for case in found.cases[:4]] == [3, 149, 0, 1]
-    assert found.finding is not None
-    assert found.finding.found == "1"
-    file = ended.files[found.many.file.digest].read_bytes()
+    run_end = run(bench, **packed_spec(bench, cases=tuple(cases)))
+    outcome = result(run_end)
+    assert outcome.many is not None
+    assert (outcome.many.ran, outcome.many.right, outcome.points) == (150, 148, 148)
+    assert len(outcome.cases) == MAX_INLINE_CASES
+    assert [case.place for case in outcome.cases[:4]] == [3, 149, 0, 1]
+    assert outcome.finding is not None
+    assert outcome.finding.found == "1"
+    file = run_end.files[outcome.many.file.digest].read_bytes()
     everything = msgspec.msgpack.decode(file, type=tuple[CaseResult, ...])
     assert [n for n, case in enumerate(everything) if case.verdict != "ok"] == [3, 149]
     assert everything[10].stdout == (10, 12)
 
 
-def test_what_many_cases_print_is_bounded(bench, monkeypatch):
-    monkeypatch.setattr(cases, "_MOST_OUTPUT", 2)
-    found = result(run(bench, cases=CASES, execute=a_step(command=("cat",))))
-    assert found.execute is not None
-    assert (found.execute.stdout.inline, found.execute.stdout_truncated) == (b"12", True)
-    assert [case.stdout for case in found.cases] == [(0, 1), (1, 2), (2, 2)]
+def test_total_output_of_cases_is_limited(bench, monkeypatch):
+    monkeypatch.setattr(cases, "_MAX_STREAM_BYTES", 2)
+    outcome = result(run(bench, cases=CASES, execute=a_step(command=("cat",))))
+    assert outcome.execute is not None
+    assert (outcome.execute.stdout.inline, outcome.execute.stdout_truncated) == (b"12", True)
+    assert [case.stdout for case in outcome.cases] == [(0, 1), (1, 2), (2, 2)]

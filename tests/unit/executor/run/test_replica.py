@@ -1,4 +1,4 @@
-"""One replica's run: every way in which a program, its inputs, the box or the host may end it."""
+"""One replica's run: every way the program, its inputs, the sandbox or the host can end it."""
 
 from __future__ import annotations
 
@@ -18,33 +18,33 @@ from accord.core.model.errors import Invalid, NotFound, SandboxError, Unavailabl
 from accord.core.model.ids import Digest, RegistrationId, UserName
 from accord.core.model.limits import Limits
 from accord.core.model.replica import Phase
-from accord.core.model.result import Content, ErrorClass, Failure, Result, Verdict, content
+from accord.core.model.result import Content, ErrorClass, Failure, Result, Verdict, inline_content
 from accord.core.model.spec import Secret, Source
-from accord.core.model.user import AUDITOR
+from accord.core.model.user import AUDIT_USER
 from accord.executor.cache.compiled import CompileCache
 from accord.executor.cache.disk import DiskCache
-from accord.executor.cache.environments import EnvironmentFolder
-from accord.executor.cache.inputs import Inputs
-from accord.executor.cache.precompiled import Libraries
+from accord.executor.cache.environments import EnvironmentCache
+from accord.executor.cache.inputs import InputFetcher
+from accord.executor.cache.precompiled import LibraryCache
 from accord.executor.job_table import Job, JobTable
-from accord.executor.run.replica import ReplicaRun, RunEnd, Tools, verdict_of
+from accord.executor.run.replica import ReplicaRun, RunContext, RunOutcome, verdict_of
 from accord.executor.spool import Spool
 from accord.executor.toolchains import Toolchains
-from accord.ports.reports import Assignment, Finished
-from accord.ports.sandbox import Command, Ran
+from accord.ports.reports import Assignment, FinishedReplica
+from accord.ports.sandbox import Command, CommandResult
 from tests.support.builders import a_compile_step, a_spec, a_step, a_task, a_task_id
 from tests.support.clock import FakeClock, FakeIds
-from tests.support.scripted_sandbox import Act, ScriptedBox, ScriptedSandbox
+from tests.support.scripted_sandbox import ScriptedProgram, ScriptedSandbox, ScriptedSandboxProvider
 
-ACTS: dict[str, Act | Callable[[Command], Act]] = {
-    "/bin/echo": Act(stdout=b"hello\n"),
-    "gcc": Act(stderr=b"warning\n"),
-    "cat": Act(echo_stdin=True),
+ACTS: dict[str, ScriptedProgram | Callable[[Command], ScriptedProgram]] = {
+    "/bin/echo": ScriptedProgram(stdout=b"hello\n"),
+    "gcc": ScriptedProgram(stderr=b"warning\n"),
+    "cat": ScriptedProgram(echo_stdin=True),
 }
 
 
 class Blobs:
-    """Serves blobs as a judicator does; ``away`` times it cannot be reached."""
+    """Serves blobs like a judicator. The next ``away`` reads raise Unavailable."""
 
     def __init__(self) -> None:
         self.data: dict[Digest, bytes] = {}
@@ -55,9 +55,9 @@ class Blobs:
         self.gate.set()
 
     def put(self, data: bytes) -> Content:
-        kept = content(data)
-        self.data[kept.digest] = data
-        return msgspec.structs.replace(kept, inline=None)
+        blob = inline_content(data)
+        self.data[blob.digest] = data
+        return msgspec.structs.replace(blob, inline=None)
 
     def read_blob(self, digest: Digest, offset: int, size: int) -> bytes:
         if self.away:
@@ -72,29 +72,29 @@ class Blobs:
 
 
 class Bench:
-    """A run's surroundings."""
+    """Everything a run needs, with a scripted sandbox and a fake clock."""
 
     user = UserName("alice")
 
     def __init__(self, root: Path) -> None:
         self.clock = FakeClock()
         self.blobs = Blobs()
-        self.sandbox = ScriptedSandbox(ACTS)
+        self.sandbox = ScriptedSandboxProvider(ACTS)
         self.jobs = JobTable(self.clock, 1)
         self.spool = Spool(root / "spool")
         self.cache = DiskCache(root / "cache", 1 << 20)
         toolchains = Toolchains((), root)
-        inputs = Inputs(self.blobs, self.cache, self.clock, FakeIds())  # type: ignore[arg-type]  # it only reads blobs
-        self.tools = Tools(
-            sandbox=self.sandbox,
+        inputs = InputFetcher(self.blobs, self.cache, self.clock, FakeIds())  # type: ignore[arg-type]  # it only reads blobs
+        self.tools = RunContext(
+            sandbox_provider=self.sandbox,
             inputs=inputs,
-            environments=EnvironmentFolder(
+            environments=EnvironmentCache(
                 root / "environments", 1 << 20, self.sandbox, inputs, self.clock
             ),
             compile_cache=CompileCache(self.cache, self.clock, toolchains),
             spool=self.spool,
             toolchains=toolchains,
-            libraries=Libraries(root / "libraries", self.sandbox, self.clock),
+            libraries=LibraryCache(root / "libraries", self.sandbox, self.clock),
             jobs=self.jobs,
             settings=SandboxSettings(kept_files=3, kept_bytes=1 << 20),
         )
@@ -110,12 +110,12 @@ class Bench:
         self.job = job
         return job
 
-    def run(self, **spec: Any) -> RunEnd:
+    def run(self, **spec: Any) -> RunOutcome:
         job = self.assign(**spec)
-        return ReplicaRun(self.tools, 0, job, job.work).end()
+        return ReplicaRun(self.tools, 0, job, job.required_assignment).run()
 
     @property
-    def box(self) -> ScriptedBox:
+    def box(self) -> ScriptedSandbox:
         return self.sandbox.boxes[-1]
 
 
@@ -124,12 +124,12 @@ def bench(tmp_path):
     return Bench(tmp_path)
 
 
-def result(ended: RunEnd) -> Result:
+def result(ended: RunOutcome) -> Result:
     assert isinstance(ended.finished.end, Result), ended.finished.end
     return ended.finished.end
 
 
-def failure(ended: RunEnd) -> Failure:
+def failure(ended: RunOutcome) -> Failure:
     assert isinstance(ended.finished.end, Failure), ended.finished.end
     return ended.finished.end
 
@@ -158,8 +158,8 @@ def failure(ended: RunEnd) -> Failure:
         ({"exit_code": 0, "limit": "open_files"}, Verdict.OK),
     ],
 )
-def test_the_verdict_of_each_end(ended, verdict):
-    ran = Ran(wall_time=1.0, cpu_time=1.0, peak_memory=1, **ended)
+def test_verdict_for_each_exit(ended, verdict):
+    ran = CommandResult(wall_time=1.0, cpu_time=1.0, peak_memory=1, **ended)
     assert verdict_of(ran, Verdict.RUNTIME_ERROR) is verdict
 
 
@@ -170,7 +170,7 @@ RECORD = b"""{"type": "ValueError", "frames": [{"file": "main.py", "line": 1, "f
 
 @pytest.mark.parametrize("umask", ["027", 0o27])
 def test_a_step_has_its_umask(bench, umask):
-    bench.sandbox.acts['umask "$0" && exec "$@"'] = Act()
+    bench.sandbox.acts['umask "$0" && exec "$@"'] = ScriptedProgram()
     result(bench.run(execute=a_step(command=("./main", "a b"), umask=umask)))
     argv = bench.sandbox.runs[-1]
     assert argv[:2] == ("bash", "-c")
@@ -179,7 +179,7 @@ def test_a_step_has_its_umask(bench, umask):
 
 
 def test_an_exception_of_a_python_program_is_recorded_and_secrets_are_masked(bench):
-    bench.sandbox.acts["python3"] = Act(exit_code=1, record=RECORD)
+    bench.sandbox.acts["python3"] = ScriptedProgram(exit_code=1, record=RECORD)
     step = a_step(
         command=("python3", "main.py"),
         env={"KEY": Secret(secret="hunter2-long"), "PYTHONPATH": "lib"},
@@ -189,7 +189,7 @@ def test_an_exception_of_a_python_program_is_recorded_and_secrets_are_masked(ben
     assert ended.execute.raised is not None
     assert ended.execute.raised.type == "ValueError"
     assert ended.execute.raised.frames[0].locals == {"token": "***"}
-    assert bench.box.commands[0].env["PYTHONPATH"] == f"{bench.sandbox.recorder}:lib"
+    assert bench.box.commands[0].env["PYTHONPATH"] == f"{bench.sandbox.recorder_dir}:lib"
 
 
 @pytest.mark.parametrize(
@@ -199,22 +199,22 @@ def test_an_exception_of_a_python_program_is_recorded_and_secrets_are_masked(ben
         {"language": "python", "execute": a_step(command="python3")},
     ],
 )
-def test_nothing_else_is_recorded(bench, spec):
-    bench.sandbox.acts["python3"] = Act(exit_code=1, record=RECORD)
+def test_exceptions_are_recorded_only_for_python_argv_commands(bench, spec):
+    bench.sandbox.acts["python3"] = ScriptedProgram(exit_code=1, record=RECORD)
     ended = result(bench.run(**spec))
     assert ended.execute is not None
     assert ended.execute.raised is None
     assert "PYTHONPATH" not in bench.box.commands[0].env
 
 
-def test_a_program_that_ends_well_has_no_exception_whatever_it_says(bench):
-    bench.sandbox.acts["python3"] = Act(record=RECORD)
+def test_successful_program_records_no_exception(bench):
+    bench.sandbox.acts["python3"] = ScriptedProgram(record=RECORD)
     ended = result(bench.run(**PYTHON))
     assert ended.execute is not None
     assert ended.execute.raised is None
 
 
-def test_a_program_that_ends_well(bench):
+def test_successful_program(bench):
     ended = result(bench.run())
     assert ended.verdict is Verdict.OK
     assert ended.execute is not None
@@ -222,8 +222,8 @@ def test_a_program_that_ends_well(bench):
     assert bench.box.closed
 
 
-def test_a_compile_error_keeps_what_the_compiler_said_and_runs_nothing(bench):
-    bench.sandbox.acts["gcc"] = Act(exit_code=1, stderr=b"main.c:1: error\n")
+def test_compile_error_keeps_compiler_output_and_skips_execution(bench):
+    bench.sandbox.acts["gcc"] = ScriptedProgram(exit_code=1, stderr=b"main.c:1: error\n")
     ended = result(bench.run(compile=a_compile_step()))
     assert ended.verdict is Verdict.COMPILE_ERROR
     assert ended.execute is None
@@ -233,7 +233,7 @@ def test_a_compile_error_keeps_what_the_compiler_said_and_runs_nothing(bench):
 
 
 def test_a_limit_in_the_compile_step_carries_its_own_verdict(bench):
-    bench.sandbox.acts["gcc"] = Act(exit_code=None, signal=9, limit="memory")
+    bench.sandbox.acts["gcc"] = ScriptedProgram(exit_code=None, signal=9, limit="memory")
     assert result(bench.run(compile=a_compile_step())).verdict is Verdict.MEMORY_LIMIT
 
 
@@ -244,16 +244,16 @@ def test_compile_output_is_kept_beside_the_program_s(bench):
     assert ended.verdict is Verdict.OK
 
 
-# -- what the box is given ---------------------------------------------------------------
+# -- sandbox inputs ----------------------------------------------------------------------
 
 
 def test_a_script_goes_to_bash_with_its_arguments(bench):
-    bench.sandbox.acts["echo $1"] = Act()
+    bench.sandbox.acts["echo $1"] = ScriptedProgram()
     bench.run(execute=a_step(command="echo $1", args=("a b", "c")))
     assert bench.sandbox.runs == [("bash", "-c", "echo $1", "accord", "a b", "c")]
 
 
-def test_the_environment_is_ours_the_preset_s_and_the_task_s(bench, monkeypatch):
+def test_environment_combines_defaults_preset_and_task(bench, monkeypatch):
     monkeypatch.setenv("SECRET_OF_THE_HOST", "1")
     bench.run(execute=a_step(env={"LANG": "de_DE", "MINE": "1"}), language="go")
     env = bench.box.commands[0].env
@@ -264,7 +264,7 @@ def test_the_environment_is_ours_the_preset_s_and_the_task_s(bench, monkeypatch)
     assert "SECRET_OF_THE_HOST" not in env
 
 
-def test_the_box_gets_the_larger_disk_limit_of_the_two_steps(bench):
+def test_sandbox_gets_the_larger_disk_limit_of_both_steps(bench):
     bench.run(
         compile=a_compile_step(limits=Limits(disk=300 << 20)),
         execute=a_step(limits=Limits(disk=100 << 20)),
@@ -272,20 +272,20 @@ def test_the_box_gets_the_larger_disk_limit_of_the_two_steps(bench):
     assert bench.box.disk == 300 << 20
 
 
-def test_the_box_is_the_users_of_the_task(bench):
+def test_sandbox_belongs_to_the_task_user(bench):
     bench.run()
     assert bench.box.user == "alice"
 
 
-def test_the_box_of_an_audit_is_nobodys(bench):
-    bench.user = AUDITOR
+def test_audit_sandbox_has_no_user(bench):
+    bench.user = AUDIT_USER
     bench.run()
     assert bench.box.user == ""
 
 
-def test_stdin_reaches_the_program_and_never_the_box_s_files(bench):
+def test_stdin_reaches_the_program_but_not_the_sandbox_files(bench):
     data = b"secret input\n" * 10
-    spec = {"execute": a_step(command=("cat",), stdin=content(data))}
+    spec = {"execute": a_step(command=("cat",), stdin=inline_content(data))}
     ended = result(bench.run(compile=a_compile_step(), **spec))
     assert ended.execute is not None
     assert ended.execute.stdout.inline == data
@@ -298,62 +298,64 @@ def test_stdin_from_a_blob_is_exact_and_cannot_be_written(bench, size, tmp_path)
     data = bytes(i % 251 for i in range(size))
     ended = result(bench.run(execute=a_step(command=("cat",), stdin=bench.blobs.put(data))))
     assert ended.execute is not None
-    assert ended.execute.stdout.digest == content(data).digest
+    assert ended.execute.stdout.digest == inline_content(data).digest
     assert not list((tmp_path / "spool").glob("stdin-*"))
 
 
 def test_data_is_unpacked_after_the_compile_step(bench):
-    def compiler(command: Command) -> Act:
+    def compiler(command: Command) -> ScriptedProgram:
         assert not any(path.startswith("data/") for path in bench.box.files)
-        return Act()
+        return ScriptedProgram()
 
     bench.sandbox.acts["gcc"] = compiler
-    result(bench.run(compile=a_compile_step(), data=content(a_zip({"test.txt": b"1"}))))
+    result(bench.run(compile=a_compile_step(), data=inline_content(a_zip({"test.txt": b"1"}))))
     assert bench.box.files["data/test.txt"] == b"1"
 
 
 def test_sources_come_from_the_document_from_blobs_and_from_archives(bench):
-    files = {"main.c": content(b"int main"), "big.h": bench.blobs.put(b"x" * 5000)}
+    files = {"main.c": inline_content(b"int main"), "big.h": bench.blobs.put(b"x" * 5000)}
     result(bench.run(source=Source(files=files)))
     assert bench.box.files == {"main.c": b"int main", "big.h": b"x" * 5000}
     result(bench.run(source=Source(zip=bench.blobs.put(a_zip({"a/b.c": b"2"})))))
     assert bench.box.files == {"a/b.c": b"2"}
 
 
-# -- what comes out ----------------------------------------------------------------------
+# -- outputs -----------------------------------------------------------------------------
 
 
-def test_long_streams_and_kept_files_lie_in_the_spool_folder(bench):
+def test_long_streams_and_output_files_are_spooled(bench):
     long = b"0123456789" * 10_000
-    bench.sandbox.acts["/bin/echo"] = Act(stdout=long, files={"out.txt": b"kept", "none": b""})
+    bench.sandbox.acts["/bin/echo"] = ScriptedProgram(
+        stdout=long, files={"out.txt": b"kept", "none": b""}
+    )
     ended = bench.run(outputs=("out.*", "none"))
     step = result(ended).execute
     assert step is not None
     assert step.stdout.inline is None
     assert ended.files[step.stdout.digest].read_bytes() == long
-    kept = result(ended).kept
-    assert ended.files[kept["out.txt"].digest].read_bytes() == b"kept"
-    assert kept["none"].inline == b""
+    output_files = result(ended).kept
+    assert ended.files[output_files["out.txt"].digest].read_bytes() == b"kept"
+    assert output_files["none"].inline == b""
 
 
-def test_files_over_the_caps_are_named(bench):
-    bench.sandbox.acts["/bin/echo"] = Act(files={f"f{i}": b"x" for i in range(5)})
+def test_files_over_the_limit_are_listed_as_dropped(bench):
+    bench.sandbox.acts["/bin/echo"] = ScriptedProgram(files={f"f{i}": b"x" for i in range(5)})
     ended = result(bench.run(outputs=("f*",)))
     assert sorted(ended.kept) == ["f0", "f1", "f2"]
     assert ended.kept_dropped == ("f3", "f4")
 
 
 def test_outputs_of_a_program_that_failed_are_kept_too(bench):
-    bench.sandbox.acts["/bin/echo"] = Act(exit_code=1, files={"log": b"why"})
+    bench.sandbox.acts["/bin/echo"] = ScriptedProgram(exit_code=1, files={"log": b"why"})
     ended = result(bench.run(outputs=("log",)))
     assert (ended.verdict, list(ended.kept)) == (Verdict.RUNTIME_ERROR, ["log"])
 
 
-# -- what cannot be run ------------------------------------------------------------------
+# -- failures ----------------------------------------------------------------------------
 
 
 def test_a_bad_archive_is_the_task_s_fault_with_its_message(bench):
-    ended = failure(bench.run(source=Source(zip=content(b"no zip"))))
+    ended = failure(bench.run(source=Source(zip=inline_content(b"no zip"))))
     assert ended.error_class is ErrorClass.BAD_INPUT
     assert "no zip" in ended.message
     assert not ended.started
@@ -361,12 +363,12 @@ def test_a_bad_archive_is_the_task_s_fault_with_its_message(bench):
 
 
 def test_an_archive_that_leaves_the_directory_is_the_task_s_fault(bench):
-    ended = failure(bench.run(data=content(a_zip({"../evil": b""}))))
+    ended = failure(bench.run(data=inline_content(a_zip({"../evil": b""}))))
     assert ended.error_class is ErrorClass.BAD_INPUT
 
 
 def test_sources_beyond_the_disk_limit_are_the_task_s_fault(bench):
-    source = Source(files={"a": content(b"x" * 5000)})
+    source = Source(files={"a": inline_content(b"x" * 5000)})
     ended = failure(bench.run(source=source, execute=a_step(limits=Limits(disk=4096))))
     assert ended.error_class is ErrorClass.BAD_INPUT
     assert bench.sandbox.boxes == []
@@ -385,14 +387,14 @@ def test_sources_beyond_the_disk_limit_are_the_task_s_fault(bench):
     ],
 )
 def test_the_class_of_each_infrastructure_fault(bench, error, error_class):
-    bench.sandbox.acts["/bin/echo"] = Act(fails=error)
+    bench.sandbox.acts["/bin/echo"] = ScriptedProgram(fails=error)
     ended = failure(bench.run())
     assert ended.error_class is error_class
     assert ended.started
     assert bench.box.closed
 
 
-def test_a_host_fault_behind_a_box_s_fault_is_named_by_its_cause(bench):
+def test_sandbox_error_is_classified_by_its_cause(bench):
     error = SandboxError("The box could not be opened.")
     error.__cause__ = OSError(errno.ENOSPC, "No space left on device")
     bench.sandbox.open_fails = error
@@ -400,26 +402,26 @@ def test_a_host_fault_behind_a_box_s_fault_is_named_by_its_cause(bench):
     assert (ended.error_class, ended.started) == (ErrorClass.RESOURCE_FAIL, False)
 
 
-def test_an_input_that_is_gone_or_damaged_is_never_run_on(bench):
-    lost = msgspec.structs.replace(content(b"x" * 9000), inline=None)
+def test_missing_or_corrupt_input_is_never_used(bench):
+    lost = msgspec.structs.replace(inline_content(b"x" * 9000), inline=None)
     assert failure(bench.run(source=Source(files={"a": lost}))).error_class is (
         ErrorClass.INTERNAL_FAIL
     )
-    kept = bench.blobs.put(b"right" * 2000)
-    bench.blobs.data[kept.digest] = b"wrong" * 2000
-    assert failure(bench.run(source=Source(files={"a": kept}))).error_class is (
+    blob = bench.blobs.put(b"right" * 2000)
+    bench.blobs.data[blob.digest] = b"wrong" * 2000
+    assert failure(bench.run(source=Source(files={"a": blob}))).error_class is (
         ErrorClass.INTERNAL_FAIL
     )
     assert bench.sandbox.runs == []
 
 
-def test_a_judicator_that_is_away_for_a_moment_delays_the_inputs_only(bench):
-    kept = bench.blobs.put(b"x" * 3000)
+def test_brief_judicator_outage_only_delays_the_inputs(bench):
+    blob = bench.blobs.put(b"x" * 3000)
     bench.blobs.away = 3
-    job = bench.assign(source=Source(files={"a": kept}))
-    ended: list[RunEnd] = []
+    job = bench.assign(source=Source(files={"a": blob}))
+    ended: list[RunOutcome] = []
     thread = threading.Thread(
-        target=lambda: ended.append(ReplicaRun(bench.tools, 0, job, job.work).end())
+        target=lambda: ended.append(ReplicaRun(bench.tools, 0, job, job.required_assignment).run())
     )
     thread.start()
     for _ in range(3):
@@ -433,19 +435,19 @@ def test_a_judicator_that_is_away_for_a_moment_delays_the_inputs_only(bench):
 # -- being stopped -----------------------------------------------------------------------
 
 
-def cancelled(bench: Bench) -> None:
+def cancel_job(bench: Bench) -> None:
     assert bench.job is not None
     bench.jobs.cancel([bench.job.key], RegistrationId("s1"))
 
 
 def test_a_cancel_between_compile_and_execute_runs_nothing_more(bench):
-    def compiler(command: Command) -> Act:
-        cancelled(bench)
-        return Act()
+    def compiler(command: Command) -> ScriptedProgram:
+        cancel_job(bench)
+        return ScriptedProgram()
 
     bench.sandbox.acts["gcc"] = compiler
     ended = bench.run(compile=a_compile_step())
-    assert ended.finished == Finished(
+    assert ended.finished == FinishedReplica(
         task=bench.job.key[0], number=0, registration=RegistrationId("s1"), end=None, killed=True
     )
     assert [argv[0] for argv in bench.sandbox.runs] == ["gcc"]
@@ -453,31 +455,31 @@ def test_a_cancel_between_compile_and_execute_runs_nothing_more(bench):
     assert bench.box.kills == 1
 
 
-def test_a_cancel_before_the_box_is_there_starts_nothing(bench):
-    job = bench.assign(source=Source(files={"a": content(b"1")}))
-    cancelled(bench)
-    ended = ReplicaRun(bench.tools, 0, job, job.work).end()
+def test_cancel_before_the_sandbox_opens_starts_nothing(bench):
+    job = bench.assign(source=Source(files={"a": inline_content(b"1")}))
+    cancel_job(bench)
+    ended = ReplicaRun(bench.tools, 0, job, job.required_assignment).run()
     assert ended.finished.killed
     assert ended.finished.end is None
     assert not ended.finished.started
     assert bench.sandbox.runs == []
 
 
-def test_a_box_that_cannot_be_emptied_is_no_proof_of_a_cancel(bench):
+def test_cancel_is_not_confirmed_if_sandbox_cleanup_fails(bench):
     bench.sandbox.close_fails = SandboxError("A process does not die.")
     job = bench.assign()
-    cancelled(bench)
-    ended = ReplicaRun(bench.tools, 0, job, job.work).end()
+    cancel_job(bench)
+    ended = ReplicaRun(bench.tools, 0, job, job.required_assignment).run()
     assert not ended.reusable
     assert failure(ended).error_class is ErrorClass.INTERNAL_FAIL
     assert not ended.finished.killed
 
 
-def test_the_end_of_the_executor_hands_back_what_has_not_begun(bench):
+def test_shutdown_hands_back_unstarted_replicas(bench):
     job = bench.assign()
     bench.jobs.stop_all()
-    ended = ReplicaRun(bench.tools, 0, job, job.work).end()
-    assert ended.finished == Finished(
+    ended = ReplicaRun(bench.tools, 0, job, job.required_assignment).run()
+    assert ended.finished == FinishedReplica(
         task=job.key[0],
         number=0,
         registration=RegistrationId("s1"),
@@ -487,29 +489,29 @@ def test_the_end_of_the_executor_hands_back_what_has_not_begun(bench):
     )
 
 
-def test_the_end_of_the_executor_makes_a_run_be_tried_again(bench):
-    def program(command: Command) -> Act:
+def test_shutdown_aborts_a_running_replica_for_retry(bench):
+    def program(command: Command) -> ScriptedProgram:
         bench.jobs.stop_all()
-        return Act()
+        return ScriptedProgram()
 
     bench.sandbox.acts["/bin/echo"] = program
     finished = bench.run().finished
     assert (finished.end, finished.killed, finished.started) == (None, True, True)
 
 
-def test_the_phases_are_told_in_order(bench):
-    seen: list[Phase | None] = []
+def test_phases_are_reported_in_order(bench):
+    phases: list[Phase | None] = []
 
-    def noted(command: Command) -> Act:
+    def record_phase(command: Command) -> ScriptedProgram:
         assert bench.job is not None
-        seen.append(bench.job.phase)
-        return Act()
+        phases.append(bench.job.phase)
+        return ScriptedProgram()
 
-    bench.sandbox.acts |= {"gcc": noted, "/bin/echo": noted}
+    bench.sandbox.acts |= {"gcc": record_phase, "/bin/echo": record_phase}
     job = bench.assign(compile=a_compile_step())
-    seen.append(job.phase)
-    ReplicaRun(bench.tools, 0, job, job.work).end()
-    assert seen == [Phase.FETCHING, Phase.COMPILING, Phase.RUNNING]
+    phases.append(job.phase)
+    ReplicaRun(bench.tools, 0, job, job.required_assignment).run()
+    assert phases == [Phase.FETCHING, Phase.COMPILING, Phase.RUNNING]
 
 
 def a_zip(files: dict[str, bytes]) -> bytes:

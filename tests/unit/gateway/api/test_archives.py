@@ -1,4 +1,4 @@
-"""Archives and names are looked at before they are taken, and whatever is unsafe is refused."""
+"""Archives and paths are validated on upload, and unsafe ones are rejected."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from accord.core.lifecycle.admission import check_path, check_paths
 from accord.core.model.errors import Invalid
 from accord.gateway.api.intake.uploads import check_zip
 
-CAPS = SandboxSettings(archive_bytes=10_000, archive_entries=50)
+LIMITS = SandboxSettings(archive_bytes=10_000, archive_entries=50)
 
 
 def a_zip(files: dict[str, bytes], **info: int) -> bytes:
@@ -31,34 +31,34 @@ def a_zip(files: dict[str, bytes], **info: int) -> bytes:
 
 
 def check(data: bytes) -> None:
-    check_zip(io.BytesIO(data), CAPS, "source")
+    check_zip(io.BytesIO(data), LIMITS, "source")
 
 
-def renamed(old: bytes, new: bytes) -> bytes:
+def zip_with_raw_name(old: bytes, new: bytes) -> bytes:
     assert len(old) == len(new)
     return a_zip({old.decode(): b"x"}).replace(old, new)
 
 
-def test_a_sound_archive_is_taken_and_left_at_its_beginning() -> None:
+def test_valid_archive_is_accepted_and_rewound() -> None:
     stream = io.BytesIO(a_zip({"main.c": b"int main;", "lib/": b"", "lib/é.c": b""}))
-    check_zip(stream, CAPS, "source")
+    check_zip(stream, LIMITS, "source")
     assert stream.tell() == 0
 
 
-SOUND = a_zip({"a.txt": b"hello" * 100, "b.txt": b"x"})
-END = SOUND.rfind(b"PK\x05\x06")
+VALID_ZIP = a_zip({"a.txt": b"hello" * 100, "b.txt": b"x"})
+END_RECORD_OFFSET = VALID_ZIP.rfind(b"PK\x05\x06")
 
 
-def patched(at: int, form: str, value: int) -> bytes:
-    data = bytearray(SOUND)
-    struct.pack_into(form, data, END + at, value)
+def patch_end_record(offset: int, struct_format: str, value: int) -> bytes:
+    data = bytearray(VALID_ZIP)
+    struct.pack_into(struct_format, data, END_RECORD_OFFSET + offset, value)
     return bytes(data)
 
 
-def header(at: int, value: int) -> bytes:
+def patch_directory_entry(offset: int, value: int) -> bytes:
     """The archive with one byte of its first directory entry changed."""
-    data = bytearray(SOUND)
-    data[SOUND.find(b"PK\x01\x02") + at] = value
+    data = bytearray(VALID_ZIP)
+    data[VALID_ZIP.find(b"PK\x01\x02") + offset] = value
     return bytes(data)
 
 
@@ -69,14 +69,17 @@ def header(at: int, value: int) -> bytes:
         b"PK",
         b"PK\x03\x04" + b"\x00" * 40,
         b"this is no archive",
-        SOUND[: END - 5],
-        SOUND[:-3],
-        SOUND[:20],
-        patched(12, "<L", 0xFFFFFFFF),
-        patched(12, "<L", 9 << 20),
-        patched(16, "<L", 0xFFFFFFF0),
-        patched(10, "<H", 60_000),
-        SOUND[:END] + b"PK\x06\x07" + b"\x00" * 16 + SOUND[END:],
+        VALID_ZIP[: END_RECORD_OFFSET - 5],
+        VALID_ZIP[:-3],
+        VALID_ZIP[:20],
+        patch_end_record(12, "<L", 0xFFFFFFFF),
+        patch_end_record(12, "<L", 9 << 20),
+        patch_end_record(16, "<L", 0xFFFFFFF0),
+        patch_end_record(10, "<H", 60_000),
+        VALID_ZIP[:END_RECORD_OFFSET]
+        + b"PK\x06\x07"
+        + b"\x00" * 16
+        + VALID_ZIP[END_RECORD_OFFSET:],
         a_zip({f"{n}": b"" for n in range(51)}),
         a_zip({"bomb": b"\x00" * 20_000}),
         a_zip({"/etc/passwd": b"x"}),
@@ -90,16 +93,16 @@ def header(at: int, value: int) -> bytes:
         a_zip({"line\nbreak": b"x"}),
         a_zip({"d/" * 32 + "x": b"x"}),
         a_zip({"a": b"x", "a/": b""}),
-        b"#!/bin/sh\n" + SOUND,
-        SOUND + SOUND,
-        patched(10, "<H", 1),
-        header(45, 0x01),
+        b"#!/bin/sh\n" + VALID_ZIP,
+        VALID_ZIP + VALID_ZIP,
+        patch_end_record(10, "<H", 1),
+        patch_directory_entry(45, 0x01),
         a_zip({"link": b"/etc/passwd"}, external_attr=(stat.S_IFLNK | 0o777) << 16),
         a_zip({"device": b""}, external_attr=(stat.S_IFCHR | 0o666) << 16),
-        renamed(b"main.c_x", b"main\x00c_x"),
-        header(6, 0xFF),
-        header(8, 0x01),
-        header(10, 99),
+        zip_with_raw_name(b"main.c_x", b"main\x00c_x"),
+        patch_directory_entry(6, 0xFF),
+        patch_directory_entry(8, 0x01),
+        patch_directory_entry(10, 99),
     ],
     ids=map(str, itertools.count()),
 )
@@ -110,12 +113,12 @@ def test_an_unsafe_or_malformed_archive_is_refused(data: bytes) -> None:
     assert len(caught.value.message) < 400
 
 
-def test_a_second_larger_directory_of_zip64_is_not_followed() -> None:
-    """A sound zip64 archive, whose other record could claim a directory of any size."""
-    length, offset = struct.unpack_from("<LL", SOUND, END + 12)
+def test_zip64_directory_is_not_followed() -> None:
+    """A valid zip64 archive is rejected: its second end record could claim a directory of any size."""
+    length, offset = struct.unpack_from("<LL", VALID_ZIP, END_RECORD_OFFSET + 12)
     record = struct.pack("<4sQ2H2L4Q", b"PK\x06\x06", 44, 45, 45, 0, 0, 2, 2, length, offset)
-    locator = struct.pack("<4sLQL", b"PK\x06\x07", 0, END, 1)
-    data = SOUND[:END] + record + locator + SOUND[END:]
+    locator = struct.pack("<4sLQL", b"PK\x06\x07", 0, END_RECORD_OFFSET, 1)
+    data = VALID_ZIP[:END_RECORD_OFFSET] + record + locator + VALID_ZIP[END_RECORD_OFFSET:]
     with zipfile.ZipFile(io.BytesIO(data)) as archive:
         assert archive.namelist() == ["a.txt", "b.txt"]
     with pytest.raises(Invalid, match="zip64"):
@@ -138,9 +141,9 @@ def test_flipping_any_byte_never_crashes_the_check() -> None:
                 continue
 
 
-def test_names_of_windows_and_with_a_dot_before_them_are_understood() -> None:
+def test_windows_separators_and_leading_dots_are_normalized() -> None:
     data = a_zip({"./": b"", "./a.py": b"x", "lib\\": b"", "lib\\b.py": b"y"})
-    assert check_zip(io.BytesIO(data), CAPS, "source") == ["a.py", "lib/b.py"]
+    assert check_zip(io.BytesIO(data), LIMITS, "source") == ["a.py", "lib/b.py"]
 
 
 @pytest.mark.parametrize("path", ["", "/", "a/", "..", ".", "a/./b", "\x00", "a\x7f", "é" * 128])
@@ -149,6 +152,6 @@ def test_a_bad_path_is_refused(path: str) -> None:
         check_path(path, "source")
 
 
-def test_a_file_that_is_also_a_folder_is_refused() -> None:
-    with pytest.raises(Invalid, match="both a file and a folder"):
+def test_path_that_is_both_file_and_directory_is_rejected() -> None:
+    with pytest.raises(Invalid, match="both a file and a directory"):
         check_paths(["lib", "lib/a.c"], "source")

@@ -11,7 +11,7 @@ from accord.core.lifecycle.certificate import check, from_pem
 from accord.core.lifecycle.validator import validate
 from accord.core.model.ids import ExecutorName, UserName
 from accord.core.model.policy import Policy
-from accord.core.model.replica import Judgement, Judging, JudgingState
+from accord.core.model.replica import ComparisonResult, ComparisonRun, ComparisonState
 from accord.core.model.result import Verdict
 from accord.core.model.spec import NumbersComparator
 from accord.core.model.task import ErrorMask, Task
@@ -101,8 +101,8 @@ def test_a_page_tells_who_agreed_and_how_to_check_it(site: Site) -> None:
 
 
 def test_a_page_tells_who_judged(site: Site) -> None:
-    answer = Judgement(groups=((0, 1),))
-    run = Judging(state=JudgingState.OVER, executor=ExecutorName("e9"), answer=answer)
+    answer = ComparisonResult(groups=((0, 1),))
+    run = ComparisonRun(state=ComparisonState.OVER, executor=ExecutorName("e9"), answer=answer)
     assert "on e9" in section(site, stored(site, "S=a S=a", judging=run))
 
 

@@ -1,4 +1,4 @@
-"""Checks and cases through the API and the pages: taken in whole, read back, and told."""
+"""Format checks and test cases through the API and the pages: submission, read-back and results."""
 
 from __future__ import annotations
 
@@ -6,25 +6,25 @@ from typing import Any
 
 import pytest
 
-from accord.core.grading.cases import file_of_cases, without_most
-from accord.core.model.result import CaseResult, Content, Finding, Verdict, content
+from accord.core.grading.cases import encode_case_results, spill_case_results
+from accord.core.model.result import CaseResult, Content, Feedback, Verdict, inline_content
 from accord.core.model.spec import (
-    CsvForm,
-    JsonForm,
-    LinesAnswer,
-    NumbersAnswer,
-    ProgramAnswer,
-    SequenceForm,
-    SizeForm,
-    Tests,
-    TokensAnswer,
+    CasePackRef,
+    CsvFormat,
+    CustomChecker,
+    ExpectedLines,
+    ExpectedNumbers,
+    ExpectedTokens,
+    JsonFormat,
+    SequenceFormat,
+    SizeFormat,
 )
 from tests.support.builders import a_result, a_step_result
-from tests.support.judicator_parts import a_new
+from tests.support.judicator_helpers import a_task_request
 from tests.support.site import Site
 
 ECHO: dict[str, Any] = {"execute": {"command": ["cat"]}}
-FINDING = Finding(
+FEEDBACK = Feedback(
     check="tokens",
     message="Word 1 differs: expected <3>, got 4.",
     where="word 1",
@@ -35,7 +35,7 @@ FINDING = Finding(
 
 def test_checks_reach_the_executor_as_they_were_given(site: Site) -> None:
     schema = {"type": "object", "properties": {"a": {"const": None}}}
-    made = site.submit(
+    submitted = site.submit(
         **ECHO,
         outputs=["*.csv"],
         check=[
@@ -45,31 +45,31 @@ def test_checks_reach_the_executor_as_they_were_given(site: Site) -> None:
         expected={"type": "numbers", "rel": 1e-6, "text": "3.0"},
     )
     spec = site.executor.take().task.spec
-    assert spec.check == (JsonForm(schema=schema), CsvForm(file="a.csv", columns=("x",)))
-    assert spec.expected == NumbersAnswer(rel=1e-6, text=content(b"3.0"))
-    assert made["spec"]["check"][0] == {"type": "json", "file": "", "schema": schema}
-    assert made["spec"]["expected"]["rel"] == 1e-6
+    assert spec.check == (JsonFormat(schema=schema), CsvFormat(file="a.csv", columns=("x",)))
+    assert spec.expected == ExpectedNumbers(rel=1e-6, text=inline_content(b"3.0"))
+    assert submitted["spec"]["check"][0] == {"type": "json", "file": "", "schema": schema}
+    assert submitted["spec"]["expected"]["rel"] == 1e-6
 
 
 def test_one_check_and_a_text_are_the_short_form(site: Site) -> None:
     site.submit(**ECHO, check={"type": "sequence", "pattern": r"page(\d+)"}, expected="42\n")
     spec = site.executor.take().task.spec
-    assert spec.check == (SequenceForm(pattern=r"page(\d+)"),)
-    assert spec.expected == LinesAnswer(text=content(b"42\n"))
+    assert spec.check == (SequenceFormat(pattern=r"page(\d+)"),)
+    assert spec.expected == ExpectedLines(text=inline_content(b"42\n"))
 
 
 def test_checks_may_come_as_form_fields(site: Site) -> None:
     fields = {"execute.command": "cat", "expected": "3", "check.type": "size", "check.max": "9"}
     assert site.post("/api/v1/tasks", data=fields, content_type="multipart/form-data").json
     spec = site.executor.take().task.spec
-    assert spec.check == (SizeForm(max=9),)
+    assert spec.check == (SizeFormat(max=9),)
 
 
-def test_a_program_that_judges_is_taken_like_any_program(site: Site) -> None:
-    judge = {"type": "program", "language": "python", "source": "import sys"}
-    site.submit(**ECHO, expected=judge | {"text": "7"})
+def test_checker_is_submitted_like_any_program(site: Site) -> None:
+    checker = {"type": "program", "language": "python", "source": "import sys"}
+    site.submit(**ECHO, expected=checker | {"text": "7"})
     expected = site.executor.take().task.spec.expected
-    assert isinstance(expected, ProgramAnswer)
+    assert isinstance(expected, CustomChecker)
     assert expected.execute.command == ("python3", "main.py")
 
 
@@ -92,32 +92,32 @@ def test_a_program_that_judges_is_taken_like_any_program(site: Site) -> None:
         ({"cases": [{}, {"limits": {"wall": 1e9}}]}, "cases.1.limits.wall"),
     ],
 )
-def test_what_cannot_be_checked_is_refused_by_field(
+def test_invalid_check_is_rejected_with_its_field(
     shared: Site, more: dict[str, Any], field: str
 ) -> None:
     response = shared.post("/api/v1/tasks", json=ECHO | more)
-    refusal = response.json or {}
-    assert (response.status_code, refusal["field"]) == (422, field), refusal
+    error = response.json or {}
+    assert (response.status_code, error["field"]) == (422, field), error
 
 
-def nested(levels: int) -> dict[str, Any]:
+def nested_schema(levels: int) -> dict[str, Any]:
     schema: dict[str, Any] = {}
     for _ in range(levels - 1):
         schema = {"not": schema}
     return schema
 
 
-def test_a_schema_that_is_taken_can_be_read_back(site: Site) -> None:
+def test_accepted_schema_can_be_read_back(site: Site) -> None:
     def checked(schema: dict[str, Any]) -> dict[str, Any]:
         return ECHO | {"check": {"type": "json", "schema": schema}}
 
-    made = site.submit(**checked(nested(100)))
-    assert site.get(made["links"]["self"]).status_code == 200
-    batch = {"tasks": [ECHO], "finish": checked(nested(100))}
+    submitted = site.submit(**checked(nested_schema(100)))
+    assert site.get(submitted["links"]["self"]).status_code == 200
+    batch = {"tasks": [ECHO], "finish": checked(nested_schema(100))}
     assert site.post("/api/v1/batches", json=batch).status_code == 201
     assert site.get("/api/v1/batches").status_code == 200
 
-    response = site.post("/api/v1/tasks", json=checked(nested(101)))
+    response = site.post("/api/v1/tasks", json=checked(nested_schema(101)))
     assert response.status_code == 422
     assert "levels" in (response.json or {})["detail"]
 
@@ -129,31 +129,36 @@ CASES = [
 ]
 
 
-def test_cases_read_back_with_their_points_and_what_is_wrong(site: Site) -> None:
-    made = site.submit(**ECHO, cases=CASES, limits={"cpu": 3}, stop_at_failure=True)
+def test_cases_read_back_with_points_and_feedback(site: Site) -> None:
+    submitted = site.submit(**ECHO, cases=CASES, limits={"cpu": 3}, stop_at_failure=True)
     job = site.executor.take()
     assert job.task.spec.stop_at_failure
     limits = job.task.spec.cases[1].limits
     assert limits is not None
     assert (limits.wall, limits.cpu) == (2, 3)
-    ran = (
+    case_results = (
         CaseResult(verdict=Verdict.OK, stdout=(0, 2)),
-        CaseResult(verdict=Verdict.WRONG_ANSWER, stdout=(2, 4), finding=FINDING),
+        CaseResult(verdict=Verdict.WRONG_ANSWER, stdout=(2, 4), finding=FEEDBACK),
     )
     step = a_step_result(stdout=b"3\n5\n")
     site.executor.finish(
-        job, a_result(verdict=Verdict.WRONG_ANSWER, execute=step, cases=ran, finding=FINDING)
+        job,
+        a_result(verdict=Verdict.WRONG_ANSWER, execute=step, cases=case_results, finding=FEEDBACK),
     )
-    task = site.get(made["links"]["self"]).json or {}
+    task = site.get(submitted["links"]["self"]).json or {}
     assert task["status"] == "wrong_answer"
     assert (task["score"], task["most_score"]) == (10, 15.5)
-    told = [(c["name"], c["verdict"], c["points"], c["stdout"]) for c in task["cases"]]
-    assert told == [("small", "ok", 10, "3\n"), ("", "wrong_answer", 0, "5\n"), ("", None, 0, "")]
+    summary = [(c["name"], c["verdict"], c["points"], c["stdout"]) for c in task["cases"]]
+    assert summary == [
+        ("small", "ok", 10, "3\n"),
+        ("", "wrong_answer", 0, "5\n"),
+        ("", None, 0, ""),
+    ]
     assert task["finding"]["where"] == "word 1"
 
-    assert site.get(f"{made['links']['files']}/cases/3/expected").data == b"6"
+    assert site.get(f"{submitted['links']['files']}/cases/3/expected").data == b"6"
 
-    page = site.get(made["links"]["page"]).text
+    page = site.get(submitted["links"]["page"]).text
     assert "10 of 15.5 points" in page
     assert "&lt;3&gt;" in page
     assert "right in 1 of 3 cases" in page
@@ -162,21 +167,23 @@ def test_cases_read_back_with_their_points_and_what_is_wrong(site: Site) -> None
 def test_many_cases_are_packed_and_their_results_come_in_pages(site: Site) -> None:
     number = 250
     cases = [{"name": f"t{n}", "stdin": f"{n}", "expected": "1"} for n in range(number)]
-    made = site.submit(**ECHO, cases=cases)
+    submitted = site.submit(**ECHO, cases=cases)
     job = site.executor.take()
     spec = job.task.spec
     assert spec.cases == ()
     assert spec.tests is not None
     assert (spec.tests.number, spec.tests.points) == (number, number)
-    assert spec.expected == LinesAnswer()
-    ran = [CaseResult(verdict=Verdict.OK)] * number
-    ran[120] = CaseResult(verdict=Verdict.WRONG_ANSWER, finding=FINDING)
-    site.judicator.write_blob("results", 0, file_of_cases(ran))
+    assert spec.expected == ExpectedLines()
+    case_results = [CaseResult(verdict=Verdict.OK)] * number
+    case_results[120] = CaseResult(verdict=Verdict.WRONG_ANSWER, finding=FEEDBACK)
+    site.judicator.write_blob("results", 0, encode_case_results(case_results))
     digest, size = site.judicator.commit_blob("results")
     result = a_result(verdict=Verdict.WRONG_ANSWER, points=249.0)
-    site.executor.finish(job, without_most(result, ran, Content(digest=digest, size=size)))
+    site.executor.finish(
+        job, spill_case_results(result, case_results, Content(digest=digest, size=size))
+    )
 
-    links = made["links"]
+    links = submitted["links"]
     task = site.get(links["self"]).json or {}
     assert (task["score"], task["most_score"], task["all_cases"]) == (249, number, number)
     assert len(task["cases"]) == 100
@@ -197,43 +204,43 @@ def test_many_cases_are_packed_and_their_results_come_in_pages(site: Site) -> No
     assert site.get(f"{links['files']}/cases/251/stdin").status_code == 404
 
 
-def test_there_are_only_so_many_cases(site: Site) -> None:
+def test_number_of_cases_is_limited(site: Site) -> None:
     refused = site.post("/api/v1/tasks", json={**ECHO, "cases": [{"stdin": "1"}] * 10_001})
     assert (refused.json or {})["detail"] == "cases takes at most 10000."
 
 
-def test_the_many_cases_of_a_template_are_the_same_for_all_tasks(site: Site) -> None:
-    given = {**ECHO, "args": ["{a}"], "cases": [{"stdin": str(n)} for n in range(101)]}
-    batch = {"template": given, "parameters": {"a": {"list": [1, 2]}}}
-    made = site.post("/api/v1/batches", json=batch)
-    assert made.status_code == 201, made.json
+def test_packed_cases_of_a_template_cannot_have_placeholders(site: Site) -> None:
+    template = {**ECHO, "args": ["{a}"], "cases": [{"stdin": str(n)} for n in range(101)]}
+    batch = {"template": template, "parameters": {"a": {"list": [1, 2]}}}
+    response = site.post("/api/v1/batches", json=batch)
+    assert response.status_code == 201, response.json
     cases = [site.executor.take().task.spec.tests for _ in range(2)]
     assert [tests and tests.number for tests in cases] == [101, 101]
 
-    given["cases"] = [*given["cases"], {"stdin": "{a}"}]
+    template["cases"] = [*template["cases"], {"stdin": "{a}"}]
     refused = site.post("/api/v1/batches", json=batch)
     assert "cannot have placeholders" in (refused.json or {})["detail"]
 
 
-def test_nobody_sends_tests_that_lie_apart(site: Site) -> None:
+def test_case_pack_cannot_be_submitted_directly(site: Site) -> None:
     tests = {"pack": {"sha256": "0" * 64}, "number": 1, "points": 1, "problem": "sums"}
     response = site.post("/api/v1/tasks", json={**ECHO, "tests": tests})
     assert response.status_code == 422
     assert "submit the program to a problem" in (response.json or {})["detail"]
 
 
-def test_the_score_of_tests_that_lie_apart_comes_with_the_result(site: Site) -> None:
-    tests = Tests(pack=content(b"?"), number=2, points=7.5, problem="sums")
-    task = site.judicator.add([a_new(tests=tests)])[0]
-    made = site.get(f"/api/v1/tasks/{task.id}").json or {}
-    assert (made["score"], made["most_score"]) == (None, 7.5)
-    ran = (CaseResult(verdict=Verdict.OK), CaseResult(verdict=Verdict.WRONG_ANSWER))
-    result = a_result(verdict=Verdict.WRONG_ANSWER, cases=ran, points=2.5)
+def test_score_of_a_case_pack_comes_from_the_result(site: Site) -> None:
+    tests = CasePackRef(pack=inline_content(b"?"), number=2, points=7.5, problem="sums")
+    task = site.judicator.add([a_task_request(tests=tests)])[0]
+    submitted = site.get(f"/api/v1/tasks/{task.id}").json or {}
+    assert (submitted["score"], submitted["most_score"]) == (None, 7.5)
+    case_results = (CaseResult(verdict=Verdict.OK), CaseResult(verdict=Verdict.WRONG_ANSWER))
+    result = a_result(verdict=Verdict.WRONG_ANSWER, cases=case_results, points=2.5)
     site.executor.finish(site.executor.take(), result)
-    made = site.get(f"/api/v1/tasks/{task.id}").json or {}
-    assert (made["score"], made["most_score"]) == (2.5, 7.5)
-    told = site.get(made["links"]["explain"]).json or {}
-    assert "2.5 of 7.5 points" in told["explanation"]
+    submitted = site.get(f"/api/v1/tasks/{task.id}").json or {}
+    assert (submitted["score"], submitted["most_score"]) == (2.5, 7.5)
+    explained = site.get(submitted["links"]["explain"]).json or {}
+    assert "2.5 of 7.5 points" in explained["explanation"]
     refused = site.post(f"/api/v1/tasks/{task.id}/retry", json={"limits": {"cpu": 3600}})
     assert "Submit your program there again" in (refused.json or {})["detail"]
 
@@ -247,8 +254,8 @@ def test_the_form_takes_an_expected_output_and_a_schema(site: Site) -> None:
     }
     assert site.post("/submit", data=form).status_code == 303
     spec = site.executor.take().task.spec
-    assert spec.expected == TokensAnswer(text=content(b"a\nb"))
-    assert spec.check == (JsonForm(schema={"type": "array"}),)
+    assert spec.expected == ExpectedTokens(text=inline_content(b"a\nb"))
+    assert spec.check == (JsonFormat(schema={"type": "array"}),)
     refused = site.post("/submit", data=form | {"schema": "{"})
     assert refused.status_code == 422
     assert "schema: The JSON cannot be read" in refused.text
@@ -257,4 +264,4 @@ def test_the_form_takes_an_expected_output_and_a_schema(site: Site) -> None:
 def test_the_form_takes_cases(site: Site) -> None:
     form = {"execute": "cat", "cases": '[{"stdin": "1", "expected": "2"}]'}
     assert site.post("/submit", data=form).status_code == 303
-    assert site.executor.take().task.spec.cases[0].expected == content(b"2")
+    assert site.executor.take().task.spec.cases[0].expected == inline_content(b"2")

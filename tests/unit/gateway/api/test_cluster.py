@@ -1,4 +1,4 @@
-"""Health, executors, judicators, languages, and the document that describes it all."""
+"""Health, executors, judicators, languages and the OpenAPI document."""
 
 from __future__ import annotations
 
@@ -19,24 +19,26 @@ from accord.core.model.user import LOCAL_USER, User
 from accord.core.scheduling.activity import Activity
 from accord.core.scheduling.executor import Credit, Executor, ExecutorInfo, Isolation
 from accord.gateway.app import make_app
-from accord.ports.calls import Channel, RemoteCall, call_of
-from accord.ports.judicator import Pong, Server
+from accord.ports.calls import Channel, RemoteCall, remote_call_of
+from accord.ports.judicator import JudicatorStatus, ServerStatus
 from accord.ports.stub import JudicatorStub
 from tests.support.clock import FakeClock, FakeIds
-from tests.support.judicator_parts import a_new
-from tests.support.site import BASE, Site
+from tests.support.judicator_helpers import a_task_request
+from tests.support.site import BASE_URL, Site
 
-BROKEN = Failure(error_class=ErrorClass.INTERNAL_FAIL, message="the disk is full")
+INTERNAL_FAILURE = Failure(error_class=ErrorClass.INTERNAL_FAIL, message="the disk is full")
 HELLO = {"language": "python", "source": "print(1)"}
-SPENT = Result(verdict=Verdict.OK, execute=StepResult(exit_code=0, wall_time=2.0, cpu_time=2.5))
+RESULT_WITH_CPU_TIME = Result(
+    verdict=Verdict.OK, execute=StepResult(exit_code=0, wall_time=2.0, cpu_time=2.5)
+)
 
 
-def test_health_tells_of_a_working_judicator(shared: Site) -> None:
+def test_health_is_ok_with_a_working_judicator(shared: Site) -> None:
     response = shared.get("/api/v1/health")
     assert (response.status_code, (response.json or {})["status"]) == (200, "ok")
 
 
-class Broken(JudicatorStub, Channel):
+class BrokenJudicator(JudicatorStub, Channel):
     """A judicator that cannot be reached, or that fails."""
 
     def __init__(self, error: Exception) -> None:
@@ -49,38 +51,38 @@ class Broken(JudicatorStub, Channel):
 
 @pytest.mark.parametrize("path", ["/api/v1/health", "/api/v1/tasks", "/execute?code=1", "/tasks"])
 def test_without_a_judicator_all_is_503_with_retry_after(shared: Site, path: str) -> None:
-    app = make_app(Broken(Unavailable()), shared.settings, FakeClock(), FakeIds())
-    response = app.test_client().get(path, base_url=BASE)
+    app = make_app(BrokenJudicator(Unavailable()), shared.settings, FakeClock(), FakeIds())
+    response = app.test_client().get(path, base_url=BASE_URL)
     assert response.status_code == 503
     assert response.headers["Retry-After"]
 
 
-def test_a_page_without_a_judicator_loads_itself_anew(shared: Site) -> None:
-    app = make_app(Broken(Unavailable()), shared.settings, FakeClock(), FakeIds())
+def test_page_without_a_judicator_refreshes_itself(shared: Site) -> None:
+    app = make_app(BrokenJudicator(Unavailable()), shared.settings, FakeClock(), FakeIds())
     browser = {"Accept": "text/html"}
-    read = app.test_client().get("/tasks", base_url=BASE, headers=browser)
+    read = app.test_client().get("/tasks", base_url=BASE_URL, headers=browser)
     assert (read.status_code, read.headers["Refresh"]) == (503, "3")
-    sent = app.test_client().post("/executors/box1/drain", base_url=BASE, headers=browser)
+    sent = app.test_client().post("/executors/box1/drain", base_url=BASE_URL, headers=browser)
     assert sent.status_code == 503
     assert "Refresh" not in sent.headers
 
 
 @pytest.mark.parametrize("error", [Corrupt("row 7 of secret.db"), RuntimeError("code: print(1)")])
-def test_what_nobody_foresaw_is_a_500_that_is_logged(
+def test_unexpected_error_is_a_logged_500(
     shared: Site, error: Exception, caplog: pytest.LogCaptureFixture
 ) -> None:
-    app = make_app(Broken(error), shared.settings, FakeClock(), FakeIds())
-    response = app.test_client().get("/api/v1/executors", base_url=BASE)
+    app = make_app(BrokenJudicator(error), shared.settings, FakeClock(), FakeIds())
+    response = app.test_client().get("/api/v1/executors", base_url=BASE_URL)
     assert (response.status_code, response.content_type) == (500, "application/problem+json")
     assert any(record.levelname == "ERROR" for record in caplog.records)
     assert "print(1)" not in "".join(str(vars(record)) for record in caplog.records)
 
 
-def test_executors_are_listed_and_steered(site: Site) -> None:
+def test_executors_are_listed_drained_released_and_quarantined(site: Site) -> None:
     site.submit()
     site.executor.take()
-    (found,) = (site.get("/api/v1/executors").json or {})["items"]
-    assert (found["name"], found["state"], found["isolation"]) == ("box1", "online", "bwrap+cgv2")
+    (item,) = (site.get("/api/v1/executors").json or {})["items"]
+    assert (item["name"], item["state"], item["isolation"]) == ("box1", "online", "bwrap+cgv2")
     for verb, state in (
         ("drain", "draining"),
         ("release", "online"),
@@ -92,23 +94,23 @@ def test_executors_are_listed_and_steered(site: Site) -> None:
     assert site.post("/api/v1/executors/box1/explode").status_code == 422
 
 
-def test_storage_tells_what_is_stored_and_how_much_may_be(site: Site) -> None:
+def test_storage_reports_usage_and_limits(site: Site) -> None:
     site.submit(language="python", source="1")
     site.pass_time(2)
     site.judicator.housekeeping.step()
-    found = site.get("/api/v1/storage").json or {}
-    (own,) = found["items"]
-    assert own["user"] == found["user"] == "local"
-    assert 0 < own["tasks"] == own["used"] < own["limit"] == found["disk_size"] // 4
-    assert 0 < found["disk_reserve"] < found["disk_free"]
-    assert found["warning"] == ""
+    storage = site.get("/api/v1/storage").json or {}
+    (own,) = storage["items"]
+    assert own["user"] == storage["user"] == "local"
+    assert 0 < own["tasks"] == own["used"] < own["limit"] == storage["disk_size"] // 4
+    assert 0 < storage["disk_reserve"] < storage["disk_free"]
+    assert storage["warning"] == ""
     assert "alert" not in site.get("/storage").text
 
 
-def test_who_has_nearly_no_room_is_warned_with_answers_and_on_pages_then_refused(
+def test_user_near_the_storage_limit_is_warned_then_rejected(
     site: Site,
 ) -> None:
-    storage = site.judicator.shared.storage
+    storage = site.judicator.context.storage
 
     def limit(part: float) -> None:
         """Let the user have stored this part of the limit."""
@@ -117,26 +119,26 @@ def test_who_has_nearly_no_room_is_warned_with_answers_and_on_pages_then_refused
         site.store.put_user(User(name=LOCAL_USER, storage=int(used / part)))
         storage.run(0.0)
 
-    site.judicator.add([a_new(user=LOCAL_USER)])
+    site.judicator.add([a_task_request(user=LOCAL_USER)])
     limit(0.9)
-    answer = site.post("/api/v1/tasks", json=HELLO)
-    assert answer.status_code == 201
-    assert "accord purge --done" in answer.headers["Accord-Warning"]
-    assert answer.headers["Accord-Warning"] in site.get("/tasks").text
+    response = site.post("/api/v1/tasks", json=HELLO)
+    assert response.status_code == 201
+    assert "accord purge --done" in response.headers["Accord-Warning"]
+    assert response.headers["Accord-Warning"] in site.get("/tasks").text
     limit(1.1)
     refused = site.post("/api/v1/tasks", json=HELLO)
     assert (refused.status_code, (refused.json or {})["code"]) == (507, "storage_full")
 
 
-def test_executors_tell_how_they_stand_and_what_was_earned(site: Site) -> None:
+def test_executors_report_reliability_and_credit(site: Site) -> None:
     for number in range(6):
         site.submit(language="python", source="1", labels={"app": "seti"})
-        end, job = BROKEN if number else SPENT, site.executor.take()
+        end, job = INTERNAL_FAILURE if number else RESULT_WITH_CPU_TIME, site.executor.take()
         site.pass_time(0 if number else 2.5)
         site.executor.finish(job, end)
-    (found,) = (site.get("/api/v1/executors").json or {})["items"]
-    assert (found["credit"], found["benchmark"]) == (2.5, 1.0)
-    (seti,) = found["reliability"]
+    (executor,) = (site.get("/api/v1/executors").json or {})["items"]
+    assert (executor["credit"], executor["benchmark"]) == (2.5, 1.0)
+    (seti,) = executor["reliability"]
     assert (seti["task_class"], seti["failures"], seti["sent_today"]) == ("seti", 5, 5)
     assert seti["quarantined_until"].endswith("Z")
     assert seti["rests_until"] is None
@@ -151,12 +153,12 @@ def test_executors_tell_how_they_stand_and_what_was_earned(site: Site) -> None:
     assert [s["note"] for s in released["reliability"]] == [""]
 
 
-def test_a_task_tells_what_its_replicas_earned(site: Site) -> None:
-    made = site.submit()
+def test_task_reports_the_credit_of_its_replicas(site: Site) -> None:
+    task = site.submit()
     job = site.executor.take()
     site.pass_time(2.5)
-    site.executor.finish(job, SPENT)
-    read = site.get(f"/api/v1/tasks/{made['id']}").json or {}
+    site.executor.finish(job, RESULT_WITH_CPU_TIME)
+    read = site.get(f"/api/v1/tasks/{task['id']}").json or {}
     assert [replica["credit"] for replica in read["replicas"]] == [2.5]
 
 
@@ -165,16 +167,16 @@ def test_judicators_are_listed(shared: Site) -> None:
     assert names in ([], ["judicator"])
 
 
-class Cluster(Broken):
-    """A judicator of a cluster in which something is amiss; all that it tells."""
+class DegradedCluster(BrokenJudicator):
+    """A judicator stub that reports a degraded cluster."""
 
     def __init__(self) -> None:
         super().__init__(Unavailable())
 
-    def ping(self) -> Pong:
+    def ping(self) -> JudicatorStatus:
         return self.judicators()[0]
 
-    def activity(self, everywhere: bool) -> Activity:
+    def activity(self, cluster_wide: bool) -> Activity:
         return Activity(now=0.0)
 
     def executors(self) -> list[Executor]:
@@ -191,13 +193,17 @@ class Cluster(Broken):
         return Credit(owners={"ada": 3.25, "bob": 70.0})
 
     def send(self, call: RemoteCall, arguments: tuple[Any, ...]) -> Any:
-        return self.pools() if call is call_of(PoolCalls.pools) else super().send(call, arguments)
+        return (
+            self.pools()
+            if call is remote_call_of(PoolCalls.list_pools)
+            else super().send(call, arguments)
+        )
 
     def pools(self) -> Pools:
         return Pools()
 
-    def judicators(self) -> list[Pong]:
-        good = Pong(
+    def judicators(self) -> list[JudicatorStatus]:
+        good = JudicatorStatus(
             name="j1",
             version="1",
             now=5.0,
@@ -208,10 +214,13 @@ class Cluster(Broken):
             disk_size=100 << 30,
             stalled=(ExecutorName("lazy"),),
         )
-        return [good, Pong(name="j2", version="", now=5.0, leader=False, trouble="It hangs <b>.")]
+        return [
+            good,
+            JudicatorStatus(name="j2", version="", now=5.0, leader=False, trouble="It hangs <b>."),
+        ]
 
-    def servers(self) -> list[Server]:
-        plain = Server(
+    def servers(self) -> list[ServerStatus]:
+        plain = ServerStatus(
             kind="mongodb",
             name="j1",
             address="10.0.0.1:27017",
@@ -229,26 +238,26 @@ class Cluster(Broken):
         return [plain, behind, gone]
 
 
-def test_judicators_and_the_servers_below_them_are_told_of_with_term_clock_and_lag(
+def test_judicators_and_their_servers_report_term_clock_offset_and_lag(
     shared: Site,
 ) -> None:
-    app = make_app(Cluster(), shared.settings, FakeClock(), FakeIds())
-    found = app.test_client().get("/api/v1/judicators", base_url=BASE).json or {}
-    assert [(j["term"], j["clock_offset"], j["trouble"]) for j in found["items"]] == [
+    app = make_app(DegradedCluster(), shared.settings, FakeClock(), FakeIds())
+    listing = app.test_client().get("/api/v1/judicators", base_url=BASE_URL).json or {}
+    assert [(j["term"], j["clock_offset"], j["trouble"]) for j in listing["items"]] == [
         (7, -0.25, ""),
         (None, 0.0, "It hangs <b>."),
     ]
-    assert [(s["kind"], s["state"], s["lag"]) for s in found["servers"]] == [
+    assert [(s["kind"], s["state"], s["lag"]) for s in listing["servers"]] == [
         ("mongodb", "primary", 0.0),
         ("mongodb", "secondary", 12.5),
         ("etcd", "unreachable", None),
     ]
-    assert [(j["disk_free"], j["disk_low"]) for j in found["items"]] == [
+    assert [(j["disk_free"], j["disk_low"]) for j in listing["items"]] == [
         (3 << 30, True),
         (None, False),
     ]
-    page = app.test_client().get("/judicators", base_url=BASE).text
-    for shown in (
+    page = app.test_client().get("/judicators", base_url=BASE_URL).text
+    for text in (
         "nearly full",
         "term 7",
         "-250 ms",
@@ -257,47 +266,47 @@ def test_judicators_and_the_servers_below_them_are_told_of_with_term_clock_and_l
         "unreachable",
         "6.0.5",
     ):
-        assert shown in page
+        assert text in page
 
 
-def test_the_page_of_executors_shows_who_gave_how_much(shared: Site) -> None:
-    client = make_app(Cluster(), shared.settings, FakeClock(), FakeIds()).test_client()
-    text = client.get("/executors", base_url=BASE).text
+def test_executors_page_ranks_owners_by_credit(shared: Site) -> None:
+    client = make_app(DegradedCluster(), shared.settings, FakeClock(), FakeIds()).test_client()
+    text = client.get("/executors", base_url=BASE_URL).text
     assert text.index("70.0") < text.index("3.2")
     assert re.search(r"bob</td><td>0</td><td>70.0", text)
 
 
-def test_an_executor_that_idles_while_work_waits_is_told_of_wherever_health_is_looked_at(
+def test_stalled_executor_is_reported_in_health_api_and_pages(
     shared: Site,
 ) -> None:
-    client = make_app(Cluster(), shared.settings, FakeClock(), FakeIds()).test_client()
-    assert (client.get("/api/v1/health", base_url=BASE).json or {})["stalled"] == 1
-    (found,) = (client.get("/api/v1/executors", base_url=BASE).json or {})["items"]
-    assert found["stalled_since"].startswith("1970-01-01T00:00:03")
+    client = make_app(DegradedCluster(), shared.settings, FakeClock(), FakeIds()).test_client()
+    assert (client.get("/api/v1/health", base_url=BASE_URL).json or {})["stalled"] == 1
+    (executor,) = (client.get("/api/v1/executors", base_url=BASE_URL).json or {})["items"]
+    assert executor["stalled_since"].startswith("1970-01-01T00:00:03")
     for page in ("/judicators", "/executors"):
-        text = client.get(page, base_url=BASE).text
+        text = client.get(page, base_url=BASE_URL).text
         assert 'role="alert"' in text
         assert "lazy" in text
         assert 'role="alert"' not in shared.get(page).text
 
 
-def test_the_page_of_one_judicator_speaks_of_no_servers(shared: Site) -> None:
+def test_page_of_a_single_judicator_lists_no_servers(shared: Site) -> None:
     page = shared.get("/judicators").text
     assert "Judicators" in page
     assert "MongoDB" not in page
 
 
-def test_every_language_is_listed_with_who_runs_it(site: Site) -> None:
+def test_every_language_is_listed_with_its_executors(site: Site) -> None:
     site.submit()
     site.executor.take()
     items = (site.get("/api/v1/languages").json or {})["items"]
     assert [item["name"] for item in items] == list(PRESETS)
-    found = {item["name"]: item["executors"] for item in items}
-    assert found["python"] == {"box1": "Python 3.11.2"}
-    assert found["rust"] == {}
+    executors = {item["name"]: item["executors"] for item in items}
+    assert executors["python"] == {"box1": "Python 3.11.2"}
+    assert executors["rust"] == {}
 
 
-def test_the_document_describes_every_route(shared: Site) -> None:
+def test_openapi_document_describes_every_route(shared: Site) -> None:
     paths = (shared.get("/api/openapi.json").json or {})["paths"]
     rules = {
         (rule.rule.replace("<path:", "{").replace("<", "{").replace(">", "}"), method.lower())
@@ -308,7 +317,7 @@ def test_the_document_describes_every_route(shared: Site) -> None:
     assert {(path, method) for path in paths for method in paths[path]} == rules
 
 
-def test_the_browsable_page_brings_its_own_scripts(shared: Site) -> None:
+def test_swagger_page_serves_its_own_scripts(shared: Site) -> None:
     page = shared.get("/api/swagger").text
     assert "http://" not in page
     assert "https://" not in page
@@ -317,7 +326,7 @@ def test_the_browsable_page_brings_its_own_scripts(shared: Site) -> None:
             assert response.status_code == 200
 
 
-def test_the_examples_of_the_document_are_taken_as_they_stand(site: Site) -> None:
+def test_openapi_examples_are_accepted_unchanged(site: Site) -> None:
     schemas = (site.get("/api/openapi.json").json or {})["components"]["schemas"]
     for name, method, path in (
         ("Submission", "POST", "tasks"),
@@ -325,5 +334,5 @@ def test_the_examples_of_the_document_are_taken_as_they_stand(site: Site) -> Non
         ("Problem", "PUT", "problems/product"),
         ("ProblemSubmission", "POST", "problems/product/submissions"),
     ):
-        answer = site.call(method, f"/api/v1/{path}", json=schemas[name]["examples"][0])
-        assert answer.status_code in {200, 201}, answer.text
+        response = site.call(method, f"/api/v1/{path}", json=schemas[name]["examples"][0])
+        assert response.status_code in {200, 201}, response.text

@@ -13,23 +13,23 @@ import pytest
 from werkzeug.test import TestResponse
 
 from accord.core.model.errors import Unavailable
-from accord.core.model.result import Finding, Result, StepResult, Verdict, content
+from accord.core.model.result import Feedback, Result, StepResult, Verdict, inline_content
 from accord.ports.reports import Assignment
 from tests.support.builders import a_result, a_step_result
-from tests.support.site import BASE, Site
+from tests.support.site import BASE_URL, Site
 
 CODE = 'print("a+b & c = d%20", 1 + 1)\n# é \N{SNOWMAN} \U0001f600;\tx=1\r\n\n'
 
 
-def running(
-    site: Site, call: Callable[[], TestResponse], end: Any
+def call_with_executor(
+    site: Site, call: Callable[[], TestResponse], outcome: Any
 ) -> tuple[TestResponse, Assignment]:
-    """The answer to a call, while an executor ends the task as said."""
+    """Make a request while an executor finishes its task with ``outcome``."""
     jobs: list[Assignment] = []
 
     def run() -> None:
         jobs.append(site.executor.take())
-        site.executor.finish(jobs[0], end)
+        site.executor.finish(jobs[0], outcome)
 
     runner = threading.Thread(target=run)
     runner.start()
@@ -41,9 +41,9 @@ def running(
 def source_of(job: Assignment) -> str:
     source = job.task.spec.source
     assert source is not None
-    (found,) = source.files.values()
-    assert found.inline is not None
-    return found.inline.decode()
+    (file,) = source.files.values()
+    assert file.inline is not None
+    return file.inline.decode()
 
 
 CALLS: dict[str, Callable[[Site], TestResponse]] = {
@@ -70,7 +70,7 @@ def test_the_code_arrives_exactly_and_reaches_no_log(
     site: Site, name: str, caplog: pytest.LogCaptureFixture, capfd: pytest.CaptureFixture[str]
 ) -> None:
     caplog.set_level(logging.DEBUG)
-    response, job = running(site, lambda: CALLS[name](site), a_result(b"42\n"))
+    response, job = call_with_executor(site, lambda: CALLS[name](site), a_result(b"42\n"))
     assert source_of(job) == CODE
     if name == "form":
         stdin = job.task.spec.execute.stdin
@@ -84,17 +84,17 @@ def test_the_code_arrives_exactly_and_reaches_no_log(
         assert secret not in logged
 
 
-def test_an_address_that_matches_no_route_reaches_no_log(
-    shared: Site, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_unmatched_url_is_not_logged(shared: Site, caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.DEBUG)
     assert shared.get("/execute/print(6*7)?code=print(6*7)").status_code == 404
     assert caplog.records
     assert not any("print" in str(vars(record)) for record in caplog.records)
 
 
-def test_the_answer_is_text_with_how_it_went_in_headers(site: Site) -> None:
-    response, job = running(site, lambda: site.get("/execute?code=print(6*7)"), a_result(b"42\n"))
+def test_response_is_plain_text_with_the_status_in_headers(site: Site) -> None:
+    response, job = call_with_executor(
+        site, lambda: site.get("/execute?code=print(6*7)"), a_result(b"42\n")
+    )
     assert response.text == "42\n"
     assert response.content_type == "text/plain; charset=utf-8"
     assert response.headers["X-Accord-Task"] == job.task.id
@@ -107,46 +107,52 @@ def test_the_answer_is_text_with_how_it_went_in_headers(site: Site) -> None:
     ("query", "headers"),
     [("&format=json", {}), ("", {"Accept": "application/json"})],
 )
-def test_the_answer_is_json_where_asked(site: Site, query: str, headers: dict[str, str]) -> None:
-    response, job = running(
+def test_response_is_json_on_request(site: Site, query: str, headers: dict[str, str]) -> None:
+    response, job = call_with_executor(
         site, lambda: site.get(f"/execute?code=1{query}", headers=headers), a_result(b"42\n")
     )
     assert response.json is not None
     assert (response.json["id"], response.json["stdout"]) == (job.task.id, "42\n")
 
 
-def test_what_is_given_in_json_is_as_in_a_task(site: Site) -> None:
+def test_json_parameters_are_parsed_as_in_a_task(site: Site) -> None:
     check = {"type": "sequence", "pattern": "page(\\d+)", "start": 1}
     query = urlencode({"code": "1", "check": json.dumps(check)})
-    response, _ = running(site, lambda: site.get(f"/execute?{query}&format=json"), a_result())
-    (shown,) = (response.json or {})["spec"]["check"]
-    assert check.items() <= shown.items()
+    response, _ = call_with_executor(
+        site, lambda: site.get(f"/execute?{query}&format=json"), a_result()
+    )
+    (stored_check,) = (response.json or {})["spec"]["check"]
+    assert check.items() <= stored_check.items()
 
 
-def test_an_output_of_the_wrong_form_is_answered_with_where_and_why(site: Site) -> None:
-    finding = Finding(check="url", where="line 1", message="Line 1 is not a URL: got é.", found="é")
-    result = a_result(b"out", verdict=Verdict.FORMAT_ERROR, finding=finding)
-    response, _ = running(site, lambda: site.get("/execute?code=1"), result)
+def test_format_error_response_includes_the_feedback(site: Site) -> None:
+    feedback = Feedback(
+        check="url", where="line 1", message="Line 1 is not a URL: got é.", found="é"
+    )
+    result = a_result(b"out", verdict=Verdict.FORMAT_ERROR, finding=feedback)
+    response, _ = call_with_executor(site, lambda: site.get("/execute?code=1"), result)
     assert response.text == "out\nLine 1 is not a URL: got é.\n"
     assert response.headers["X-Accord-Verdict"] == "format_error"
 
 
-def test_a_failed_run_answers_with_its_errors(site: Site) -> None:
+def test_failed_run_returns_stderr(site: Site) -> None:
     result = a_result(
         verdict=Verdict.RUNTIME_ERROR, execute=a_step_result(b"out\n", b"err\n", exit_code=3)
     )
-    response, _ = running(site, lambda: site.get("/execute?code=1"), result)
+    response, _ = call_with_executor(site, lambda: site.get("/execute?code=1"), result)
     assert (response.status_code, response.data) == (200, b"out\nerr\n")
     assert response.headers["X-Accord-Verdict"] == "runtime_error"
     assert response.headers["X-Accord-Exit-Code"] == "3"
 
 
-def test_a_compile_error_answers_with_what_the_compiler_said(site: Site) -> None:
+def test_compile_error_returns_the_compiler_output(site: Site) -> None:
     result = Result(
         verdict=Verdict.COMPILE_ERROR,
-        compile=StepResult(exit_code=1, stdout=content(b"o"), stderr=content(b"main.cpp:1: no\n")),
+        compile=StepResult(
+            exit_code=1, stdout=inline_content(b"o"), stderr=inline_content(b"main.cpp:1: no\n")
+        ),
     )
-    response, _ = running(site, lambda: site.get("/execute?code=x&language=cpp"), result)
+    response, _ = call_with_executor(site, lambda: site.get("/execute?code=x&language=cpp"), result)
     assert response.data == b"omain.cpp:1: no\n"
     assert response.headers["X-Accord-Verdict"] == "compile_error"
 
@@ -155,13 +161,13 @@ def test_output_is_exact_however_long_and_whatever_bytes(site: Site) -> None:
     data = bytes(range(256)) * 4000
     site.judicator.write_blob("upload-1", 0, data)
     digest, size = site.judicator.commit_blob("upload-1")
-    stored = type(content(b""))(digest=digest, size=size)
+    stored = type(inline_content(b""))(digest=digest, size=size)
     result = a_result(execute=StepResult(exit_code=0, stdout=stored))
-    response, _ = running(site, lambda: site.get("/execute?code=1"), result)
+    response, _ = call_with_executor(site, lambda: site.get("/execute?code=1"), result)
     assert response.data == data
 
 
-def test_a_wait_that_ends_loses_nothing(site: Site) -> None:
+def test_wait_timeout_returns_202_and_the_task_continues(site: Site) -> None:
     response = site.get("/execute?code=1&wait=0.01")
     id_ = response.headers["X-Accord-Task"]
     assert response.status_code == 202
@@ -184,29 +190,29 @@ def test_an_outage_during_the_wait_loses_nothing(
 
 
 def test_a_task_without_a_result_is_a_503_that_says_why(site: Site) -> None:
-    answers: list[TestResponse] = []
+    responses: list[TestResponse] = []
     client = site.app.test_client()
     caller = threading.Thread(
-        target=lambda: answers.append(client.get("/execute?code=1", base_url=BASE))
+        target=lambda: responses.append(client.get("/execute?code=1", base_url=BASE_URL))
     )
     caller.start()
     job = site.executor.take()
     site.judicator.cancel(job.task.id)
     site.executor.finish(job, None, killed=True)
     caller.join(30)
-    refusal = answers[0].json or {}
-    assert (answers[0].status_code, refusal["code"]) == (503, "cancelled")
-    assert refusal["task"] == job.task.id
-    assert refusal["detail"]
+    error = responses[0].json or {}
+    assert (responses[0].status_code, error["code"]) == (503, "cancelled")
+    assert error["task"] == job.task.id
+    assert error["detail"]
 
 
-LARGE = "#" * (48 * 1024 + 1)
+LARGE_CODE = "#" * (48 * 1024 + 1)
 
 
 def test_large_code_comes_by_post_only(site: Site) -> None:
-    refused = site.get("/execute?" + urlencode({"code": LARGE}))
+    refused = site.get("/execute?" + urlencode({"code": LARGE_CODE}))
     assert (refused.status_code, (refused.json or {})["code"]) == (413, "too_large")
-    response = site.post("/execute", data={"code": LARGE, "wait": "0"})
+    response = site.post("/execute", data={"code": LARGE_CODE, "wait": "0"})
     assert response.status_code == 202
 
 

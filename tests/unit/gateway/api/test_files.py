@@ -1,4 +1,4 @@
-"""The exact bytes of a task, whole and in ranges, and never as a page."""
+"""A task's files are served byte for byte, whole or in ranges, and never as HTML."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import zipfile
 
 import pytest
 
-from accord.core.model.result import Content, StepResult, content
+from accord.core.model.result import Content, StepResult, inline_content
 from tests.support.builders import a_result
 from tests.support.site import Site
 
@@ -18,7 +18,7 @@ DATA = bytes(range(256)) * 3000  # three quarters of a megabyte, no UTF-8, a blo
 @pytest.fixture
 def files(site: Site) -> str:
     """Where the files of a done task are."""
-    made = site.submit(
+    submitted = site.submit(
         source={"files": {"a b/é.py": "print(1)", "x.bin": {"base64": "/wA="}}},
         execute={"command": "python3 'a b/é.py'", "stdin": "<script>alert(1)</script>"},
         outputs=["**"],
@@ -27,10 +27,13 @@ def files(site: Site) -> str:
     site.judicator.write_blob("upload-1", 0, DATA)
     digest, size = site.judicator.commit_blob("upload-1")
     step = StepResult(exit_code=0, stdout=Content(digest=digest, size=size))
-    kept = {"out/<i>.html": content(b"<script>alert(1)</script>"), 'é"\r\n;x': content(b"")}
-    site.executor.finish(job, a_result(execute=step, kept=kept))
-    where: str = made["links"]["files"]
-    return where
+    outputs = {
+        "out/<i>.html": inline_content(b"<script>alert(1)</script>"),
+        'é"\r\n;x': inline_content(b""),
+    }
+    site.executor.finish(job, a_result(execute=step, kept=outputs))
+    files_url: str = submitted["links"]["files"]
+    return files_url
 
 
 def test_all_files_are_listed_and_each_link_leads_to_its_bytes(site: Site, files: str) -> None:
@@ -53,7 +56,7 @@ def test_all_files_are_listed_and_each_link_leads_to_its_bytes(site: Site, files
 @pytest.mark.parametrize(
     "name", ["stdin", "stdout", "outputs/out/%3Ci%3E.html", 'outputs/é"%0D%0A;x']
 )
-def test_nothing_is_shown_as_a_page(site: Site, files: str, name: str) -> None:
+def test_files_are_served_as_attachments(site: Site, files: str, name: str) -> None:
     headers = site.get(f"{files}/{name}").headers
     assert headers["Content-Type"] == "application/octet-stream"
     assert headers["Content-Disposition"].startswith("attachment; filename*=UTF-8''")
@@ -79,7 +82,7 @@ def test_bytes_are_exact(site: Site, files: str) -> None:
         ("bytes=10-9999999", 10, 768_000),
     ],
 )
-def test_a_range_is_answered_with_just_that(
+def test_range_request_returns_only_that_range(
     site: Site, files: str, header: str, start: int, end: int
 ) -> None:
     response = site.get(f"{files}/stdout", headers={"Range": header})
@@ -96,17 +99,19 @@ def test_a_range_beyond_the_end_is_416(site: Site, files: str) -> None:
 
 
 @pytest.mark.parametrize("header", ["bytes=5-1", "bytes=a-b", "lines=1-2", "bytes=0-1,4-5", "x"])
-def test_what_is_no_single_range_is_answered_whole(site: Site, files: str, header: str) -> None:
+def test_invalid_or_multiple_ranges_return_the_whole_file(
+    site: Site, files: str, header: str
+) -> None:
     response = site.get(f"{files}/stdout", headers={"Range": header})
     assert (response.status_code, len(response.data)) == (200, len(DATA))
 
 
-def test_what_the_caller_has_is_not_sent_again(site: Site, files: str) -> None:
+def test_conditional_requests_use_the_etag(site: Site, files: str) -> None:
     tag = site.get(f"{files}/stdout").headers["ETag"]
     assert site.get(f"{files}/stdout", headers={"If-None-Match": tag}).status_code == 304
-    fresh = site.get(f"{files}/stdout", headers={"Range": "bytes=0-1", "If-Range": tag})
+    current = site.get(f"{files}/stdout", headers={"Range": "bytes=0-1", "If-Range": tag})
     stale = site.get(f"{files}/stdout", headers={"Range": "bytes=0-1", "If-Range": '"other"'})
-    assert (fresh.status_code, stale.status_code) == (206, 200)
+    assert (current.status_code, stale.status_code) == (206, 200)
 
 
 def test_a_source_of_files_is_packed_on_the_fly(site: Site, files: str) -> None:
@@ -137,14 +142,14 @@ def test_a_source_of_files_is_packed_on_the_fly(site: Site, files: str) -> None:
         "outputs/%00",
     ],
 )
-def test_what_is_not_there_is_404(site: Site, files: str, name: str) -> None:
+def test_missing_file_is_404(site: Site, files: str, name: str) -> None:
     response = site.get(f"{files}/{name}")
     assert (response.status_code, (response.json or {})["code"]) == (404, "not_found")
 
 
 def test_output_of_a_running_task_is_not_there_yet(site: Site) -> None:
-    made = site.submit()
-    response = site.get(f"{made['links']['files']}/stdout")
+    submitted = site.submit()
+    response = site.get(f"{submitted['links']['files']}/stdout")
     assert (response.status_code, (response.json or {})["code"]) == (409, "not_done")
     assert "events" in (response.json or {})["detail"]
 
@@ -155,29 +160,29 @@ def test_a_replica_may_be_named(site: Site, files: str) -> None:
     assert site.get(f"{files}/stdout?replica=-1").status_code == 422
 
 
-def test_a_task_whose_files_were_deleted_by_their_age_still_reads(site: Site, files: str) -> None:
-    site.judicator.shared.blobs.sweep([], 1e12, 0)  # as once nothing names them any more
-    home = files.removesuffix("/files")
-    answer = site.get(home)
-    assert answer.status_code == 200, answer.text
-    task = answer.json or {}
+def test_task_with_expired_files_is_still_readable(site: Site, files: str) -> None:
+    site.judicator.context.blobs.sweep([], 1e12, 0)  # as once nothing names them any more
+    task_url = files.removesuffix("/files")
+    response = site.get(task_url)
+    assert response.status_code == 200, response.text
+    task = response.json or {}
     assert (task["status"], task["stdout"], task["stdout_truncated"]) == ("success", "", True)
-    assert site.get(home.replace("/api/v1", "")).status_code == 200
-    assert "event: done" in site.get(f"{home}/events").text
+    assert site.get(task_url.replace("/api/v1", "")).status_code == 200
+    assert "event: done" in site.get(f"{task_url}/events").text
     gone = site.get(f"{files}/stdout")
     assert gone.status_code == 404
     assert "deleted" in (gone.json or {})["detail"]
     assert site.get(f"{files}/stdin").status_code == 200
 
 
-def test_many_names_of_one_large_file_are_not_packed_together(site: Site) -> None:
+def test_source_zip_that_repeats_a_large_blob_is_413(site: Site) -> None:
     data = bytes(3 << 20)
     digest = hashlib.sha256(data).hexdigest()
     assert site.call("PUT", f"/api/v1/blobs/{digest}", data=data).status_code == 201
-    for names, wanted in (("a",), 200), (("a", "b"), 413):
+    for names, status in (("a",), 200), (("a", "b"), 413):
         files = {name: {"sha256": digest} for name in names}
-        made = site.submit(source={"files": files}, execute={"command": "true"})
-        packed = site.get(f"{made['links']['files']}/source")
-        assert packed.status_code == wanted
+        submitted = site.submit(source={"files": files}, execute={"command": "true"})
+        packed = site.get(f"{submitted['links']['files']}/source")
+        assert packed.status_code == status
         packed.close()
-        assert site.get(f"{made['links']['files']}/source/a").data == data
+        assert site.get(f"{submitted['links']['files']}/source/a").data == data

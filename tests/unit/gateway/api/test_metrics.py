@@ -10,24 +10,24 @@ from prometheus_client import values
 from prometheus_client.parser import text_string_to_metric_families
 
 from accord.apps.autoscale.planner import PoolRecord, Pools
-from accord.config import Pool
+from accord.config import PoolSettings
 from accord.core.model.errors import Unavailable
 from accord.core.model.user import Role
 from accord.entrypoints.gateway_apps import APPS
 from accord.gateway.app import make_app
-from accord.gateway.http.middleware import FILES, answered
+from accord.gateway.http.middleware import METRICS_DIR_VARIABLE, request_metrics
 from accord.metrics.catalog import METRICS, MetricKind, MetricSource
 from accord.metrics.endpoint import page
 from accord.ports.calls import Channel, RemoteCall
-from accord.ports.judicator import Figures, Pong, Server
+from accord.ports.judicator import ClusterStats, JudicatorStatus, ServerStatus
 from accord.ports.stub import JudicatorStub
 from tests.support.clock import FakeClock, FakeIds
-from tests.support.site import BASE, Site
+from tests.support.site import BASE_URL, Site
 
-Found = dict[tuple[str, ...], float]
+Samples = dict[tuple[str, ...], float]
 
 
-def read(text: str) -> Found:
+def parse_metrics(text: str) -> Samples:
     """Values by name and labels, as Prometheus reads the page."""
     return {
         (sample.name, *(sample.labels[name] for name in sorted(sample.labels))): sample.value
@@ -36,52 +36,57 @@ def read(text: str) -> Found:
     }
 
 
-class Lab(Channel):
+class PoolChannel(Channel):
     """Responds to the one call of an app that the metrics make."""
 
     def send(self, call: RemoteCall, arguments: tuple[Any, ...]) -> Any:
-        assert call.name == "pools"
-        lab = PoolRecord(pool=Pool(name="lab"), wanted=3, trouble="The quota is used up.")
+        assert call.name == "list_pools"
+        lab = PoolRecord(pool=PoolSettings(name="lab"), wanted=3, trouble="The quota is used up.")
         return Pools(all=(lab,))
 
 
 class Cluster(JudicatorStub):
-    """Of two judicators, of which one hangs."""
+    """A cluster of two judicators, one of which hangs."""
 
     def __init__(self) -> None:
-        super().__init__(Lab())
+        super().__init__(PoolChannel())
 
-    def figures(self) -> Figures:
-        return Figures(
+    def cluster_stats(self) -> ClusterStats:
+        return ClusterStats(
             tasks={"pending": 7}, waiting={"any": 5}, executors={"online": 2}, slots=8, stalled=1
         )
 
-    def judicators(self) -> list[Pong]:
-        leader = Pong(
+    def judicators(self) -> list[JudicatorStatus]:
+        leader = JudicatorStatus(
             name="j1", version="1", now=5.0, leader=True, term=7, disk_free=5, disk_size=9
         )
-        return [leader, Pong(name="j2", version="", now=5.0, leader=False, trouble="It hangs.")]
+        return [
+            leader,
+            JudicatorStatus(name="j2", version="", now=5.0, leader=False, trouble="It hangs."),
+        ]
 
-    def servers(self) -> list[Server]:
+    def servers(self) -> list[ServerStatus]:
         common: dict[str, Any] = {"address": "h:1", "votes": True, "leads": False}
         return [
-            Server(kind="mongodb", name="j1", state="secondary", works=True, lag=3.5, **common),
-            Server(kind="etcd", name="j1", state="follower", works=True, lag=12.0, **common),
-            Server(kind="etcd", name="", state="unreachable", works=False, **common),
+            ServerStatus(
+                kind="mongodb", name="j1", state="secondary", works=True, lag=3.5, **common
+            ),
+            ServerStatus(kind="etcd", name="j1", state="follower", works=True, lag=12.0, **common),
+            ServerStatus(kind="etcd", name="", state="unreachable", works=False, **common),
         ]
 
 
-def scraped(site: Site, judicator: Any) -> Found:
-    """The second answer, so that there is a request to tell of."""
+def scrape(site: Site, judicator: Any) -> Samples:
+    """Return the second scrape, so that one request has been counted."""
     client = make_app(judicator, site.settings, FakeClock(), FakeIds(), APPS).test_client()
-    client.get("/metrics", base_url=BASE)
-    response = client.get("/metrics", base_url=BASE)
+    client.get("/metrics", base_url=BASE_URL)
+    response = client.get("/metrics", base_url=BASE_URL)
     assert response.status_code == 200
-    return read(response.text)
+    return parse_metrics(response.text)
 
 
-def test_a_gateway_tells_of_the_whole(shared: Site) -> None:
-    found = scraped(shared, Cluster())
+def test_gateway_exports_cluster_metrics(shared: Site) -> None:
+    samples = scrape(shared, Cluster())
     expected = {
         ("accord_judicator_reachable",): 1,
         ("accord_tasks", "pending"): 7,
@@ -104,36 +109,36 @@ def test_a_gateway_tells_of_the_whole(shared: Site) -> None:
         ("accord_pool_wanted_executors", "lab"): 3,
         ("accord_pool_failing", "lab"): 1,
     }
-    assert {key: found.get(key) for key in expected} == expected
+    assert {key: samples.get(key) for key in expected} == expected
 
 
-def test_every_metric_of_a_gateway_is_there_and_none_besides(shared: Site) -> None:
-    names = {name for name, *_ in scraped(shared, Cluster())}
+def test_gateway_exports_exactly_the_declared_metrics(shared: Site) -> None:
+    names = {name for name, *_ in scrape(shared, Cluster())}
     described = {m.name for m in METRICS if m.source is MetricSource.GATEWAY}
     histograms = {m.name for m in METRICS if m.kind is MetricKind.HISTOGRAM}
     parts = {f"{h}_{part}" for h in histograms & described for part in ("bucket", "sum", "count")}
     assert names == (described - histograms) | parts
 
 
-class Gone(Channel):
-    """A judicator that nobody reaches."""
+class UnreachableChannel(Channel):
+    """A channel to an unreachable judicator."""
 
     def send(self, call: RemoteCall, arguments: tuple[Any, ...]) -> Any:
         raise Unavailable
 
 
-def test_without_a_judicator_it_still_tells_of_itself(shared: Site) -> None:
-    found = scraped(shared, JudicatorStub(Gone()))
-    assert found["accord_judicator_reachable",] == 0
-    assert not any(name == "accord_tasks" for name, *_ in found)
-    assert found["accord_http_requests_total", "GET", "200"] > 0
+def test_gateway_exports_its_own_metrics_without_a_judicator(shared: Site) -> None:
+    samples = scrape(shared, JudicatorStub(UnreachableChannel()))
+    assert samples["accord_judicator_reachable",] == 0
+    assert not any(name == "accord_tasks" for name, *_ in samples)
+    assert samples["accord_http_requests_total", "GET", "200"] > 0
 
 
-def test_requests_are_counted_and_timed_save_those_that_wait(shared: Site) -> None:
+def test_requests_are_counted_but_long_polls_are_not_timed(shared: Site) -> None:
     def counted() -> tuple[float, float]:
-        found = read(shared.get("/metrics").text)
+        samples = parse_metrics(shared.get("/metrics").text)
         route = ("accord_http_request_duration_seconds_count", "/api/v1/tasks/<task_id>")
-        return found.get(("accord_http_requests_total", "GET", "404"), 0), found.get(route, 0)
+        return samples.get(("accord_http_requests_total", "GET", "404"), 0), samples.get(route, 0)
 
     unknown = "/api/v1/tasks/01ARZ3NDEKTSV4RRFFQ69G5FAV"
     requests, timed = counted()
@@ -144,21 +149,21 @@ def test_requests_are_counted_and_timed_save_those_that_wait(shared: Site) -> No
     assert "BREW" not in shared.get("/metrics").text
 
 
-def test_where_tokens_are_needed_any_will_do_and_none_will_not(guarded: Site) -> None:
+def test_metrics_require_a_token_but_a_reader_suffices(guarded: Site) -> None:
     assert guarded.get("/metrics").status_code == 401
     reader = guarded.token("prometheus", Role.READER)
     assert guarded.get("/metrics", token=reader).status_code == 200
 
 
-def test_whichever_process_is_asked_tells_of_all(
+def test_any_worker_process_reports_the_totals_of_all(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setenv(FILES, str(tmp_path))
+    monkeypatch.setenv(METRICS_DIR_VARIABLE, str(tmp_path))
     for worker in ("11", "12"):  # as if there were two, each with its own files
         monkeypatch.setattr(values, "ValueClass", values.MultiProcessValue(lambda w=worker: w))
-        counters = answered.__wrapped__()
+        counters = request_metrics.__wrapped__()
         counters.requests.labels("GET", "200").inc()
         counters.seconds.labels("/").observe(0.01)
-    found = read(page(counters.all, "")[0].decode())
-    assert found["accord_http_requests_total", "GET", "200"] == 2
-    assert found["accord_http_request_duration_seconds_count", "/"] == 2
+    samples = parse_metrics(page(counters.collector, "")[0].decode())
+    assert samples["accord_http_requests_total", "GET", "200"] == 2
+    assert samples["accord_http_request_duration_seconds_count", "/"] == 2

@@ -1,4 +1,4 @@
-"""Redundancy over HTTP: what may be asked for, what reads back, and what each replica left."""
+"""Redundancy over HTTP: valid policies, how they read back, and each replica's output."""
 
 from __future__ import annotations
 
@@ -20,24 +20,24 @@ from tests.unit.gateway.api.test_archives import a_zip
 
 TASKS = "/api/v1/tasks"
 BATCHES = "/api/v1/batches"
-SOUND: dict[str, Any] = {"execute": {"command": "true"}, "outputs": ["**"]}
-JUDGE: dict[str, Any] = {"type": "program", "language": "python", "source": "print()"}
+VALID_TASK: dict[str, Any] = {"execute": {"command": "true"}, "outputs": ["**"]}
+PROGRAM_COMPARATOR: dict[str, Any] = {"type": "program", "language": "python", "source": "print()"}
 
 
-def asked(**redundancy: Any) -> dict[str, Any]:
+def redundant_task(**redundancy: Any) -> dict[str, Any]:
     """A task with that redundancy."""
-    return {**SOUND, "redundancy": redundancy}
+    return {**VALID_TASK, "redundancy": redundancy}
 
 
-def told(site: Site, **redundancy: Any) -> dict[str, Any]:
-    """How redundancy reads back."""
-    made = site.submit(**asked(**redundancy))
-    assert site.get(made["links"]["self"]).json == made
-    found: dict[str, Any] = made["spec"]["redundancy"]
-    return found
+def round_trip(site: Site, **redundancy: Any) -> dict[str, Any]:
+    """Submit a task with this redundancy, and return the policy as it reads back."""
+    submitted = site.submit(**redundant_task(**redundancy))
+    assert site.get(submitted["links"]["self"]).json == submitted
+    policy: dict[str, Any] = submitted["spec"]["redundancy"]
+    return policy
 
 
-# -- what may be asked for -------------------------------------------------------------------
+# -- valid policies --------------------------------------------------------------------------
 
 COMPARATORS: list[tuple[Any, dict[str, Any]]] = [
     (None, {"type": "default"}),
@@ -52,7 +52,7 @@ COMPARATORS: list[tuple[Any, dict[str, Any]]] = [
 
 @pytest.mark.parametrize(("given_", "read"), COMPARATORS, ids=str)
 def test_a_comparator_reads_back(shared: Site, given_: Any, read: dict[str, Any]) -> None:
-    assert told(shared, min_quorum=2, comparator=given_)["comparator"] == read
+    assert round_trip(shared, min_quorum=2, comparator=given_)["comparator"] == read
 
 
 tolerances = st.floats(min_value=0, allow_nan=False, allow_infinity=False, max_value=1e17)
@@ -89,7 +89,7 @@ def policies(draw: st.DrawFn) -> dict[str, Any]:
 )
 @given(policy=policies())
 def test_any_policy_reads_back_whole(shared: Site, policy: dict[str, Any]) -> None:
-    assert told(shared, **policy) == policy
+    assert round_trip(shared, **policy) == policy
 
 
 words = st.text(st.characters(exclude_categories=["Cs"], exclude_characters="\0"), max_size=20)
@@ -110,19 +110,19 @@ steps = st.fixed_dictionaries(
 )
 
 
-def step_asked(step: dict[str, Any]) -> dict[str, Any]:
+def step_request(step: dict[str, Any]) -> dict[str, Any]:
     """A step as it is submitted."""
     return {**step, "stdin": step["stdin"] and step["stdin"][0]}
 
 
-def is_step(read: dict[str, Any], step: dict[str, Any]) -> bool:
-    """Whether a step reads back as it was asked for."""
+def matches_step(read: dict[str, Any], step: dict[str, Any]) -> bool:
+    """Return whether a step reads back as it was submitted."""
     same = all(read[name] == step[name] for name in ("command", "args", "env"))
-    return same and read["stdin"] == (step["stdin"] and told_of(step["stdin"][1]))
+    return same and read["stdin"] == (step["stdin"] and content_summary(step["stdin"][1]))
 
 
-def told_of(data: bytes) -> dict[str, Any]:
-    """How contents are told."""
+def content_summary(data: bytes) -> dict[str, Any]:
+    """Return the size and digest by which the API describes contents."""
     return {"size": len(data), "sha256": hashlib.sha256(data).hexdigest()}
 
 
@@ -134,27 +134,29 @@ def told_of(data: bytes) -> dict[str, Any]:
     compile_=st.none() | steps,
     files=st.dictionaries(st.from_regex(r"[a-z]{1,9}", fullmatch=True), contents, max_size=3),
 )
-def test_any_program_that_compares_reads_back(
+def test_any_program_comparator_reads_back(
     shared: Site,
     execute: dict[str, Any],
     compile_: dict[str, Any] | None,
     files: dict[str, tuple[Any, bytes]],
 ) -> None:
-    judge = {
+    comparator = {
         "type": "program",
-        "execute": step_asked(execute),
-        "compile": compile_ and step_asked(compile_),
+        "execute": step_request(execute),
+        "compile": compile_ and step_request(compile_),
         "source": {"files": {path: data[0] for path, data in files.items()}},
     }
-    read = told(shared, min_quorum=2, comparator=judge)["comparator"]
+    read = round_trip(shared, min_quorum=2, comparator=comparator)["comparator"]
     assert (read["type"], read["language"]) == ("program", None)
-    assert read["source"]["files"] == {path: told_of(data[1]) for path, data in files.items()}
-    assert is_step(read["execute"], execute)
-    assert read["compile"] is None if compile_ is None else is_step(read["compile"], compile_)
+    assert read["source"]["files"] == {
+        path: content_summary(data[1]) for path, data in files.items()
+    }
+    assert matches_step(read["execute"], execute)
+    assert read["compile"] is None if compile_ is None else matches_step(read["compile"], compile_)
 
 
-def test_a_program_that_compares_is_filled_by_its_language_as_a_task_is(shared: Site) -> None:
-    judge = {
+def test_program_comparator_gets_language_defaults_like_a_task(shared: Site) -> None:
+    comparator = {
         "type": "program",
         "language": "cpp",
         "source": "int main(){}",
@@ -164,7 +166,7 @@ def test_a_program_that_compares_is_filled_by_its_language_as_a_task_is(shared: 
         "limits": {"wall": 7},
         "compile": {"limits": {"cpu": 3}},
     }
-    read = told(shared, min_quorum=2, comparator=judge)["comparator"]
+    read = round_trip(shared, min_quorum=2, comparator=comparator)["comparator"]
     assert (read["type"], read["language"]) == ("program", "cpp")
     assert read["source"]["files"]["main.cpp"]["size"] == 12
     assert (read["compile"]["command"][0], read["compile"]["limits"]["cpu"]) == ("g++", 3.0)
@@ -174,19 +176,19 @@ def test_a_program_that_compares_is_filled_by_its_language_as_a_task_is(shared: 
     assert execute["limits"]["wall"] == 7.0
 
 
-def test_a_program_that_compares_is_taken_in_the_long_form(site: Site) -> None:
+def test_program_comparator_is_accepted_in_the_long_form(site: Site) -> None:
     files = {"judge.py": "print()", "odd": {"base64": "/w=="}}
     execute = {"command": ["python3", "judge.py"], "stdin": "x" * 20_000}
-    judge = {"type": "program", "source": {"files": files}, "execute": execute}
-    read = told(site, min_quorum=2, distinct="none", comparator=judge)["comparator"]
+    comparator = {"type": "program", "source": {"files": files}, "execute": execute}
+    read = round_trip(site, min_quorum=2, distinct="none", comparator=comparator)["comparator"]
     assert set(read["source"]["files"]) == {"judge.py", "odd"}
-    kept = site.executor.take().task.spec.redundancy.comparator
-    assert isinstance(kept, ProgramComparator)
-    assert kept.source is not None
-    assert kept.source.files["odd"].inline == b"\xff"
-    assert kept.execute.stdin is not None
-    assert kept.execute.stdin.inline is None  # it is large, so it is a blob that was sent
-    assert site.judicator.read_blob(kept.execute.stdin.digest, 0, 3) == b"xxx"
+    stored = site.executor.take().task.spec.redundancy.comparator
+    assert isinstance(stored, ProgramComparator)
+    assert stored.source is not None
+    assert stored.source.files["odd"].inline == b"\xff"
+    assert stored.execute.stdin is not None
+    assert stored.execute.stdin.inline is None  # it is large, so it is a blob that was sent
+    assert site.judicator.read_blob(stored.execute.stdin.digest, 0, 3) == b"xxx"
 
 
 @pytest.mark.parametrize(
@@ -206,12 +208,12 @@ def test_a_program_that_compares_is_taken_in_the_long_form(site: Site) -> None:
     ],
     ids=str,
 )
-def test_what_is_left_out_makes_room_for_what_is_given(
+def test_omitted_replica_limits_adapt_to_the_given_ones(
     shared: Site, given_: dict[str, int], read: tuple[int, ...]
 ) -> None:
-    found = told(shared, **given_)
+    policy = round_trip(shared, **given_)
     names = ("min_quorum", "target_replicas", "max_error_replicas", "max_total_replicas")
-    assert tuple(found[n] for n in (*names, "max_success_replicas")) == read
+    assert tuple(policy[n] for n in (*names, "max_success_replicas")) == read
 
 
 @pytest.mark.parametrize(
@@ -249,77 +251,88 @@ def test_what_is_left_out_makes_room_for_what_is_given(
         ({"comparator": {"type": "files", "paths": ["../x"]}}, "comparator.paths"),
         ({"comparator": {"type": "files", "paths": ["a\x00"]}}, "comparator.paths"),
         ({"comparator": "program"}, "comparator.execute.command"),
-        ({"comparator": JUDGE | {"language": "cobol"}}, "comparator.language"),
-        ({"comparator": JUDGE | {"source": None}}, "comparator.source"),
-        ({"comparator": JUDGE | {"source": {"files": {"x.py": ""}}}}, "comparator.source.files"),
-        ({"comparator": JUDGE | {"source": {"zip": {"base64": "eA=="}}}}, "comparator.source.zip"),
-        ({"comparator": JUDGE | {"limits": {"wall": 1e9}}}, "comparator.limits.wall"),
+        ({"comparator": PROGRAM_COMPARATOR | {"language": "cobol"}}, "comparator.language"),
+        ({"comparator": PROGRAM_COMPARATOR | {"source": None}}, "comparator.source"),
         (
-            {"comparator": JUDGE | {"execute": {"limits": {"wall": 1e9}}}},
+            {"comparator": PROGRAM_COMPARATOR | {"source": {"files": {"x.py": ""}}}},
+            "comparator.source.files",
+        ),
+        (
+            {"comparator": PROGRAM_COMPARATOR | {"source": {"zip": {"base64": "eA=="}}}},
+            "comparator.source.zip",
+        ),
+        ({"comparator": PROGRAM_COMPARATOR | {"limits": {"wall": 1e9}}}, "comparator.limits.wall"),
+        (
+            {"comparator": PROGRAM_COMPARATOR | {"execute": {"limits": {"wall": 1e9}}}},
             "comparator.execute.limits.wall",
         ),
-        ({"comparator": JUDGE | {"args": ["x"], "execute": {"args": ["y"]}}}, "comparator.args"),
-        ({"comparator": JUDGE | {"args": ["x" * 40_000]}}, "comparator.execute"),
-        ({"comparator": JUDGE | {"compile": {}}}, "comparator.compile.command"),
-        ({"comparator": JUDGE | {"outputs": ["x"]}}, "comparator.outputs"),
+        (
+            {"comparator": PROGRAM_COMPARATOR | {"args": ["x"], "execute": {"args": ["y"]}}},
+            "comparator.args",
+        ),
+        ({"comparator": PROGRAM_COMPARATOR | {"args": ["x" * 40_000]}}, "comparator.execute"),
+        ({"comparator": PROGRAM_COMPARATOR | {"compile": {}}}, "comparator.compile.command"),
+        ({"comparator": PROGRAM_COMPARATOR | {"outputs": ["x"]}}, "comparator.outputs"),
     ],
     ids=lambda value: str(value)[:70],
 )
-def test_what_is_wrong_is_422_and_named(
+def test_invalid_policy_is_422_with_its_field(
     shared: Site, redundancy: dict[str, Any], field: str | None
 ) -> None:
-    response = shared.post(TASKS, json=asked(**redundancy))
-    refusal = response.json or {}
-    assert (response.status_code, refusal["code"]) == (422, "invalid"), response.text
+    response = shared.post(TASKS, json=redundant_task(**redundancy))
+    error = response.json or {}
+    assert (response.status_code, error["code"]) == (422, "invalid"), response.text
     if field is not None:
-        assert refusal["field"] == f"redundancy.{field}"
-    assert refusal["detail"]
+        assert error["field"] == f"redundancy.{field}"
+    assert error["detail"]
 
 
 @pytest.mark.parametrize("number", [math.inf, math.nan])
-def test_a_tolerance_that_is_no_number_is_no_json(shared: Site, number: float) -> None:
-    body = json.dumps(asked(comparator={"type": "numbers", "abs": number}))
+def test_non_finite_tolerance_is_invalid_json(shared: Site, number: float) -> None:
+    body = json.dumps(redundant_task(comparator={"type": "numbers", "abs": number}))
     response = shared.post(TASKS, data=body, content_type="application/json")
     assert response.status_code == 400
 
 
 @pytest.mark.parametrize("outputs", [[], ["y", "x/*"]])
-def test_files_that_are_compared_must_be_kept(shared: Site, outputs: list[str]) -> None:
-    wish = {**asked(comparator={"type": "files", "paths": ["x"]}), "outputs": outputs}
-    response = shared.post(TASKS, json=wish)
+def test_compared_files_must_be_output_files(shared: Site, outputs: list[str]) -> None:
+    document = {**redundant_task(comparator={"type": "files", "paths": ["x"]}), "outputs": outputs}
+    response = shared.post(TASKS, json=document)
     assert (response.status_code, (response.json or {})["field"]) == (
         422,
         "redundancy.comparator.paths",
     )
 
 
-def test_the_document_of_the_api_tells_of_every_comparator(shared: Site) -> None:
+def test_openapi_document_describes_every_comparator(shared: Site) -> None:
     document = shared.get("/api/openapi.json").json or {}
     schemas = document["components"]["schemas"]
-    wish = json.dumps(schemas["Redundancy"]["properties"]["comparator"])
+    comparator_schema = json.dumps(schemas["Redundancy"]["properties"]["comparator"])
     for type_ in ("Default", "Numbers", "Files", "Program"):
         model = f"{type_}Comparator"
-        assert f"#/components/schemas/{model}" in wish
+        assert f"#/components/schemas/{model}" in comparator_schema
         assert model in schemas
-    assert '"lines"' in wish
+    assert '"lines"' in comparator_schema
     assert {"digest", "validity", "credit"} <= set(schemas["ReplicaOut"]["properties"])
 
 
 # -- all ways in -----------------------------------------------------------------------------
 
 
-def test_it_comes_by_multipart_as_a_document(site: Site) -> None:
+def test_policy_is_accepted_in_a_multipart_document(site: Site) -> None:
     fields = {
         "source": (io.BytesIO(a_zip({"main.py": b"x"})), "p.zip"),
-        "task": json.dumps({"language": "python", **asked(min_quorum=2, comparator=JUDGE)}),
+        "task": json.dumps(
+            {"language": "python", **redundant_task(min_quorum=2, comparator=PROGRAM_COMPARATOR)}
+        ),
     }
-    made = site.post(TASKS, data=fields).json or {}
-    read = made["spec"]["redundancy"]
+    submitted = site.post(TASKS, data=fields).json or {}
+    read = submitted["spec"]["redundancy"]
     assert (read["min_quorum"], read["comparator"]["type"]) == (2, "program")
     assert list(read["comparator"]["source"]["files"]) == ["main.py"]
 
 
-def test_it_comes_by_form_fields(site: Site) -> None:
+def test_policy_is_accepted_as_form_fields(site: Site) -> None:
     fields = {
         "language": "python",
         "source": "print(1)",
@@ -329,22 +342,28 @@ def test_it_comes_by_form_fields(site: Site) -> None:
         "redundancy.comparator.type": "numbers",
         "redundancy.comparator.rel": "1e-9",
     }
-    made = site.post(TASKS, data=fields, content_type="multipart/form-data").json or {}
-    read = made["spec"]["redundancy"]
+    submitted = site.post(TASKS, data=fields, content_type="multipart/form-data").json or {}
+    read = submitted["spec"]["redundancy"]
     assert (read["min_quorum"], read["adaptive"], read["distinct"]) == (2, True, "none")
     assert read["comparator"] == {"type": "numbers", "abs": 0.0, "rel": 1e-9}
 
 
 def test_execute_takes_a_quorum(site: Site) -> None:
-    wish = {"code": "print(1)", "quorum": "2", "comparator": "lines", "distinct": "none", "wait": 0}
-    for ask in (
-        lambda: site.get("/execute", query_string=wish),
-        lambda: site.post("/execute", data=wish),
+    fields = {
+        "code": "print(1)",
+        "quorum": "2",
+        "comparator": "lines",
+        "distinct": "none",
+        "wait": 0,
+    }
+    for send in (
+        lambda: site.get("/execute", query_string=fields),
+        lambda: site.post("/execute", data=fields),
     ):
-        response = ask()
+        response = send()
         assert response.status_code == 202
-        made = site.get(f"{TASKS}/{response.headers['X-Accord-Task']}").json or {}
-        read = made["spec"]["redundancy"]
+        submitted = site.get(f"{TASKS}/{response.headers['X-Accord-Task']}").json or {}
+        read = submitted["spec"]["redundancy"]
         assert (read["min_quorum"], read["comparator"]["type"]) == (2, "lines")
     response = site.get("/execute", query_string={"code": "x", "comparator": "files"})
     assert (response.status_code, (response.json or {})["field"]) == (422, "comparator")
@@ -355,28 +374,34 @@ def batch_tasks(site: Site, id_: str) -> list[dict[str, Any]]:
     return [site.get(f"{TASKS}/{item['id']}").json or {} for item in items]
 
 
-def test_the_tasks_of_a_list_and_its_finishing_task_are_redundant(site: Site) -> None:
-    document = {"tasks": [asked(min_quorum=2, comparator="lines")], "finish": asked(min_quorum=3)}
-    made = site.post(BATCHES, json=document)
-    assert made.status_code == 201, made.text
-    (task,) = batch_tasks(site, (made.json or {})["id"])
+def test_listed_tasks_and_the_reduce_task_accept_redundancy(site: Site) -> None:
+    document = {
+        "tasks": [redundant_task(min_quorum=2, comparator="lines")],
+        "finish": redundant_task(min_quorum=3),
+    }
+    submitted = site.post(BATCHES, json=document)
+    assert submitted.status_code == 201, submitted.text
+    (task,) = batch_tasks(site, (submitted.json or {})["id"])
     assert len(task["replicas"]) == 2
     assert task["spec"]["redundancy"]["comparator"] == {"type": "lines"}
-    for wish, place in (({"tasks": [asked(adaptive=True)]}, "tasks.0"), (
-        {"tasks": [SOUND], "finish": asked(adaptive=True)}, "finish",
+    for invalid, prefix in (({"tasks": [redundant_task(adaptive=True)]}, "tasks.0"), (
+        {"tasks": [VALID_TASK], "finish": redundant_task(adaptive=True)}, "finish",
     )):  # fmt: skip
-        refusal = site.post(BATCHES, json=wish).json or {}
-        assert refusal["field"] == f"{place}.redundancy.adaptive"
+        error = site.post(BATCHES, json=invalid).json or {}
+        assert error["field"] == f"{prefix}.redundancy.adaptive"
 
 
 def test_the_lines_of_a_stream_are_redundant(site: Site) -> None:
-    lines = [asked(min_quorum=2, comparator=JUDGE), asked(min_quorum=2, comparator={"type": "x"})]
+    lines = [
+        redundant_task(min_quorum=2, comparator=PROGRAM_COMPARATOR),
+        redundant_task(min_quorum=2, comparator={"type": "x"}),
+    ]
     body = "\n".join(json.dumps(line) for line in lines)
     response = site.post(BATCHES, data=body, content_type="application/x-ndjson")
-    refusal = response.json or {}
-    assert (response.status_code, refusal["field"]) == (422, "redundancy.comparator.type")
-    assert refusal["line"] == 2
-    (task,) = batch_tasks(site, refusal["batch"])
+    error = response.json or {}
+    assert (response.status_code, error["field"]) == (422, "redundancy.comparator.type")
+    assert error["line"] == 2
+    (task,) = batch_tasks(site, error["batch"])
     assert task["spec"]["redundancy"]["comparator"]["language"] == "python"
 
 
@@ -387,8 +412,8 @@ def test_a_template_fills_the_paths_that_are_compared(site: Site) -> None:
         "redundancy": {"min_quorum": 2, "comparator": {"type": "files", "paths": ["out{n}"]}},
     }
     document = {"template": template, "parameters": {"n": {"range": [3, 5]}}}
-    made = site.post(BATCHES, json=document)
-    assert made.status_code == 201, made.text
+    submitted = site.post(BATCHES, json=document)
+    assert submitted.status_code == 201, submitted.text
     job = site.executor.take()
     assert job.task.spec.redundancy.comparator == FilesComparator(paths=("out3",))
     document["parameters"] = {"n": {"list": ["/../x"]}}
@@ -399,16 +424,16 @@ def test_a_template_fills_the_paths_that_are_compared(site: Site) -> None:
 # -- what reads back -------------------------------------------------------------------------
 
 
-def test_two_of_two_agree_and_each_shows_what_it_left(site: Site) -> None:
-    made = site.submit(**asked(min_quorum=2, comparator="lines"))
-    assert (made["quorum"], made["target_replicas"], made["judging"]) == (2, 2, None)
-    assert [r["state"] for r in made["replicas"]] == ["unsent", "unsent"]
+def test_two_replicas_agree_and_each_shows_its_output(site: Site) -> None:
+    submitted = site.submit(**redundant_task(min_quorum=2, comparator="lines"))
+    assert (submitted["quorum"], submitted["target_replicas"], submitted["judging"]) == (2, 2, None)
+    assert [r["state"] for r in submitted["replicas"]] == ["unsent", "unsent"]
     other = Executor(site.judicator, "box2")
     for executor, stdout in ((site.executor, b"same\n"), (other, b"same  \n\n")):
         job = executor.take()
         site.pass_time(1)
         executor.finish(job, a_result(stdout, kept={"f": a_step_result().stdout}))
-    task = site.get(f"{made['links']['self']}?wait=20").json or {}
+    task = site.get(f"{submitted['links']['self']}?wait=20").json or {}
     assert (task["status"], task["stdout"]) == ("success", "same\n")
     first, second = task["replicas"]
     assert {first["executor"], second["executor"]} == {"box1", "box2"}
@@ -422,25 +447,25 @@ def test_two_of_two_agree_and_each_shows_what_it_left(site: Site) -> None:
     assert first["digest"] == a_result(b"same\n").execute.stdout.digest  # type: ignore[union-attr]  # it has one
     assert first["digest"] != second["digest"]
     assert (first["canonical"], second["canonical"]) == (True, False)
-    files = made["links"]["files"]
+    files = submitted["links"]["files"]
     assert site.get(f"{files}/stdout?replica=1").data == b"same  \n\n"
 
 
-def test_where_they_differ_there_is_no_result_but_what_each_left_is_there(site: Site) -> None:
-    made = site.submit(**asked(min_quorum=2, max_success_replicas=2, distinct="none"))
+def test_without_consensus_there_is_no_result_but_replica_outputs_remain(site: Site) -> None:
+    submitted = site.submit(**redundant_task(min_quorum=2, max_success_replicas=2, distinct="none"))
     for _ in range(3):
         job = site.executor.take()
         site.executor.finish(job, a_result(f"I am {job.number}\n".encode()))
-    task = site.get(f"{made['links']['self']}?wait=20").json or {}
+    task = site.get(f"{submitted['links']['self']}?wait=20").json or {}
     assert (task["status"], task["reason"]) == ("failed", "no_consensus")
-    shown = ("verdict", "exit_code", "stdout", "wall_time")
-    assert [task[name] for name in shown] == [None] * 4
+    fields = ("verdict", "exit_code", "stdout", "wall_time")
+    assert [task[name] for name in fields] == [None] * 4
     assert len({replica["digest"] for replica in task["replicas"]}) == 3
     assert {replica["validity"] for replica in task["replicas"]} == {"no_check"}
-    files = made["links"]["files"]
+    files = submitted["links"]["files"]
     for number in (0, 1, 2):
-        found = site.get(f"{files}/stdout?replica={number}")
-        assert found.data == f"I am {number}\n".encode()
+        response = site.get(f"{files}/stdout?replica={number}")
+        assert response.data == f"I am {number}\n".encode()
     missing = site.get(f"{files}/stdout")
     assert missing.status_code == 404
     assert "replica=" in (missing.json or {})["detail"]
@@ -449,18 +474,20 @@ def test_where_they_differ_there_is_no_result_but_what_each_left_is_there(site: 
     assert (item["verdict"], item["reason"], item["attempts"]) == (None, "no_consensus", 3)
 
 
-def test_a_judging_run_is_seen(site: Site) -> None:
-    made = site.submit(**asked(min_quorum=2, distinct="none", comparator=JUDGE))
+def test_comparison_run_is_visible(site: Site) -> None:
+    submitted = site.submit(
+        **redundant_task(min_quorum=2, distinct="none", comparator=PROGRAM_COMPARATOR)
+    )
     for _ in range(2):
         job = site.executor.take()
         site.executor.finish(job, a_result(f"{job.number}\n".encode()))
-    task = site.get(made["links"]["self"]).json or {}
+    task = site.get(submitted["links"]["self"]).json or {}
     assert (task["status"], task["need_validate"]) == ("validating", True)
-    judging = task["judging"]
-    assert judging["candidates"] == [0, 1]
-    assert {"state", "executor", "attempts", "message"} < set(judging)
+    comparison = task["judging"]
+    assert comparison["candidates"] == [0, 1]
+    assert {"state", "executor", "attempts", "message"} < set(comparison)
 
 
-def test_a_policy_of_one_is_what_it_was(site: Site) -> None:
-    site.submit(**asked())
+def test_empty_policy_is_the_default(site: Site) -> None:
+    site.submit(**redundant_task())
     assert site.executor.take().task.spec.redundancy == Redundancy()

@@ -38,12 +38,12 @@ def test_a_computed_name_must_be_a_field():
 @pytest.mark.parametrize("fields", [{}, {"link": "/", "href": "/"}])
 def test_exactly_the_computed_fields_must_be_given(fields):
     with pytest.raises(TypeError, match="differ in"):
-        RunOut.of(Run(0), **fields)
+        RunOut.from_sources(Run(0), **fields)
 
 
 def test_only_an_absent_source_gives_null():
-    assert RunOut.of(Run(3), link="/").exit_code == 3
-    assert RunOut.of(None, link="/").exit_code is None
+    assert RunOut.from_sources(Run(3), link="/").exit_code == 3
+    assert RunOut.from_sources(None, link="/").exit_code is None
 
 
 def test_a_template_fails_on_an_undefined_name(site):

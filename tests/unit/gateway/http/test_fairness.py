@@ -1,4 +1,4 @@
-"""Requests that are held open: no user takes all places, and none outlives its token."""
+"""Long-lived requests: no user takes all connection slots, and no request outlives its token."""
 
 from __future__ import annotations
 
@@ -15,25 +15,25 @@ from accord.core.model.user import Role
 from accord.gateway.app import make_app
 from tests.support.builders import a_result
 from tests.support.clock import FakeClock, FakeIds
-from tests.support.site import BASE, Site, a_site
+from tests.support.site import BASE_URL, Site, a_site
 
 TASK: dict[str, Any] = {"execute": {"command": "true"}}
 
 
 @pytest.fixture
 def narrow(tmp_path: Path) -> Iterator[Site]:
-    """A gateway where each user has one place."""
-    with a_site(tmp_path, tokens=True, concurrency=5) as found:
-        yield found
+    """A gateway that allows each user one long-lived request."""
+    with a_site(tmp_path, tokens=True, concurrency=5) as site:
+        yield site
 
 
-def streamed(site: Site, path: str, token: str) -> TestResponse:
+def open_stream(site: Site, path: str, token: str) -> TestResponse:
     headers = {"Authorization": f"Bearer {token}"}
-    return site.app.test_client().get(path, base_url=BASE, headers=headers)
+    return site.app.test_client().get(path, base_url=BASE_URL, headers=headers)
 
 
-def refused(response: TestResponse) -> bool:
-    """Whether it is for want of a place."""
+def is_throttled(response: TestResponse) -> bool:
+    """Return whether the request was rejected for lack of a connection slot."""
     if response.status_code != 429:
         return False
     assert (response.json or {})["code"] == "unavailable"
@@ -41,46 +41,46 @@ def refused(response: TestResponse) -> bool:
     return True
 
 
-def test_a_user_who_holds_many_requests_leaves_places_to_others(narrow: Site) -> None:
+def test_one_user_cannot_take_all_connection_slots(narrow: Site) -> None:
     ann, bob = narrow.token("ann", Role.SUBMITTER), narrow.token("bob", Role.SUBMITTER)
     task = narrow.submit(ann)["links"]
     batch = narrow.post("/api/v1/batches", json={"tasks": [TASK]}, token=ann)
-    of_batch = (batch.json or {})["links"]
+    batch_links = (batch.json or {})["links"]
 
-    open_ = streamed(narrow, task["events"], ann)
-    assert open_.status_code == 200
+    held_stream = open_stream(narrow, task["events"], ann)
+    assert held_stream.status_code == 200
     for path in (
         f"{task['self']}?wait=60",
         task["events"],
-        f"{of_batch['self']}?wait=60",
-        of_batch["events"],
-        of_batch["results"],
+        f"{batch_links['self']}?wait=60",
+        batch_links["events"],
+        batch_links["results"],
     ):
-        assert refused(narrow.get(path, token=ann)), path
+        assert is_throttled(narrow.get(path, token=ann)), path
     assert narrow.get(task["self"], token=ann).status_code == 200
     assert narrow.get("/execute?code=1&wait=300", token=ann).status_code == 202
-    theirs = streamed(narrow, narrow.submit(bob)["links"]["events"], bob)
+    theirs = open_stream(narrow, narrow.submit(bob)["links"]["events"], bob)
     assert theirs.status_code == 200
     theirs.close()
 
-    open_.close()
+    held_stream.close()
     narrow.executor.finish(narrow.executor.take(), a_result())
-    for path in (f"{task['self']}?wait=60", task["events"], of_batch["results"]):
+    for path in (f"{task['self']}?wait=60", task["events"], batch_links["results"]):
         with narrow.get(path, token=ann) as response:
             assert response.status_code == 200, path
 
 
-def test_without_tokens_there_is_nobody_to_leave_places_to(tmp_path: Path) -> None:
+def test_without_tokens_there_is_no_per_user_limit(tmp_path: Path) -> None:
     with a_site(tmp_path, concurrency=1) as site:
         events = site.submit()["links"]["events"]
-        streams = [site.app.test_client().get(events, base_url=BASE) for _ in range(3)]
-        assert [one.status_code for one in streams] == [200] * 3
-        for one in streams:
-            one.close()
+        streams = [site.app.test_client().get(events, base_url=BASE_URL) for _ in range(3)]
+        assert [stream.status_code for stream in streams] == [200] * 3
+        for stream in streams:
+            stream.close()
 
 
-class Revoked:
-    """A site whose only token is revoked when that is asked for."""
+class RevocableSite:
+    """A site whose only token can be revoked on demand."""
 
     def __init__(self, site: Site) -> None:
         self.site = site
@@ -88,44 +88,44 @@ class Revoked:
         self.secret = site.token("ann", Role.SUBMITTER)
         self._app = make_app(site.judicator, site.settings, self.clock, FakeIds())
 
-    def pieces(self, path: str) -> Iterator[bytes]:
+    def stream(self, path: str) -> Iterator[bytes]:
         headers = {"Authorization": f"Bearer {self.secret}"}
-        response = self._app.test_client().get(path, base_url=BASE, headers=headers)
+        response = self._app.test_client().get(path, base_url=BASE_URL, headers=headers)
         assert response.status_code == 200
         return iter(response.iter_encoded())
 
     def revoke(self) -> None:
-        """Also wait until the gateway asks for the token again."""
+        """Revoke the token and let the gateway's token cache expire."""
         (token,) = self.site.judicator.tokens()
         self.site.judicator.put_token(msgspec.structs.replace(token, revoked=0.0))
         self.clock.advance(2.1)
 
 
-def test_events_end_with_the_token(guarded: Site) -> None:
-    revoked = Revoked(guarded)
-    made = guarded.submit(revoked.secret)
-    pieces = revoked.pieces(made["links"]["events"])
-    assert b"pending" in next(pieces) + next(pieces)
+def test_task_events_end_when_the_token_is_revoked(guarded: Site) -> None:
+    revoked = RevocableSite(guarded)
+    task = guarded.submit(revoked.secret)
+    chunks = revoked.stream(task["links"]["events"])
+    assert b"pending" in next(chunks) + next(chunks)
     revoked.revoke()
     guarded.executor.take()
-    assert list(pieces) == []
+    assert list(chunks) == []
 
 
-def test_events_of_a_batch_end_with_the_token(guarded: Site) -> None:
-    revoked = Revoked(guarded)
-    made = guarded.post("/api/v1/batches", json={"tasks": [TASK]}, token=revoked.secret)
-    pieces = revoked.pieces((made.json or {})["links"]["events"])
-    assert b"pending" in next(pieces) + next(pieces)
+def test_batch_events_end_when_the_token_is_revoked(guarded: Site) -> None:
+    revoked = RevocableSite(guarded)
+    response = guarded.post("/api/v1/batches", json={"tasks": [TASK]}, token=revoked.secret)
+    chunks = revoked.stream((response.json or {})["links"]["events"])
+    assert b"pending" in next(chunks) + next(chunks)
     revoked.revoke()
     guarded.executor.finish(guarded.executor.take(), a_result())
-    assert list(pieces) == []
+    assert list(chunks) == []
 
 
-def test_results_break_off_with_the_token(guarded: Site) -> None:
-    revoked = Revoked(guarded)
-    made = guarded.post("/api/v1/batches", json={"tasks": [TASK] * 150}, token=revoked.secret)
-    pieces = revoked.pieces((made.json or {})["links"]["results"])
-    assert next(pieces).count(b"\n") == 100
+def test_results_stream_aborts_when_the_token_is_revoked(guarded: Site) -> None:
+    revoked = RevocableSite(guarded)
+    response = guarded.post("/api/v1/batches", json={"tasks": [TASK] * 150}, token=revoked.secret)
+    chunks = revoked.stream((response.json or {})["links"]["results"])
+    assert next(chunks).count(b"\n") == 100
     revoked.revoke()
     with pytest.raises(Unauthenticated):
-        next(pieces)
+        next(chunks)

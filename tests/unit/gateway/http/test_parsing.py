@@ -1,4 +1,4 @@
-"""Requests are read strictly: nothing doubtful is repaired, and nothing crashes the reader."""
+"""Requests are parsed strictly: malformed input is never repaired and never crashes the parser."""
 
 from __future__ import annotations
 
@@ -17,14 +17,14 @@ from werkzeug.test import EnvironBuilder
 
 from accord.core.model.errors import Invalid
 from accord.gateway.http.parsing import (
-    LONGEST_LINE,
+    MAX_LINE_BYTES,
     Request,
     RequestMiddleware,
-    check_length,
-    lines_of,
+    iter_lines,
+    limit_body_size,
     open_body,
-    parse_fields,
     parse_json,
+    parse_urlencoded,
     restore_query,
 )
 from tests.support.clock import FakeClock
@@ -50,7 +50,7 @@ from tests.support.clock import FakeClock
     ],
     ids=lambda body: repr(body[:24]),
 )
-def test_doubtful_json_is_refused(body: bytes) -> None:
+def test_malformed_or_ambiguous_json_is_rejected(body: bytes) -> None:
     with pytest.raises(BadRequest):
         parse_json(body)
 
@@ -65,28 +65,28 @@ def test_a_long_accept_header_costs_no_time(long: str) -> None:
     assert time.thread_time() - began < 0.1
 
 
-def test_sound_json_is_read_as_it_is() -> None:
+def test_valid_json_round_trips() -> None:
     value = {"a": [1, 2.5, None, True], "é": "\U0001f600 \x00"}
     assert parse_json(json.dumps(value).encode()) == value
     assert parse_json(json.dumps(value, ensure_ascii=False).encode()) == value
 
 
 def test_fields_are_decoded_exactly() -> None:
-    fields = parse_fields(b"code=a%2Bb+%26+c%0A%C3%A9&empty=&code=2")
+    fields = parse_urlencoded(b"code=a%2Bb+%26+c%0A%C3%A9&empty=&code=2")
     assert fields.getlist("code") == ["a+b & c\né", "2"]
     assert fields["empty"] == ""
 
 
 @pytest.mark.parametrize("body", [b"code=%ff", b"code=\xff", b"%C3=1"])
-def test_fields_that_are_no_utf8_are_refused(body: bytes) -> None:
+def test_non_utf8_fields_are_rejected(body: bytes) -> None:
     with pytest.raises(BadRequest):
-        parse_fields(body)
+        parse_urlencoded(body)
 
 
 def test_more_fields_than_any_form_has_are_refused() -> None:
-    assert len(parse_fields(b"&".join([b"a=1"] * 1000)).getlist("a")) == 1000
+    assert len(parse_urlencoded(b"&".join([b"a=1"] * 1000)).getlist("a")) == 1000
     with pytest.raises(BadRequest, match="fields"):
-        parse_fields(b"&".join([b"a=1"] * 1001))
+        parse_urlencoded(b"&".join([b"a=1"] * 1001))
 
 
 class _Echo(Flask):
@@ -117,9 +117,9 @@ def _post(body: bytes, kind: str = "multipart/form-data; boundary=X") -> tuple[i
 def test_multipart_fields_and_files_are_exact() -> None:
     field = 'Content-Disposition: form-data; name="code"\r\n\r\né + \r\n\n'.encode()
     file = b'Content-Disposition: form-data; name="source"; filename="a"\r\n\r\n\xff\x00'
-    status, found = _post(_multipart(field, file))
+    status, echoed = _post(_multipart(field, file))
     assert status == 200
-    assert found == {"form": {"code": "é + \r\n\n"}, "files": {"source": "\xff\x00"}}
+    assert echoed == {"form": {"code": "é + \r\n\n"}, "files": {"source": "\xff\x00"}}
 
 
 @pytest.mark.parametrize(
@@ -136,7 +136,7 @@ def test_malformed_multipart_is_refused(body: bytes, kind: str) -> None:
     assert status == 400
 
 
-def test_a_query_that_the_server_had_no_room_for_is_found_in_the_address() -> None:
+def test_query_dropped_by_the_server_is_restored_from_the_request_uri() -> None:
     lost = {"REQUEST_URI": "/execute?code=a%2Bb?&x=1", "QUERY_STRING": ""}
     restore_query(lost)
     assert lost["QUERY_STRING"] == "code=a%2Bb?&x=1"
@@ -152,7 +152,7 @@ def test_a_query_that_the_server_had_no_room_for_is_found_in_the_address() -> No
 
 
 class _Chunks:
-    """What uWSGI's chunked_read does: a chunk a call, empty at the end."""
+    """Imitates uWSGI's chunked_read: one chunk per call, then empty bytes."""
 
     def __init__(self, *chunks: bytes) -> None:
         self._left = list(chunks)
@@ -161,69 +161,73 @@ class _Chunks:
         return self._left.pop(0) if self._left else b""
 
 
-def _chunked(read: _Chunks | None, environ: dict[str, Any] | None = None) -> tuple[int, bytes]:
+def _post_chunked(read: _Chunks | None, environ: dict[str, Any] | None = None) -> tuple[int, bytes]:
     app = Flask(__name__)
     app.config["MAX_CONTENT_LENGTH"] = 1000
-    app.before_request(lambda: check_length(request))
+    app.before_request(lambda: limit_body_size(request))
 
     @app.post("/")
     def size() -> str:
         return str(len(request.get_data()))
 
     builder = EnvironBuilder(method="POST", headers=Headers({"Transfer-Encoding": "chunked"}))
-    given: dict[str, Any] = {**builder.get_environ(), "wsgi.input": io.BytesIO(), **(environ or {})}
-    given.pop("CONTENT_LENGTH", None)
+    wsgi_environ: dict[str, Any] = {
+        **builder.get_environ(),
+        "wsgi.input": io.BytesIO(),
+        **(environ or {}),
+    }
+    wsgi_environ.pop("CONTENT_LENGTH", None)
     status: list[str] = []
     wrapped = RequestMiddleware(app.wsgi_app, read, 1000, FakeClock())
-    body = b"".join(wrapped(given, lambda line, headers, *_: status.append(line)))
+    body = b"".join(wrapped(wsgi_environ, lambda line, headers, *_: status.append(line)))
     return int(status[0].split()[0]), body
 
 
 def test_a_chunked_body_is_read_whole() -> None:
-    assert _chunked(_Chunks(b"a" * 600, b"b", b"c" * 399)) == (200, b"1000")
+    assert _post_chunked(_Chunks(b"a" * 600, b"b", b"c" * 399)) == (200, b"1000")
 
 
 @pytest.mark.parametrize("chunks", [[b"a" * 600] * 5, [b"a" * 1000, b"b"], [b"a" * 1001]])
-def test_a_chunked_body_beyond_the_cap_is_413_and_never_cut(chunks: list[bytes]) -> None:
-    status, _ = _chunked(_Chunks(*chunks))
+def test_oversized_chunked_body_is_413_and_never_truncated(chunks: list[bytes]) -> None:
+    status, _ = _post_chunked(_Chunks(*chunks))
     assert status == 413
 
 
-def test_a_chunked_body_that_the_server_reads_itself_is_bounded_alike() -> None:
+def test_body_dechunked_by_the_server_has_the_same_limit() -> None:
     for size, status in ((1000, 200), (1001, 413)):
         environ = {"wsgi.input_terminated": True, "wsgi.input": io.BytesIO(b"a" * size)}
-        assert _chunked(None, environ)[0] == status
+        assert _post_chunked(None, environ)[0] == status
 
 
-def test_a_chunked_body_that_nobody_can_read_is_411() -> None:
-    assert _chunked(None)[0] == 411
+def test_chunked_body_without_server_support_is_411() -> None:
+    assert _post_chunked(None)[0] == 411
 
 
-def test_a_chunked_body_that_breaks_off_is_400() -> None:
+def test_interrupted_chunked_body_is_400() -> None:
     class Broken(_Chunks):
         def __call__(self) -> bytes:
             raise OSError("unable to receive chunked part")
 
-    assert _chunked(Broken())[0] == 400
+    assert _post_chunked(Broken())[0] == 400
 
 
 # -- bodies that are read line by line -------------------------------------------------------
 
 
-def _pieces(*pieces: bytes) -> Callable[[], bytes]:
-    left = iter(pieces)
+def _chunk_reader(*chunks: bytes) -> Callable[[], bytes]:
+    left = iter(chunks)
     return lambda: next(left, b"")
 
 
-def test_lines_are_found_wherever_the_pieces_end() -> None:
-    found = list(lines_of(_pieces(b"a", b"b\n\n c\r", b"\n", b"d\ne")))
-    assert found == [(1, b"ab"), (3, b" c\r"), (4, b"d"), (5, b"e")]
+def test_lines_are_split_across_chunk_boundaries() -> None:
+    lines = list(iter_lines(_chunk_reader(b"a", b"b\n\n c\r", b"\n", b"d\ne")))
+    assert lines == [(1, b"ab"), (3, b" c\r"), (4, b"d"), (5, b"e")]
 
 
 def test_a_line_may_come_byte_by_byte() -> None:
-    line = b"x" * (LONGEST_LINE // 2)
-    found = list(lines_of(_pieces(*(line[:1] for _ in line), b"\n", b"y")))
-    assert found == [(1, line), (2, b"y")]
+    line = b"x" * (MAX_LINE_BYTES // 2)
+    lines = list(iter_lines(_chunk_reader(*(line[:1] for _ in line), b"\n", b"y")))
+    assert lines == [(1, line), (2, b"y")]
 
 
 def test_a_line_that_never_ends_is_refused_long_before_it_fills_the_memory() -> None:
@@ -234,19 +238,19 @@ def test_a_line_that_never_ends_is_refused_long_before_it_fills_the_memory() -> 
         return b"x" * (1 << 16)
 
     with pytest.raises(Invalid) as raised:
-        list(lines_of(endless))
+        list(iter_lines(endless))
     assert raised.value.fields["line"] == 1
-    assert sum(read) <= LONGEST_LINE + (1 << 16)
+    assert sum(read) <= MAX_LINE_BYTES + (1 << 16)
 
 
-def _opened(stream: io.IOBase, clock: FakeClock) -> AbstractContextManager[Callable[[], bytes]]:
+def _open_body(stream: io.IOBase, clock: FakeClock) -> AbstractContextManager[Callable[[], bytes]]:
     environ = EnvironBuilder(method="POST").get_environ()
     environ |= {"wsgi.input": stream, "CONTENT_LENGTH": str(1 << 40)}
     return open_body(Request(environ), clock)
 
 
 class _Endless(io.RawIOBase):
-    """A client that sends for ever, a piece a second."""
+    """A client that sends forever, one chunk per second."""
 
     def __init__(self, clock: FakeClock) -> None:
         self._clock = clock
@@ -261,17 +265,17 @@ class _Endless(io.RawIOBase):
         return len(buffer)
 
 
-def test_what_nobody_wanted_of_a_body_is_read_for_a_while_and_no_longer() -> None:
+def test_unread_body_is_drained_for_a_limited_time() -> None:
     clock = FakeClock()
     endless = _Endless(clock)
     begun = clock.monotonic()
-    with _opened(endless, clock) as read:
+    with _open_body(endless, clock) as read:
         assert read()
     assert 5 < clock.monotonic() - begun < 20
 
 
-def test_a_body_that_ends_early_is_400_where_it_is_read_and_nothing_afterwards() -> None:
-    with _opened(io.BytesIO(b"abc"), FakeClock()) as read:
+def test_truncated_body_is_400_on_read_and_closes_cleanly() -> None:
+    with _open_body(io.BytesIO(b"abc"), FakeClock()) as read:
         assert read() == b"abc"
         with pytest.raises(BadRequest):
             read()

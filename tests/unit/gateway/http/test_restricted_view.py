@@ -7,17 +7,17 @@ import pytest
 
 from accord.core.model.errors import Forbidden
 from accord.gateway.http.restricted_view import REDACTORS, RestrictedChannel
-from accord.ports.calls import HIDDEN, REDACTED, VISIBLE, Channel, RemoteCall, call_of
+from accord.ports.calls import HIDDEN, REDACTED, VISIBLE, Channel, RemoteCall, remote_call_of
 from accord.ports.judicator import TaskCalls
 from tests.support.wire import CALLS
 
 
-class Secretive(Channel):
+class LeakyChannel(Channel):
     def send(self, call: RemoteCall, arguments: tuple[Any, ...]) -> Any:
         return "ran on box1"
 
 
-CHANNEL = RestrictedChannel(Secretive())
+CHANNEL = RestrictedChannel(LeakyChannel())
 
 
 def test_the_calls_about_machines_are_hidden():
@@ -27,13 +27,21 @@ def test_the_calls_about_machines_are_hidden():
             "backlog",
             "certificate",
             "credit",
-            "figures",
+            "cluster_stats",
             "judicators",
             "servers",
             "steer",
         ),
-        *("pools", "fix_pool"),
-        *("report", "read_input", "put_token", "tokens", "registered", "authority", "certify"),
+        *("list_pools", "pin_pool_size"),
+        *(
+            "report",
+            "read_input",
+            "put_token",
+            "tokens",
+            "registered_judicators",
+            "authority",
+            "issue_certificate",
+        ),
     }
 
 
@@ -51,6 +59,6 @@ def test_exactly_the_redacted_calls_have_a_redactor():
 
 
 def test_a_redacted_call_without_a_redactor_is_refused():
-    call = msgspec.structs.replace(call_of(TaskCalls.counts), visibility=REDACTED)
+    call = msgspec.structs.replace(remote_call_of(TaskCalls.counts), visibility=REDACTED)
     with pytest.raises(Forbidden):
         CHANNEL.send(call, ())

@@ -1,4 +1,4 @@
-"""The pages of batches: how far each is, which parameters fail or are slow, and what came out."""
+"""Batch pages: progress, failing and slow parameters, and results."""
 
 from __future__ import annotations
 
@@ -8,13 +8,20 @@ from typing import Any
 
 import pytest
 
-from accord.core.lifecycle.batch import BUCKET, Batch, BatchSource, BatchStatus, BatchView, Counters
+from accord.core.lifecycle.batch import (
+    THROUGHPUT_BUCKET_SECONDS,
+    Batch,
+    BatchCounters,
+    BatchSource,
+    BatchStatus,
+    BatchView,
+)
 from accord.core.lifecycle.status import Status
 from accord.core.model.ids import BatchId
-from accord.core.model.result import Content, Verdict, content
+from accord.core.model.result import Content, Verdict, inline_content
 from accord.core.model.user import LOCAL_USER, Role
 from accord.gateway.api.responses import batch_out
-from accord.gateway.web.widgets.progress_bar import WIDTH, segments, throughput
+from accord.gateway.web.widgets.progress_bar import BAR_WIDTH, progress_segments, throughput_bars
 from tests.support.builders import a_result, a_step_result
 from tests.support.site import Site
 from tests.unit.gateway.api.test_batches import submit
@@ -25,29 +32,29 @@ TEMPLATE: dict[str, Any] = {"execute": {"command": "f {n}"}}
 FINISH: dict[str, Any] = {"execute": {"command": "join"}, "outputs": ["**"]}
 
 
-def sweep(site: Site, count: int, **more: Any) -> dict[str, Any]:
-    """A batch of that many tasks, which vary in n."""
+def submit_sweep(site: Site, count: int, **more: Any) -> dict[str, Any]:
+    """Submit a batch of ``count`` tasks that vary in n."""
     return submit(site, template=TEMPLATE, parameters={"n": {"range": [0, count]}}, **more)
 
 
-def slowness(number: int) -> float:
-    """Seconds that a task takes: neither in the order of places nor against it."""
+def duration_of(number: int) -> float:
+    """Return a task's duration in seconds, which is not monotonic in its index."""
     return number * 7 % 15 / 10
 
 
-def end_all(site: Site, batch: dict[str, Any], *failing: int, **finish: Any) -> None:
-    """End each of its tasks after slowness(n), those named badly, and then the finishing task so."""
+def finish_all(site: Site, batch: dict[str, Any], *failing: int, **finish: Any) -> None:
+    """Finish all tasks, failing those in ``failing``; then the reduce task with the result ``finish``."""
     for _ in range(batch["total"]):
         job = site.executor.take()
         number = int(job.task.parameters["n"])
         bad: dict[str, Any] = {"exit_code": 1} if number in failing else {}
         verdict = Verdict.RUNTIME_ERROR if bad else Verdict.OK
-        step = a_step_result(wall_time=slowness(number), **bad)
-        site.pass_time(slowness(number))
+        step = a_step_result(wall_time=duration_of(number), **bad)
+        site.pass_time(duration_of(number))
         site.executor.finish(job, a_result(verdict=verdict, execute=step))
     if finish:
         site.executor.finish(site.executor.take(), a_result(**finish))
-    assert read(site, f"{batch['links']['self']}?wait=30")["done"]
+    assert get_json(site, f"{batch['links']['self']}?wait=30")["done"]
 
 
 def page_of(site: Site, batch: dict[str, Any], **options: Any) -> str:
@@ -56,10 +63,10 @@ def page_of(site: Site, batch: dict[str, Any], **options: Any) -> str:
     return response.text
 
 
-def read(site: Site, path: str) -> dict[str, Any]:
-    """What the API says."""
-    found: dict[str, Any] = site.get(path).json or {}
-    return found
+def get_json(site: Site, path: str) -> dict[str, Any]:
+    """Return the API's response."""
+    document: dict[str, Any] = site.get(path).json or {}
+    return document
 
 
 def section(page: str, name: str) -> str:
@@ -74,7 +81,7 @@ def parameters_in(part: str) -> list[str]:
 # -- one batch -------------------------------------------------------------------------------
 
 
-def test_a_batch_tells_how_far_it_is_and_what_it_varies_in(site: Site) -> None:
+def test_batch_page_shows_progress_and_parameters(site: Site) -> None:
     batch = submit(
         site,
         template={"execute": {"command": f"f {{n}} {HOSTILE}"}},
@@ -88,38 +95,38 @@ def test_a_batch_tells_how_far_it_is_and_what_it_varies_in(site: Site) -> None:
     assert 'aria-valuenow="3"' in page
     assert 'aria-valuemax="40"' in page
     assert f"{batch['links']['events']}" in page
-    shown = html.unescape(page)
-    for told in ("3 of 40 tasks are done", "0, 1, 2, … 17, 18, 19", f"{HOSTILE}, 0.5", "batch.js"):
-        assert told in shown
+    unescaped = html.unescape(page)
+    for text in ("3 of 40 tasks are done", "0, 1, 2, … 17, 18, 19", f"{HOSTILE}, 0.5", "batch.js"):
+        assert text in unescaped
     pending = f"/tasks?batch={batch['id']}&status=success"
     assert "3 success" in re.sub(r"<[^>]+>", "", page)
-    assert pending in shown
+    assert pending in unescaped
 
 
-def test_the_slowest_and_the_failing_are_told_by_their_parameters(site: Site) -> None:
-    batch = sweep(site, 15)
-    end_all(site, batch, 3, 7)
+def test_slowest_and_failing_tasks_are_listed_by_parameters(site: Site) -> None:
+    batch = submit_sweep(site, 15)
+    finish_all(site, batch, 3, 7)
     page = page_of(site, batch)
     assert parameters_in(section(page, "slowest")) == [
-        f"n={n}" for n in sorted(range(15), key=slowness, reverse=True)[:10]
+        f"n={n}" for n in sorted(range(15), key=duration_of, reverse=True)[:10]
     ]
     assert sorted(parameters_in(section(page, "failing"))) == ["n=3", "n=7"]
     assert parameters_in(section(page, "first")) == [f"n={n}" for n in range(15)]
-    (every,) = re.findall(r'href="([^"]+)">All failed tasks', page)
-    assert sorted(parameters_in(site.get(html.unescape(every)).text)) == ["n=3", "n=7"]
+    (failed_url,) = re.findall(r'href="([^"]+)">All failed tasks', page)
+    assert sorted(parameters_in(site.get(html.unescape(failed_url)).text)) == ["n=3", "n=7"]
     assert "batch.js" not in page
 
 
-def test_a_batch_of_nothing_yet_has_a_page(site: Site) -> None:
+def test_empty_batch_has_a_page(site: Site) -> None:
     page = page_of(site, submit(site, tasks=[], open=True))
     assert "receiving" in page
     assert "There are no tasks yet" in page
 
 
-def test_the_finishing_tasks_result_is_shown_with_its_pictures(site: Site) -> None:
-    kept = {"out/a b.png": content(PNG), "table.csv": content(b"1,2")}
-    batch = sweep(site, 2, finish=FINISH)
-    end_all(site, batch, execute=a_step_result(b"joined <2>"), kept=kept)
+def test_reduce_task_result_is_shown_with_its_images(site: Site) -> None:
+    outputs = {"out/a b.png": inline_content(PNG), "table.csv": inline_content(b"1,2")}
+    batch = submit_sweep(site, 2, finish=FINISH)
+    finish_all(site, batch, execute=a_step_result(b"joined <2>"), kept=outputs)
     page = page_of(site, batch)
     result = section(page, "result")
     assert "joined &lt;2&gt;" in result
@@ -130,14 +137,14 @@ def test_the_finishing_tasks_result_is_shown_with_its_pictures(site: Site) -> No
     assert response.content_type == "image/png"
 
 
-def test_no_finishing_task_no_result(site: Site) -> None:
-    batch = sweep(site, 1)
-    end_all(site, batch)
+def test_no_result_is_shown_without_a_reduce_task(site: Site) -> None:
+    batch = submit_sweep(site, 1)
+    finish_all(site, batch)
     assert "Result" not in section(page_of(site, batch), "result")
 
 
 def test_pages_of_batches_have_no_inline_script_or_style(site: Site) -> None:
-    batch = sweep(site, 3, finish=FINISH)
+    batch = submit_sweep(site, 3, finish=FINISH)
     site.executor.finish(site.executor.take(), a_result())
     for path in ("/batches", batch["links"]["page"], f"/tasks?batch={batch['id']}"):
         page = site.get(path).text
@@ -148,11 +155,11 @@ def test_pages_of_batches_have_no_inline_script_or_style(site: Site) -> None:
 # -- pictures --------------------------------------------------------------------------------
 
 
-def keep(site: Site, kept: dict[str, Content]) -> str:
-    """The id of a task that kept these files."""
-    id_: str = site.submit()["id"]
+def finish_with_outputs(site: Site, kept: dict[str, Content]) -> str:
+    """Run a task that produces these output files, and return its id."""
+    task_id: str = site.submit()["id"]
     site.executor.finish(site.executor.take(), a_result(kept=kept))
-    return id_
+    return task_id
 
 
 @pytest.mark.parametrize(
@@ -164,17 +171,17 @@ def keep(site: Site, kept: dict[str, Content]) -> str:
     ],
     ids=["png", "jpeg", "gif"],
 )
-def test_a_picture_is_served_as_what_its_bytes_are_and_as_nothing_else(
-    site: Site, head: bytes, media: str
-) -> None:
-    id_ = keep(site, {"one.png": content(head + b"<script>alert(1)</script>")})
-    response = site.get(f"/tasks/{id_}/pictures/one.png")
+def test_image_content_type_is_detected_from_its_bytes(site: Site, head: bytes, media: str) -> None:
+    task_id = finish_with_outputs(
+        site, {"one.png": inline_content(head + b"<script>alert(1)</script>")}
+    )
+    response = site.get(f"/tasks/{task_id}/pictures/one.png")
     assert response.content_type == media
     assert response.headers["X-Content-Type-Options"] == "nosniff"
     assert response.headers["Content-Security-Policy"] == "sandbox; default-src 'none'"
     assert response.headers["Content-Disposition"].startswith("attachment")
     assert response.headers["Cross-Origin-Resource-Policy"] == "same-origin"
-    assert f"/tasks/{id_}/pictures/one.png" in site.get(f"/tasks/{id_}").text
+    assert f"/tasks/{task_id}/pictures/one.png" in site.get(f"/tasks/{task_id}").text
 
 
 @pytest.mark.parametrize(
@@ -188,22 +195,24 @@ def test_a_picture_is_served_as_what_its_bytes_are_and_as_nothing_else(
     ],
     ids=["html", "svg", "later", "cut", "empty"],
 )
-def test_what_is_no_picture_is_never_served_as_one(site: Site, data: bytes) -> None:
-    id_ = keep(site, {"one.png": content(data), "one.svg": content(data)})
+def test_non_image_is_never_served_as_an_image(site: Site, data: bytes) -> None:
+    task_id = finish_with_outputs(
+        site, {"one.png": inline_content(data), "one.svg": inline_content(data)}
+    )
     for name in ("one.png", "one.svg"):
-        response = site.get(f"/tasks/{id_}/pictures/{name}")
+        response = site.get(f"/tasks/{task_id}/pictures/{name}")
         assert response.status_code == 404
         assert data[1:] not in response.data or not data[1:]
-    assert "<img" not in site.get(f"/tasks/{id_}").text
-    assert site.get(f"/api/v1/tasks/{id_}/files/outputs/one.png").data == data
+    assert "<img" not in site.get(f"/tasks/{task_id}").text
+    assert site.get(f"/api/v1/tasks/{task_id}/files/outputs/one.png").data == data
 
 
-def test_only_kept_files_are_pictures_and_only_of_those_who_may_see_them(guarded: Site) -> None:
+def test_only_output_files_are_served_as_images_and_only_to_their_owner(guarded: Site) -> None:
     mine, others = guarded.token("ann", Role.SUBMITTER), guarded.token("bob", Role.SUBMITTER)
-    id_ = guarded.submit(mine, execute={"command": "true"})["id"]
-    kept, printed = {"one.png": content(PNG)}, a_step_result(PNG)
+    task_id = guarded.submit(mine, execute={"command": "true"})["id"]
+    kept, printed = {"one.png": inline_content(PNG)}, a_step_result(PNG)
     guarded.executor.finish(guarded.executor.take(), a_result(execute=printed, kept=kept))
-    path = f"/tasks/{id_}/pictures/"
+    path = f"/tasks/{task_id}/pictures/"
     assert guarded.get(f"{path}one.png", token=mine).status_code == 200
     assert guarded.get(f"{path}one.png", token=others).status_code == 404
     assert guarded.get(f"{path}stdout", token=mine).status_code == 404
@@ -213,14 +222,14 @@ def test_only_kept_files_are_pictures_and_only_of_those_who_may_see_them(guarded
 
 
 def test_cancel_retry_and_purge_by_button(site: Site) -> None:
-    batch = sweep(site, 3)
+    batch = submit_sweep(site, 3)
     path = batch["links"]["page"]
     response = site.post(f"{path}/cancel")
     assert (response.status_code, response.headers["Location"]) == (303, path)
-    assert read(site, f"{batch['links']['self']}?wait=30")["status"] == "cancelled"
+    assert get_json(site, f"{batch['links']['self']}?wait=30")["status"] == "cancelled"
     assert "Continue" in page_of(site, batch)
     assert site.post(f"{path}/retry").headers["Location"] == path
-    end_all(site, batch, 1)
+    finish_all(site, batch, 1)
     page = page_of(site, batch)
     assert "Retry failed" in page
     assert f'action="{path}/purge"' in page
@@ -230,18 +239,18 @@ def test_cancel_retry_and_purge_by_button(site: Site) -> None:
     assert batch["id"] not in site.get("/batches").text
 
 
-def test_a_cancel_that_comes_too_late_shows_the_end(site: Site) -> None:
-    batch = sweep(site, 1)
-    end_all(site, batch)
+def test_late_cancel_redirects_to_the_finished_batch(site: Site) -> None:
+    batch = submit_sweep(site, 1)
+    finish_all(site, batch)
     response = site.post(f"{batch['links']['page']}/cancel")
     assert (response.status_code, response.headers["Location"]) == (303, batch["links"]["page"])
 
 
-def test_nothing_is_offered_that_a_batch_cannot_take(site: Site) -> None:
-    batch = sweep(site, 1)
+def test_only_applicable_actions_are_offered(site: Site) -> None:
+    batch = submit_sweep(site, 1)
     page = page_of(site, batch)
-    for verb, there in (("cancel", True), ("retry", False), ("purge", False)):
-        assert (f"/{verb}" in page) == there
+    for verb, offered in (("cancel", True), ("retry", False), ("purge", False)):
+        assert (f"/{verb}" in page) == offered
     refused = site.post(f"{batch['links']['page']}/purge")
     assert refused.status_code == 409
 
@@ -268,15 +277,15 @@ def test_a_reader_reads_and_another_user_sees_nothing(guarded: Site) -> None:
 
 
 def test_the_list_of_batches_filters_and_pages(site: Site) -> None:
-    found = [sweep(site, 1, name=f"sweep {n}", labels={"k": f"v{n}"}) for n in range(3)]
-    ids = [batch["id"] for batch in found]
-    end_all(site, found[0])
+    batches = [submit_sweep(site, 1, name=f"sweep {n}", labels={"k": f"v{n}"}) for n in range(3)]
+    ids = [batch["id"] for batch in batches]
+    finish_all(site, batches[0])
     page = site.get("/batches?limit=2&text=&label=&live=").text
     assert ids[2] in page
     assert ids[0] not in page
-    (onward,) = re.findall(r'rel="next" href="([^"]+)"', page)
-    assert ids[0] in site.get(html.unescape(onward)).text
-    for query, shown in (
+    (next_url,) = re.findall(r'rel="next" href="([^"]+)"', page)
+    assert ids[0] in site.get(html.unescape(next_url)).text
+    for query, expected in (
         ("text=SWEEP+1", [1]),
         ("label=k:v2", [2]),
         ("live=true", [1, 2]),
@@ -284,33 +293,35 @@ def test_the_list_of_batches_filters_and_pages(site: Site) -> None:
         ("text=nothing", []),
     ):
         page = site.get(f"/batches?{query}").text
-        assert [n for n in range(3) if ids[n] in page] == shown, query
+        assert [n for n in range(3) if ids[n] in page] == expected, query
     assert "No batches found" in page
     assert site.get("/batches?label=k").status_code == 422
 
 
-def test_tasks_are_listed_of_one_batch(site: Site) -> None:
-    batch = sweep(site, 3)
+def test_task_list_filters_by_batch(site: Site) -> None:
+    batch = submit_sweep(site, 3)
     site.executor.take()  # they are made
     single = site.submit()["id"]
     page = site.get(f"/tasks?batch={batch['id']}&limit=2&order=oldest").text
     assert parameters_in(page) == ["n=0", "n=1"]
     assert single not in page
     assert f'name="batch" value="{batch["id"]}"' in page
-    (onward,) = re.findall(r'rel="next" href="([^"]+)"', page)
-    assert parameters_in(site.get(html.unescape(onward)).text) == ["n=2"]
+    (next_url,) = re.findall(r'rel="next" href="([^"]+)"', page)
+    assert parameters_in(site.get(html.unescape(next_url)).text) == ["n=2"]
     assert 'name="batch"' not in site.get("/tasks").text
     assert site.get("/tasks?batch=nonsense").status_code == 422
 
 
-def test_a_tasks_page_leads_to_its_batch(site: Site) -> None:
-    batch = sweep(site, 2, finish=FINISH)
-    end_all(site, batch, 1, kept={})
-    ids = [task["id"] for task in read(site, f"{batch['links']['tasks']}?order=oldest")["items"]]
+def test_task_page_links_to_its_batch(site: Site) -> None:
+    batch = submit_sweep(site, 2, finish=FINISH)
+    finish_all(site, batch, 1, kept={})
+    ids = [
+        task["id"] for task in get_json(site, f"{batch['links']['tasks']}?order=oldest")["items"]
+    ]
     page = site.get(f"/tasks/{ids[1]}").text
     assert f'number 1 in <a href="{batch["links"]["page"]}"' in page
     assert parameters_in(page)[0] == "n=1"
-    finish = read(site, batch["links"]["self"])["finish_task"]
+    finish = get_json(site, batch["links"]["self"])["finish_task"]
     assert (
         f'finishing task of <a href="{batch["links"]["page"]}"' in site.get(f"/tasks/{finish}").text
     )
@@ -332,39 +343,46 @@ def test_a_tasks_page_leads_to_its_batch(site: Site) -> None:
         ),
     ],
 )
-def test_the_bar_shows_what_there_is_and_is_never_too_long(
+def test_progress_bar_shows_every_status_and_never_overflows(
     counts: dict[Status, int], total: int, widths: list[int]
 ) -> None:
     batch = Batch(
         id=BatchId("0" * 26), user=LOCAL_USER, source=BatchSource.LIST, created=0.0, total=total
     )
     view = BatchView(
-        batch=batch, counters=Counters(counts=counts), status=BatchStatus.RUNNING, now=0.0
+        batch=batch, counters=BatchCounters(counts=counts), status=BatchStatus.RUNNING, now=0.0
     )
-    parts = segments(batch_out(view))
+    parts = progress_segments(batch_out(view))
     assert [part.width for part in parts] == widths
-    assert all(part.start + part.width <= WIDTH for part in parts)
+    assert all(part.start + part.width <= BAR_WIDTH for part in parts)
 
 
 def test_throughput_has_a_bar_for_each_ten_seconds() -> None:
-    counters = Counters(ended={100: 4, 103: 8})
-    bars = throughput(counters, 105 * BUCKET, live=True)
+    counters = BatchCounters(ended={100: 4, 103: 8})
+    bars = throughput_bars(counters, 105 * THROUGHPUT_BUCKET_SECONDS, live=True)
     assert [bar.number for bar in bars][-6:] == [4, 0, 0, 8, 0, 0]
     assert [bar.height for bar in bars][-6:] == [50, 0, 0, 100, 0, 0]
-    assert [bar.number for bar in throughput(counters, 9e9, live=False)][-4:] == [4, 0, 0, 8]
+    assert [bar.number for bar in throughput_bars(counters, 9e9, live=False)][-4:] == [4, 0, 0, 8]
     assert len(bars) == 12  # a short batch is not one fat block
-    assert throughput(Counters(), 0.0, live=True) == []
-    assert len(throughput(Counters(ended={0: 1}), 10_000 * BUCKET, live=True)) <= 61
+    assert throughput_bars(BatchCounters(), 0.0, live=True) == []
+    assert (
+        len(
+            throughput_bars(
+                BatchCounters(ended={0: 1}), 10_000 * THROUGHPUT_BUCKET_SECONDS, live=True
+            )
+        )
+        <= 61
+    )
 
 
-def test_a_batch_shows_what_comes_before_and_after_it(site: Site) -> None:
+def test_batch_page_shows_dependencies_and_dependents(site: Site) -> None:
     first = site.submit(execute={"command": "true"}, name="prepare")
     second = site.submit(execute={"command": "true"}, name="<more>", after=first["id"])
-    batch = sweep(site, 2, after=second["id"])
+    batch = submit_sweep(site, 2, after=second["id"])
     last = site.submit(execute={"command": "true"}, after=batch["id"])
     order = section(page_of(site, batch), "order")
-    places = [order.index(one) for one in ("&lt;more&gt;", "prepare", last["id"])]
-    assert places == sorted(places)
+    positions = [order.index(text) for text in ("&lt;more&gt;", "prepare", last["id"])]
+    assert positions == sorted(positions)
     page = site.get(f"/tasks/{last['id']}").text
     assert "Waits for" in page
     assert batch["links"]["page"] in page

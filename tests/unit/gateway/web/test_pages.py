@@ -1,4 +1,4 @@
-"""The pages show what the API tells, escape what users wrote, and take forms in."""
+"""Pages show the API's data, escape user input and accept forms."""
 
 from __future__ import annotations
 
@@ -11,10 +11,10 @@ from typing import Any
 import msgspec
 import pytest
 
-from accord.core.model.result import CaseResult, Verdict, content
+from accord.core.model.result import CaseResult, Verdict, inline_content
 from accord.core.model.spec import NumbersComparator
-from accord.core.model.user import Role, hash_of
-from accord.core.scheduling.activity import Activity, Ended, Run, RunSum
+from accord.core.model.user import Role, hash_token
+from accord.core.scheduling.activity import Activity, Run, RunAggregate, RunOutcome
 from accord.gateway.web.pages import task_list
 from tests.support.builders import a_result, a_step_result
 from tests.support.site import Executor, Site
@@ -29,7 +29,7 @@ def submit(site: Site, **fields: Any) -> Any:
     return site.post("/submit", data={"language": "python", **empty, **fields})
 
 
-def test_home_says_what_to_do_where_there_is_nothing(site: Site) -> None:
+def test_empty_home_page_says_what_to_do(site: Site) -> None:
     page = site.get("/").text
     assert "There is no executor" in page
     assert "Run the first one" in page
@@ -70,7 +70,7 @@ def test_the_form_submits_exactly_what_was_typed(site: Site) -> None:
     assert task.name == "mine"
 
 
-def test_the_form_takes_a_zip_with_own_commands(site: Site) -> None:
+def test_form_accepts_a_zip_with_custom_commands(site: Site) -> None:
     packed = (io.BytesIO(a_zip({"Makefile": b"all:"})), "p.zip")
     response = submit(site, language="", files=packed, compile="make", execute="./main")
     assert response.status_code == 303
@@ -81,7 +81,7 @@ def test_the_form_takes_a_zip_with_own_commands(site: Site) -> None:
     assert (spec.language, spec.compile.command, spec.execute.command) == (None, "make", "./main")
 
 
-def test_files_are_taken_as_what_they_are(site: Site) -> None:
+def test_language_is_detected_from_uploaded_files(site: Site) -> None:
     assert (
         submit(site, files=(io.BytesIO(b"int main() {}"), "sum.cc"), source="old").status_code
         == 303
@@ -111,7 +111,7 @@ def test_files_are_taken_as_what_they_are(site: Site) -> None:
     ],
     ids=lambda value: value if isinstance(value, str) else "form",
 )
-def test_a_wrong_form_comes_back_with_what_to_change(
+def test_invalid_form_is_shown_again_with_the_error(
     site: Site, fields: dict[str, Any], told: str
 ) -> None:
     response = submit(site, **{"args": HOSTILE, **fields})
@@ -121,72 +121,74 @@ def test_a_wrong_form_comes_back_with_what_to_change(
     assert HOSTILE not in response.text
 
 
-def test_a_page_of_a_task_tells_how_it_went(site: Site) -> None:
-    made = site.submit(language="python", source="x", name=HOSTILE, labels={"k": HOSTILE})
-    page = site.get(f"/tasks/{made['id']}").text
+def test_task_page_shows_the_result(site: Site) -> None:
+    task = site.submit(language="python", source="x", name=HOSTILE, labels={"k": HOSTILE})
+    page = site.get(f"/tasks/{task['id']}").text
     assert "pending" in page
-    assert f"/api/v1/tasks/{made['id']}/events" in page
+    assert f"/api/v1/tasks/{task['id']}/events" in page
     step = a_step_result(HOSTILE.encode(), b"\xff", exit_code=3, limit="wall")
-    kept = {f"out/{HOSTILE}": content(b"1")}
+    kept = {f"out/{HOSTILE}": inline_content(b"1")}
     result = a_result(verdict=Verdict.TIME_LIMIT, execute=step, kept=kept)
     site.executor.finish(site.executor.take(), result)
-    page = site.get(f"/tasks/{made['id']}").text
+    page = site.get(f"/tasks/{task['id']}").text
     assert HOSTILE not in page
     assert "&lt;script&gt;alert(1)&lt;/script&gt;" in page
-    for told in (
+    for message in (
         "exit code 3",
         "limit hit: wall",
         "Run again",
         "box1",
         "\N{REPLACEMENT CHARACTER}",
     ):
-        assert told in page
+        assert message in page
     assert "task.js" not in page
 
 
 def test_a_page_shows_a_wrong_output_beside_the_expected_one(site: Site) -> None:
-    wanted = {"type": "lines", "text": "1\n<4>\n9\n"}
-    made = site.submit(execute={"command": "true"}, expected=wanted)
-    end = a_result(b"1\n<5>\n9\n", verdict=Verdict.WRONG_ANSWER)
-    site.executor.finish(site.executor.take(), end)
-    page = site.get(f"/tasks/{made['id']}").text
+    expected = {"type": "lines", "text": "1\n<4>\n9\n"}
+    task = site.submit(execute={"command": "true"}, expected=expected)
+    result = a_result(b"1\n<5>\n9\n", verdict=Verdict.WRONG_ANSWER)
+    site.executor.finish(site.executor.take(), result)
+    page = site.get(f"/tasks/{task['id']}").text
     (differs,) = re.findall(r'<tr class="differs">(.*?)</tr>', page)
     assert "<td>&lt;<mark>4</mark>&gt;</td><td>&lt;<mark>5</mark>&gt;</td>" in differs
 
 
-def test_a_page_shows_that_a_task_runs_and_what_its_time_went_for(site: Site) -> None:
-    made = site.submit(execute={"command": "true"})
-    assert "no executor yet" in site.get(f"/tasks/{made['id']}").text
+def test_task_page_shows_running_state_and_timing(site: Site) -> None:
+    task = site.submit(execute={"command": "true"})
+    assert "no executor yet" in site.get(f"/tasks/{task['id']}").text
     job = site.executor.take()
-    assert re.search(r'box1 <span class="live">', site.get(f"/tasks/{made['id']}").text)
+    assert re.search(r'box1 <span class="live">', site.get(f"/tasks/{task['id']}").text)
     site.executor.finish(job, a_result())
-    page = site.get(f"/tasks/{made['id']}").text
+    page = site.get(f"/tasks/{task['id']}").text
     assert "waited" in page
     assert '<span class="live">' not in page
 
 
-def test_what_a_compiler_used_is_shown_of_the_compilers_limits(site: Site) -> None:
-    made = site.submit(language="cpp", source="x")
-    end = a_result(verdict=Verdict.COMPILE_ERROR, compile=a_step_result(exit_code=1), execute=None)
-    site.executor.finish(site.executor.take(), end)
-    page = site.get(f"/tasks/{made['id']}").text
+def test_compiler_usage_is_shown_against_the_compile_limits(site: Site) -> None:
+    task = site.submit(language="cpp", source="x")
+    result = a_result(
+        verdict=Verdict.COMPILE_ERROR, compile=a_step_result(exit_code=1), execute=None
+    )
+    site.executor.finish(site.executor.take(), result)
+    page = site.get(f"/tasks/{task['id']}").text
     assert "of 2 GiB" in page
     assert "of 512 MiB" not in page
 
 
-def test_a_page_says_that_nothing_was_printed_only_of_a_program_that_ended(site: Site) -> None:
-    made = site.submit()
+def test_cancelled_task_page_does_not_claim_empty_output(site: Site) -> None:
+    task = site.submit()
     job = site.executor.take()
     site.executor.print(job, 0, b"on")
-    site.post(f"/tasks/{made['id']}/cancel")
+    site.post(f"/tasks/{task['id']}/cancel")
     site.executor.finish(job, None, killed=True)
-    page = site.get(f"/tasks/{made['id']}").text
+    page = site.get(f"/tasks/{task['id']}").text
     assert "cancelled" in page
     assert "printed nothing" not in page
 
 
 def test_a_page_shows_each_replica_and_whether_it_agrees(site: Site) -> None:
-    made = site.submit(
+    task = site.submit(
         execute={"command": "true"},
         redundancy={
             "min_quorum": 2,
@@ -197,7 +199,7 @@ def test_a_page_shows_each_replica_and_whether_it_agrees(site: Site) -> None:
     )
     for text in (b"1.0\n", b"2.0\n", b"1.00\n"):
         site.executor.finish(site.executor.take(), a_result(text))
-    page = site.get(f"/tasks/{made['id']}").text
+    page = site.get(f"/tasks/{task['id']}").text
     table = page[page.index(">Replicas</h2>") :]
     rows = re.findall(r"<tr><td>(\d)</td>(.*?)</tr>", table, re.DOTALL)
     words = ["agrees" in row or "differs" in row for _, row in rows]
@@ -205,7 +207,7 @@ def test_a_page_shows_each_replica_and_whether_it_agrees(site: Site) -> None:
     assert all(words)
     assert ("differs" in rows[1][1], "result of the task" in rows[0][1]) == (True, True)
     assert [row.count("result of the task") for _, row in rows] == [1, 0, 0]
-    digest = content(b"2.0\n").digest
+    digest = inline_content(b"2.0\n").digest
     assert f'stdout?replica=1" title="SHA-256 {digest}"' in rows[1][1]
     assert f">{digest[:8]}<" in rows[1][1]
     assert "2 of 2 must agree" in page
@@ -213,21 +215,21 @@ def test_a_page_shows_each_replica_and_whether_it_agrees(site: Site) -> None:
 
 
 def test_a_page_of_a_single_run_says_nothing_of_a_quorum(site: Site) -> None:
-    made = site.submit()
-    assert "must agree" not in site.get(f"/tasks/{made['id']}").text
+    task = site.submit()
+    assert "must agree" not in site.get(f"/tasks/{task['id']}").text
 
 
-def test_a_page_tells_by_explain_what_a_replica_waits_for(site: Site) -> None:
-    made = site.submit(execute={"command": "true"}, redundancy={"min_quorum": 2})
+def test_task_page_explains_why_a_replica_is_pending(site: Site) -> None:
+    task = site.submit(execute={"command": "true"}, redundancy={"min_quorum": 2})
     site.executor.finish(site.executor.take(), a_result())
-    why = (site.get(made["links"]["explain"]).json or {})["explanation"]
-    assert why
-    assert why in html.unescape(site.get(f"/tasks/{made['id']}").text)
+    explanation = (site.get(task["links"]["explain"]).json or {})["explanation"]
+    assert explanation
+    assert explanation in html.unescape(site.get(f"/tasks/{task['id']}").text)
 
 
 def test_the_form_asks_for_a_quorum(site: Site) -> None:
-    wish = {"quorum": "2", "comparator": "numbers", "tolerance": "1e-9", "distinct": "none"}
-    assert submit(site, source="print(1)", **wish).status_code == 303
+    fields = {"quorum": "2", "comparator": "numbers", "tolerance": "1e-9", "distinct": "none"}
+    assert submit(site, source="print(1)", **fields).status_code == 303
     policy = site.executor.take().task.spec.redundancy
     assert (policy.min_quorum, policy.target_replicas, policy.distinct) == (2, 2, "none")
     assert policy.comparator == NumbersComparator(rel=1e-9)
@@ -237,14 +239,14 @@ def test_the_form_asks_for_a_quorum(site: Site) -> None:
     ("fields", "told"),
     [
         ({"quorum": "two"}, "quorum must be a number"),
-        ({"quorum": "1.5"}, "quorum must be a whole number"),
+        ({"quorum": "1.5"}, "quorum must be an integer"),
         ({"quorum": "500"}, "redundancy.min_quorum must"),
         ({"quorum": "2", "comparator": "fuzzy"}, "redundancy.comparator.type must be one of"),
         ({"quorum": "2", "comparator": "numbers", "tolerance": "-1"}, "tolerance must be"),
     ],
     ids=str,
 )
-def test_a_wrong_quorum_comes_back_with_what_to_change(
+def test_invalid_quorum_is_shown_again_with_the_error(
     site: Site, fields: dict[str, str], told: str
 ) -> None:
     response = submit(site, source="print(1)", **fields)
@@ -255,20 +257,20 @@ def test_a_wrong_quorum_comes_back_with_what_to_change(
 
 
 def test_cancel_and_retry_by_button(site: Site) -> None:
-    made = site.submit()
-    response = site.post(f"/tasks/{made['id']}/cancel")
-    assert (response.status_code, response.headers["Location"]) == (303, f"/tasks/{made['id']}")
-    assert "cancelled" in site.get(f"/tasks/{made['id']}").text
-    response = site.post(f"/tasks/{made['id']}/retry")
-    fresh = response.headers["Location"]
-    assert made["id"] in site.get(fresh).text
+    task = site.submit()
+    response = site.post(f"/tasks/{task['id']}/cancel")
+    assert (response.status_code, response.headers["Location"]) == (303, f"/tasks/{task['id']}")
+    assert "cancelled" in site.get(f"/tasks/{task['id']}").text
+    response = site.post(f"/tasks/{task['id']}/retry")
+    retried = response.headers["Location"]
+    assert task["id"] in site.get(retried).text
 
 
-def test_a_cancel_that_comes_too_late_shows_the_end(site: Site) -> None:
-    made = site.submit()
+def test_late_cancel_redirects_to_the_finished_task(site: Site) -> None:
+    task = site.submit()
     site.executor.finish(site.executor.take(), a_result())
-    response = site.post(f"/tasks/{made['id']}/cancel")
-    assert (response.status_code, response.headers["Location"]) == (303, f"/tasks/{made['id']}")
+    response = site.post(f"/tasks/{task['id']}/cancel")
+    assert (response.status_code, response.headers["Location"]) == (303, f"/tasks/{task['id']}")
 
 
 def test_the_list_filters_and_pages(site: Site) -> None:
@@ -276,14 +278,16 @@ def test_the_list_filters_and_pages(site: Site) -> None:
     page = site.get("/tasks?status=pending&text=run&limit=2&label=&since=&order=newest").text
     assert ids[2] in page
     assert ids[0] not in page.partition("<table")[2]
-    (onward,) = re.findall(r'rel="next" href="([^"]+)"', page)
-    assert ids[0] in site.get(onward.replace("&amp;", "&")).text
+    (next_url,) = re.findall(r'rel="next" href="([^"]+)"', page)
+    assert ids[0] in site.get(next_url.replace("&amp;", "&")).text
     assert "No tasks found" in site.get("/tasks?status=success").text
     assert site.get("/tasks?limit=0").status_code == 422
 
 
 @pytest.mark.parametrize("path", ["/tasks", "/batches"])
-def test_a_wrong_filter_is_told_and_the_others_stay(shared: Site, path: str) -> None:
+def test_invalid_filter_is_reported_and_other_filters_are_preserved(
+    shared: Site, path: str
+) -> None:
     response = shared.get(f"{path}?label=nonsense&label=a:b&text=mine")
     assert response.status_code == 422
     assert 'role="alert"' in response.text
@@ -291,34 +295,34 @@ def test_a_wrong_filter_is_told_and_the_others_stay(shared: Site, path: str) -> 
     assert 'value="nonsense"' in response.text
 
 
-def change_all(site: Site, address: str, verb: str, token: str) -> str:
-    """Press a button of the list, and go on as a browser does. Return the last page."""
-    page = site.post(address, data={"verb": verb}, token=token).text
-    while onward := re.search(r'action="([^"]+)" data-continue', page):
+def apply_bulk_action(site: Site, url: str, verb: str, token: str) -> str:
+    """Press a bulk action button and follow the continuation forms. Return the last page."""
+    page = site.post(url, data={"verb": verb}, token=token).text
+    while next_url := re.search(r'action="([^"]+)" data-continue', page):
         fields = dict(re.findall(r'type="hidden" name="(\w+)" value="(\w+)"', page))
-        page = site.post(html.unescape(onward[1]), data=fields, token=token).text
+        page = site.post(html.unescape(next_url[1]), data=fields, token=token).text
     return page
 
 
 def test_all_own_tasks_that_match_are_cancelled_run_again_and_downloaded(
     guarded: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(task_list, "PORTION", 2)
+    monkeypatch.setattr(task_list, "PAGE_SIZE", 2)
     ann, bob = (guarded.token(name, Role.SUBMITTER) for name in ("ann", "bob"))
     for token, name in [*[(ann, "wanted")] * 5, (ann, "other"), (bob, "wanted")]:
         guarded.submit(token, execute={"command": "true"}, name=name)
     query = "text=wanted&order=oldest&limit=1"
-    assert "5 tasks cancelled" in change_all(guarded, f"/tasks?{query}", "cancel", ann)
-    assert "5 tasks started again" in change_all(guarded, f"/tasks?{query}", "retry", ann)
+    assert "5 tasks cancelled" in apply_bulk_action(guarded, f"/tasks?{query}", "cancel", ann)
+    assert "5 tasks started again" in apply_bulk_action(guarded, f"/tasks?{query}", "retry", ann)
     with guarded.get(f"/tasks.jsonl?{query}", token=ann) as download:
-        found = [json.loads(line)["status"] for line in download.data.splitlines()]
-    assert sorted(found) == ["cancelled"] * 5 + ["pending"] * 5
+        statuses = [json.loads(line)["status"] for line in download.data.splitlines()]
+    assert sorted(statuses) == ["cancelled"] * 5 + ["pending"] * 5
 
 
-def test_a_dot_leads_to_the_tasks_that_ended_alike_however_many_wait(
+def test_chart_dot_links_to_tasks_with_that_status_despite_pending_tasks(
     site: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(task_list, "PORTION", 5)
+    monkeypatch.setattr(task_list, "PAGE_SIZE", 5)
     for verdict in [Verdict.OK] * 4 + [Verdict.RUNTIME_ERROR]:
         site.submit(execute={"command": "true"}, name="mine")
         site.executor.finish(site.executor.take(), a_result(verdict=verdict))
@@ -350,24 +354,24 @@ def test_only_an_administrator_sees_users_sets_quotas_and_revokes_tokens(guarded
         assert guarded.post("/users/tina", data=wrong, token=ada).status_code == 422
     for token, status in ((tina, 403), (ada, 303)):
         for path in ("/users/tina", "/users/tokens/tina-teacher/revoke"):
-            answer = guarded.post(path, data={"weight": "2", "storage": "0.5"}, token=token)
-            assert answer.status_code == status
+            response = guarded.post(path, data={"weight": "2", "storage": "0.5"}, token=token)
+            assert response.status_code == status
     assert [(u.weight, u.storage) for u in guarded.store.users()] == [(1, None), (2, 1 << 29)]
-    assert guarded.judicator.authenticate(hash_of(tina)) is None
+    assert guarded.judicator.authenticate(hash_token(tina)) is None
 
 
-def test_executors_are_shown_and_steered(site: Site) -> None:
+def test_executors_are_shown_and_can_be_drained(site: Site) -> None:
     assert "There is no executor" in site.get("/executors").text
     site.submit()
     site.executor.take()
     page = site.get("/executors").text
-    for told in ("box1", "online", "bwrap+cgv2", "Python 3.11.2", "held", "ago"):
-        assert told in page
+    for message in ("box1", "online", "bwrap+cgv2", "Python 3.11.2", "held", "ago"):
+        assert message in page
     assert site.post("/executors/box1/drain").status_code == 303
     assert "draining" in site.get("/executors").text
 
 
-def test_languages_say_whether_anybody_has_them(site: Site) -> None:
+def test_language_list_shows_availability(site: Site) -> None:
     site.submit()
     site.executor.take()
     page = site.get("/submit").text
@@ -386,8 +390,8 @@ def test_an_error_is_a_page_for_people_and_a_document_for_programs(shared: Site,
 
 
 def test_pages_need_no_other_site_and_no_inline_script(site: Site) -> None:
-    made = site.submit()
-    for path in ("/submit", "/tasks", f"/tasks/{made['id']}", "/executors", "/sign-in"):
+    task = site.submit()
+    for path in ("/submit", "/tasks", f"/tasks/{task['id']}", "/executors", "/sign-in"):
         page = site.get(path).text
         assert not re.search(r'(?:src|href|action)="(?:https?:)?//', page)
         assert not re.search(r"<script(?![^>]* src=)|<style|\son\w+=|\sstyle=", page)
@@ -396,26 +400,26 @@ def test_pages_need_no_other_site_and_no_inline_script(site: Site) -> None:
                 assert response.status_code == 200, asset
 
 
-def test_a_machine_without_slots_breaks_no_page(
-    site: Site, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_executor_without_slots_breaks_no_page(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     idle = Executor(site.judicator, "idle")
-    about = msgspec.structs.replace(idle._info(), slots=0)
-    monkeypatch.setattr(idle, "_info", lambda: about)
+    info = msgspec.structs.replace(idle._info(), slots=0)
+    monkeypatch.setattr(idle, "_info", lambda: info)
     idle._report(poll=False)
     assert [site.get(page).status_code for page in ("/", "/executors")] == [200, 200]
 
 
-def test_home_draws_sums_as_columns_and_joins_a_fault_with_the_next_try(
+def test_timeline_draws_aggregates_as_columns_and_links_a_fault_to_its_retry(
     site: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     site.submit()
     task, name = site.executor.take().task, site.executor.name
-    fault = Run(executor=name, begin=0, end=6, kind=Ended.FAULT, task=task.id, user=task.user)
-    again = msgspec.structs.replace(fault, begin=30, end=60, kind=Ended.RUNNING)
-    many = RunSum(executor=name, begin=12, end=15, kind=Ended.SUCCESS, number=999, seconds=6)
-    seen = Activity(now=60, runs=(fault, again), sums=(many,))
-    monkeypatch.setattr(site.judicator.shared.runs, "read", lambda _: seen)
+    fault = Run(executor=name, begin=0, end=6, kind=RunOutcome.FAULT, task=task.id, user=task.user)
+    retry = msgspec.structs.replace(fault, begin=30, end=60, kind=RunOutcome.RUNNING)
+    aggregate = RunAggregate(
+        executor=name, begin=12, end=15, kind=RunOutcome.SUCCESS, number=999, seconds=6
+    )
+    activity = Activity(now=60, runs=(fault, retry), sums=(aggregate,))
+    monkeypatch.setattr(site.judicator.context.recent_runs, "activity", lambda _: activity)
     page = site.get("/").text
     assert '<line x1="10.0%" x2="50.0%"' in page
     assert '<path class="ended-success" d="M20.00 2.00' in page

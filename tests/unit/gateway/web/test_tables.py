@@ -1,4 +1,4 @@
-"""Tables of parameters: what of a CSV text is refused before any of it is sent."""
+"""CSV parameter tables are validated before anything is submitted."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ def test_a_row_that_no_task_could_hold_is_refused_with_its_line() -> None:
     assert caught.value.fields == {"field": "csv", "line": 3}
 
 
-def test_long_values_that_a_task_can_hold_are_taken() -> None:
+def test_long_values_that_fit_in_a_task_are_accepted() -> None:
     text = f"a,b\n{'x' * 30_000},{'y' * 30_000}\n"
     with read_table(io.BytesIO(text.encode())) as table:
-        assert table.size == 1
+        assert table.row_count == 1

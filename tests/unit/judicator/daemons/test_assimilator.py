@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from accord.judicator.daemons.assimilator import Append, assimilators
+from accord.judicator.daemons.assimilator import AppendAssimilator, load_assimilators
 
 MODULE = """
 class Handler:
@@ -43,10 +43,10 @@ def package(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
     sys.modules.pop("some_package", None)
 
 
-def test_what_packages_register_is_there_and_what_fails_is_left_out(
+def test_registered_assimilators_load_and_broken_ones_are_skipped(
     package: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    found = assimilators(package / "out")
-    assert set(found) == {"append", "theirs"}
-    assert isinstance(found["append"], Append)
+    handlers = load_assimilators(package / "out")
+    assert set(handlers) == {"append", "theirs"}
+    assert isinstance(handlers["append"], AppendAssimilator)
     assert caplog.text.count("An assimilator could not be loaded") == 2

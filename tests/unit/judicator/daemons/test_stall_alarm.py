@@ -7,23 +7,23 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from accord.core.model.limits import EXECUTE_DEFAULTS
+from accord.core.model.limits import DEFAULT_EXECUTE_LIMITS
 from accord.judicator.daemons import stall_alarm
-from tests.support.judicator_parts import Machine, a_step
-from tests.support.judicator_world import World
+from tests.support.judicator_harness import JudicatorHarness
+from tests.support.judicator_helpers import FakeExecutor, a_step
 
 SOON = 3 * stall_alarm.PATIENCE
 """Seconds by which an alarm that is due is raised, or over."""
-LONG = a_step(limits=msgspec.structs.replace(EXECUTE_DEFAULTS, wall=3600.0))
+LONG = a_step(limits=msgspec.structs.replace(DEFAULT_EXECUTE_LIMITS, wall=3600.0))
 
 
 @pytest.fixture
-def world(tmp_path: Path) -> World:
-    return World(tmp_path)
+def world(tmp_path: Path) -> JudicatorHarness:
+    return JudicatorHarness(tmp_path)
 
 
 def test_who_gives_signs_of_life_and_asks_for_no_work_is_told_of_once_work_waits(
-    world: World, caplog: pytest.LogCaptureFixture
+    world: JudicatorHarness, caplog: pytest.LogCaptureFixture
 ) -> None:
     machine = world.machine()
     world.pass_time(SOON, machine)
@@ -34,35 +34,37 @@ def test_who_gives_signs_of_life_and_asks_for_no_work_is_told_of_once_work_waits
     world.pass_time(SOON, machine)
     assert world.executor().stalled_since > 0
     assert world.judicator.ping().stalled == ("e1",)
-    assert world.judicator.figures().stalled == 1
+    assert world.judicator.cluster_stats().stalled == 1
     (told,) = [r for r in caplog.records if getattr(r, "action", "") == "executor_stalled"]
     assert (told.levelname, vars(told)["executor"]) == ("WARNING", "e1")
 
 
-def test_the_alarm_is_over_once_it_works(world: World) -> None:
+def test_the_alarm_is_over_once_it_works(world: JudicatorHarness) -> None:
     machine = world.machine()
     world.add()
     world.pass_time(SOON, machine)
     assert world.executor().stalled_since > 0
     machine.take()
-    world.pass_time(stall_alarm.Stalls.every + 1, machine)
+    world.pass_time(stall_alarm.Stalls.interval_seconds + 1, machine)
     assert not world.executor().stalled_since
 
 
-def test_another_leader_neither_forgets_the_alarm_nor_keeps_it_for_ever(world: World) -> None:
+def test_another_leader_neither_forgets_the_alarm_nor_keeps_it_for_ever(
+    world: JudicatorHarness,
+) -> None:
     machine = world.machine()
     world.add()
     world.pass_time(SOON, machine)
     since = world.executor().stalled_since
-    heir = Machine(world.new_judicator(), registration="s1")
+    heir = FakeExecutor(world.new_judicator(), registration="s1")
     world.pass_time(SOON, heir)
     assert world.executor().stalled_since == since > 0
     heir.take()
-    world.pass_time(stall_alarm.Stalls.every + 1, heir)
+    world.pass_time(stall_alarm.Stalls.interval_seconds + 1, heir)
     assert not world.executor().stalled_since
 
 
-def test_who_is_busy_is_not_stalled_however_much_waits(world: World) -> None:
+def test_who_is_busy_is_not_stalled_however_much_waits(world: JudicatorHarness) -> None:
     machine = world.machine()
     for _ in range(5):
         world.add(execute=LONG)
@@ -71,24 +73,24 @@ def test_who_is_busy_is_not_stalled_however_much_waits(world: World) -> None:
     assert not world.executor().stalled_since
 
 
-def test_work_for_others_makes_nobody_stalled(world: World) -> None:
+def test_work_for_others_makes_nobody_stalled(world: JudicatorHarness) -> None:
     machine = world.machine()
     world.add(language="rust")
     world.pass_time(SOON, machine)
     assert not world.executor().stalled_since
 
 
-def test_who_is_kept_from_the_work_is_not_stalled(world: World) -> None:
+def test_who_is_kept_from_the_work_is_not_stalled(world: JudicatorHarness) -> None:
     machine = world.machine()
     far = world.clock.now() + 1e6
-    world.know("e1", failures=9, quarantined_until=far)
+    world.seed_reliability("e1", failures=9, quarantined_until=far)
     world.add()
     world.pass_time(SOON, machine)
     assert not world.executor().stalled_since
 
 
 def test_among_many_who_work_the_idle_one_is_found(
-    world: World, monkeypatch: pytest.MonkeyPatch
+    world: JudicatorHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(stall_alarm, "ASKED", 2)  # so many are looked at in one pass
     busy = [world.machine(f"b{n}") for n in range(4)]
@@ -102,7 +104,7 @@ def test_among_many_who_work_the_idle_one_is_found(
 
 
 def test_work_is_seen_behind_much_that_nobody_can_do(
-    world: World, monkeypatch: pytest.MonkeyPatch
+    world: JudicatorHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(stall_alarm, "CLASSES", 1)  # so many are looked at in one pass
     machine = world.machine()
@@ -114,7 +116,7 @@ def test_work_is_seen_behind_much_that_nobody_can_do(
     assert world.executor().stalled_since > 0
 
 
-def test_the_work_of_each_user_is_seen(world: World) -> None:
+def test_the_work_of_each_user_is_seen(world: JudicatorHarness) -> None:
     machine = world.machine()
     newest = world.add(user="alice")
     world.add(user="bob")
@@ -125,7 +127,7 @@ def test_the_work_of_each_user_is_seen(world: World) -> None:
     assert world.executor().stalled_since > 0
 
 
-def test_who_is_sent_no_work_is_not_stalled(world: World) -> None:
+def test_who_is_sent_no_work_is_not_stalled(world: JudicatorHarness) -> None:
     machine = world.machine()
     world.judicator.steer(world.executor().name, "drain")
     world.add()
@@ -133,7 +135,7 @@ def test_who_is_sent_no_work_is_not_stalled(world: World) -> None:
     assert not world.executor().stalled_since
 
 
-def test_what_was_seen_before_another_led_does_not_count(world: World) -> None:
+def test_what_was_seen_before_another_led_does_not_count(world: JudicatorHarness) -> None:
     machine = world.machine()
     world.add()
     world.pass_time(1.9 * stall_alarm.PATIENCE, machine)  # nearly an alarm
@@ -148,25 +150,25 @@ def test_what_was_seen_before_another_led_does_not_count(world: World) -> None:
     assert world.executor().stalled_since > 0
 
 
-def test_who_works_now_and_then_is_not_stalled(world: World) -> None:
+def test_who_works_now_and_then_is_not_stalled(world: JudicatorHarness) -> None:
     machine = world.machine()
     for _ in range(3):
         world.add(execute=LONG)
     for _ in range(2):
         world.pass_time(1.5 * stall_alarm.PATIENCE, machine)
         taken = machine.take()
-        world.pass_time(stall_alarm.Stalls.every + 1, machine)
+        world.pass_time(stall_alarm.Stalls.interval_seconds + 1, machine)
         machine.finish(*taken)
     world.pass_time(stall_alarm.PATIENCE / 2, machine)
     assert not world.executor().stalled_since
 
 
-def test_who_was_seen_idle_but_a_few_times_is_not_stalled(world: World) -> None:
+def test_who_was_seen_idle_but_a_few_times_is_not_stalled(world: JudicatorHarness) -> None:
     def look_after_half_a_minute() -> None:
         for _ in range(6):
             world.clock.advance(5.0)
             machine.report(poll=False)
-            world.judicator.leader.leadership.step()
+            world.judicator.leader.elector.step()
             world.judicator.housekeeping.step()
         world.work()
 

@@ -12,23 +12,25 @@ from accord.core.lifecycle.validator import validate
 from accord.core.model.errors import TooLarge
 from accord.core.model.policy import Policy
 from accord.core.model.replica import Stage
-from accord.core.model.result import content
+from accord.core.model.result import inline_content
 from accord.core.model.spec import FilesComparator
 from accord.core.model.task import Task
 from accord.judicator.signing import verify
-from tests.support.builders import NOW, a_result, a_task_of, over
-from tests.support.judicator_world import World
+from tests.support.builders import NOW, a_finished_replica, a_result, a_task_of
+from tests.support.judicator_harness import JudicatorHarness
 
 
 @pytest.fixture
 def world(tmp_path):
-    return World(tmp_path)
+    return JudicatorHarness(tmp_path)
 
 
-def stored(world: World, paths: tuple[str, ...] = ("a",), **changes: Any) -> Task:
+def stored(world: JudicatorHarness, paths: tuple[str, ...] = ("a",), **changes: Any) -> Task:
     """A task on which two agreed."""
-    kept = {path: content(b"1") for path in paths}
-    replicas = tuple(over(n, result=a_result(kept=kept), executor=f"e{n}") for n in range(2))
+    kept = {path: inline_content(b"1") for path in paths}
+    replicas = tuple(
+        a_finished_replica(n, result=a_result(kept=kept), executor=f"e{n}") for n in range(2)
+    )
     task = a_task_of("", replicas=replicas, need_validate=True, **changes)
     world.store.add([task := validate(task, NOW, Policy())])
     return task

@@ -1,4 +1,4 @@
-"""Blobs on their way in are bounded and forgotten."""
+"""Uploads in progress are limited in size and number, and expire."""
 
 from __future__ import annotations
 
@@ -9,15 +9,15 @@ import pytest
 
 from accord.config import JudicatorSettings
 from accord.core.model.errors import Invalid, NotFound, StorageFull, TooLarge, Unavailable
-from accord.core.model.result import content
-from accord.core.model.user import LEAST_FILE
+from accord.core.model.result import inline_content
+from accord.core.model.user import MIN_CHARGED_FILE_BYTES
 from accord.judicator.state import storage_quota
-from accord.judicator.state.storage_quota import FORGOTTEN_AFTER, StorageLimits, UploadSpool
+from accord.judicator.state.storage_quota import UPLOAD_IDLE_TTL_SECONDS, StorageQuota, UploadSpool
 from tests.support.clock import FakeClock
 from tests.support.memory import MemoryStore
 from tests.support.memory.blobs import MemoryBlobs
 
-SPACE = 20
+SPOOL_BYTES = 20
 
 
 @pytest.fixture
@@ -27,50 +27,50 @@ def clock() -> FakeClock:
 
 @pytest.fixture
 def uploads(clock: FakeClock, tmp_path: Path) -> UploadSpool:
-    return started(clock, tmp_path)
+    return start_spool(clock, tmp_path)
 
 
-def started(clock: FakeClock, folder: Path, **settings: Any) -> UploadSpool:
+def start_spool(clock: FakeClock, directory: Path, **settings: Any) -> UploadSpool:
     blobs = MemoryBlobs(clock)
-    storage = StorageLimits(MemoryStore(clock), blobs, clock, JudicatorSettings(**settings))
+    storage = StorageQuota(MemoryStore(clock), blobs, clock, JudicatorSettings(**settings))
     storage.run(0.0)
-    uploads = UploadSpool(blobs, clock, folder, SPACE, storage)
+    uploads = UploadSpool(blobs, clock, directory, SPOOL_BYTES, storage)
     uploads.start()
     return uploads
 
 
-def files(tmp_path: Path) -> int:
+def file_count(tmp_path: Path) -> int:
     return len(list(tmp_path.iterdir()))
 
 
-def test_what_nobody_adds_to_for_an_hour_is_forgotten(
+def test_upload_expires_after_an_idle_hour(
     uploads: UploadSpool, clock: FakeClock, tmp_path: Path
 ) -> None:
     uploads.write_blob("old", 0, b"abc")
-    clock.advance(FORGOTTEN_AFTER / 2)
+    clock.advance(UPLOAD_IDLE_TTL_SECONDS / 2)
     uploads.write_blob("young", 0, b"abc")
-    clock.advance(FORGOTTEN_AFTER / 2)
-    assert uploads.forget() == 1
-    assert files(tmp_path) == 1
+    clock.advance(UPLOAD_IDLE_TTL_SECONDS / 2)
+    assert uploads.discard_stale() == 1
+    assert file_count(tmp_path) == 1
     with pytest.raises(NotFound):
         uploads.commit_blob("old")
     with pytest.raises(Invalid):
         uploads.write_blob("old", 3, b"more")
     assert uploads.commit_blob("young")[1] == 3
-    assert files(tmp_path) == 0
+    assert file_count(tmp_path) == 0
 
 
 def test_leftovers_of_an_earlier_process_are_removed(
     uploads: UploadSpool, clock: FakeClock, tmp_path: Path
 ) -> None:
     uploads.write_blob("u", 0, b"abc")
-    started(clock, tmp_path)
-    assert files(tmp_path) == 0
+    start_spool(clock, tmp_path)
+    assert file_count(tmp_path) == 0
 
 
-def test_a_name_is_no_path(uploads: UploadSpool, tmp_path: Path) -> None:
+def test_upload_name_is_not_used_as_a_path(uploads: UploadSpool, tmp_path: Path) -> None:
     uploads.write_blob("../../etc/passwd", 0, b"abc")
-    assert files(tmp_path) == 1
+    assert file_count(tmp_path) == 1
 
 
 def test_uploads_are_bounded_together(uploads: UploadSpool) -> None:
@@ -79,7 +79,7 @@ def test_uploads_are_bounded_together(uploads: UploadSpool) -> None:
     with pytest.raises(Unavailable):
         uploads.write_blob("c", 0, b"345")
     uploads.commit_blob("a")
-    uploads.write_blob("c", 0, b"345")  # there is room again
+    uploads.write_blob("c", 0, b"345")  # the commit freed space
 
 
 def test_one_owner_has_half_of_the_space(uploads: UploadSpool) -> None:
@@ -94,10 +94,8 @@ def test_one_owner_has_half_of_the_space(uploads: UploadSpool) -> None:
     assert uploads.commit_blob("user/ann/2")[1] == 10
 
 
-def test_who_has_no_room_left_is_refused_and_nothing_of_it_is_kept(
-    clock: FakeClock, tmp_path: Path
-) -> None:
-    uploads = started(clock, tmp_path, user_storage=LEAST_FILE + 6)
+def test_upload_over_quota_is_rejected_and_discarded(clock: FakeClock, tmp_path: Path) -> None:
+    uploads = start_spool(clock, tmp_path, user_storage=MIN_CHARGED_FILE_BYTES + 6)
     uploads.write_blob("user/ann/1", 0, b"1234")
     uploads.commit_blob("user/ann/1", "ann")
     uploads.write_blob("user/ann/2", 0, b"123456")
@@ -105,39 +103,39 @@ def test_who_has_no_room_left_is_refused_and_nothing_of_it_is_kept(
         uploads.write_blob("user/ann/3", 0, b"7")
     with pytest.raises(StorageFull):
         uploads.write_blob("user/ann/2", 6, b"7")
-    assert files(tmp_path) == 0
+    assert file_count(tmp_path) == 0
     uploads.write_blob("user/bob/1", 0, b"1234567890")
     uploads.write_blob("of an executor", 0, b"1234567890")
 
 
-def test_many_may_send_the_same_at_once(uploads: UploadSpool) -> None:
+def test_overlapping_writes_of_the_same_content_are_idempotent(uploads: UploadSpool) -> None:
     uploads.write_blob("u", 0, b"abc")
     uploads.write_blob("u", 0, b"ab")
     uploads.write_blob("u", 2, b"cde")
     assert uploads.upload_size("u") == 5
     uploads.write_blob("u", 0, b"abcd")
-    blob = uploads.commit_blob("u", "", content(b"abcde").digest)
+    blob = uploads.commit_blob("u", "", inline_content(b"abcde").digest)
     assert uploads.commit_blob("u") == blob
 
 
-def test_what_was_wrong_is_replaced_by_whoever_begins_anew(uploads: UploadSpool) -> None:
+def test_restarting_with_different_bytes_replaces_the_upload(uploads: UploadSpool) -> None:
     uploads.write_blob("u", 0, b"wrong one")
     uploads.write_blob("u", 0, b"right")
     assert uploads.upload_size("u") == 5
-    uploads.commit_blob("u", "", content(b"right").digest)
+    uploads.commit_blob("u", "", inline_content(b"right").digest)
 
 
-def test_of_wrong_bytes_nothing_is_kept(uploads: UploadSpool, tmp_path: Path) -> None:
+def test_upload_with_wrong_digest_is_discarded(uploads: UploadSpool, tmp_path: Path) -> None:
     uploads.write_blob("u", 0, b"wrong")
     with pytest.raises(Invalid, match="SHA-256"):
-        uploads.commit_blob("u", "", content(b"right").digest)
-    assert uploads.upload_size("u") == files(tmp_path) == 0
+        uploads.commit_blob("u", "", inline_content(b"right").digest)
+    assert uploads.upload_size("u") == file_count(tmp_path) == 0
 
 
 def test_uploads_under_way_are_bounded_in_number(
     uploads: UploadSpool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(storage_quota, "MOST_UPLOADS", 1)
+    monkeypatch.setattr(storage_quota, "MAX_OPEN_UPLOADS", 1)
     uploads.write_blob("a", 0, b"")
     with pytest.raises(Unavailable):
         uploads.write_blob("b", 0, b"")
@@ -148,23 +146,23 @@ def test_uploads_under_way_are_bounded_in_number(
 def test_an_executor_cannot_keep_others_from_uploading(
     uploads: UploadSpool, clock: FakeClock, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(storage_quota, "MOST_OWN", 5)
+    monkeypatch.setattr(storage_quota, "MAX_OPEN_UPLOADS_PER_OWNER", 5)
     uploads.write_blob("site", 0, b"abc")
     uploads.write_blob("e2/1", 0, b"abc")
-    for number in range(3 * storage_quota.MOST_OWN):
+    for number in range(3 * storage_quota.MAX_OPEN_UPLOADS_PER_OWNER):
         clock.advance(1)
         uploads.write_blob(f"e1/{number}", 0, b"x")
-    assert files(tmp_path) == 2 + storage_quota.MOST_OWN
+    assert file_count(tmp_path) == 2 + storage_quota.MAX_OPEN_UPLOADS_PER_OWNER
     assert uploads.commit_blob(f"e1/{number}")[1] == 1
     assert uploads.commit_blob("site")[1] == uploads.commit_blob("e2/1")[1] == 3
 
 
-def test_users_leave_room_for_results(
+def test_user_uploads_leave_space_for_results(
     uploads: UploadSpool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(storage_quota, "MOST_UPLOADS", 2)
+    monkeypatch.setattr(storage_quota, "MAX_OPEN_UPLOADS", 2)
     for user in ("ann", "bob"):
-        uploads.write_blob(f"user/{user}/1", 0, bytes(SPACE // 2))
+        uploads.write_blob(f"user/{user}/1", 0, bytes(SPOOL_BYTES // 2))
     with pytest.raises(Unavailable):
         uploads.write_blob("user/eve/1", 0, b"x")
     uploads.write_blob("executor/e1/1", 0, b"x")

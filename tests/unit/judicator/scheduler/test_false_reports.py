@@ -1,4 +1,4 @@
-"""An executor may report anything; what is not as its digests say is nobody's result."""
+"""Executors are untrusted: a result that is inconsistent or fails its digests is rejected."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from accord.core.grading.cases import score_of
 from accord.core.lifecycle.status import Status, result_of
 from accord.core.model.errors import Invalid
 from accord.core.model.ids import Digest
-from accord.core.model.limits import CAPS
+from accord.core.model.limits import DEFAULT_MAX_LIMITS
 from accord.core.model.result import (
     CaseResult,
     Content,
@@ -21,31 +21,31 @@ from accord.core.model.result import (
     Result,
     StepResult,
     Verdict,
-    content,
+    inline_content,
 )
 from accord.core.model.serialization import encode
 from accord.core.model.spec import Case, Redundancy
-from accord.judicator.state.task_updater import HEAVIEST, RESULT
+from accord.judicator.state.task_updater import MAX_DOCUMENT_BYTES, MAX_RESULT_METADATA_BYTES
 from accord.ports.store import Chunk
-from accord.stores.mongodb.tasks import HEAVIEST as LIMIT
-from tests.support.judicator_parts import Machine, a_new, a_result, a_step
-from tests.support.judicator_world import World
+from accord.stores.mongodb.tasks import MAX_TASK_BYTES as LIMIT
+from tests.support.judicator_harness import JudicatorHarness
+from tests.support.judicator_helpers import FakeExecutor, a_result, a_step, a_task_request
 
-TRUE = b"you owe me 1\n"
-LIE = b"you owe me 1000\n"
+CORRECT_OUTPUT = b"you owe me 1\n"
+FORGED_OUTPUT = b"you owe me 1000\n"
 BLOB = b"x" * 200_000
 
 
 @pytest.fixture
-def world(tmp_path: Path) -> World:
-    return World(tmp_path)
+def world(tmp_path: Path) -> JudicatorHarness:
+    return JudicatorHarness(tmp_path)
 
 
-def with_output(found: Content) -> Result:
+def with_output(stdout: Content) -> Result:
     result = a_result()
     assert result.execute
     return msgspec.structs.replace(
-        result, execute=msgspec.structs.replace(result.execute, stdout=found)
+        result, execute=msgspec.structs.replace(result.execute, stdout=stdout)
     )
 
 
@@ -53,32 +53,34 @@ def digest(data: bytes) -> Digest:
     return Digest(hashlib.sha256(data).hexdigest())
 
 
-@pytest.mark.parametrize("true", [TRUE, BLOB], ids=["short", "long"])
+@pytest.mark.parametrize("true", [CORRECT_OUTPUT, BLOB], ids=["short", "long"])
 @pytest.mark.parametrize("liar_is_first", [True, False])
-def test_other_bytes_under_the_digest_on_which_others_agree_are_not_taken(
-    world: World, true: bytes, liar_is_first: bool
+def test_forged_bytes_under_an_agreed_digest_are_rejected(
+    world: JudicatorHarness, true: bytes, liar_is_first: bool
 ) -> None:
     honest = [world.machine("good1"), world.machine("good2")]
     liar = world.machine("liar")
-    (task,) = world.judicator.add([a_new(redundancy=Redundancy(min_quorum=2, target_replicas=2))])
+    (task,) = world.judicator.add(
+        [a_task_request(redundancy=Redundancy(min_quorum=2, target_replicas=2))]
+    )
     order = [liar, honest[0]] if liar_is_first else [honest[0], liar]
     for machine in order:
         (sent,) = machine.take()
-        told = LIE.ljust(len(true), b"E") if machine is liar else true
-        bytes_ = Content(digest=digest(true), size=len(true), inline=told)
+        reported = FORGED_OUTPUT.ljust(len(true), b"E") if machine is liar else true
+        bytes_ = Content(digest=digest(true), size=len(true), inline=reported)
         machine.finish(sent, end=with_output(bytes_))
         world.work()
     assert world.status(task) is not Status.SUCCESS
     world.pass_time(60, *honest)  # it is tried again after a while
     (sent,) = honest[1].take()
-    honest[1].finish(sent, end=with_output(content(true)))
+    honest[1].finish(sent, end=with_output(inline_content(true)))
     world.work()
     view = world.judicator.get(task.id)
     assert view.status is Status.SUCCESS
     for replica in view.task.replicas:
         if replica.result and replica.result.execute:
-            found = replica.result.execute.stdout
-            stored = found.inline or b"".join(world.blobs.read(found.digest))
+            stdout = replica.result.execute.stdout
+            stored = stdout.inline or b"".join(world.blobs.read(stdout.digest))
             assert stored == true
 
 
@@ -86,9 +88,9 @@ def test_other_bytes_under_the_digest_on_which_others_agree_are_not_taken(
     "result",
     [
         with_output(Content(digest=digest(b"nobody sent it"), size=14)),
-        with_output(Content(digest=digest(TRUE), size=3, inline=TRUE)),
-        a_result(kept={"../../.bashrc": content(b"")}),
-        a_result(kept={"/etc/passwd": content(b"")}),
+        with_output(Content(digest=digest(CORRECT_OUTPUT), size=3, inline=CORRECT_OUTPUT)),
+        a_result(kept={"../../.bashrc": inline_content(b"")}),
+        a_result(kept={"/etc/passwd": inline_content(b"")}),
         a_result(kept_dropped=("x" * 60_000,) * 40),
         Result(verdict=Verdict.OK),
         a_result(execute=StepResult(exit_code=1)),
@@ -103,45 +105,49 @@ def test_other_bytes_under_the_digest_on_which_others_agree_are_not_taken(
         "no success",
     ],
 )
-def test_what_cannot_be_is_a_failure_of_the_executor(world: World, result: Result) -> None:
+def test_impossible_result_is_an_executor_failure(world: JudicatorHarness, result: Result) -> None:
     machine = world.machine()
     task = world.add()
     (sent,) = machine.take()
     machine.finish(sent, end=result)
     (replica, *_) = world.judicator.get(task.id).task.replicas
     assert replica.result is None
-    assert "not true" in replica.message
+    assert "report is invalid" in replica.message
 
 
-def test_files_that_the_task_did_not_ask_for_are_not_its_own(world: World) -> None:
+def test_unrequested_output_files_are_dropped(world: JudicatorHarness) -> None:
     machine = world.machine()
     task = world.add(outputs=("out/*",))
     (sent,) = machine.take()
-    kept = {"out/a": content(b"1"), "setup.exe": content(b"2"), "out/a/b": content(b"3")}
-    machine.finish(sent, end=a_result(kept={name: kept[name] for name in ("out/a", "setup.exe")}))
+    files = {
+        "out/a": inline_content(b"1"),
+        "setup.exe": inline_content(b"2"),
+        "out/a/b": inline_content(b"3"),
+    }
+    machine.finish(sent, end=a_result(kept={name: files[name] for name in ("out/a", "setup.exe")}))
     (replica,) = world.judicator.get(task.id).task.replicas
     assert replica.result
     assert list(replica.result.kept) == ["out/a"]
     other = world.add(outputs=("**",))
     (sent,) = machine.take()
-    machine.finish(sent, end=a_result(kept=kept))
-    assert "lies in a file" in world.judicator.get(other.id).task.replicas[0].message
+    machine.finish(sent, end=a_result(kept=files))
+    assert "is nested under a file" in world.judicator.get(other.id).task.replicas[0].message
 
 
-def test_live_output_without_an_end_is_not_kept(world: World) -> None:
+def test_unbounded_live_output_is_capped(world: JudicatorHarness) -> None:
     machine = world.machine()
     task = world.add()
     machine.take()
-    piece = b"x" * (8 << 20)
+    data = b"x" * (8 << 20)
     for stream in ("stdout", "invented"):
-        for offset in range(0, 2 * CAPS.output, len(piece)):
-            chunk = Chunk(task=task.id, number=0, stream=stream, offset=offset, data=piece)
+        for offset in range(0, 2 * DEFAULT_MAX_LIMITS.output, len(data)):
+            chunk = Chunk(task=task.id, number=0, stream=stream, offset=offset, data=data)
             assert machine.report(poll=False, output=(chunk,)).output_stored
-    (kept,) = world.store.output_sizes(task.id, 0).values()
-    assert kept <= CAPS.output + len(piece)
+    (stored_bytes,) = world.store.output_sizes(task.id, 0).values()
+    assert stored_bytes <= DEFAULT_MAX_LIMITS.output + len(data)
 
 
-def test_a_task_has_room_for_some_results_and_then_refuses_further_ones(world: World) -> None:
+def test_results_are_rejected_once_the_task_document_is_full(world: JudicatorHarness) -> None:
     machine = world.machine()
     many = Redundancy(
         min_quorum=9,
@@ -150,18 +156,18 @@ def test_a_task_has_room_for_some_results_and_then_refuses_further_ones(world: W
         max_total_replicas=100,
         distinct="none",
     )
-    (task,) = world.judicator.add([a_new(redundancy=many)])
+    (task,) = world.judicator.add([a_task_request(redundancy=many)])
     for number in range(9):
         world.pass_time(60, machine)
         for sent in machine.poll(vacant=1).assign:
             names = tuple(f"{number} {'x' * 60_000}" for _ in range(30))
             machine.finish(sent, end=a_result(kept_dropped=names))
-    found = world.judicator.get(task.id).task
-    assert any("are too large" in replica.message for replica in found.replicas)
-    assert len(encode(found)) < HEAVIEST + RESULT + 100_000 < LIMIT
+    stored = world.judicator.get(task.id).task
+    assert any("are too large" in replica.message for replica in stored.replicas)
+    assert len(encode(stored)) < MAX_DOCUMENT_BYTES + MAX_RESULT_METADATA_BYTES + 100_000 < LIMIT
 
 
-def test_a_failure_that_has_much_to_say_is_cut(world: World) -> None:
+def test_long_failure_message_is_truncated(world: JudicatorHarness) -> None:
     machine = world.machine()
     task = world.add()
     (sent,) = machine.take()
@@ -171,7 +177,7 @@ def test_a_failure_that_has_much_to_say_is_cut(world: World) -> None:
     assert len(replica.message) < 3000
 
 
-def test_a_program_that_does_not_compile_makes_no_points(world: World) -> None:
+def test_a_program_that_does_not_compile_makes_no_points(world: JudicatorHarness) -> None:
     liar, honest = world.machine("liar"), world.machine("good")
     task = world.add(
         compile=a_step(),
@@ -188,7 +194,7 @@ def test_a_program_that_does_not_compile_makes_no_points(world: World) -> None:
     assert score_of(task.spec, result_of(view.task)) == (0, 100)
 
 
-def test_credit_is_for_no_more_time_than_has_passed(world: World) -> None:
+def test_credit_is_for_no_more_time_than_has_passed(world: JudicatorHarness) -> None:
     machine = world.machine(cores=4)
     task = world.add()
     (sent,) = machine.take()
@@ -198,38 +204,38 @@ def test_credit_is_for_no_more_time_than_has_passed(world: World) -> None:
     assert world.judicator.get(task.id).task.replicas[0].credit == 2.0
 
 
-def test_an_executor_of_more_slots_than_can_be_is_refused(world: World) -> None:
+def test_executor_with_too_many_slots_is_rejected(world: JudicatorHarness) -> None:
     with pytest.raises(Invalid, match="at most 1000 slots"):
         world.machine(slots=2**31 - 1)
 
 
-def held_by(machine: Machine) -> int:
-    """How many runs it is given, however often it asks for whatever there is."""
+def count_assignable(machine: FakeExecutor) -> int:
+    """The number of replicas an executor holds after polling greedily."""
     for _ in range(12):
         machine.poll(vacant=2**31 - 1, memory=2**62)
     return len(machine.held)
 
 
-def test_nobody_gets_the_whole_queue(world: World) -> None:
+def test_nobody_gets_the_whole_queue(world: JudicatorHarness) -> None:
     for _ in range(20):
-        world.judicator.add([a_new() for _ in range(100)])
-    assert held_by(world.machine("small", slots=2, memory=2**62)) == 2 * 66
-    assert held_by(world.machine("new", slots=1000, memory=2**62)) == 256
-    world.know("worked", credit=1.0)
-    assert held_by(world.machine("worked", slots=1000, memory=2**62)) > 256
+        world.judicator.add([a_task_request() for _ in range(100)])
+    assert count_assignable(world.machine("small", slots=2, memory=2**62)) == 2 * 66
+    assert count_assignable(world.machine("new", slots=1000, memory=2**62)) == 256
+    world.seed_reliability("worked", credit=1.0)
+    assert count_assignable(world.machine("worked", slots=1000, memory=2**62)) > 256
 
 
-def hand_back(machine: Machine, times: int) -> int:
-    """Ask for work so often, and hand back what there is; how much that was."""
+def hand_back(machine: FakeExecutor, times: int) -> int:
+    """Poll ``times`` times and hand every assignment back. Return how many there were."""
     count = 0
     for _ in range(times):
-        given = machine.poll(vacant=1).assign
-        machine.finish(*given, started=False)
-        count += len(given)
+        assignments = machine.poll(vacant=1).assign
+        machine.finish(*assignments, started=False)
+        count += len(assignments)
     return count
 
 
-def test_who_hands_a_task_back_time_and_again_leaves_it_to_others(world: World) -> None:
+def test_task_handed_back_repeatedly_goes_to_another_executor(world: JudicatorHarness) -> None:
     bad, good = world.machine("bad"), world.machine("good")
     task = world.add()
     assert hand_back(bad, 100) == 3
@@ -239,7 +245,7 @@ def test_who_hands_a_task_back_time_and_again_leaves_it_to_others(world: World) 
     assert sent.task.id == task.id
 
 
-def test_where_there_are_no_others_it_gets_it_ever_more_seldom(world: World) -> None:
+def test_sole_executor_that_hands_back_gets_the_task_with_backoff(world: JudicatorHarness) -> None:
     bad = world.machine("bad")
     world.add()
     times = 0

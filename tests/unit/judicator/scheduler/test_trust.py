@@ -1,4 +1,4 @@
-"""What executors are given, by what is known of them; what they earn; what people are told."""
+"""How an executor's reputation affects its assignments, its credit and the explanations."""
 
 from __future__ import annotations
 
@@ -9,19 +9,19 @@ from typing import Any
 import msgspec
 import pytest
 
-from accord.core.lifecycle.state_machine import submitted
+from accord.core.lifecycle.state_machine import create_task
 from accord.core.lifecycle.status import Status
 from accord.core.model.errors import Invalid
 from accord.core.model.replica import Outcome, Validity
-from accord.core.model.result import ErrorClass, Failure, content
+from accord.core.model.result import ErrorClass, Failure, inline_content
 from accord.core.model.spec import JsonComparator, Redundancy
 from accord.core.model.task import Task
 from accord.core.scheduling.executor import Credit
 from accord.core.scheduling.reputation import AuditPolicy, Reliability, TrustPolicy
 from accord.ports.reports import Assignment
-from tests.support.builders import fill
-from tests.support.judicator_parts import Machine, a_new, a_result, names
-from tests.support.judicator_world import World
+from tests.support.builders import spec_from_preset
+from tests.support.judicator_harness import JudicatorHarness
+from tests.support.judicator_helpers import FakeExecutor, a_result, a_task_request, task_names
 from tests.support.memory.store import MemoryStore
 
 BROKEN = Failure(error_class=ErrorClass.INTERNAL_FAIL, message="the disk is full")
@@ -29,25 +29,25 @@ RETRY = {"redundancy": Redundancy(max_error_replicas=9)}
 
 
 @pytest.fixture
-def world(tmp_path: Path) -> World:
-    return World(tmp_path)
+def world(tmp_path: Path) -> JudicatorHarness:
+    return JudicatorHarness(tmp_path)
 
 
-def put(world: World, redundancy: Redundancy, **changes: Any) -> Task:
+def store_task(world: JudicatorHarness, redundancy: Redundancy, **changes: Any) -> Task:
     """Store a task as admission would store it."""
     now = world.store.now()
-    new = a_new(redundancy=redundancy, **changes)
-    task = submitted(new, world.ids.task(now), now, world.policy)
+    new = a_task_request(redundancy=redundancy, **changes)
+    task = create_task(new, world.ids.new_task_id(now), now, world.policy)
     world.store.add([task])
     return task
 
 
-def given(machine: Machine, vacant: int = 2) -> list[str]:
+def poll_names(machine: FakeExecutor, vacant: int = 2) -> list[str]:
     """The names of the tasks that a poll gives."""
-    return names([a.task for a in machine.poll(vacant=vacant).assign])
+    return task_names([a.task for a in machine.poll(vacant=vacant).assign])
 
 
-def spent(seconds: float, stdout: bytes = b"hello\n") -> Any:
+def result_with_cpu(seconds: float, stdout: bytes = b"hello\n") -> Any:
     """A result that took that much CPU time."""
     result = a_result(stdout)
     assert result.execute
@@ -56,8 +56,8 @@ def spent(seconds: float, stdout: bytes = b"hello\n") -> Any:
     )
 
 
-def fail(world: World, machine: Machine, times: int, class_: str = "any") -> None:
-    """Let it fail at so many tasks, one after the other; they are cancelled."""
+def fail(world: JudicatorHarness, machine: FakeExecutor, times: int, class_: str = "any") -> None:
+    """Make the executor fail ``times`` tasks in a row. Each task is then cancelled."""
     for _ in range(times):
         task = world.add(name="bad", labels={} if class_ == "any" else {"app": class_})
         (sent,) = machine.take()
@@ -68,65 +68,67 @@ def fail(world: World, machine: Machine, times: int, class_: str = "any") -> Non
 # -- quarantine --------------------------------------------------------------------------
 
 
-def test_an_executor_that_fails_in_a_row_gets_one_probe_after_a_minute(world: World) -> None:
+def test_an_executor_that_fails_in_a_row_gets_one_probe_after_a_minute(
+    world: JudicatorHarness,
+) -> None:
     machine = world.machine()
     fail(world, machine, 5)
     for name in "abc":
         world.add(name=name)
-    assert given(machine) == []
+    assert poll_names(machine) == []
     world.pass_time(59.5, machine)
-    assert given(machine) == []
+    assert poll_names(machine) == []
     world.pass_time(0.5, machine)
     (probe,) = machine.poll(vacant=2).assign
     assert machine.poll(vacant=1).assign == ()
     machine.finish(probe)
-    assert given(machine) == ["b", "c"]
+    assert poll_names(machine) == ["b", "c"]
 
 
-def test_a_probe_that_fails_doubles_the_pause(world: World) -> None:
+def test_a_probe_that_fails_doubles_the_pause(world: JudicatorHarness) -> None:
     machine = world.machine()
     fail(world, machine, 5)
     world.pass_time(60, machine)
     fail(world, machine, 1)
     world.add(name="next")
     world.pass_time(119.5, machine)
-    assert given(machine) == []
+    assert poll_names(machine) == []
     world.pass_time(0.5, machine)
-    assert given(machine) == ["next"]
+    assert poll_names(machine) == ["next"]
 
 
-def test_the_quarantine_of_one_class_keeps_no_other_work_away(world: World) -> None:
+def test_the_quarantine_of_one_class_keeps_no_other_work_away(world: JudicatorHarness) -> None:
     machine = world.machine()
     fail(world, machine, 5, "seti")
     for number in range(100):
         world.add(name=f"seti {number}", labels={"app": "seti"}, priority=5)
     world.add(name="python", spec=_python())
-    assert given(machine, 1) == ["python"]
+    assert poll_names(machine, 1) == ["python"]
 
 
-def test_nor_other_work_that_needs_the_same(world: World) -> None:
+def test_quarantine_does_not_block_other_classes_in_the_same_queue(world: JudicatorHarness) -> None:
     machine = world.machine()
     fail(world, machine, 5, "seti")
     for number in range(30):
         world.add(name=f"seti {number}", labels={"app": "seti"}, priority=5)
     for name in "abc":
         world.add(name=name)
-    assert given(machine, 2) == ["a", "b"]
+    assert poll_names(machine, 2) == ["a", "b"]
 
 
 def _python() -> Any:
-    return fill("python", content(b"1"))
+    return spec_from_preset("python", inline_content(b"1"))
 
 
-def test_what_one_does_not_get_another_is_given(world: World) -> None:
+def test_task_withheld_by_quarantine_goes_to_another_executor(world: JudicatorHarness) -> None:
     bad, good = world.machine(), world.machine("e2")
     fail(world, bad, 5)
     world.add(name="a")
-    assert given(bad) == []
-    assert given(good) == ["a"]
+    assert poll_names(bad) == []
+    assert poll_names(good) == ["a"]
 
 
-def test_a_power_cut_is_one_failure(world: World) -> None:
+def test_a_power_cut_is_one_failure(world: JudicatorHarness) -> None:
     machine = world.machine(slots=8)
     other = world.machine("e2")
     for _ in range(8):
@@ -138,58 +140,58 @@ def test_a_power_cut_is_one_failure(world: World) -> None:
     assert (standing.failures, standing.note) == (1, "")
 
 
-def test_release_ends_a_quarantine(world: World) -> None:
+def test_release_ends_a_quarantine(world: JudicatorHarness) -> None:
     machine = world.machine()
     fail(world, machine, 5)
     world.add(name="a")
-    assert given(machine) == []
+    assert poll_names(machine) == []
     (standing,) = world.judicator.steer(machine.info.name, "release").standings
     assert standing.note == ""
-    assert given(machine) == ["a"]
+    assert poll_names(machine) == ["a"]
     assert world.store.reliability()[0].failures == 0
 
 
-def test_another_judicator_knows_of_a_quarantine_from_the_store(world: World) -> None:
+def test_another_judicator_knows_of_a_quarantine_from_the_store(world: JudicatorHarness) -> None:
     fail(world, world.machine(), 5)
     world.judicator.housekeeping.step()
     world.add(name="a")
     world.new_judicator().housekeeping.step()
-    assert given(world.machine(registration="s2")) == []
+    assert poll_names(world.machine(registration="s2")) == []
 
 
-def test_another_installation_of_the_name_is_not_blamed(world: World) -> None:
+def test_another_installation_of_the_name_is_not_blamed(world: JudicatorHarness) -> None:
     fail(world, world.machine(), 5)
     world.add(name="a")
     world.pass_time(20)
-    assert given(world.machine(registration="s2", instance_key="another")) == ["a"]
+    assert poll_names(world.machine(registration="s2", instance_key="another")) == ["a"]
 
 
 # -- the day's quota ---------------------------------------------------------------------
 
 
-def test_who_has_begun_its_quota_waits_for_the_next_day(world: World) -> None:
+def test_daily_quota_blocks_assignments_until_the_next_day(world: JudicatorHarness) -> None:
     machine = world.machine()
-    world.know("e1", quota=1)
+    world.seed_reliability("e1", quota=1)
     world.add(name="a")
     world.add(name="b")
-    assert given(machine, 2) == ["a"]
-    assert given(machine, 1) == []
+    assert poll_names(machine, 2) == ["a"]
+    assert poll_names(machine, 1) == []
     assert "has reached its quota of 1 tasks of any a day" in world.executor().standings[0].note
     world.pass_time(1)
     world.clock.advance(86400)
     machine.report(poll=False)
-    assert given(machine, 1) == ["b"]
+    assert poll_names(machine, 1) == ["b"]
 
 
-def test_success_lets_it_have_more(world: World) -> None:
+def test_success_raises_the_quota(world: JudicatorHarness) -> None:
     machine = world.machine()
-    world.know("e1", quota=1)
+    world.seed_reliability("e1", quota=1)
     for _ in range(3):
         world.add()
     (sent,) = machine.take()
-    assert given(machine, 1) == []
+    assert poll_names(machine, 1) == []
     machine.finish(sent)
-    assert len(given(machine, 2)) == 2
+    assert len(poll_names(machine, 2)) == 2
 
 
 # -- trust -------------------------------------------------------------------------------
@@ -197,83 +199,85 @@ def test_success_lets_it_have_more(world: World) -> None:
 ADAPTIVE = Redundancy(min_quorum=2, target_replicas=2, adaptive=True)
 
 
-def test_who_is_not_trusted_calls_for_the_whole_quorum(world: World) -> None:
+def test_untrusted_executor_needs_the_full_quorum(world: JudicatorHarness) -> None:
     machine, other = world.machine(), world.machine("e2")
-    task = put(world, ADAPTIVE)
+    task = store_task(world, ADAPTIVE)
     machine.finish(*machine.take())
     assert world.status(task) is not Status.SUCCESS
     other.finish(*other.take())
     assert world.status(task) is Status.SUCCESS
-    found = world.judicator.get(task.id).task
-    assert [r.validity for r in found.replicas] == [Validity.VALID] * 2
+    stored = world.judicator.get(task.id).task
+    assert [r.validity for r in stored.replicas] == [Validity.VALID] * 2
     assert world.store.reliability() == []
     world.work()
     assert [(r.executor, r.checked) for r in world.store.reliability()] == [("e1", 1), ("e2", 1)]
 
 
-def test_the_result_of_who_is_trusted_stands_alone(world: World) -> None:
+def test_trusted_executor_needs_no_quorum(world: JudicatorHarness) -> None:
     machine = world.machine()
-    world.know("e1", checked=50)
+    world.seed_reliability("e1", checked=50)
     assert world.executor().standings[0].trusted
-    task = put(world, ADAPTIVE)
+    task = store_task(world, ADAPTIVE)
     machine.finish(*machine.take())
     assert world.status(task) is Status.SUCCESS
     assert len(world.judicator.get(task.id).task.replicas) == 1
 
 
-def test_a_task_that_is_drawn_for_a_check_is_run_twice(world: World) -> None:
+def test_a_task_that_is_drawn_for_a_check_is_run_twice(world: JudicatorHarness) -> None:
     world.ids = type(world.ids)(jitter=0.07)
     world.new_judicator()
     machine = world.machine()
-    world.know("e1", checked=1000)
-    task = put(world, ADAPTIVE)
+    world.seed_reliability("e1", checked=1000)
+    task = store_task(world, ADAPTIVE)
     machine.finish(*machine.take())
     assert len(world.judicator.get(task.id).task.replicas) == 2
 
 
-def test_who_was_caught_rests_and_its_probation_begins_anew(world: World) -> None:
+def test_caught_executor_is_suspended_and_restarts_probation(world: JudicatorHarness) -> None:
     world.trust, world.audits = TrustPolicy(check_floor=1.0), AuditPolicy(sample=0)
     world.new_judicator()
-    world.judicator.leader.leadership.step()
+    world.judicator.leader.elector.step()
     liar, one, other = (world.machine(name) for name in ("e1", "e2", "e3"))
-    world.know("e1", checked=world.trust.probation)
-    put(world, Redundancy(min_quorum=3, target_replicas=3, adaptive=True))
-    for machine, said in ((liar, b"no"), (one, b"yes"), (other, b"yes")):
-        machine.finish(*machine.take(), end=a_result(said))
+    world.seed_reliability("e1", checked=world.trust.probation)
+    store_task(world, Redundancy(min_quorum=3, target_replicas=3, adaptive=True))
+    for machine, stdout in ((liar, b"no"), (one, b"yes"), (other, b"yes")):
+        machine.finish(*machine.take(), end=a_result(stdout))
     world.add(name="next")
-    assert given(liar) == []
+    assert poll_names(liar) == []
     (standing,) = world.executor().standings
     assert (standing.caught, standing.trusted) == (1, False)
     assert standing.note.startswith("no tasks of any until")
     world.pass_time(600, liar, one)
-    assert given(liar) == ["next"]
+    assert poll_names(liar) == ["next"]
 
 
-def _contradict(world: World, there: Sequence[Machine], outputs: Sequence[bytes]) -> None:
-    """Let each take what there is and print its own."""
-    for machine, said in zip(there, outputs, strict=True):
+def _contradict(
+    world: JudicatorHarness, machines: Sequence[FakeExecutor], outputs: Sequence[bytes]
+) -> None:
+    """Each executor polls and reports its own entry of ``outputs``."""
+    for machine, stdout in zip(machines, outputs, strict=True):
         for assignment in machine.poll(vacant=1).assign:
-            machine.finish(assignment, end=a_result(said))
+            machine.finish(assignment, end=a_result(stdout))
     world.work()
 
 
-def test_a_program_of_chance_keeps_nobody_from_work(world: World) -> None:
-    there = [world.machine(name) for name in ("e1", "e2", "e3")]
+def test_nondeterministic_program_suspends_no_executor(world: JudicatorHarness) -> None:
+    machines = [world.machine(name) for name in ("e1", "e2", "e3")]
     for _ in range(6):
         world.add(labels={"app": "python"}, redundancy=ADAPTIVE)
         for outputs in ((b"0", b"1", b"1"), (b"1", b"0", b"0")):
-            _contradict(world, there, outputs)
+            _contradict(world, machines, outputs)
     mine = world.add(user="bob", name="mine", language="python")
-    assert [given(machine) for machine in there] == [["mine"], [], []]
+    assert [poll_names(machine) for machine in machines] == [["mine"], [], []]
     (standing,) = [s for s in world.executor().standings if s.task_class == "app:python"]
     assert standing.caught
     assert not standing.note
     assert mine.user == "bob"
 
 
-def test_what_programs_print_quarantines_nobody(world: World) -> None:
+def test_what_programs_print_quarantines_nobody(world: JudicatorHarness) -> None:
     machine = world.machine(slots=20)
-    wish = Redundancy(
+    redundancy = Redundancy(
         min_quorum=6,
         target_replicas=6,
         max_success_replicas=8,
@@ -281,7 +285,7 @@ def test_what_programs_print_quarantines_nobody(world: World) -> None:
         distinct="none",
         comparator=JsonComparator(),
     )
-    task = world.add(redundancy=wish)
+    task = world.add(redundancy=redundancy)
     sent = [assignment for _ in range(6) for assignment in machine.take()]
     for number, assignment in enumerate(sent):
         machine.finish(assignment, end=a_result(b"no json %d" % number))
@@ -294,13 +298,13 @@ def test_what_programs_print_quarantines_nobody(world: World) -> None:
 # -- retries ------------------------------------------------------
 
 
-def with_bump(world: World, bump: int = 20) -> None:
+def enable_retry_boost(world: JudicatorHarness, bump: int = 20) -> None:
     """Let retries have a higher priority."""
     world.policy = msgspec.structs.replace(world.policy, priority_on_over=bump)
     world.new_judicator()
 
 
-def failed_once(world: World, first: Machine, **changes: Any) -> Task:
+def failed_once(world: JudicatorHarness, first: FakeExecutor, **changes: Any) -> Task:
     """A task that failed on that executor, its next replica ready to be sent."""
     task = world.add(**RETRY, **changes)
     first.finish(*first.take(), end=BROKEN)
@@ -308,25 +312,25 @@ def failed_once(world: World, first: Machine, **changes: Any) -> Task:
     return task
 
 
-def test_a_retry_goes_before_others_by_its_bump(world: World) -> None:
-    with_bump(world, 5)
+def test_a_retry_goes_before_others_by_its_bump(world: JudicatorHarness) -> None:
+    enable_retry_boost(world, 5)
     first, other = world.machine(), world.machine("e2")
     failed_once(world, first, name="retry")
     world.add(name="early", priority=4)
-    assert given(other) == ["retry", "early"]
+    assert poll_names(other) == ["retry", "early"]
 
 
 # -- credit ------------------------------------------------------------------------------
 
 
-def test_all_valid_replicas_earn_alike_and_users_and_owners_are_told(world: World) -> None:
+def test_valid_replicas_earn_equal_credit_for_users_and_owners(world: JudicatorHarness) -> None:
     fast = world.machine(benchmark=2.0, owner="lab")
     slow = world.machine("e2", benchmark=1.0, owner="home")
-    task = put(world, Redundancy(min_quorum=2, target_replicas=2))
+    task = store_task(world, Redundancy(min_quorum=2, target_replicas=2))
     (one,), (other,) = fast.take(), slow.take()
     world.clock.advance(4)
-    fast.finish(one, end=spent(3.0))
-    slow.finish(other, end=spent(4.0))
+    fast.finish(one, end=result_with_cpu(3.0))
+    slow.finish(other, end=result_with_cpu(4.0))
     assert [r.credit for r in world.judicator.get(task.id).task.replicas] == [5.0, 5.0]
     assert [world.executor(name).credit for name in ("e1", "e2")] == [5.0, 5.0]
     world.work()
@@ -334,38 +338,38 @@ def test_all_valid_replicas_earn_alike_and_users_and_owners_are_told(world: Worl
     assert world.judicator.credit() == Credit(users={"alice": 10.0}, owners=owners)
 
 
-def test_who_is_valid_later_earns_the_same(world: World) -> None:
+def test_late_valid_replica_earns_the_same_credit(world: JudicatorHarness) -> None:
     machines = [world.machine(name) for name in ("e1", "e2", "e3")]
-    task = put(world, Redundancy(min_quorum=2, target_replicas=3))
+    task = store_task(world, Redundancy(min_quorum=2, target_replicas=3))
     sent = [machine.take()[0] for machine in machines]
     world.clock.advance(9)
-    for machine, one, seconds in zip(machines, sent, (2.0, 4.0, 99.0), strict=True):
-        machine.finish(one, end=spent(seconds))
+    for machine, assignment, seconds in zip(machines, sent, (2.0, 4.0, 99.0), strict=True):
+        machine.finish(assignment, end=result_with_cpu(seconds))
     assert [r.credit for r in world.judicator.get(task.id).task.replicas] == [3.0] * 3
     world.work()
     assert world.judicator.credit().users == {"alice": 9.0}
 
 
-def test_who_is_wrong_earns_nothing(world: World) -> None:
+def test_invalid_replica_earns_nothing(world: JudicatorHarness) -> None:
     machines = [world.machine(name) for name in ("e1", "e2", "e3")]
-    put(world, Redundancy(min_quorum=3, target_replicas=3))
+    store_task(world, Redundancy(min_quorum=3, target_replicas=3))
     sent = [machine.take()[0] for machine in machines]
     world.clock.advance(2)
-    for machine, one, said in zip(machines, sent, (b"no", b"yes", b"yes"), strict=True):
-        machine.finish(one, end=spent(2.0, said))
+    for machine, assignment, stdout in zip(machines, sent, (b"no", b"yes", b"yes"), strict=True):
+        machine.finish(assignment, end=result_with_cpu(2.0, stdout))
     assert [world.executor(name).credit for name in ("e1", "e2", "e3")] == [0.0, 2.0, 2.0]
 
 
 @pytest.mark.parametrize("benchmark", [0.0, -1.0, 1001.0, float("inf")])
-def test_a_benchmark_beyond_belief_is_refused(world: World, benchmark: float) -> None:
+def test_implausible_benchmark_is_rejected(world: JudicatorHarness, benchmark: float) -> None:
     with pytest.raises(Invalid, match="benchmark"):
         world.machine(benchmark=benchmark)
 
 
-# -- what people are told ----------------------------------------------------------------
+# -- explanations ------- ----------------------------------------------------------------
 
 
-def test_a_waiting_task_says_that_executors_are_kept_from_it(world: World) -> None:
+def test_explain_names_quarantined_executors(world: JudicatorHarness) -> None:
     machine = world.machine()
     task = world.add(name="a", labels={"app": "seti"})
     before = world.judicator.explain(task.id)
@@ -380,7 +384,7 @@ def test_a_waiting_task_says_that_executors_are_kept_from_it(world: World) -> No
     assert "do not get it now" not in world.judicator.explain(other.id)
 
 
-def test_lessons_are_written_at_the_end(world: World) -> None:
+def test_reputation_is_flushed_on_stop(world: JudicatorHarness) -> None:
     machine = world.machine()
     world.judicator.start()
     world.add()
@@ -390,7 +394,7 @@ def test_lessons_are_written_at_the_end(world: World) -> None:
     assert (record.sent_today, record.quota) == (1, world.trust.daily_quota + 1)
 
 
-def test_the_same_report_twice_teaches_once(world: World) -> None:
+def test_duplicate_report_counts_once(world: JudicatorHarness) -> None:
     machine = world.machine()
     world.add()
     (sent,) = machine.take()
@@ -398,13 +402,13 @@ def test_the_same_report_twice_teaches_once(world: World) -> None:
     assert world.executor().standings[0].failures == 1
 
 
-def _deliver_twice(machine: Machine, sent: Assignment) -> None:
+def _deliver_twice(machine: FakeExecutor, sent: Assignment) -> None:
     machine.finish(sent, end=BROKEN)
     machine.finish(sent, end=BROKEN)
 
 
-class Racing(MemoryStore):
-    """A store in which somebody else is sometimes first."""
+class ConflictingStore(MemoryStore):
+    """The next ``losing`` writes lose their compare-and-swap."""
 
     losing = 0
 
@@ -415,12 +419,12 @@ class Racing(MemoryStore):
         return super().apply(changed)
 
 
-def test_what_lost_its_race_teaches_nothing(tmp_path: Path) -> None:
-    world = World(tmp_path, store=Racing)
+def test_conflicted_write_does_not_affect_reputation(tmp_path: Path) -> None:
+    world = JudicatorHarness(tmp_path, store=ConflictingStore)
     machine = world.machine()
     world.add()
     world.store.losing = 1
-    assert given(machine, 1) == []
+    assert poll_names(machine, 1) == []
     (sent,) = machine.take()
     world.store.losing = 3
     machine.finish(sent, end=BROKEN)
@@ -428,16 +432,16 @@ def test_what_lost_its_race_teaches_nothing(tmp_path: Path) -> None:
     assert (standing.failures, standing.sent_today) == (1, 1)
 
 
-def test_of_who_was_forgotten_nothing_is_known(world: World) -> None:
+def test_forgetting_an_executor_clears_its_reputation(world: JudicatorHarness) -> None:
     machine = world.machine()
     fail(world, machine, 5)
     world.pass_time(16)
     world.judicator.steer(machine.info.name, "forget")
     world.add(name="a")
-    assert given(world.machine(registration="s2")) == ["a"]
+    assert poll_names(world.machine(registration="s2")) == ["a"]
 
 
-def test_a_store_that_knows_of_an_executor_is_asked_at_the_start(world: World) -> None:
+def test_reputation_is_loaded_on_start(world: JudicatorHarness) -> None:
     machine = world.machine()
     record = Reliability(executor=machine.info.name, task_class="any", checked=7)
     world.store.put_reliability([(record, None)])

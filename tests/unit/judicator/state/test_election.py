@@ -1,12 +1,12 @@
-"""Terms are won, renewed, trusted for less than they last, and given back."""
+"""Leader election: winning, renewing, the safety margin and resigning."""
 
 from __future__ import annotations
 
 import pytest
 
 from accord.core.model.errors import Unavailable
-from accord.judicator.state.election import Leadership
-from accord.ports.registry import Member
+from accord.judicator.state.election import LeaderElector
+from accord.ports.registry import RegisteredJudicator
 from tests.support.clock import FakeClock
 from tests.support.memory.registry import MemoryRegistry
 
@@ -14,7 +14,7 @@ TTL = 10.0
 
 
 class SlowRegistry(MemoryRegistry):
-    """A registry whose answers take their time, or that is away."""
+    """A registry that can be slow or unreachable."""
 
     def __init__(self, clock: FakeClock) -> None:
         super().__init__(clock)
@@ -27,7 +27,7 @@ class SlowRegistry(MemoryRegistry):
         self._fake.advance(self.slow)
         return won
 
-    def announce(self, member: Member, ttl: float) -> None:
+    def announce(self, member: RegisteredJudicator, ttl: float) -> None:
         if self.away:
             raise Unavailable
         super().announce(member, ttl)
@@ -43,8 +43,10 @@ def registry(clock: FakeClock) -> SlowRegistry:
     return SlowRegistry(clock)
 
 
-def leadership(registry: SlowRegistry, clock: FakeClock, name: str = "a") -> Leadership:
-    return Leadership(registry, clock, Member(name=name, address=f"{name}:7001"), TTL)
+def leadership(registry: SlowRegistry, clock: FakeClock, name: str = "a") -> LeaderElector:
+    return LeaderElector(
+        registry, clock, RegisteredJudicator(name=name, address=f"{name}:7001"), TTL
+    )
 
 
 def test_the_first_to_campaign_leads_and_the_other_does_not(
@@ -53,7 +55,7 @@ def test_the_first_to_campaign_leads_and_the_other_does_not(
     first, second = leadership(registry, clock), leadership(registry, clock, "b")
     first.step()
     second.step()
-    assert (first.leading, second.leading) == (True, False)
+    assert (first.is_leader, second.is_leader) == (True, False)
     assert (first.term, second.term) == (1, None)
     assert [m.name for m in registry.judicators()] == ["a", "b"]
 
@@ -64,7 +66,7 @@ def test_a_term_is_renewed_for_as_long_as_it_is_stepped(
     first = leadership(registry, clock)
     for _ in range(10):
         pause = first.step()
-        assert first.leading
+        assert first.is_leader
         clock.advance(pause)
     assert first.term == 1
 
@@ -73,7 +75,7 @@ def test_a_term_is_trusted_for_less_than_it_lasts(registry: SlowRegistry, clock:
     first = leadership(registry, clock)
     first.step()
     clock.advance(TTL * 0.95)
-    assert not first.leading
+    assert not first.is_leader
     assert registry.campaign("b", TTL) is None  # the registry would still hold it
 
 
@@ -81,12 +83,12 @@ def test_trust_counts_from_when_the_attempt_began(registry: SlowRegistry, clock:
     registry.slow = 6.0
     first = leadership(registry, clock)
     first.step()
-    assert first.leading
+    assert first.is_leader
     clock.advance(3.5)
-    assert not first.leading
+    assert not first.is_leader
 
 
-def test_whoever_cannot_reach_the_registry_stops_leading_by_itself(
+def test_leader_steps_down_if_the_registry_is_unreachable(
     registry: SlowRegistry, clock: FakeClock
 ) -> None:
     first = leadership(registry, clock)
@@ -96,13 +98,13 @@ def test_whoever_cannot_reach_the_registry_stops_leading_by_itself(
         clock.advance(TTL / 3)
         with pytest.raises(Unavailable):
             first.step()
-    assert not first.leading
+    assert not first.is_leader
     second = leadership(registry, clock, "b")
     registry.away = False
     clock.advance(1)
     second.step()
     first.step()
-    assert (first.leading, second.leading) == (False, True)
+    assert (first.is_leader, second.is_leader) == (False, True)
     assert second.term == 2
 
 
@@ -113,10 +115,10 @@ def test_a_stop_gives_the_term_back_at_once_and_withdraws(
     first.step()
     first.stop()
     first.stop()
-    assert not first.leading
+    assert not first.is_leader
     assert registry.judicators() == []
     second.step()
-    assert second.leading
+    assert second.is_leader
 
 
 def test_a_belated_stop_does_nothing_to_a_later_term(
@@ -127,14 +129,14 @@ def test_a_belated_stop_does_nothing_to_a_later_term(
     clock.advance(TTL + 1)
     second.step()
     first.stop()
-    assert second.leading
+    assert second.is_leader
     assert registry.leader() == "b"
 
 
-def test_gaining_a_term_is_told_once(registry: SlowRegistry, clock: FakeClock) -> None:
-    told = []
-    member = Member(name="a", address="a:7001")
-    first = Leadership(registry, clock, member, TTL, lambda: told.append(1))
+def test_election_callback_fires_once(registry: SlowRegistry, clock: FakeClock) -> None:
+    calls = []
+    member = RegisteredJudicator(name="a", address="a:7001")
+    first = LeaderElector(registry, clock, member, TTL, lambda: calls.append(1))
     first.step()
     first.step()
-    assert told == [1]
+    assert calls == [1]

@@ -21,7 +21,7 @@ def append(store: MemoryStore, conflicts: int = 0) -> bytes | None:
     def change(stored: bytes | None) -> tuple[bytes, bytes | None]:
         old = stored or b""
         if old.count(b"r") < conflicts:
-            assert store.exchange("key", old + b"r", stored)
+            assert store.compare_and_swap("key", old + b"r", stored)
         return old + b"a", stored
 
     return update_value(store, "key", change, subject="list")
@@ -30,21 +30,21 @@ def append(store: MemoryStore, conflicts: int = 0) -> bytes | None:
 def test_a_value_is_created_changed_and_deleted(store: MemoryStore) -> None:
     assert append(store) is None
     assert append(store) == b"a"
-    assert store.kept("key") == b"aa"
+    assert store.get_value("key") == b"aa"
     update_value(store, "key", lambda _: (None, None), subject="list")
-    assert store.kept("key") is None
+    assert store.get_value("key") is None
 
 
 @pytest.mark.parametrize("conflicts", [1, MAX_ATTEMPTS - 1])
 def test_a_conflict_loses_no_write(store: MemoryStore, conflicts: int) -> None:
     assert append(store, conflicts) == b"r" * conflicts
-    assert store.kept("key") == b"r" * conflicts + b"a"
+    assert store.get_value("key") == b"r" * conflicts + b"a"
 
 
 def test_too_many_conflicts_are_reported_and_nothing_is_written(store: MemoryStore) -> None:
-    with pytest.raises(Unavailable, match="Too many requests change this list now"):
+    with pytest.raises(Unavailable, match="Too many requests are changing this list"):
         append(store, MAX_ATTEMPTS)
-    assert store.kept("key") == b"r" * MAX_ATTEMPTS
+    assert store.get_value("key") == b"r" * MAX_ATTEMPTS
 
 
 def test_a_refusal_is_raised_and_leaves_the_value(store: MemoryStore) -> None:
@@ -54,4 +54,4 @@ def test_a_refusal_is_raised_and_leaves_the_value(store: MemoryStore) -> None:
     append(store)
     with pytest.raises(NotFound):
         update_value(store, "key", refuse, subject="list")
-    assert store.kept("key") == b"a"
+    assert store.get_value("key") == b"a"

@@ -1,7 +1,5 @@
-"""A simulated cluster that is told what to do line by line, and says what became of it.
-
-One judicator over a store in memory, executors that do what they are told, one clock that moves by
-hand. After the answer of a command come all changes that it caused: of tasks and of executors.
+"""A simulated cluster driven by one command per line. It has one judicator, an in-memory store, scripted
+executors and a fake clock. A command's output is followed by the task and executor changes it caused.
 """
 
 from __future__ import annotations
@@ -13,25 +11,32 @@ from typing import Any
 
 import msgspec
 
-from accord.core.lifecycle.state_machine import submitted
+from accord.core.lifecycle.state_machine import create_task
 from accord.core.lifecycle.status import reason_of
 from accord.core.model.errors import AccordError
 from accord.core.model.ids import RegistrationId, TaskId
-from accord.core.model.limits import EXECUTE_DEFAULTS
+from accord.core.model.limits import DEFAULT_EXECUTE_LIMITS
 from accord.core.model.replica import Phase, Stage
-from accord.core.model.result import ErrorClass, Failure, Result, StepResult, Verdict, content
+from accord.core.model.result import (
+    ErrorClass,
+    Failure,
+    Result,
+    StepResult,
+    Verdict,
+    inline_content,
+)
 from accord.core.model.spec import (
     Comparator,
     LinesComparator,
     NumbersComparator,
     Redundancy,
-    Requires,
+    Requirements,
 )
-from accord.ports.reports import Assignment, Finished, Held, Orders
+from accord.ports.reports import Assignment, FinishedReplica, HeldReplica, ReportResponse
 from accord.ports.store import Chunk
-from tests.support.builders import fill
-from tests.support.judicator_parts import Machine, a_new, a_step
-from tests.support.judicator_world import World
+from tests.support.builders import spec_from_preset
+from tests.support.judicator_harness import JudicatorHarness
+from tests.support.judicator_helpers import FakeExecutor, a_step, a_task_request
 from tests.support.suites.judicator_suite import Reader
 
 COMPARATORS: dict[str, Comparator] = {
@@ -43,62 +48,62 @@ COMPARATORS: dict[str, Comparator] = {
 class Host:
     """An executor with a spool: finished results are kept until they are acknowledged."""
 
-    def __init__(self, name: str, **about: Any) -> None:
+    def __init__(self, name: str, **info: Any) -> None:
         self.name = name
-        self.about = about
+        self.about = info
         self.life = 0
         self.assigned: dict[tuple[TaskId, int], Assignment] = {}
-        self.spool: dict[tuple[TaskId, int], Finished] = {}
-        self.machine: Machine | None = None
+        self.spool: dict[tuple[TaskId, int], FinishedReplica] = {}
+        self.machine: FakeExecutor | None = None
 
-    def start(self, world: World) -> None:
-        """A new registration, which knows what the spool has."""
+    def start(self, world: JudicatorHarness) -> None:
+        """Register again, holding the replicas in the spool."""
         self.life += 1
-        self.machine = Machine(
+        self.machine = FakeExecutor(
             world.judicator, self.name, RegistrationId(f"{self.name}-{self.life}"), **self.about
         )
         self.assigned.clear()
         self.machine.held = {
-            key: Held(task=f.task, number=f.number, registration=f.registration)
+            key: HeldReplica(task=f.task, number=f.number, registration=f.registration)
             for key, f in self.spool.items()
         }
 
 
 class Cluster:
-    """See the module's docstring. ``tell`` takes a line and gives the lines of its answer."""
+    """Runs story commands: ``execute`` dispatches each line to a ``do_*`` method."""
 
     def __init__(self, spool: Path) -> None:
-        self.world = World(spool)
-        self.world.judicator.leader.leadership.step()
+        self.world = JudicatorHarness(spool)
+        self.world.judicator.leader.elector.step()
         self.tasks: dict[str, TaskId] = {}
         self.hosts: dict[str, Host] = {}
         self.readers: dict[str, Reader] = {}
-        self.seen: dict[str, str] = {}
+        self.last_states: dict[str, str] = {}
 
-    def tell(self, line: str) -> list[str]:
-        """Do one command."""
+    def execute(self, line: str) -> list[str]:
+        """Run one command and return its output lines."""
         verb, *words = shlex.split(line)
         options = dict(word.split("=", 1) for word in words if "=" in word)
-        plain = [word for word in words if "=" not in word]
+        arguments = [word for word in words if "=" not in word]
         try:
-            said = list(getattr(self, f"do_{verb}")(*plain, **options))
+            output = list(getattr(self, f"do_{verb}")(*arguments, **options))
         except AccordError as error:
-            said = [f"{error.code}: {error.message}"]
-        return [*said, *self.changes()]
+            output = [f"{error.code}: {error.message}"]
+        return [*output, *self.changes()]
 
     def changes(self) -> Iterator[str]:
-        """What is not as it was after the command before."""
-        now = {name: self.status(name) for name in self.tasks}
-        now |= {e.name: f"{e.state}" for e in self.world.judicator.executors()}
-        for name, state in now.items():
-            if self.seen.get(name) != state:
+        """The status changes since the previous command."""
+        states = {name: self.status(name) for name in self.tasks}
+        states |= {e.name: f"{e.state}" for e in self.world.judicator.executors()}
+        for name, state in states.items():
+            if self.last_states.get(name) != state:
                 yield f"{name} is {state}"
-        self.seen = now
+        self.last_states = states
 
     def status(self, name: str) -> str:
         """A task's status, with the verdict or reason that goes with it."""
-        found = self.world.store.get([self.tasks[name]])
-        if not found:
+        stored = self.world.store.get([self.tasks[name]])
+        if not stored:
             return "purged"
         view = self.world.judicator.get(self.tasks[name])
         reason = reason_of(view.task)
@@ -109,19 +114,22 @@ class Cluster:
     def do_submit(self, name: str, **options: str) -> Iterator[str]:
         fields: dict[str, Any] = {"name": name, "execute": a_step()}
         if "language" in options:
-            fields = {"name": name, "spec": fill(options["language"], content(b""))}
+            fields = {
+                "name": name,
+                "spec": spec_from_preset(options["language"], inline_content(b"")),
+            }
         if "priority" in options:
             fields["priority"] = int(options["priority"])
         if "deadline" in options:
             fields["deadline"] = float(options["deadline"])
         if "tag" in options:
-            fields["requires"] = Requires(tags=(options["tag"],))
+            fields["requires"] = Requirements(tags=(options["tag"],))
         if "delay_bound" in options:
             bound = float(options["delay_bound"])
-            limits = msgspec.structs.replace(EXECUTE_DEFAULTS, wall=bound)
+            limits = msgspec.structs.replace(DEFAULT_EXECUTE_LIMITS, wall=bound)
             fields["execute"] = a_step(limits=limits)
             fields["redundancy"] = Redundancy(delay_bound=bound)
-        self.tasks[name] = self.world.judicator.add([a_new(**fields)])[0].id
+        self.tasks[name] = self.world.judicator.add([a_task_request(**fields)])[0].id
         yield from ()
 
     def do_redundant(self, name: str, quorum: str, **options: str) -> Iterator[str]:
@@ -132,15 +140,15 @@ class Cluster:
         if "comparator" in options:
             policy["comparator"] = COMPARATORS[options["comparator"]]
         world = self.world
-        new = a_new(name=name, redundancy=Redundancy(**policy))
+        new = a_task_request(name=name, redundancy=Redundancy(**policy))
         now = world.store.now()
-        id_ = world.ids.task(now)
-        world.store.add([submitted(new, id_, now, world.policy)])
-        self.tasks[name] = id_
+        task_id = world.ids.new_task_id(now)
+        world.store.add([create_task(new, task_id, now, world.policy)])
+        self.tasks[name] = task_id
         yield from ()
 
     def do_results(self, name: str) -> Iterator[str]:
-        """The replicas with what validation thinks of them, and whether their files are there."""
+        """List the replicas with their validity and whether their files still exist."""
         task = self.world.judicator.get(self.tasks[name]).task
         for r in task.replicas:
             if r.result is not None:
@@ -151,7 +159,7 @@ class Cluster:
         yield f"inputs: {inputs}"
 
     def do_days(self, days: str) -> Iterator[str]:
-        """Time passes, and nobody does anything but the judicator."""
+        """Advance the clock. Only the judicator acts."""
         self.world.clock.advance(float(days) * 86400)
         self.world.work()
         yield from ()
@@ -173,14 +181,14 @@ class Cluster:
 
     def do_follow(self, name: str) -> Iterator[str]:
         reader = self.readers.setdefault(name, Reader(self.world.judicator, self.tasks[name]))
-        had, told = dict(reader.streams), len(reader.statuses)
+        previous, status_count = dict(reader.streams), len(reader.statuses)
         reader.read_all()
         for (number, stream), data in reader.streams.items():
-            fresh = data[len(had.get((number, stream), b"")) :]
+            fresh = data[len(previous.get((number, stream), b"")) :]
             if fresh:
                 yield f"{stream} of {number}: {fresh.decode()!r}"
-        if reader.statuses[told:]:
-            yield f"told: {', '.join(reader.statuses[told:])}"
+        if reader.statuses[status_count:]:
+            yield f"told: {', '.join(reader.statuses[status_count:])}"
         if reader.done:
             yield "the end"
 
@@ -193,16 +201,16 @@ class Cluster:
     # -- executors -----------------------------------------------------------------------
 
     def do_executor(self, name: str, **options: str) -> Iterator[str]:
-        about: dict[str, Any] = {}
+        info: dict[str, Any] = {}
         if "languages" in options:
-            about["languages"] = dict.fromkeys(options["languages"].split(","), "1.0")
+            info["languages"] = dict.fromkeys(options["languages"].split(","), "1.0")
         if "owner" in options:
-            about["owner"] = options["owner"]
+            info["owner"] = options["owner"]
         if "benchmark" in options:
-            about["benchmark"] = float(options["benchmark"])
+            info["benchmark"] = float(options["benchmark"])
         if "tags" in options:
-            about["tags"] = tuple(options["tags"].split(","))
-        self.hosts[name] = Host(name, **about)
+            info["tags"] = tuple(options["tags"].split(","))
+        self.hosts[name] = Host(name, **info)
         yield from self.do_restart(name)
 
     def do_restart(self, name: str) -> Iterator[str]:
@@ -227,21 +235,21 @@ class Cluster:
         yield from self._orders(orders)
 
     def do_phase(self, name: str, task: str, phase: str) -> Iterator[str]:
-        given = self.given(name, task)
-        held = Held(
-            task=given.task.id,
-            number=given.number,
-            registration=given.registration,
+        assignment = self.latest_assignment(name, task)
+        held = HeldReplica(
+            task=assignment.task.id,
+            number=assignment.number,
+            registration=assignment.registration,
             phase=Phase(phase),
         )
         self.machine(name).report(poll=False, progress=(held,))
         yield from ()
 
     def do_output(self, name: str, task: str, text: str, at: str = "0") -> Iterator[str]:
-        given = self.given(name, task)
+        assignment = self.latest_assignment(name, task)
         chunk = Chunk(
-            task=given.task.id,
-            number=given.number,
+            task=assignment.task.id,
+            number=assignment.number,
             stream="stdout",
             offset=int(at),
             data=text.encode(),
@@ -256,7 +264,7 @@ class Cluster:
             exit_code=0 if verdict == "ok" else 1,
             wall_time=0.5,
             cpu_time=float(cpu),
-            stdout=content(stdout.encode()),
+            stdout=inline_content(stdout.encode()),
         )
         yield from self._end(name, task, end=Result(verdict=Verdict(verdict), execute=step))
 
@@ -271,10 +279,13 @@ class Cluster:
         yield from self._end(name, task, started=False)
 
     def _end(self, name: str, task: str, **fields: Any) -> Iterator[str]:
-        given = self.given(name, task)
-        key = (given.task.id, given.number)
-        self.hosts[name].spool[key] = Finished(
-            task=given.task.id, number=given.number, registration=given.registration, **fields
+        assignment = self.latest_assignment(name, task)
+        key = (assignment.task.id, assignment.number)
+        self.hosts[name].spool[key] = FinishedReplica(
+            task=assignment.task.id,
+            number=assignment.number,
+            registration=assignment.registration,
+            **fields,
         )
         yield from ()
 
@@ -289,7 +300,7 @@ class Cluster:
                 self.machine(name).held.pop(key, None)
         yield from self._orders(orders)
 
-    def _orders(self, orders: Orders) -> Iterator[str]:
+    def _orders(self, orders: ReportResponse) -> Iterator[str]:
         assigned = [(a.task.id, a.number) for a in orders.assign]
         for what, keys in (
             ("stored", orders.stored),
@@ -297,26 +308,26 @@ class Cluster:
             ("to stop", orders.cancel),
         ):
             if keys:
-                yield f"{what}: {' '.join(self._called(keys))}"
+                yield f"{what}: {' '.join(self._labels(keys))}"
 
-    def _called(self, keys: Sequence[tuple[TaskId, int]]) -> list[str]:
-        names = {id_: name for name, id_ in self.tasks.items()}
-        return [f"{names[id_]}/{number}" for id_, number in keys]
+    def _labels(self, keys: Sequence[tuple[TaskId, int]]) -> list[str]:
+        names = {task_id: name for name, task_id in self.tasks.items()}
+        return [f"{names[task_id]}/{number}" for task_id, number in keys]
 
-    def given(self, name: str, task: str) -> Assignment:
+    def latest_assignment(self, name: str, task: str) -> Assignment:
         """The latest assignment of a task to an executor."""
-        found = [a for k, a in self.hosts[name].assigned.items() if k[0] == self.tasks[task]]
-        return found[-1]
+        assignments = [a for k, a in self.hosts[name].assigned.items() if k[0] == self.tasks[task]]
+        return assignments[-1]
 
-    def machine(self, name: str) -> Machine:
+    def machine(self, name: str) -> FakeExecutor:
         machine = self.hosts[name].machine
         assert machine is not None
         return machine
 
     def do_known(self, name: str, **facts: str) -> Iterator[str]:
-        """So much is known of the executor already."""
-        known: dict[str, Any] = {key: int(value) for key, value in facts.items()}
-        self.world.know(name, **known)
+        """Preset the executor's reputation."""
+        fields: dict[str, Any] = {key: int(value) for key, value in facts.items()}
+        self.world.seed_reliability(name, **fields)
         yield from ()
 
     def do_standing(self, name: str) -> Iterator[str]:
@@ -327,10 +338,10 @@ class Cluster:
                 yield f"{name}: {s.note}"
 
     def do_credit(self) -> Iterator[str]:
-        """What is written down of it."""
+        """Flush and list the stored credit."""
         self.world.work()
-        found = self.world.judicator.credit()
-        for what, sums in (("user", found.users), ("owner", found.owners)):
+        credit = self.world.judicator.credit()
+        for what, sums in (("user", credit.users), ("owner", credit.owners)):
             for name, amount in sums.items():
                 yield f"{what} {name}: {amount:g}"
 
@@ -360,16 +371,16 @@ class Cluster:
         judicator = self.world.new_judicator()
         for host in self.hosts.values():
             old = self.machine(host.name)
-            fresh = Machine(judicator, host.name, old.info.registration, **host.about)
+            fresh = FakeExecutor(judicator, host.name, old.info.registration, **host.about)
             fresh.held = old.held
             host.machine = fresh
         self.readers = {
-            name: _resumed(reader, Reader(judicator, self.tasks[name]))
+            name: _resume(reader, Reader(judicator, self.tasks[name]))
             for name, reader in self.readers.items()
         }
         yield from ()
 
 
-def _resumed(old: Reader, new: Reader) -> Reader:
+def _resume(old: Reader, new: Reader) -> Reader:
     new.cursor, new.streams, new.statuses = old.cursor, old.streams, old.statuses
     return new

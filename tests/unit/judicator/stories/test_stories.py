@@ -1,8 +1,6 @@
-"""Stories: what a cluster is told, and what becomes of it, to be read as prose.
-
-Each ``*.txt`` beside this file is one. Lines that begin with ``>`` are commands (see ``cluster``),
-those that begin with ``#`` comments, the others what the cluster says. Where what it says is to
-change, ``pytest tests/unit/judicator/stories --update`` rewrites the files, and the difference is reviewed.
+"""Golden-file scenarios: each ``*.txt`` in this directory is one story. Lines starting with ``>`` are
+commands (see ``cluster``), ``#`` starts a comment, and the rest is expected output. To change the output,
+run ``pytest tests/unit/judicator/stories --update`` and review the diff.
 """
 
 from __future__ import annotations
@@ -16,12 +14,12 @@ from tests.unit.judicator.stories.cluster import Cluster
 STORIES = sorted(Path(__file__).parent.glob("*.txt"))
 
 
-def told(story: str, cluster: Cluster) -> str:
-    """The story as it goes now."""
+def replay(story: str, cluster: Cluster) -> str:
+    """Run the story's commands and return it with the actual output."""
     lines = []
     for line in story.splitlines():
         if line.startswith(">"):
-            lines += [line, *cluster.tell(line[1:])]
+            lines += [line, *cluster.execute(line[1:])]
         elif not line or line.startswith("#"):
             lines.append(line)
     return "\n".join(lines) + "\n"
@@ -29,12 +27,12 @@ def told(story: str, cluster: Cluster) -> str:
 
 @pytest.mark.parametrize("path", STORIES, ids=lambda path: path.stem)
 def test_story(path: Path, tmp_path: Path, request: pytest.FixtureRequest) -> None:
-    written = path.read_text(encoding="utf-8")
-    now = told(written, Cluster(tmp_path))
+    expected = path.read_text(encoding="utf-8")
+    actual = replay(expected, Cluster(tmp_path))
     if request.config.getoption("--update"):
-        path.write_text(now, encoding="utf-8")
+        path.write_text(actual, encoding="utf-8")
         return
-    assert now == written
+    assert actual == expected
 
 
 def test_there_are_stories() -> None:

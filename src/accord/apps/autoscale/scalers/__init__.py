@@ -1,1 +1,1 @@
-"""Starts executors elsewhere (port ``Scaler``). Each module speaks to one kind of cluster."""
+"""Implementations of ``Scaler``, one module per backend."""

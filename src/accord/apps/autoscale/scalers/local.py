@@ -1,7 +1,7 @@
-"""Executors as processes of this machine (port ``Scaler``).
+"""Run executors as local processes.
 
-Each has a folder below ``pools/POOL``, and a Boot of its own, which outlives the judicator that started it,
-but not the Boot of the platform. The folders are all that is known of them.
+Each has a directory under ``pools/POOL`` and its own Boot, which outlives the judicator that started it
+but exits with the server's Boot. The directories are the only record of these executors.
 """
 
 from __future__ import annotations
@@ -19,72 +19,85 @@ import msgspec
 
 from accord import logs
 from accord.boot import pidfile, services
-from accord.boot.data_dir import Layout
-from accord.boot.service_monitor import backoff
-from accord.boot.signals import Signals
+from accord.boot.data_dir import DataLayout
+from accord.boot.service_monitor import backoff_seconds
+from accord.boot.signals import ShutdownSignalHandler
 from accord.boot.supervisor import BootError, Supervisor
 from accord.clock import SystemClock
-from accord.config import Pool, ScalingSettings, Settings, dump, load, own_judicator
+from accord.config import (
+    PoolSettings,
+    ScalingSettings,
+    Settings,
+    dump,
+    load,
+    local_judicator_address,
+)
 from accord.core.model.errors import Unavailable
 from accord.core.model.ids import ExecutorName
-from accord.ports.clock import Clock, Ids
+from accord.ports.clock import Clock, IdGenerator
 
-FIRST = 20_000
-"""By so much the host uids of the first pool's executor lie above those of the platform's own."""
+UID_OFFSET = 20_000
+"""The host UIDs of pool executors start this far above those of the server's own executor."""
 _replace = msgspec.structs.replace
-_log = logs.get("scaling")
+_log = logs.get_logger("scaling")
 
 
 class LocalScaler:
-    """See the module's docstring. One thread calls it at a time, save for ``close``."""
+    """Starts and stops local executors. Only ``close`` may be called concurrently with other methods."""
 
-    def __init__(self, pool: Pool, settings: Settings, clock: Clock, ids: Ids) -> None:
+    def __init__(
+        self, pool: PoolSettings, settings: Settings, clock: Clock, ids: IdGenerator
+    ) -> None:
         self._pool = pool
         self._settings = settings
         self._clock = clock
         self._ids = ids
-        self._pools = Path(settings.data) / "pools"
-        self._folder = self._pools / pool.name
+        self._pools_dir = Path(settings.data) / "pools"
+        self._pool_dir = self._pools_dir / pool.name
         self._children: list[subprocess.Popen[bytes]] = []
         self._failures = 0
-        self._why = ""
-        self._again_at = 0.0
+        self._last_crash_message = ""
+        self._retry_at = 0.0
         self._closed = False
 
-    def machines(self) -> list[ExecutorName]:
-        """Return those that run and were not told to end. What is left of others is removed."""
+    def list_machines(self) -> list[ExecutorName]:
+        """Return the running machines that were not asked to stop, and clean up after those that exited."""
         self._children = [child for child in self._children if child.poll() is None]
-        found = []
+        names = []
         for layout in self._layouts():
-            if layout.pid_file("boot").running() is None:
-                self._bury(layout)
-            elif not _told(layout).exists():
-                found.append(ExecutorName(layout.data.name))
-                if layout.sign("executor").exists():
+            if layout.pid_file("boot").read_if_alive() is None:
+                self._clean_up(layout)
+            elif not _stop_marker(layout).exists():
+                names.append(ExecutorName(layout.data.name))
+                if layout.heartbeat_file("executor").exists():
                     self._failures = 0
-        return found
+        return names
 
-    def _layouts(self) -> list[Layout]:
-        return [Layout(path) for path in sorted(self._folder.glob("*/")) if path.is_dir()]
+    def _layouts(self) -> list[DataLayout]:
+        return [DataLayout(path) for path in sorted(self._pool_dir.glob("*/")) if path.is_dir()]
 
-    def _bury(self, layout: Layout) -> None:
-        if not _told(layout).exists():
+    def _clean_up(self, layout: DataLayout) -> None:
+        if not _stop_marker(layout).exists():
             self._failures += 1
-            self._again_at = self._clock.monotonic() + backoff(self._failures, 1.0, 60.0)
-            self._why = _last_words(layout)
-            extra = {"action": "machine_ended", "executor": layout.data.name, "why": self._why}
+            self._retry_at = self._clock.monotonic() + backoff_seconds(self._failures, 1.0, 60.0)
+            self._last_crash_message = _last_log_line(layout)
+            extra = {
+                "action": "machine_ended",
+                "executor": layout.data.name,
+                "why": self._last_crash_message,
+            }
             _log.warning("An executor of a pool has ended unexpectedly", extra=extra)
         shutil.rmtree(layout.data, ignore_errors=True)
 
-    def trouble(self) -> str:
+    def last_error(self) -> str:
         return ""
 
     def grow(self, total: int) -> None:
-        """Start as many as are missing. Raises Unavailable for a while after one ended by itself."""
-        missing = total - len(self.machines())
-        if missing > 0 and self._clock.monotonic() < self._again_at:
+        """Start the missing machines. Raises Unavailable while backing off after a crash."""
+        missing = total - len(self.list_machines())
+        if missing > 0 and self._clock.monotonic() < self._retry_at:
             raise Unavailable(
-                f"The last executor of the pool has ended unexpectedly: {self._why} "
+                f"The last executor of the pool has ended unexpectedly: {self._last_crash_message} "
                 "Accord soon starts another one."
             )
         for _ in range(missing):
@@ -92,35 +105,37 @@ class LocalScaler:
                 self._start()
 
     def _start(self) -> None:
-        name = f"{self._pool.name}-{self._ids.random()[-8:]}"
-        layout = Layout(self._folder / name)
-        layout.make()
+        name = f"{self._pool.name}-{self._ids.random_string()[-8:]}"
+        layout = DataLayout(self._pool_dir / name)
+        layout.create_dirs()
         config = layout.data / "machine.json"
-        config.write_text(dump(self._settings_of(layout)), encoding="utf-8")
+        config.write_text(dump(self._machine_settings(layout)), encoding="utf-8")
         argv = [sys.executable, "-m", __name__, str(config)]
-        child = services.in_background(argv, layout.data, layout.logs / "boot.out")
+        child = services.start_detached(argv, layout.data, layout.log_dir / "boot.out")
         self._children.append(child)
-        identity = pidfile.identify(child.pid)
-        if identity:  # it writes the same, but later than we may look
+        identity = pidfile.identify_process(child.pid)
+        if identity:  # the child writes this too, but maybe after our next check
             layout.pid_file("boot").write(identity)
 
-    def _settings_of(self, layout: Layout) -> Settings:
-        """As the platform's own executor, with a name and host uids of its own."""
-        whole = self._settings
-        taken = {load(p, {}, {}).executor.first_uid for p in self._pools.glob("*/*/machine.json")}
-        uid = whole.executor.first_uid + FIRST
-        while uid in taken:
-            uid += services.UIDS
+    def _machine_settings(self, layout: DataLayout) -> Settings:
+        """Return the server's executor settings, with a unique name and host UID range."""
+        base = self._settings
+        used_uids = {
+            load(p, {}, {}).executor.first_uid for p in self._pools_dir.glob("*/*/machine.json")
+        }
+        uid = base.executor.first_uid + UID_OFFSET
+        while uid in used_uids:
+            uid += services.UIDS_PER_EXECUTOR
         executor = _replace(
-            whole.executor,
+            base.executor,
             name=layout.data.name,
-            slots=self._pool.slots or whole.executor.slots,
+            slots=self._pool.slots or base.executor.slots,
             first_uid=uid,
             metrics_port=0,
         )
-        judicator = _replace(whole.judicator, socket=own_judicator(whole))
+        judicator = _replace(base.judicator, socket=local_judicator_address(base))
         return _replace(
-            whole,
+            base,
             data=str(layout.data),
             judicator=judicator,
             executor=executor,
@@ -128,89 +143,93 @@ class LocalScaler:
         )
 
     def remove(self, names: Collection[ExecutorName]) -> None:
-        """Tell these to end."""
+        """Send SIGTERM to these machines."""
         for layout in self._layouts():
-            running = layout.pid_file("boot").running()
+            running = layout.pid_file("boot").read_if_alive()
             if layout.data.name in names and running:
-                pidfile.send(running, signal.SIGTERM)
-                _told(layout).touch()  # last: a removal that is cut off before is repeated
+                pidfile.send_signal(running, signal.SIGTERM)
+                _stop_marker(layout).touch()  # last, so that an interrupted removal is retried
 
     def close(self) -> None:
-        """End all of them, and return when nothing is left."""
+        """Stop all machines, and wait until they have exited."""
         self._closed = True
-        self.remove(self.machines())
-        running = [layout.pid_file("boot").running() for layout in self._layouts()]
-        until = self._clock.monotonic() + self._settings.executor.drain + services.GRACE
+        self.remove(self.list_machines())
+        running = [layout.pid_file("boot").read_if_alive() for layout in self._layouts()]
+        deadline = (
+            self._clock.monotonic()
+            + self._settings.executor.drain
+            + services.POOL_SHUTDOWN_GRACE_SECONDS
+        )
         for identity in filter(None, running):
-            if not pidfile.wait_gone(identity, max(0.0, until - self._clock.monotonic())):
-                pidfile.send(identity, signal.SIGKILL)  # its executor ends with it
-                pidfile.wait_gone(identity, services.GRACE)
-        self.machines()
+            if not pidfile.wait_for_exit(identity, max(0.0, deadline - self._clock.monotonic())):
+                pidfile.send_signal(identity, signal.SIGKILL)  # its executor ends with it
+                pidfile.wait_for_exit(identity, services.POOL_SHUTDOWN_GRACE_SECONDS)
+        self.list_machines()
         with contextlib.suppress(OSError):  # another pool may be there
-            self._folder.rmdir()
-            self._pools.rmdir()
+            self._pool_dir.rmdir()
+            self._pools_dir.rmdir()
 
 
-def _told(layout: Layout) -> Path:
-    """Return a file that is there once the machine was told to end."""
-    return layout.run / "told"
+def _stop_marker(layout: DataLayout) -> Path:
+    """Return the path of the file that marks a machine as asked to stop."""
+    return layout.run_dir / "told"
 
 
-def _last_words(layout: Layout) -> str:
-    """Return the last line of its log, or of what it said before it had one."""
-    for path in (layout.log("executor"), layout.logs / "boot.out"):
+def _last_log_line(layout: DataLayout) -> str:
+    """Return the last line of the executor's log, or else of its Boot's output."""
+    for path in (layout.log_file("executor"), layout.log_dir / "boot.out"):
         with contextlib.suppress(OSError):
             lines = path.read_text(encoding="utf-8", errors="replace").split("\n")
-            said = [line for line in lines if line.strip()]
-            if said:
-                return said[-1][:500]
-    return "it said nothing."
+            nonblank = [line for line in lines if line.strip()]
+            if nonblank:
+                return nonblank[-1][:500]
+    return "it logged nothing."
 
 
-_LONG = 3600.0
+_WAIT_INTERVAL_SECONDS = 3600.0
 
 
 def run_machine(settings: Settings) -> int:
-    """Keep it running until SIGTERM, or until the platform's Boot ends; its exit code."""
-    layout = Layout(Path(settings.data))
-    layout.make()
-    logs.set_up("boot", settings.log_level, layout.log("boot"))
+    """Supervise one executor until SIGTERM or until the server's Boot exits. Return the exit code."""
+    layout = DataLayout(Path(settings.data))
+    layout.create_dirs()
+    logs.configure("boot", settings.log_level, layout.log_file("boot"))
     supervisor = Supervisor(
         [services.executor_service(settings, layout)],
         layout,
         SystemClock(),
         before_start=lambda: services.write_configuration(settings, layout, ["executor"]),
     )
-    ended = threading.Event()
+    stopped = threading.Event()
 
-    def end() -> None:
-        supervisor.ask_stop()
-        ended.set()
+    def stop() -> None:
+        supervisor.request_stop()
+        stopped.set()
 
-    platform = platform_of(layout).pid_file("boot").running()
-    if platform:
-        threading.Thread(target=_end_with, args=(platform, end), daemon=True).start()
-    with Signals(first=end, again=supervisor.hurry):
+    server_boot = server_layout_of(layout).pid_file("boot").read_if_alive()
+    if server_boot:
+        threading.Thread(target=_stop_on_exit, args=(server_boot, stop), daemon=True).start()
+    with ShutdownSignalHandler(on_first=stop, on_repeat=supervisor.skip_grace_period):
         try:
             supervisor.start()
-            ended.wait()
+            stopped.wait()
         except BootError as error:
-            logs.get("boot").error(str(error), extra={"action": "cannot_start"})
+            logs.get_logger("boot").error(str(error), extra={"action": "cannot_start"})
             return 1
         finally:
             supervisor.stop()
     return 0
 
 
-def platform_of(layout: Layout) -> Layout:
-    """Return the platform to which a machine belongs: it lies in ``pools/POOL/NAME`` there."""
-    return Layout(layout.data.parents[2])
+def server_layout_of(layout: DataLayout) -> DataLayout:
+    """Return the layout of the server whose ``pools/POOL/NAME`` directory holds this machine."""
+    return DataLayout(layout.data.parents[2])
 
 
-def _end_with(platform: pidfile.Identity, end: Callable[[], None]) -> None:
-    while not pidfile.wait_gone(platform, _LONG):
+def _stop_on_exit(process: pidfile.ProcessIdentity, stop: Callable[[], None]) -> None:
+    while not pidfile.wait_for_exit(process, _WAIT_INTERVAL_SECONDS):
         pass
-    end()
+    stop()
 
 
 if __name__ == "__main__":  # the Boot of one executor, started by ``LocalScaler``

@@ -1,4 +1,4 @@
-"""Executors as services of a Docker Swarm, one service for each, since Swarm itself picks which tasks end."""
+"""Run executors as Docker Swarm services, one each, because Swarm cannot remove a chosen replica."""
 
 from __future__ import annotations
 
@@ -9,21 +9,23 @@ from typing import Any
 import docker
 import requests
 
-from accord.config import Pool
+from accord.config import PoolSettings
 from accord.core.model.errors import Invalid, Unavailable
 from accord.core.model.ids import ExecutorName
-from accord.ports.clock import Ids
+from accord.ports.clock import IdGenerator
 
-LABEL = "accord.pool"
-TIMEOUT = 5
-"""Seconds to wait for an answer."""
+POOL_LABEL = "accord.pool"
+TIMEOUT_SECONDS = 5
 
 
 class SwarmScaler:
-    """See the module's docstring. ``connect`` gives a client; by default that of ``DOCKER_HOST``."""
+    """Creates and removes services. ``connect`` returns a client, by default for ``DOCKER_HOST``."""
 
     def __init__(
-        self, pool: Pool, ids: Ids, connect: Callable[[], docker.APIClient] | None = None
+        self,
+        pool: PoolSettings,
+        ids: IdGenerator,
+        connect: Callable[[], docker.APIClient] | None = None,
     ) -> None:
         self._pool = pool
         self._ids = ids
@@ -32,38 +34,40 @@ class SwarmScaler:
 
     @contextmanager
     def _api(self) -> Iterator[docker.APIClient]:
-        """The client, which asks the engine for its version once."""
+        """Yield the client and translate its errors. It connects lazily, since that queries the engine."""
         try:
             if self._client is None:
                 self._client = self._connect()
             yield self._client
         except docker.errors.APIError as error:
-            said = error.explanation or error
-            raise Unavailable(f"Docker refuses to scale pool {self._pool.name}: {said}.") from error
+            reason = error.explanation or error
+            raise Unavailable(
+                f"Docker refuses to scale pool {self._pool.name}: {reason}."
+            ) from error
         except (docker.errors.DockerException, requests.RequestException) as error:
             raise Unavailable(f"Docker does not answer: {type(error).__name__}.") from error
 
-    def machines(self) -> list[ExecutorName]:
+    def list_machines(self) -> list[ExecutorName]:
         with self._api() as api:
-            found = api.services(filters={"label": f"{LABEL}={self._pool.name}"})
-        return sorted(ExecutorName(service["Spec"]["Name"]) for service in found)
+            services = api.services(filters={"label": f"{POOL_LABEL}={self._pool.name}"})
+        return sorted(ExecutorName(service["Spec"]["Name"]) for service in services)
 
-    def trouble(self) -> str:
+    def last_error(self) -> str:
         return ""
 
     def grow(self, total: int) -> None:
-        """Make as many copies as are missing."""
-        missing = total - len(self.machines())
+        """Create the missing services as copies of the template service."""
+        missing = total - len(self.list_machines())
         if missing <= 0:
             return
         with self._api() as api:
-            model = self._model(api)
+            template = self._template_spec(api)
             for _ in range(missing):
-                name = f"{self._pool.name}-{self._ids.random()[-8:]}"
-                labels = {**(model.get("Labels") or {}), LABEL: self._pool.name}
+                name = f"{self._pool.name}-{self._ids.random_string()[-8:]}"
+                labels = {**(template.get("Labels") or {}), POOL_LABEL: self._pool.name}
                 labels.pop("com.docker.stack.namespace", None)  # the stack would remove it
                 api.create_service(
-                    _named(model["TaskTemplate"], name),
+                    _with_executor_name(template["TaskTemplate"], name),
                     name=name,
                     labels=labels,
                     mode={"Replicated": {"Replicas": 1}},
@@ -71,39 +75,39 @@ class SwarmScaler:
                     endpoint_spec={},
                 )
 
-    def _model(self, api: docker.APIClient) -> dict[str, Any]:
+    def _template_spec(self, api: docker.APIClient) -> dict[str, Any]:
         name = self._pool.target or self._pool.name
         try:
-            found: dict[str, Any] = api.inspect_service(name)["Spec"]
+            spec: dict[str, Any] = api.inspect_service(name)["Spec"]
         except docker.errors.NotFound as error:
             raise Invalid(
-                f"There is no service {name} of which executors could be copies. Create it with no replicas, "
-                "or name another as target."
+                f"There is no service {name} to use as the executor template. Create it with no "
+                "replicas, or name another as target."
             ) from error
-        return found
+        return spec
 
     def remove(self, names: Collection[ExecutorName]) -> None:
         """Remove their services; Docker gives each task its ``stop-grace-period``."""
-        there = self.machines()
+        existing = self.list_machines()
         with self._api() as api:
             for name in names:
-                if name in there:
+                if name in existing:
                     api.remove_service(name)
 
     def close(self) -> None:
-        """The services go on."""
+        """Close the client. The services keep running."""
         if self._client is not None:
             self._client.close()
             self._client = None
 
 
 def _connect() -> docker.APIClient:
-    return docker.from_env(timeout=TIMEOUT).api
+    return docker.from_env(timeout=TIMEOUT_SECONDS).api
 
 
-def _named(template: dict[str, Any], name: str) -> dict[str, Any]:
+def _with_executor_name(template: dict[str, Any], name: str) -> dict[str, Any]:
     container = template["ContainerSpec"]
-    own = ("ACCORD_EXECUTOR_NAME=", "ACCORD_NODE_NAME=")
-    env = [one for one in container.get("Env") or () if not one.startswith(own)]
-    env += [f"{variable}{name}" for variable in own]
+    name_variables = ("ACCORD_EXECUTOR_NAME=", "ACCORD_NODE_NAME=")
+    env = [entry for entry in container.get("Env") or () if not entry.startswith(name_variables)]
+    env += [f"{variable}{name}" for variable in name_variables]
     return {**template, "ContainerSpec": {**container, "Hostname": name, "Env": env}}

@@ -1,6 +1,7 @@
-"""From a request to a NewBatch: lists of tasks, and templates with what they vary in.
+"""Parses a request into a NewBatch: a list of tasks, or a template with parameters.
 
-All is checked before the first byte goes to a judicator, also the first and last tasks of a template.
+Everything is validated before anything is sent to a judicator, including a template's first and last
+tasks.
 """
 
 from __future__ import annotations
@@ -19,52 +20,55 @@ from typing import IO, Annotated, Any, TypeVar, cast
 import msgspec
 
 from accord.config import Settings
-from accord.core.lifecycle.admission import MOST_CUSHION, check_batch, check_task
-from accord.core.lifecycle.batch import CUSHION, BatchSource, NewBatch
+from accord.core.lifecycle.admission import MAX_CUSHION, check_batch, check_task
+from accord.core.lifecycle.batch import DEFAULT_CUSHION, BatchSource, NewBatch
 from accord.core.model.errors import Invalid
 from accord.core.model.ids import UserName
 from accord.core.model.parameters import (
-    MOST_NAMES,
-    NAME,
+    MAX_PARAMETERS,
+    PARAMETER_NAME_PATTERN,
     Axis,
-    Range,
-    Rows,
-    Values,
-    at,
+    ListAxis,
+    RangeAxis,
+    TableAxis,
     check_axes,
-    fill,
+    fill_template,
+    format_value,
     grid_size,
-    names_in,
-    spelled,
+    parameters_at,
+    placeholder_names,
 )
-from accord.core.model.result import EMPTY, Content
-from accord.core.model.serialization import bound, check_bounds
-from accord.core.model.spec import CASES_INLINE, Assimilation, Labels, Name, Spec, contents_in
-from accord.core.model.task import INLINE_STREAM, NewTask, Scalar
-from accord.gateway.api.intake.task import Intake, converted, no_contents, webhook
-from accord.gateway.api.intake.uploads import PendingBlobs, SubmissionContents
-from accord.gateway.http.errors import placed, within
-from accord.gateway.http.fairness import apart, let_others
+from accord.core.model.result import EMPTY_CONTENT, Content
+from accord.core.model.serialization import check_constraints, constraint
+from accord.core.model.spec import MAX_INLINE_CASES, Assimilation, Labels, Name, Spec, contents_in
+from accord.core.model.task import MAX_INLINE_STREAM_BYTES, NewTask, Scalar
+from accord.gateway.api.intake.task import (
+    TaskParser,
+    convert_document,
+    reject_content,
+    webhook_assimilation,
+)
+from accord.gateway.api.intake.uploads import ContentLoader, PendingBlobs
+from accord.gateway.http.errors import call_with_field_prefix, with_field_prefix
+from accord.gateway.http.fairness import run_in_thread, yield_to_others
 
-_FILLED = ("stdin", "text", "expected")
-"""Contents in which placeholders are filled in."""
-_LONGEST_PLACEHOLDER = 70
-"""Bytes."""
-MOST_LISTED = 10_000
-"""Tasks of one JSON list, which is whole in memory; more of them travel as NDJSON."""
-MOST_TASKS = 100_000_000
-"""Tasks that the parameters of a template may make."""
-_LONGEST_VALUES = 64 * 1024
-"""Bytes of all listed values: they lie in the batch's document."""
+_TEMPLATED_FIELDS = ("stdin", "text", "expected")
+"""The contents in which placeholders are substituted."""
+_MAX_PLACEHOLDER_BYTES = 70
+MAX_TASKS_PER_LIST = 10_000
+"""A JSON list is held in memory whole. Larger batches are sent as NDJSON."""
+MAX_TASKS_PER_TEMPLATE = 100_000_000
+_MAX_LISTED_VALUES_BYTES = 64 * 1024
+"""For all listed parameter values together, because they are stored in the batch's document."""
 
-Document = Annotated[
+TaskDocument = Annotated[
     dict[str, Any],
     msgspec.Meta(extra_json_schema={"$ref": "#/components/schemas/Submission"}),
 ]
-"""A task as it is submitted: ``Intake`` reads it."""
+"""A task as submitted, before ``TaskParser`` parses it."""
 
 
-_After = Annotated[
+_AfterField = Annotated[
     object,
     msgspec.Meta(extra_json_schema={"$ref": "#/components/schemas/Submission/properties/after"}),
 ]
@@ -73,244 +77,258 @@ _After = Annotated[
 class AxisIn(msgspec.Struct, frozen=True, kw_only=True):
     """The values of one parameter."""
 
-    range: Annotated[tuple[int | float, ...] | None, bound(minItems=2, maxItems=3)] = None
-    """From, up to but without, and the step."""
+    range: Annotated[tuple[int | float, ...] | None, constraint(minItems=2, maxItems=3)] = None
+    """Start, stop (exclusive) and an optional step."""
     list: tuple[Scalar, ...] | None = None
-    """One after the other."""
+    """The values, in order."""
 
 
-class BatchHead(msgspec.Struct, frozen=True, kw_only=True):
+class BatchFields(msgspec.Struct, frozen=True, kw_only=True):
     """The fields of a batch as a whole."""
 
     name: Name = ""
-    """Its name for people."""
+    """A display name."""
     labels: Labels = {}
-    """By which it can be found."""
-    finish: Document | None = None
-    """A task that runs when all are done, on their results."""
+    """Key-value pairs to search by."""
+    finish: TaskDocument | None = None
+    """The reduce task, which runs on the results once all other tasks are done."""
     open: bool = False
     """True if more tasks will be added."""
     assimilate: str | Assimilation | None = None
-    """The handler of tasks that name none."""
-    after: _After | None = None
-    """What its tasks wait for, unless they name it themselves: as in a task."""
+    """The default assimilator for the batch's tasks."""
+    after: _AfterField | None = None
+    """The default dependencies for the batch's tasks, written as in a task."""
     on_finish: str | None = None
-    """An address that is called when the batch is done."""
+    """A webhook URL, called when the batch is done."""
 
 
 class UploadedText(msgspec.Struct, frozen=True, kw_only=True):
-    """A text that was uploaded as a blob."""
+    """Text that was uploaded as a blob."""
 
     sha256: str
-    """Of its bytes."""
+    """The blob's SHA-256."""
 
 
-class BatchIn(BatchHead, frozen=True, kw_only=True):
+class BatchIn(BatchFields, frozen=True, kw_only=True):
     """A batch as it is submitted: a list of tasks, or a template with its parameters."""
 
-    tasks: Annotated[tuple[Document, ...] | None, bound(maxItems=MOST_LISTED)] = None
+    tasks: Annotated[tuple[TaskDocument, ...] | None, constraint(maxItems=MAX_TASKS_PER_LIST)] = (
+        None
+    )
     """All of its tasks."""
-    template: Document | None = None
-    """A task in which {name} stands for a parameter's value."""
-    parameters: Annotated[Mapping[str, AxisIn], bound(maxProperties=MOST_NAMES)] = {}
-    """Their grid makes the tasks. The last one varies fastest."""
+    template: TaskDocument | None = None
+    """A task in which {name} is replaced by a parameter's value."""
+    parameters: Annotated[Mapping[str, AxisIn], constraint(maxProperties=MAX_PARAMETERS)] = {}
+    """One task is generated for each combination of values. The last parameter varies fastest."""
     csv: str | UploadedText | None = None
     """A table of parameters that vary together, with a header. Upload a large one first, as a blob."""
-    cushion: Annotated[int | None, bound(minimum=1, maximum=MOST_CUSHION)] = None
-    """Unsent tasks of a template in the store."""
+    cushion: Annotated[int | None, constraint(minimum=1, maximum=MAX_CUSHION)] = None
+    """How many unsent tasks to keep generated ahead from the template."""
 
 
 class TasksIn(msgspec.Struct, frozen=True, kw_only=True):
     """Tasks that are added to an open batch."""
 
-    tasks: Annotated[tuple[Document, ...], bound(maxItems=MOST_LISTED)]
-    """One after the other."""
+    tasks: Annotated[tuple[TaskDocument, ...], constraint(maxItems=MAX_TASKS_PER_LIST)]
+    """The tasks, in order."""
 
 
 T = TypeVar("T", bound=msgspec.Struct)
 
 
-def read(document: object, type_: type[T]) -> T:
-    """Return what is said of a batch; its tasks are left as they are. Raises Invalid."""
+def parse_batch_document(document: object, type_: type[T]) -> T:
+    """Convert a batch document to ``type_``, leaving its tasks unparsed. Raises Invalid."""
     if not isinstance(document, dict):
         raise Invalid('A batch is a JSON object. Send one, such as {"tasks": [...]}.')
-    found = converted(document, type_, no_contents)
-    check_bounds(found)
-    return found
+    parsed = convert_document(document, type_, reject_content)
+    check_constraints(parsed)
+    return parsed
 
 
-def given(head: BatchHead) -> dict[str, Any]:
-    """Return the fields that a batch has for its tasks."""
-    found = {"assimilate": head.assimilate, "after": head.after}
-    return {name: value for name, value in found.items() if value is not None}
+def task_defaults(head: BatchFields) -> dict[str, Any]:
+    """Return the batch's fields that are defaults for its tasks."""
+    defaults = {"assimilate": head.assimilate, "after": head.after}
+    return {name: value for name, value in defaults.items() if value is not None}
 
 
-class BatchIntake:
-    """Makes what is submitted of one request; what is large waits in ``blobs``."""
+class BatchParser:
+    """Parses and validates the batch of one request. Large contents are queued in ``blobs``."""
 
     def __init__(
         self,
         settings: Settings,
         blobs: PendingBlobs,
         user: UserName,
-        default: Mapping[str, Any] = MappingProxyType({}),
+        defaults: Mapping[str, Any] = MappingProxyType({}),
         *,
         admin: bool,
     ) -> None:
         self._user = user
         self._settings = settings
         self.blobs = blobs
-        self.task: Callable[[object], NewTask] = Intake(
-            settings, blobs, user, default, admin=admin
-        ).task
-        """Makes one task of a list or stream."""
-        self._finishing = Intake(settings, blobs, user, admin=admin).task
+        self.parse_task: Callable[[object], NewTask] = TaskParser(
+            settings, blobs, user, defaults, admin=admin
+        ).parse
+        """Parses one task of a list or stream."""
+        self._parse_without_defaults = TaskParser(settings, blobs, user, admin=admin).parse
 
-    def tasks(self, tasks: Sequence[object]) -> list[NewTask]:
-        """Return the tasks of a list. Raises Invalid, naming the place."""
-        found = []
-        for number, one in enumerate(tasks):
-            found.append(within(f"tasks.{number}", lambda one=one: self.task(one)))  # type: ignore[misc]  # the default binds the loop's value
-            let_others()
-        return found
+    def parse_tasks(self, documents: Sequence[object]) -> list[NewTask]:
+        """Parse a list of tasks. Raises Invalid with the index in the field path."""
+        tasks = []
+        for index, document in enumerate(documents):
+            tasks.append(
+                call_with_field_prefix(f"tasks.{index}", partial(self.parse_task, document))
+            )
+            yield_to_others()
+        return tasks
 
-    def head(
-        self, head: BatchHead, source: BatchSource, key: str | None, fingerprint: str
+    def build_batch(
+        self, head: BatchFields, source: BatchSource, key: str | None, fingerprint: str
     ) -> NewBatch:
-        """Return a batch without its tasks; its finishing task is checked, and not sent yet. Raises
-        Invalid.
+        """Build a batch without its tasks. The reduce task is validated, but its blobs are not sent.
+
+        Raises Invalid.
         """
-        new = NewBatch(
+        new_batch = NewBatch(
             user=self._user,
             source=source,
             name=head.name,
             labels=head.labels,
             key=key,
             fingerprint=fingerprint,
-            finish=self._finish(head.finish) if head.finish else None,
+            finish=self._parse_reduce_task(head.finish) if head.finish else None,
             stays_open=head.open,
-            on_finish=webhook(head.on_finish) if head.on_finish else None,
+            on_finish=webhook_assimilation(head.on_finish) if head.on_finish else None,
         )
-        check_batch(new)
-        return new
+        check_batch(new_batch)
+        return new_batch
 
-    def sweep(self, asked: BatchIn, key: str | None, fingerprint: str) -> NewBatch:
-        """Return a batch of a template, all of which is sent when this returns. Raises Invalid, and
-        what uploads raise.
-        """
-        with self._table(asked.csv) if asked.csv is not None else nullcontext() as table:
-            axes = _axes(asked, table)
-            template = self._template(asked.template or {}, axes, table)
-            new = self.head(asked, BatchSource.TEMPLATE, key, fingerprint)
-            self.blobs.send([one for one in (template, new.finish) if one])
+    def build_sweep(self, batch_in: BatchIn, key: str | None, fingerprint: str) -> NewBatch:
+        """Build a template batch and upload all of its blobs. Raises Invalid, or the upload's errors."""
+        with self._open_table(batch_in.csv) if batch_in.csv is not None else nullcontext() as table:
+            axes = _parse_axes(batch_in, table)
+            template = self._parse_template(batch_in.template or {}, axes, table)
+            new_batch = self.build_batch(batch_in, BatchSource.TEMPLATE, key, fingerprint)
+            self.blobs.send([task for task in (template, new_batch.finish) if task])
             return msgspec.structs.replace(
-                new,
+                new_batch,
                 template=template,
-                axes=self._stored(axes, table),
-                cushion=asked.cushion or CUSHION,
+                axes=self._upload_table(axes, table),
+                cushion=batch_in.cushion or DEFAULT_CUSHION,
             )
 
     @contextmanager
-    def _table(self, given: str | UploadedText) -> Iterator[Table]:
-        if isinstance(given, str):
-            text: IO[bytes] = io.BytesIO(given.encode())
+    def _open_table(self, csv_field: str | UploadedText) -> Iterator[CsvTable]:
+        if isinstance(csv_field, str):
+            text: IO[bytes] = io.BytesIO(csv_field.encode())
         else:
-            most = self._settings.gateway.largest_body
-            text = self.blobs.opened(self.blobs.named(given.sha256, "csv"), most, "csv")
+            max_bytes = self._settings.gateway.largest_body
+            text = self.blobs.download(
+                self.blobs.resolve_digest(csv_field.sha256, "csv"), max_bytes, "csv"
+            )
         with text, read_table(text) as table:
             yield table
 
-    def _template(
-        self, wish: Mapping[str, Any], axes: Sequence[Axis], table: Table | None
+    def _parse_template(
+        self, document: Mapping[str, Any], axes: Sequence[Axis], table: CsvTable | None
     ) -> NewTask:
-        template = within("template", lambda: self.task(wish))
-        self._check_texts(template.spec, axes)
-        self._check_ends(template, axes, table)
+        template = call_with_field_prefix("template", lambda: self.parse_task(document))
+        self._check_no_placeholders_in_blobs(template.spec, axes)
+        self._check_first_and_last(template, axes, table)
         return template
 
-    def _check_texts(self, spec: Spec, axes: Sequence[Axis]) -> None:
-        """A text that is a blob is the same for all tasks, so it can hold no placeholders."""
+    def _check_no_placeholders_in_blobs(self, spec: Spec, axes: Sequence[Axis]) -> None:
+        """Raise Invalid if a blob has placeholders. All tasks share a blob, so they could not be
+        substituted.
+        """
         names = {name for axis in axes for name in axis.names}
         pack = spec.tests and spec.tests.pack
-        if pack and not apart(lambda: names.isdisjoint(self._names_in(pack))):
+        if pack and not run_in_thread(lambda: names.isdisjoint(self._placeholder_names(pack))):
             raise Invalid(
-                f"More than {CASES_INLINE} cases cannot have placeholders, because they are the same for all "
+                f"More than {MAX_INLINE_CASES} cases cannot have placeholders, because "
+                "they are the same for all "
                 "tasks. Write the placeholders into args, or send the tasks as a list or stream.",
                 field="template.cases",
             )
-        for field, found in contents_in(spec):
-            if found.inline is not None or field.rpartition(".")[2] not in _FILLED:
+        for field, content in contents_in(spec):
+            if content.inline is not None or field.rpartition(".")[2] not in _TEMPLATED_FIELDS:
                 continue
-            text = self.blobs.text_of(found).decode("utf-8", "replace")
-            if not apart(lambda text=text: names.isdisjoint(names_in(text))):  # type: ignore[misc]  # the default binds the loop's value
+            text = self.blobs.read_unsent(content).decode("utf-8", "replace")
+            if not run_in_thread(lambda text=text: names.isdisjoint(placeholder_names(text))):  # type: ignore[misc]  # binds the loop variable
                 raise Invalid(
-                    f"A {field} with placeholders has at most {INLINE_STREAM} bytes, and sources "
-                    "leave it room beside them. Shorten it, or send large sources as a zip.",
+                    f"A {field} with placeholders is limited to {MAX_INLINE_STREAM_BYTES} bytes, and "
+                    "shares the inline size limit with the sources. Shorten it, or send large "
+                    "sources as a zip.",
                     field=f"template.{field}",
                 )
 
-    def _names_in(self, found: Content) -> Iterator[str]:
-        """Yield the names of all placeholders in a blob, which may be larger than our memory."""
-        before = b""
-        for piece in self.blobs.read(found):
-            yield from names_in((before + piece).decode("latin-1"))
-            before = piece[-_LONGEST_PLACEHOLDER:]
+    def _placeholder_names(self, content: Content) -> Iterator[str]:
+        """Yield the placeholder names in a blob, reading it in chunks because it may not fit in memory."""
+        overlap = b""
+        for chunk in self.blobs.read(content):
+            yield from placeholder_names((overlap + chunk).decode("latin-1"))
+            overlap = chunk[-_MAX_PLACEHOLDER_BYTES:]
 
-    def _check_ends(self, template: NewTask, axes: Sequence[Axis], table: Table | None) -> None:
-        """Check the first and the last task that a template makes. Raises Invalid, naming their values."""
-        ends = {0: table.first if table else [], grid_size(axes) - 1: table.last if table else []}
+    def _check_first_and_last(
+        self, template: NewTask, axes: Sequence[Axis], table: CsvTable | None
+    ) -> None:
+        """Validate a template's first and last tasks. Raises Invalid with their parameter values."""
+        rows_by_index = {
+            0: table.first_row if table else [],
+            grid_size(axes) - 1: table.last_row if table else [],
+        }
         policy = self._settings.policy
-        for number, row in ends.items():
-            values = at(axes, number, row)
+        for index, row in rows_by_index.items():
+            values = parameters_at(axes, index, row)
             try:
-                filled = fill(template, values)
-                check_task(filled, self._settings.caps, network=policy.network_allowed)
+                task = fill_template(template, values)
+                check_task(task, self._settings.caps, network=policy.network_allowed)
             except Invalid as error:
-                told = placed(error, "template")
-                told.message += f" (With {_shown(values)}.)"
-                raise told from error
+                template_error = with_field_prefix(error, "template")
+                template_error.message += f" (With {_format_values(values)}.)"
+                raise template_error from error
 
-    def _stored(self, axes: tuple[Axis, ...], table: Table | None) -> tuple[Axis, ...]:
+    def _upload_table(self, axes: tuple[Axis, ...], table: CsvTable | None) -> tuple[Axis, ...]:
+        """Upload the CSV rows, if any, and return the axes with a reference to that content."""
         if table is None:
             return axes
-        rows = SubmissionContents(self.blobs, self._settings.sandbox).put_stream(table.lines)
+        rows = ContentLoader(self.blobs, self._settings.sandbox).load_stream(table.lines)
         self.blobs.send_contents([rows])
-        return (Rows(names=table.names, rows=rows, size=table.size), *axes[1:])
+        return (TableAxis(names=table.names, rows=rows, size=table.row_count), *axes[1:])
 
-    def _finish(self, task: Mapping[str, Any]) -> NewTask:
+    def _parse_reduce_task(self, task: Mapping[str, Any]) -> NewTask:
         if task.get("data") is not None:
             raise Invalid(
-                "A finishing task gets the results of the batch in data/. Remove data.",
+                "A reduce task gets the results of the batch in data/. Remove data.",
                 field="finish.data",
             )
-        return within("finish", lambda: self._finishing(task))
+        return call_with_field_prefix("finish", lambda: self._parse_without_defaults(task))
 
 
-def check_kind(asked: BatchIn) -> None:
-    """Check that it is one kind of batch, and wholly. Raises Invalid."""
-    if (asked.tasks is None) == (asked.template is None):
+def check_list_or_template(batch_in: BatchIn) -> None:
+    """Raise Invalid unless the batch is either a list or a template, with only the fields of that kind."""
+    if (batch_in.tasks is None) == (batch_in.template is None):
         raise Invalid("Send either a list of tasks or a template.", field="tasks")
-    if asked.template is not None and asked.open:
+    if batch_in.template is not None and batch_in.open:
         raise Invalid(
             "A batch from a template cannot stay open. Remove open.",
             field="open",
         )
-    if asked.tasks is None:
+    if batch_in.tasks is None:
         return
     for name in ("parameters", "csv", "cushion"):
-        if getattr(asked, name):
+        if getattr(batch_in, name):
             raise Invalid(f"{name} goes with a template, not with a list of tasks.", field=name)
-    if not asked.tasks and not asked.open:
-        raise no_tasks()
+    if not batch_in.tasks and not batch_in.open:
+        raise no_tasks_error()
 
 
-def no_tasks() -> Invalid:
-    """Return the error that says so."""
+def no_tasks_error() -> Invalid:
     return Invalid("There are no tasks. Send at least one task, or open=true.", field="tasks")
 
 
 def fingerprint_of(document: object) -> str:
-    """SHA-256 of a request's document, however it was spelled; the order of parameters counts."""
+    """Return a document's SHA-256, ignoring formatting and key order, except for the order of parameters."""
     if isinstance(document, dict) and isinstance(document.get("parameters"), dict):
         document = {**document, "parameters": list(document["parameters"].items())}
     return hashlib.sha256(msgspec.json.encode(document, order="sorted")).hexdigest()
@@ -319,22 +337,23 @@ def fingerprint_of(document: object) -> str:
 # -- parameters ------------------------------------------------------------------------------
 
 
-def _axes(asked: BatchIn, table: Table | None) -> tuple[Axis, ...]:
-    """All checked; the rows of a table are put in their place when they are stored."""
-    axes = [_axis(name, axis) for name, axis in asked.parameters.items()]
+def _parse_axes(batch_in: BatchIn, table: CsvTable | None) -> tuple[Axis, ...]:
+    """Return the validated axes. A table's rows are left empty until they are uploaded."""
+    axes = [_parse_axis(name, axis) for name, axis in batch_in.parameters.items()]
     if table is not None:
-        axes.insert(0, Rows(names=table.names, rows=EMPTY, size=table.size))
+        axes.insert(0, TableAxis(names=table.names, rows=EMPTY_CONTENT, size=table.row_count))
     check_axes(axes)
-    _check_values(axes)
-    if grid_size(axes) > MOST_TASKS:
+    _check_listed_values(axes)
+    if grid_size(axes) > MAX_TASKS_PER_TEMPLATE:
         raise Invalid(
-            f"These parameters make more than {MOST_TASKS:,} tasks. Split them into several batches.",
+            f"These parameters make more than {MAX_TASKS_PER_TEMPLATE:,} tasks. Split "
+            "them into several batches.",
             field="parameters",
         )
     return tuple(axes)
 
 
-def _axis(name: str, axis: AxisIn) -> Axis:
+def _parse_axis(name: str, axis: AxisIn) -> Axis:
     if (axis.range is None) == (axis.list is None):
         raise Invalid(
             f"Give the values of {name[:80]} either as a range or as a list.",
@@ -342,121 +361,124 @@ def _axis(name: str, axis: AxisIn) -> Axis:
         )
     if axis.range is not None:
         start, stop, *step = axis.range
-        return Range(name=name, start=start, stop=stop, step=step[0] if step else 1)
-    return Values(name=name, values=tuple(axis.list or ()))
+        return RangeAxis(name=name, start=start, stop=stop, step=step[0] if step else 1)
+    return ListAxis(name=name, values=tuple(axis.list or ()))
 
 
-def _check_values(axes: Sequence[Axis]) -> None:
+def _check_listed_values(axes: Sequence[Axis]) -> None:
     for axis in axes:
-        if isinstance(axis, Values) and any("\0" in spelled(value) for value in axis.values):
+        if isinstance(axis, ListAxis) and any("\0" in format_value(value) for value in axis.values):
             field = f"parameters.{axis.name}.list"
             raise Invalid(f"{field} must not hold a NUL character.", field=field)
     size = sum(
-        len(spelled(value).encode()) + 1
+        len(format_value(value).encode()) + 1
         for axis in axes
-        if isinstance(axis, Values)
+        if isinstance(axis, ListAxis)
         for value in axis.values
     )
-    if size > _LONGEST_VALUES:
+    if size > _MAX_LISTED_VALUES_BYTES:
         raise Invalid(
-            f"The listed values have over {_LONGEST_VALUES} bytes together. Send them as csv.",
+            f"The listed values have over {_MAX_LISTED_VALUES_BYTES} bytes together. Send them as csv.",
             field="parameters",
         )
 
 
-def _shown(values: dict[str, Scalar]) -> str:
-    return ", ".join(f"{name}={spelled(value)[:40]}" for name, value in values.items())[:200]
+def _format_values(values: dict[str, Scalar]) -> str:
+    return ", ".join(f"{name}={format_value(value)[:40]}" for name, value in values.items())[:200]
 
 
-# -- tables ----------------------------------------------------------------------------------
+# -- CSV tables------------------------------------------------------------------------------
 
-_IN_MEMORY = 1 << 20
-_LONGEST_ROW = 64 * 1024
-"""Characters of the values of one row: they lie in the document of each task that it makes."""
-_LONGEST_LINE = 1 << 20
-"""Characters of a line that are read at once: more than a row of the longest values can have."""
-_ROWS = 1000
-"""Rows that are checked together: rows may be short, and there may be millions."""
+_SPOOL_MEMORY_BYTES = 1 << 20
+_MAX_ROW_CHARS = 64 * 1024
+"""A row's values are stored in every task that is generated from it."""
+_MAX_LINE_CHARS = 1 << 20
+"""Limits one read. No valid row needs a longer line."""
+_ROWS_PER_CHUNK = 1000
+"""Rows are validated in bulk, because there may be millions of short ones."""
 _encoder = msgspec.json.Encoder()
 
 
-class Table(msgspec.Struct, frozen=True, kw_only=True):
-    """The contents of a CSV text."""
+class CsvTable(msgspec.Struct, frozen=True, kw_only=True):
+    """A parsed CSV file of parameter values."""
 
     names: tuple[str, ...]
-    size: int
-    """Rows."""
-    first: list[str]
-    last: list[str]
+    row_count: int
+    first_row: list[str]
+    last_row: list[str]
     lines: IO[bytes]
-    """A JSON list for each row, from the beginning."""
+    """One JSON array per row, positioned at the start."""
 
 
 @contextmanager
-def read_table(text: IO[bytes]) -> Iterator[Table]:
-    r"""Return the table that a CSV text spells: a header of parameters' names, then their values.
+def read_table(text: IO[bytes]) -> Iterator[CsvTable]:
+    r"""Parse a CSV file with a header of parameter names. Values stay strings, and blank lines are skipped.
 
-    Values are texts. Blank lines are passed over. Raises Invalid, naming the line.
+    Raises Invalid with the line number.
 
     >>> with read_table(io.BytesIO(b"n,word\n1,a b\n2,\n")) as table:
-    ...     table.names, table.size, table.last, table.lines.read()
+    ...     table.names, table.size, table.last, table.lines.parse_batch_document()
     (('n', 'word'), 2, ['2', ''], b'["1","a b"]\n["2",""]\n')
     """
-    with tempfile.SpooledTemporaryFile(_IN_MEMORY) as lines:
-        yield apart(partial(_written, text, cast("IO[bytes]", lines)))
+    with tempfile.SpooledTemporaryFile(_SPOOL_MEMORY_BYTES) as lines:
+        yield run_in_thread(partial(_convert_csv, text, cast("IO[bytes]", lines)))
 
 
-def _written(text: IO[bytes], lines: IO[bytes]) -> Table:
-    rows = _rows(text)
-    names = _names(next(rows, (1, []))[1])
-    size = 0
-    first: list[str] = []
-    last: list[str] = []
-    while piece := list(itertools.islice(rows, _ROWS)):
-        found = [row for _, row in piece]
-        encoded = _encoder.encode_lines(found)
+def _convert_csv(text: IO[bytes], lines: IO[bytes]) -> CsvTable:
+    """Validate the CSV ``text`` and write its rows to ``lines`` as JSON."""
+    rows = _iter_rows(text)
+    names = _parse_header(next(rows, (1, []))[1])
+    row_count = 0
+    first_row: list[str] = []
+    last_row: list[str] = []
+    while chunk := list(itertools.islice(rows, _ROWS_PER_CHUNK)):
+        chunk_rows = [row for _, row in chunk]
+        encoded = _encoder.encode_lines(chunk_rows)
+        # Check rows one by one only if the chunk as a whole looks suspicious.
         if (
-            len(encoded) > _LONGEST_ROW
+            len(encoded) > _MAX_ROW_CHARS
             or rb"\u0000" in encoded
-            or {*map(len, found)} != {len(names)}
+            or {*map(len, chunk_rows)} != {len(names)}
         ):
-            for number, row in piece:
-                _check_row(row, names, number)
+            for line_number, row in chunk:
+                _check_row(row, names, line_number)
         lines.write(encoded)
-        size += len(found)
-        first, last = first or found[0], found[-1]
-    if not size:
+        row_count += len(chunk_rows)
+        first_row, last_row = first_row or chunk_rows[0], chunk_rows[-1]
+    if not row_count:
         raise Invalid("The CSV has a header but no rows. Add at least one row.", field="csv")
     lines.seek(0)
-    return Table(names=names, size=size, first=first, last=last, lines=lines)
+    return CsvTable(
+        names=names, row_count=row_count, first_row=first_row, last_row=last_row, lines=lines
+    )
 
 
-def _rows(text: IO[bytes]) -> Iterator[tuple[int, list[str]]]:
+def _iter_rows(text: IO[bytes]) -> Iterator[tuple[int, list[str]]]:
     """Yield each row with the number of the line on which it ends."""
     lines = io.TextIOWrapper(text, "utf-8-sig", newline="")
-    # What is cut here is refused in any case. Nobody else goes on while a line is read.
-    reader = csv.reader(iter(partial(lines.readline, _LONGEST_LINE), ""), strict=True)
+    # Limit the line length, because a read blocks other requests. A cut line is rejected anyway.
+    reader = csv.reader(iter(partial(lines.readline, _MAX_LINE_CHARS), ""), strict=True)
     try:
         for row in reader:
-            if len(row) > MOST_NAMES:  # so many take much memory
+            if len(row) > MAX_PARAMETERS:  # wide rows use too much memory
                 raise Invalid(
                     f"Line {reader.line_num} of the csv has {len(row)} values. There can be at most "
-                    f"{MOST_NAMES} parameters.",
+                    f"{MAX_PARAMETERS} parameters.",
                     field="csv",
                     line=reader.line_num,
                 )
             if row:
                 yield reader.line_num, row
     except (csv.Error, UnicodeDecodeError) as error:
-        number = reader.line_num
+        line_number = reader.line_num
         raise Invalid(
-            f"Line {number} of the csv cannot be read: {error}. Correct it.",
+            f"Line {line_number} of the csv cannot be read: {error}. Correct it.",
             field="csv",
-            line=number,
+            line=line_number,
         ) from error
 
 
-def _names(header: list[str]) -> tuple[str, ...]:
+def _parse_header(header: list[str]) -> tuple[str, ...]:
     names = tuple(name.strip() for name in header)
     if not names:
         raise Invalid(
@@ -465,7 +487,7 @@ def _names(header: list[str]) -> tuple[str, ...]:
             field="csv",
         )
     for name in names:
-        if not NAME.fullmatch(name):
+        if not PARAMETER_NAME_PATTERN.fullmatch(name):
             raise Invalid(
                 f"The csv's first line names its columns, and {name[:80]!r} is not a valid name. "
                 "Use letters, digits and _, at most 64.",
@@ -475,20 +497,20 @@ def _names(header: list[str]) -> tuple[str, ...]:
     return names
 
 
-def _check_row(row: list[str], names: tuple[str, ...], number: int) -> None:
+def _check_row(row: list[str], names: tuple[str, ...], line_number: int) -> None:
     if "\0" in "".join(row):
         raise Invalid("The CSV has a NUL character. Send it as text.", field="csv")
-    if sum(map(len, row)) > _LONGEST_ROW:
+    if sum(map(len, row)) > _MAX_ROW_CHARS:
         raise Invalid(
-            f"Line {number} of the csv has values of over {_LONGEST_ROW} characters. Shorten them, "
+            f"Line {line_number} of the csv has values of over {_MAX_ROW_CHARS} characters. Shorten them, "
             "or send long values as files.",
             field="csv",
-            line=number,
+            line=line_number,
         )
     if len(row) != len(names):
         raise Invalid(
-            f"Line {number} of the csv has {len(row)} values, its header {len(names)}. "
+            f"Line {line_number} of the csv has {len(row)} values, its header {len(names)}. "
             "Give one for each column; put a value with commas in quotes.",
             field="csv",
-            line=number,
+            line=line_number,
         )

@@ -1,6 +1,7 @@
-"""Add the tasks of a request's body to a batch, in portions.
+"""Adds the tasks in a request body to a batch, in chunks.
 
-A list is taken whole or not at all. For a stream, an error names the line, what arrived, and how to go on.
+A list is accepted completely or not at all. For a stream, an error reports the line, how many tasks were
+added, and how to resume.
 """
 
 from __future__ import annotations
@@ -23,236 +24,246 @@ from accord.core.model.errors import (
     StorageFull,
 )
 from accord.core.model.task import NewTask
-from accord.gateway.api.intake.batch import no_tasks
+from accord.gateway.api.intake.batch import no_tasks_error
 from accord.gateway.api.intake.uploads import PendingBlobs
-from accord.gateway.api.responses import API
-from accord.gateway.http.errors import placed
-from accord.gateway.http.fairness import let_others
-from accord.gateway.http.parsing import lines_of, parse_json
+from accord.gateway.api.responses import API_PREFIX
+from accord.gateway.http.errors import with_field_prefix
+from accord.gateway.http.fairness import yield_to_others
+from accord.gateway.http.parsing import iter_lines, parse_json
 from accord.ports.judicator import Judicator
 
-_BESIDE = 2048
-"""Bytes that a task has on the wire beside what it was submitted with, about."""
-Error = TypeVar("Error", bound=AccordError)
+_TASK_OVERHEAD_BYTES = 2048
+"""Roughly how much larger a task is on the wire than as submitted."""
+ErrorT = TypeVar("ErrorT", bound=AccordError)
 
 
-def add_list(portions: Portions, tasks: Sequence[NewTask], first: int, *, close: bool) -> Batch:
-    """Add the tasks of a list from number ``first`` on. Raises what the judicator raises, naming
-    the place in the list.
-    """
+def add_list(writer: BatchWriter, tasks: Sequence[NewTask], first: int, *, close: bool) -> Batch:
+    """Add ``tasks[first:]``. Raises the judicator's errors, with the task's index in the field path."""
     try:
-        for number, task in enumerate(tasks[first:], first):  # others go on while a portion is sent
-            portions.add(task, len(serialization.encode(task)), number)
-        return portions.flush(close=close)
+        for index, task in enumerate(tasks[first:], first):  # sending a chunk yields to others
+            writer.add(task, len(serialization.encode(task)), index)
+        return writer.flush(close=close)
     except AccordError as error:
-        mark = error.fields.pop("mark", None)
-        found = error if mark is None else placed(error, f"tasks.{mark}")
-        _withdraw(found, portions)
-        raise _with_facts(found, portions, first) from error
+        position = error.fields.pop("mark", None)
+        located_error = error if position is None else with_field_prefix(error, f"tasks.{position}")
+        _discard_unless_retryable(located_error, writer)
+        raise _with_progress(located_error, writer, first) from error
 
 
-class Stream(msgspec.Struct, frozen=True, kw_only=True):
-    """A body of one task a line."""
+class TaskStream(msgspec.Struct, frozen=True, kw_only=True):
+    """An NDJSON request body with one task per line."""
 
     read: Callable[[], bytes]
-    """A piece of it, empty at its end."""
-    make: Callable[[object], NewTask]
-    needed: bool
-    """True if there must be a task."""
+    """Returns the next chunk, or b"" at the end."""
+    parse_task: Callable[[object], NewTask]
+    require_tasks: bool
+    """Whether an empty stream is an error."""
     close: bool
-    """True if the batch is closed after the last one."""
+    """Whether to close the batch after the last task."""
     key: str | None = None
-    """With which the whole may be sent again."""
+    """The request's idempotency key."""
 
 
-def add_stream(portions: Portions, stream: Stream) -> Batch:
-    """Add the tasks of a stream. Raises Invalid, NotFound and what the judicator raises, each with
-    the line, the batch and how many were taken: all before that line.
+def add_stream(writer: BatchWriter, stream: TaskStream) -> Batch:
+    """Add the tasks of a stream.
+
+    Raises Invalid, NotFound or the judicator's errors, with the fields ``line``, ``batch`` and ``taken``.
+    All tasks before that line have been added.
     """
     try:
-        bad = _add_lines(portions, stream)
-        if bad is None:
-            return portions.flush(close=stream.close)
-        if portions.handed:
-            portions.flush()
+        failure = _add_lines(writer, stream)
+        if failure is None:
+            return writer.flush(close=stream.close)
+        if writer.received_count:
+            writer.flush()
     except AccordError as error:
-        bad = _refused(error, portions)
-    raise _how_to_go_on(bad, portions, stream.key)
+        failure = _handle_rejection(error, writer)
+    raise _with_resume_advice(failure, writer, stream.key)
 
 
-def _refused(error: AccordError, portions: Portions) -> AccordError:
-    """Return the judicator's error. If it is about one task, the tasks before it are added."""
+def _handle_rejection(error: AccordError, writer: BatchWriter) -> AccordError:
+    """If the judicator rejected one task, add the tasks before it. Returns the error to report."""
     line = error.fields.pop("mark", None)
     if isinstance(line, int):
-        portions.keep_before(line)
+        writer.discard_from(line)
         try:
-            portions.flush()
-        except AccordError as other:
-            return other
-        error = _of_line(error, line)
-    _withdraw(error, portions)
+            writer.flush()
+        except AccordError as flush_error:
+            return flush_error
+        error = _with_line_number(error, line)
+    _discard_unless_retryable(error, writer)
     return error
 
 
-def _withdraw(error: AccordError, portions: Portions) -> None:
-    """Remove a batch without tasks, unless a repeat of the request may still fill it."""
+def _discard_unless_retryable(error: AccordError, writer: BatchWriter) -> None:
+    """Delete an empty batch, unless a retry of the request may still fill it."""
     if not error.retry:
-        portions.withdraw()
+        writer.purge_if_empty()
 
 
-def _add_lines(portions: Portions, stream: Stream) -> AccordError | None:
-    """Add the tasks of the lines. Return the first error of a line, if there is one."""
-    for number, line in _lines(stream.read):
-        let_others()
+def _add_lines(writer: BatchWriter, stream: TaskStream) -> AccordError | None:
+    """Add each line's task. Stops at the first invalid line, and returns its error."""
+    for line_number, line in _lines_or_error(stream.read):
+        yield_to_others()
         try:
             if isinstance(line, AccordError):
                 raise line
-            task = stream.make(parse_json(line))
+            task = stream.parse_task(parse_json(line))
         except (BadRequest, Invalid, NotFound, NotYet) as error:
-            return _of_line(error, number)
-        portions.add(task, len(line) + _BESIDE, number)
-    return no_tasks() if stream.needed and not portions.handed else None
+            return _with_line_number(error, line_number)
+        writer.add(task, len(line) + _TASK_OVERHEAD_BYTES, line_number)
+    return no_tasks_error() if stream.require_tasks and not writer.received_count else None
 
 
-def _lines(read: Callable[[], bytes]) -> Iterator[tuple[int, bytes | AccordError]]:
-    """Yield the lines of a body; the last may be why there are no more."""
-    number = 0
+def _lines_or_error(read: Callable[[], bytes]) -> Iterator[tuple[int, bytes | AccordError]]:
+    """Yield the numbered lines of a body. If reading fails, the last item is the error."""
+    line_number = 0
     try:
-        for number, line in lines_of(read):
-            yield number, line
+        for line_number, line in iter_lines(read):
+            yield line_number, line
     except Invalid as error:
-        yield number + 1, error
+        yield line_number + 1, error
     except BadRequest:
-        yield number + 1, Invalid("The request ended too early. Send the rest.")
+        yield line_number + 1, Invalid("The request ended too early. Send the rest.")
 
 
-def _of_line(error: BadRequest | AccordError, number: int) -> AccordError:
+def _with_line_number(error: BadRequest | AccordError, line_number: int) -> AccordError:
     if isinstance(error, BadRequest):
         error = Invalid(error.description)
-    error.fields.setdefault("line", number)
+    error.fields.setdefault("line", line_number)
     error.message = f"Line {error.fields['line']}: {error.message}"
     return error
 
 
-def _how_to_go_on(error: AccordError, portions: Portions, key: str | None) -> AccordError:
-    """Return the error with what is in the batch, and what the sender can do."""
-    _with_facts(error, portions)
-    if portions.batch is None:
+def _with_resume_advice(error: AccordError, writer: BatchWriter, key: str | None) -> AccordError:
+    """Add to the error what the batch now contains, and how the client can resume."""
+    _with_progress(error, writer)
+    if writer.batch is None:
         error.message += " No task of this request was added."
         return error
     if isinstance(error, AlreadyDone | KeyReused):
-        return error  # the batch takes nothing of this, however it is sent
-    home = f"{API}/batches/{portions.batch.id}"
-    where = f"?at={portions.at}&close=true" if portions.at >= 0 else "?close=true"
-    again = ", send everything again with the same Idempotency-Key" if key else ""
+        return error  # resending cannot help
+    batch_url = f"{API_PREFIX}/batches/{writer.batch.id}"
+    resume_query = (
+        f"?at={writer.next_index}&close=true" if writer.next_index >= 0 else "?close=true"
+    )
+    resend_hint = ", send everything again with the same Idempotency-Key" if key else ""
     error.message += (
-        f" Batch {portions.batch.id} has {portions.taken} of the tasks. POST the other tasks to"
-        f" {home}/tasks{where}{again}, or cancel the batch."
+        f" Batch {writer.batch.id} has {writer.stored_count} of the tasks. POST the other tasks to"
+        f" {batch_url}/tasks{resume_query}{resend_hint}, or cancel the batch."
     )
     return error
 
 
-def _with_facts(error: Error, portions: Portions, before: int = 0) -> Error:
-    if portions.batch is not None:
-        error.fields["batch"] = portions.batch.id
-    error.fields["taken"] = before + portions.taken
+def _with_progress(error: ErrorT, writer: BatchWriter, already_added: int = 0) -> ErrorT:
+    if writer.batch is not None:
+        error.fields["batch"] = writer.batch.id
+    error.fields["taken"] = already_added + writer.stored_count
     return error
 
 
-MOST_TASKS = 100
-MOST_BYTES = 4 << 20
-"""Of one portion: half of what the judicator takes at once."""
-_PATIENCE = 5.0
-"""Seconds to wait for the end of a batch without tasks, which comes with the next look at it."""
+MAX_TASKS_PER_CHUNK = 100
+MAX_CHUNK_BYTES = 4 << 20
+"""Half of what the judicator accepts in one call."""
+_CANCEL_TIMEOUT_SECONDS = 5.0
+"""A cancelled empty batch ends the next time the judicator checks it."""
 
 
-class Portions:
-    """Adds tasks to a batch.
+class BatchWriter:
+    """Buffers tasks and adds them to a batch in chunks.
 
-    ``begin`` gives the batch when the first ones are to be added; ``at`` is the place of the first,
-    or -1 for the batch's end, whatever it is. ``own`` says that the batch is made for these tasks.
+    ``open_batch`` is called for the batch on the first flush. ``index`` is the first task's index, or -1
+    to append. ``owns_batch`` means that the batch is created for these tasks.
     """
 
     def __init__(
         self,
         judicator: Judicator,
         blobs: PendingBlobs,
-        at: int,
-        begin: Callable[[], Batch],
+        index: int,
+        open_batch: Callable[[], Batch],
         *,
-        own: bool = False,
+        owns_batch: bool = False,
     ) -> None:
         self._judicator = judicator
         self._blobs = blobs
-        self._begin = begin
-        self._own = own
-        self.at = at
-        """The place of the task that is added next; -1: the batch's end."""
-        self._waiting: list[tuple[NewTask, int]] = []
-        self._bytes = 0
+        self._open_batch = open_batch
+        self._owns_batch = owns_batch
+        self.next_index = index
+        """The index of the next task to be flushed, or -1 to append."""
+        self._buffer: list[tuple[NewTask, int]] = []
+        self._buffered_bytes = 0
         self.batch: Batch | None = None
-        """The batch, once there is one."""
-        self.handed = 0
-        """Tasks that were handed in here."""
-        self.taken = 0
-        """Those of them that are in the batch for sure."""
+        """None until the first flush."""
+        self.received_count = 0
+        """Tasks passed to ``add``."""
+        self.stored_count = 0
+        """Tasks that the judicator has confirmed."""
 
-    def add(self, task: NewTask, size: int, mark: int) -> None:
-        """Add one of about that many bytes; ``mark`` is its number in the request, for errors.
+    def add(self, task: NewTask, size: int, position: int) -> None:
+        """Buffer a task of about ``size`` bytes, flushing first if the buffer is full.
 
-        Raises what ``flush`` raises.
+        ``position`` is its list index or line number, for error messages.
         """
-        if len(self._waiting) >= MOST_TASKS or self._bytes + size > MOST_BYTES:
+        if (
+            len(self._buffer) >= MAX_TASKS_PER_CHUNK
+            or self._buffered_bytes + size > MAX_CHUNK_BYTES
+        ):
             self.flush()
-        self._waiting.append((task, mark))
-        self._bytes += size
-        self.handed += 1
+        self._buffer.append((task, position))
+        self._buffered_bytes += size
+        self.received_count += 1
 
-    def keep_before(self, mark: int) -> None:
-        """Forget what waits from that number on."""
-        self._waiting = [(task, number) for task, number in self._waiting if number < mark]
+    def discard_from(self, position: int) -> None:
+        """Drop the buffered tasks at or after ``position``."""
+        self._buffer = [
+            (task, task_position)
+            for task, task_position in self._buffer
+            if task_position < position
+        ]
 
-    def withdraw(self) -> None:
-        """Remove the batch where it is made for these tasks and has none: what was refused whole
-        leaves nothing behind.
+    def purge_if_empty(self) -> None:
+        """Delete the batch if it was created for these tasks and has none, so a rejected request leaves
+        nothing.
         """
-        if not self._own or self.batch is None or self.batch.total:
+        if not self._owns_batch or self.batch is None or self.batch.total:
             return
         self._judicator.cancel_batch(self.batch.id)
-        if self._judicator.batch(self.batch.id, _PATIENCE).status.done:
+        if self._judicator.batch(self.batch.id, _CANCEL_TIMEOUT_SECONDS).status.done:
             self._judicator.purge_batch(self.batch.id)
             self.batch = None
 
     def flush(self, *, close: bool = False) -> Batch:
-        """Add what waits, then close the batch if asked to.
+        """Add the buffered tasks, and optionally close the batch.
 
-        Raises what the judicator raises, with the mark of the task that it refused as ``mark``.
+        Raises the judicator's errors. If one task was rejected, the error's field ``mark`` has its
+        position.
         """
-        tasks = [task for task, _ in self._waiting]
+        tasks = [task for task, _ in self._buffer]
         if self.batch is None:
-            self.batch = self._begin()
+            self.batch = self._open_batch()
         if tasks or close:
             self.batch = self._extend(self.batch, tasks, close=close)
-        self.taken += len(tasks)
-        self.at += len(tasks) if self.at >= 0 else 0
-        self._waiting, self._bytes = [], 0
+        self.stored_count += len(tasks)
+        self.next_index += len(tasks) if self.next_index >= 0 else 0
+        self._buffer, self._buffered_bytes = [], 0
         return self.batch
 
     def _extend(self, batch: Batch, tasks: list[NewTask], *, close: bool) -> Batch:
         try:
             self._blobs.send(tasks)
-            return self._judicator.extend_batch(batch.id, self.at, tasks, close)
+            return self._judicator.extend_batch(batch.id, self.next_index, tasks, close)
         except AccordError as error:
-            self._name(error)
+            self._mark_rejected_task(error)
             raise
 
-    def _name(self, error: AccordError) -> None:
-        """Say which task was meant, where the judicator knows."""
+    def _mark_rejected_task(self, error: AccordError) -> None:
+        """Set the error's field ``mark`` to the position of the rejected task, if that is known."""
         index = error.fields.pop("index", None)
-        of_batch = error.retry or isinstance(
+        is_batch_error = error.retry or isinstance(
             error, (AlreadyDone, StorageFull)
-        )  # whatever the tasks are
-        if index is None and len(self._waiting) == 1 and not of_batch:
+        )  # not caused by any one task
+        if index is None and len(self._buffer) == 1 and not is_batch_error:
             index = 0
-        if isinstance(index, int) and index < len(self._waiting):
-            error.fields["mark"] = self._waiting[index][1]
+        if isinstance(index, int) and index < len(self._buffer):
+            error.fields["mark"] = self._buffer[index][1]

@@ -1,4 +1,4 @@
-"""The schemas of what is submitted: those of its structs, and what the short form takes beside them."""
+"""OpenAPI schemas for request bodies: generated from the structs, then extended with the short forms."""
 
 from __future__ import annotations
 
@@ -8,33 +8,33 @@ from typing import Any
 import msgspec
 
 from accord.config import field_docs
-from accord.core.model.serialization import bounds_of
+from accord.core.model.serialization import constraints_of
 from accord.core.model.spec import (
+    CasePackRef,
     Comparator,
     Environment,
     Runnable,
     Step,
     Submission,
-    Tests,
-    plain_types,
+    shorthand_types,
 )
 from accord.gateway.api.intake.batch import BatchIn, TasksIn
-from accord.gateway.api.intake.task import EDITABLE, SHORT
+from accord.gateway.api.intake.task import EDITABLE_FIELDS, SHORT_FORM_FIELDS
 from accord.gateway.extension import GatewayExtension
 
-_REF = "#/components/schemas/"
+_REF_PREFIX = "#/components/schemas/"
 _Schema = dict[str, Any]
 
-_TEXT: _Schema = {"type": "string"}
-_CONTENT: _Schema = {
+_STRING_SCHEMA: _Schema = {"type": "string"}
+_CONTENT_SCHEMA: _Schema = {
     "title": "Content",
-    "description": "A text, other bytes in base64, or the SHA-256 of a blob that was uploaded.",
+    "description": "A string, bytes in base64, or the SHA-256 of an uploaded blob.",
     "anyOf": [
-        _TEXT,
+        _STRING_SCHEMA,
         *(
             {
                 "type": "object",
-                "properties": {name: _TEXT},
+                "properties": {name: _STRING_SCHEMA},
                 "required": [name],
                 "additionalProperties": False,
             }
@@ -42,76 +42,83 @@ _CONTENT: _Schema = {
         ),
     ],
 }
-_ALSO: Mapping[str, _Schema] = {
-    "source": {"$ref": f"{_REF}Content"},
-    "comparator": {"enum": list(plain_types(Comparator))},
-    "assimilate": _TEXT,
-    "expected": _TEXT,
-    "after": _TEXT,
+_SHORTHAND_SCHEMAS: Mapping[str, _Schema] = {
+    "source": {"$ref": f"{_REF_PREFIX}Content"},
+    "comparator": {"enum": list(shorthand_types(Comparator))},
+    "assimilate": _STRING_SCHEMA,
+    "expected": _STRING_SCHEMA,
+    "after": _STRING_SCHEMA,
 }
-"""By field: what may stand in the place of an object."""
-_PROGRAM = {"language": "python", "source": "print(6 * 7)"}
+"""By field name: what is accepted instead of an object."""
+_EXAMPLE_TASK = {"language": "python", "source": "print(6 * 7)"}
 _EXAMPLES: Mapping[str, _Schema] = {
-    "Submission": _PROGRAM,
+    "Submission": _EXAMPLE_TASK,
     "Edit": {"limits": {"wall": 5}},
-    "TasksIn": {"tasks": [_PROGRAM]},
+    "TasksIn": {"tasks": [_EXAMPLE_TASK]},
     "BatchIn": {
         "template": {"execute": {"command": "echo {n}"}},
         "parameters": {"n": {"range": [0, 3]}},
     },
 }
-"""By schema: what the page of all calls fills in."""
+"""By schema name: what the API browser prefills."""
 
 
-def schemas(extensions: Iterable[GatewayExtension]) -> dict[str, _Schema]:
-    """Return the schemas of what the kernel and these apps parse by hand, by name."""
-    of_apps = {type_: example for app in extensions for type_, example in app.schemas.items()}
-    examples = {**_EXAMPLES, **{type_.__name__: example for type_, example in of_apps.items()}}
-    _, found = msgspec.json.schema_components(
-        [Submission, BatchIn, TasksIn, *of_apps], ref_template=_REF + "{name}"
+def request_schemas(extensions: Iterable[GatewayExtension]) -> dict[str, _Schema]:
+    """Return, by name, the schemas of the request bodies that the kernel and these apps parse themselves."""
+    app_examples = {type_: example for app in extensions for type_, example in app.schemas.items()}
+    examples = {**_EXAMPLES, **{type_.__name__: example for type_, example in app_examples.items()}}
+    _, generated = msgspec.json.schema_components(
+        [Submission, BatchIn, TasksIn, *app_examples], ref_template=_REF_PREFIX + "{name}"
     )
-    types = {type_.__name__: type_ for type_ in _structs(msgspec.Struct)}
-    shown = {name: _shown(schema, types[name]) for name, schema in found.items()}
-    step = shown[Step.__name__]["properties"]
-    for name, schema in shown.items():
+    types = {type_.__name__: type_ for type_ in _all_subclasses(msgspec.Struct)}
+    by_name = {name: _document_schema(schema, types[name]) for name, schema in generated.items()}
+    step = by_name[Step.__name__]["properties"]
+    for name, schema in by_name.items():
         if issubclass(types[name], Runnable):
-            schema["properties"] |= {field: step[field] for field in SHORT}
-    task = shown[Submission.__name__]["properties"]
-    del task["tests"], shown[Tests.__name__]  # Accord sets them itself
-    del shown[Environment.__name__]  # users give its name
-    task["environment"] = {**_TEXT, "description": task["environment"]["description"]}
+            schema["properties"] |= {field: step[field] for field in SHORT_FORM_FIELDS}
+    task = by_name[Submission.__name__]["properties"]
+    del task["tests"], by_name[CasePackRef.__name__]  # Accord sets them itself
+    del by_name[Environment.__name__]  # users give its name
+    task["environment"] = {**_STRING_SCHEMA, "description": task["environment"]["description"]}
     task["check"] = {**task["check"], "anyOf": [task["check"]["items"], {"type": "array"}]}
     del task["check"]["type"]
-    task["after"]["anyOf"][0]["items"] = {"anyOf": [{"$ref": f"{_REF}Dependency"}, _TEXT]}
-    task["on_finish"] = {**_TEXT, "description": "An address that is called when the task is done."}
-    again = task["retry"]["additionalProperties"]
-    task["retry"]["additionalProperties"] = {"anyOf": [again, {"type": "integer"}]}
+    task["after"]["anyOf"][0]["items"] = {
+        "anyOf": [{"$ref": f"{_REF_PREFIX}Dependency"}, _STRING_SCHEMA]
+    }
+    task["on_finish"] = {
+        **_STRING_SCHEMA,
+        "description": "A webhook URL, called when the task is done.",
+    }
+    retry_rule = task["retry"]["additionalProperties"]
+    task["retry"]["additionalProperties"] = {"anyOf": [retry_rule, {"type": "integer"}]}
     edit = {
         "title": "Edit",
-        "description": "What is to be different when a task is tried once more.",
+        "description": "The changes to apply when a task is retried.",
         "type": "object",
-        "properties": {name: task[name] for name in EDITABLE},
+        "properties": {name: task[name] for name in EDITABLE_FIELDS},
         "additionalProperties": False,
     }
-    shown |= {"Content": _CONTENT, "Edit": edit}
-    return shown | {name: {**shown[name], "examples": [one]} for name, one in examples.items()}
+    by_name |= {"Content": _CONTENT_SCHEMA, "Edit": edit}
+    return by_name | {
+        name: {**by_name[name], "examples": [example]} for name, example in examples.items()
+    }
 
 
-def _structs(type_: type[msgspec.Struct]) -> Iterable[type[msgspec.Struct]]:
-    for below in type_.__subclasses__():
-        yield below
-        yield from _structs(below)
+def _all_subclasses(type_: type[msgspec.Struct]) -> Iterable[type[msgspec.Struct]]:
+    for subclass in type_.__subclasses__():
+        yield subclass
+        yield from _all_subclasses(subclass)
 
 
-def _shown(schema: _Schema, type_: type[msgspec.Struct]) -> _Schema:
-    """With what fields mean, and with nothing required that can be left out."""
-    docs, bounds = field_docs(type_), bounds_of(type_)
+def _document_schema(schema: _Schema, type_: type[msgspec.Struct]) -> _Schema:
+    """Add descriptions, limits and shorthands to a schema, and require only what cannot be omitted."""
+    docs, bounds = field_docs(type_), constraints_of(type_)
     fields = {}
     for name, field in schema.get("properties", {}).items():
-        also = [_ALSO[name]] if name in _ALSO else []
+        shorthands = [_SHORTHAND_SCHEMAS[name]] if name in _SHORTHAND_SCHEMAS else []
         field = {**field, **bounds.get(name, {})}
-        field = {"anyOf": [field, *also]} if also else field
+        field = {"anyOf": [field, *shorthands]} if shorthands else field
         fields[name] = {**field, "description": docs[name]} if docs.get(name) else field
-    short = issubclass(type_, Runnable | Step)
-    needed = [name for name in schema.get("required", ()) if not short or name == "type"]
-    return {**schema, "properties": fields, "required": needed, "additionalProperties": False}
+    has_short_form = issubclass(type_, Runnable | Step)
+    required = [name for name in schema.get("required", ()) if not has_short_form or name == "type"]
+    return {**schema, "properties": fields, "required": required, "additionalProperties": False}

@@ -1,8 +1,8 @@
-"""From the document of a task to a NewTask: the short form becomes the long one, which is a ``Spec``.
+"""Parses a submitted task into a NewTask, expanding the short form into the long form (a ``Spec``).
 
-The short form has ``args``, ``env``, ``stdin`` and ``limits`` at the top, a source that is one text, and
-names in the place of objects. Both forms mix as long as nothing is said twice. All is checked by
-``core.lifecycle.admission`` before the first byte goes to a judicator.
+The short form has ``args``, ``env``, ``stdin`` and ``limits`` at the top level, a string as the source,
+and names instead of objects. The forms can be mixed if no field is given twice.
+``core.lifecycle.admission`` validates the task before it is sent to a judicator.
 """
 
 from __future__ import annotations
@@ -20,19 +20,19 @@ from typing import Any, NamedTuple, TypeVar
 import msgspec
 
 from accord.config import Settings
-from accord.core.grading.case_pack import TestSet, described, packed
-from accord.core.lifecycle.admission import check_cases, check_task, preset_used, tidy_path
+from accord.core.grading.case_pack import TestSet, encode_pack, make_pack_ref
+from accord.core.lifecycle.admission import active_preset, check_cases, check_task, normalize_path
 from accord.core.model.errors import Invalid, NotFound
 from accord.core.model.ids import UserName
-from accord.core.model.languages import Preset, Words, below_top, preset
-from accord.core.model.limits import COMPILE_DEFAULTS, EXECUTE_DEFAULTS, Limits
+from accord.core.model.languages import CommandLine, Preset, get_preset, strip_top_directory
+from accord.core.model.limits import DEFAULT_COMPILE_LIMITS, DEFAULT_EXECUTE_LIMITS, Limits
 from accord.core.model.result import Content
-from accord.core.model.serialization import bounds_of
+from accord.core.model.serialization import constraints_of
 from accord.core.model.spec import (
-    CASES_INLINE,
-    Answer,
+    MAX_INLINE_CASES,
     Assimilation,
-    LinesAnswer,
+    ExpectedLines,
+    ExpectedOutput,
     Redundancy,
     Source,
     Spec,
@@ -40,14 +40,14 @@ from accord.core.model.spec import (
     Submission,
 )
 from accord.core.model.task import NewTask, Task
-from accord.gateway.api.intake.uploads import FilePart, PendingBlobs, SubmissionContents, is_content
-from accord.gateway.http.fairness import apart, let_others
+from accord.gateway.api.intake.uploads import ContentLoader, FilePart, PendingBlobs, is_content
+from accord.gateway.http.fairness import run_in_thread, yield_to_others
 
-SHORT = tuple(name for name in Step.__struct_fields__ if name != "command")
-"""Fields of the execute step that may stand beside it."""
-EDITABLE = (
+SHORT_FORM_FIELDS = tuple(name for name in Step.__struct_fields__ if name != "command")
+"""The fields of the execute step that may also appear at the top level."""
+EDITABLE_FIELDS = (
     "source",
-    *SHORT,
+    *SHORT_FORM_FIELDS,
     "network",
     "deadline",
     "priority",
@@ -58,25 +58,26 @@ EDITABLE = (
     "stop_at_failure",
 )
 """Fields that a retry may change."""
-HARMLESS = frozenset({"limits", "deadline", "priority", "retry"})
-"""Those of them that cannot make a program show its secrets."""
+SECRET_SAFE_FIELDS = frozenset({"limits", "deadline", "priority", "retry"})
+"""The editable fields that cannot make a program reveal its secrets."""
 
-_BESIDE = frozenset(Submission.__struct_fields__) - frozenset(Spec.__struct_fields__)
-_IN_MEMORY = 1 << 20
-"""Bytes of cases that do not go through a file."""
-_AT_ONCE = 100
-"""Contents of cases that are packed within a millisecond."""
-_USUAL = Redundancy()
-_MOST = 100
-"""Replicas of a task."""
+_NON_SPEC_FIELDS = frozenset(Submission.__struct_fields__) - frozenset(Spec.__struct_fields__)
+_SPOOL_MEMORY_BYTES = 1 << 20
+"""A larger case pack is built in a temporary file."""
+_CHUNKS_PER_YIELD = 100
+"""This many test case contents are packed within a millisecond."""
+_DEFAULT_REDUNDANCY = Redundancy()
+_MAX_REPLICAS = 100
 
 replace = msgspec.structs.replace
 Document = dict[str, Any]
 
 
-class Intake:
-    """Makes tasks of documents, for one user. ``default`` has fields for those that do not have them. What is
-    large waits in ``blobs``. Only an administrator (``admin``) can put tasks before those of others.
+class TaskParser:
+    """Parses and validates one user's task documents.
+
+    ``defaults`` supplies fields that a document omits. Large contents are queued in ``blobs``. A positive
+    priority requires ``admin``.
     """
 
     def __init__(
@@ -84,25 +85,23 @@ class Intake:
         settings: Settings,
         blobs: PendingBlobs,
         user: UserName,
-        default: Mapping[str, Any] = MappingProxyType({}),
+        defaults: Mapping[str, Any] = MappingProxyType({}),
         *,
         admin: bool,
     ) -> None:
         self._settings = settings
         self._user = user
         self._admin = admin
-        self._default = default
+        self._defaults = defaults
         self.blobs = blobs
 
-    def task(self, given: object, key: str | None = None, *, lax: bool = False) -> NewTask:
-        """Return the task that a document asks for, checked. ``lax`` takes texts for numbers. Raises Invalid,
-        NotFound.
-        """
-        return _as_written(given, lambda: self._task(given, key, lax=lax))
+    def parse(self, document: object, key: str | None = None, *, lax: bool = False) -> NewTask:
+        """Parse and validate a task. ``lax`` accepts numbers as strings. Raises Invalid or NotFound."""
+        return _call_with_submitted_paths(document, lambda: self._parse(document, key, lax=lax))
 
-    def _task(self, given: object, key: str | None, *, lax: bool) -> NewTask:
-        document = _object(given)
-        document = {**self._default, **document}
+    def _parse(self, raw: object, key: str | None, *, lax: bool) -> NewTask:
+        document = _require_object(raw)
+        document = {**self._defaults, **document}
         if "tests" in document:
             raise Invalid(
                 "tests cannot be sent. Give cases, or submit the program to a problem.",
@@ -110,114 +109,135 @@ class Intake:
             )
         if "environment" in document:
             document = self._with_environment(document)
-        found = self._converted(long_form(document, self._settings.caps), lax=lax)
-        if len(found.cases) > CASES_INLINE:
-            found = self._with_pack(found)
-        asked = document.get("redundancy")
-        policy = roomy(found, asked if isinstance(asked, dict) else {})
-        return self._checked(
+        submission = self._to_submission(expand_short_form(document, self._settings.caps), lax=lax)
+        if len(submission.cases) > MAX_INLINE_CASES:
+            submission = self._with_case_pack(submission)
+        requested_redundancy = document.get("redundancy")
+        redundancy = fill_redundancy_defaults(
+            submission, requested_redundancy if isinstance(requested_redundancy, dict) else {}
+        )
+        return self._validate(
             NewTask(
                 user=self._user,
-                spec=_spec(
-                    found,
-                    redundancy=policy,
-                    expected=_expected(found),
+                spec=_to_spec(
+                    submission,
+                    redundancy=redundancy,
+                    expected=_expected_or_default(submission),
                 ),
-                name=found.name,
-                labels=found.labels,
-                priority=found.priority,
+                name=submission.name,
+                labels=submission.labels,
+                priority=submission.priority,
                 key=key,
             )
         )
 
     def _with_environment(self, document: Document) -> Document:
-        """Return the document with the environment as it is now, and with its version of Python."""
-        found = self.blobs.environment(document["environment"])
-        needs = document.get("requires") or {}
-        python = document.get("language") in ("python", "python3")
-        if python and not found.interpreter and isinstance(needs, dict):
-            needs = {"language_version": found.python, **needs}
-        return {**document, "environment": found, "requires": needs}
+        """Replace the environment's name with its current value, and require its Python version if needed."""
+        environment = self.blobs.environment(document["environment"])
+        requires = document.get("requires") or {}
+        is_python = document.get("language") in ("python", "python3")
+        if is_python and not environment.interpreter and isinstance(requires, dict):
+            requires = {"language_version": environment.python, **requires}
+        return {**document, "environment": environment, "requires": requires}
 
-    def _with_pack(self, found: Submission) -> Submission:
-        """Return the submission with its cases in a blob, which is sent. Equal cases make one blob."""
-        apart(lambda: check_cases(found.cases, self._settings.caps))
-        tests = TestSet(cases=found.cases)
-        with tempfile.SpooledTemporaryFile(_IN_MEMORY) as file:
-            for number, piece in enumerate(packed(tests, self.blobs.read)):
-                file.write(piece)
-                if number % _AT_ONCE == 0:
-                    let_others()
+    def _with_case_pack(self, submission: Submission) -> Submission:
+        """Move the test cases into a blob and upload it. Identical test cases produce the same blob."""
+        run_in_thread(lambda: check_cases(submission.cases, self._settings.caps))
+        test_set = TestSet(cases=submission.cases)
+        with tempfile.SpooledTemporaryFile(_SPOOL_MEMORY_BYTES) as file:
+            for index, chunk in enumerate(encode_pack(test_set, self.blobs.read)):
+                file.write(chunk)
+                if index % _CHUNKS_PER_YIELD == 0:
+                    yield_to_others()
             file.seek(0)
-            blob = self.blobs.blob(file)
+            blob = self.blobs.enqueue(file)
             self.blobs.send_contents([blob])
-        return replace(found, expected=_expected(found), cases=(), tests=described(tests, blob))
+        return replace(
+            submission,
+            expected=_expected_or_default(submission),
+            cases=(),
+            tests=make_pack_ref(test_set, blob),
+        )
 
-    def edited(self, task: Task, changes: object) -> NewTask:
-        """Return the content of a task with changes, as one that follows it. Raises Invalid, NotFound."""
-        return _as_written(changes, lambda: self._edited(task, _object(changes)))
+    def parse_retry(self, task: Task, changes: object) -> NewTask:
+        """Return a retry of ``task`` with ``changes`` applied. Raises Invalid or NotFound."""
+        return _call_with_submitted_paths(
+            changes, lambda: self._parse_retry(task, _require_object(changes))
+        )
 
-    def _edited(self, task: Task, changes: Document) -> NewTask:
+    def _parse_retry(self, task: Task, changes: Document) -> NewTask:
         for name in changes:
-            if name not in EDITABLE:
+            if name not in EDITABLE_FIELDS:
                 raise Invalid(
-                    f"{name[:100]} cannot be changed. There are: {', '.join(EDITABLE)}.",
+                    f"{name[:100]} cannot be changed. There are: {', '.join(EDITABLE_FIELDS)}.",
                     field=name[:100],
                 )
         spec = task.spec
-        if not self._admin:  # what an administrator gave one task is not for all that follow it
+        if not self._admin:  # retries do not inherit a priority that an administrator granted
             changes = {"priority": min(task.priority, 0), **changes}
-        found = self._converted(_changed(task, changes, self._settings.caps), lax=False)
-        policy = _wider(spec.redundancy, found) if "retry" in changes else spec.redundancy
-        return self._checked(
+        submission = self._to_submission(
+            _edited_document(task, changes, self._settings.caps), lax=False
+        )
+        redundancy = (
+            _raise_replica_limits(spec.redundancy, submission)
+            if "retry" in changes
+            else spec.redundancy
+        )
+        return self._validate(
             NewTask(
                 user=task.user,
-                spec=_spec(found, redundancy=policy, expected=_expected(found)),
+                spec=_to_spec(
+                    submission, redundancy=redundancy, expected=_expected_or_default(submission)
+                ),
                 name=task.name,
                 labels=task.labels,
-                priority=found.priority,
+                priority=submission.priority,
                 retry_of=task.id,
             )
         )
 
-    def _converted(self, document: Document, *, lax: bool) -> Submission:
-        uploads = SubmissionContents(self.blobs, self._settings.sandbox)
-        found = converted(document, Submission, uploads.put, lax=lax)
-        if (paths := uploads.archives.get("source.zip")) is not None:
-            _check_archive(found, paths)
-        return found
+    def _to_submission(self, document: Document, *, lax: bool) -> Submission:
+        loader = ContentLoader(self.blobs, self._settings.sandbox)
+        submission = convert_document(document, Submission, loader.load, lax=lax)
+        if (paths := loader.archives.get("source.zip")) is not None:
+            _check_main_file_in_zip(submission, paths)
+        return submission
 
-    def _checked(self, new: NewTask) -> NewTask:
-        check_task(new, self._settings.caps, network=self._settings.policy.network_allowed)
-        if new.priority > 0 and not self._admin:
+    def _validate(self, new_task: NewTask) -> NewTask:
+        check_task(new_task, self._settings.caps, network=self._settings.policy.network_allowed)
+        if new_task.priority > 0 and not self._admin:
             raise Invalid(
                 "priority cannot be above 0, because your tasks would go before those of others. Only an "
                 "administrator can do this. Leave it out, or give your less urgent tasks a negative one.",
                 field="priority",
             )
-        return new
+        return new_task
 
 
-def _check_archive(found: Submission, paths: list[str]) -> None:
-    """Check that a zip has the file that the language's command needs. The box does the same for archives
-    that were uploaded before.
+def _check_main_file_in_zip(submission: Submission, paths: list[str]) -> None:
+    """Raise Invalid if the zip lacks the file that the language's command needs.
+
+    The sandbox makes the same check for archives that were uploaded as blobs.
     """
-    chosen = preset_used(found)
-    beside = found.source.files if found.source else ()
-    looks = [*paths, *beside], [*below_top(paths), *beside]
-    lacking = chosen.lacks(looks[0]) and chosen.lacks(looks[1]) if chosen else ""
-    if lacking:
+    language = active_preset(submission)
+    loose_files = submission.source.files if submission.source else ()
+    layouts = [*paths, *loose_files], [*strip_top_directory(paths), *loose_files]
+    missing_file = (
+        language.missing_file(layouts[0]) and language.missing_file(layouts[1]) if language else ""
+    )
+    if missing_file:
         raise Invalid(
-            f"The zip file has no {lacking}, which the language {found.language} needs. Rename your file, "
+            f"The zip file has no {missing_file}, which the language {submission.language} "
+            "needs. Rename your file, "
             "or use your own commands.",
             field="source.zip",
         )
 
 
-def _spec(found: Submission, **changes: Any) -> Spec:
-    """Return the part of a submission that is the spec."""
-    fields = msgspec.structs.asdict(found) | changes
-    for name in _BESIDE:
+def _to_spec(submission: Submission, **changes: Any) -> Spec:
+    """Return the submission's spec fields, with ``changes`` applied."""
+    fields = msgspec.structs.asdict(submission) | changes
+    for name in _NON_SPEC_FIELDS:
         del fields[name]
     return Spec(**fields)
 
@@ -225,520 +245,596 @@ def _spec(found: Submission, **changes: Any) -> Spec:
 # -- the long form ---------------------------------------------------------------------------
 
 
-def _object(given: object) -> Document:
-    if not isinstance(given, dict):
+def _require_object(document: object) -> Document:
+    """Return the document without its null fields. Raises Invalid if it is not a JSON object."""
+    if not isinstance(document, dict):
         raise Invalid(
             'A task is a JSON object. Send one, such as {"language": …, "source": …}.', field=""
         )
-    return {name: value for name, value in given.items() if value is not None}
+    return {name: value for name, value in document.items() if value is not None}
 
 
-def long_form(given: Document, caps: Limits) -> Document:
-    """Return the document as a Submission has it. What is of the wrong type stays for the conversion to
-    refuse.
-    """
-    found = whole_runnable(given, caps, "")
-    if "on_finish" in found:
-        if "assimilate" in found:
+def expand_short_form(document: Document, caps: Limits) -> Document:
+    """Expand a document to the shape of a Submission. Wrong types are left for the conversion to reject."""
+    expanded = expand_runnable(document, caps, "")
+    if "on_finish" in expanded:
+        if "assimilate" in expanded:
             raise Invalid("Give either on_finish or assimilate.", field="on_finish")
-        found["assimilate"] = webhook(found.pop("on_finish"))
-    if isinstance(found.get("assimilate"), str):
-        found["assimilate"] = {"handler": found["assimilate"]}
-    if "after" in found:
-        found["after"] = _dependencies(found["after"])
-    if isinstance(policy := found.get("redundancy"), dict) and "comparator" in policy:
+        expanded["assimilate"] = webhook_assimilation(expanded.pop("on_finish"))
+    if isinstance(expanded.get("assimilate"), str):
+        expanded["assimilate"] = {"handler": expanded["assimilate"]}
+    if "after" in expanded:
+        expanded["after"] = _expand_dependencies(expanded["after"])
+    if isinstance(redundancy := expanded.get("redundancy"), dict) and "comparator" in redundancy:
         field = "redundancy.comparator"
-        comparator = _check(policy["comparator"], caps, field)
-        found["redundancy"] = {**policy, "comparator": comparator}
-    if isinstance(cases := found.get("cases"), list):
+        comparator = _expand_check(redundancy["comparator"], caps, field)
+        expanded["redundancy"] = {**redundancy, "comparator": comparator}
+    if isinstance(cases := expanded.get("cases"), list):
         if not cases:
             raise Invalid(
-                "There are no cases. Give one at least, or leave cases out.", field="cases"
+                "There are no test cases. Give at least one, or omit cases.", field="cases"
             )
-        found["cases"] = [case_with_limits(case, found["execute"]) for case in cases]
-    return _checks(found, caps)
+        expanded["cases"] = [fill_case_limits(case, expanded["execute"]) for case in cases]
+    return _expand_checks_and_retries(expanded, caps)
 
 
-def webhook(url: object) -> Assimilation:
-    """Return the handler that calls an address. Raises Invalid."""
+def webhook_assimilation(url: object) -> Assimilation:
+    """Return the assimilation that calls ``url``. Raises Invalid if that is not a string."""
     if not isinstance(url, str):
-        raise Invalid("on_finish must be an address, such as https://…", field="on_finish")
+        raise Invalid("on_finish must be a URL, such as https://…", field="on_finish")
     return Assimilation(handler="webhook", options={"url": url})
 
 
-def _dependencies(given: Any) -> list[Any]:
-    """Return dependencies as objects: an id alone stands for the success of that task or batch."""
-    found = [
-        {"id": one} if isinstance(one, str) else one
-        for one in (given if isinstance(given, list | tuple) else [given])
+def _expand_dependencies(after: Any) -> list[Any]:
+    """Return dependencies as objects. A bare id means that the task or batch must succeed."""
+    dependencies = [
+        {"id": dependency} if isinstance(dependency, str) else dependency
+        for dependency in (after if isinstance(after, list | tuple) else [after])
     ]
     return [
-        {**one, "id": str(one["id"]).upper()} if isinstance(one, dict) and "id" in one else one
-        for one in found
+        {**dependency, "id": str(dependency["id"]).upper()}
+        if isinstance(dependency, dict) and "id" in dependency
+        else dependency
+        for dependency in dependencies
     ]
 
 
-def _checks(found: Document, caps: Limits) -> Document:
-    """With what is asked of the output, and what is tried again, as objects."""
-    if "check" in found:
-        forms = found["check"] if isinstance(found["check"], list) else [found["check"]]
-        found["check"] = [_check(form, caps, f"check.{n}") for n, form in enumerate(forms)]
-    if "expected" in found:
-        wish = found["expected"]
-        wish = {"type": "lines", "text": wish} if isinstance(wish, str) else wish
-        found["expected"] = _check(wish, caps, "expected")
-    if isinstance(found.get("interactor"), dict):
-        found["interactor"] = whole_runnable(_object(found["interactor"]), caps, "interactor.")
-    if isinstance(rules := found.get("retry"), dict):
-        found["retry"] = {name: _again(rule, caps) for name, rule in rules.items()}
-    return found
+def _expand_checks_and_retries(document: Document, caps: Limits) -> Document:
+    """Expand the shorthands in ``check``, ``expected``, ``interactor`` and ``retry``, in place."""
+    if "check" in document:
+        checks = document["check"] if isinstance(document["check"], list) else [document["check"]]
+        document["check"] = [
+            _expand_check(check, caps, f"check.{n}") for n, check in enumerate(checks)
+        ]
+    if "expected" in document:
+        expected = document["expected"]
+        expected = {"type": "lines", "text": expected} if isinstance(expected, str) else expected
+        document["expected"] = _expand_check(expected, caps, "expected")
+    if isinstance(document.get("interactor"), dict):
+        document["interactor"] = expand_runnable(
+            _require_object(document["interactor"]), caps, "interactor."
+        )
+    if isinstance(rules := document.get("retry"), dict):
+        document["retry"] = {name: _expand_retry_rule(rule, caps) for name, rule in rules.items()}
+    return document
 
 
-def _again(rule: object, caps: Limits) -> object:
+def _expand_retry_rule(rule: object, caps: Limits) -> object:
     rule = rule if isinstance(rule, dict) else {"attempts": rule}
     return {"most_memory": caps.memory, **rule}
 
 
-def _check(given: Any, caps: Limits, field: str) -> Any:
-    """Return a comparator or check: a type alone stands for that type with its defaults."""
-    given = {"type": given} if isinstance(given, str) else given
-    if not isinstance(given, dict) or given.get("type") != "program":
-        return given
-    return whole_runnable(_object(given), caps, f"{field}.")
+def _expand_check(check: Any, caps: Limits, field: str) -> Any:
+    """Expand a comparator or check. A bare name means that type with its defaults."""
+    check = {"type": check} if isinstance(check, str) else check
+    if not isinstance(check, dict) or check.get("type") != "program":
+        return check
+    return expand_runnable(_require_object(check), caps, f"{field}.")
 
 
-def case_with_limits(given: Any, execute: Any) -> Any:
-    """Return a case whose limits are whole: what it leaves out is as the step has it."""
-    if not isinstance(given, dict) or not isinstance(wish := given.get("limits"), dict):
-        return given
-    usual = execute.get("limits") if isinstance(execute, dict) else None
-    return {**given, "limits": {**_fields(usual), **wish}}
+def fill_case_limits(case: Any, execute: Any) -> Any:
+    """If a test case sets some limits, take the others from the execute step."""
+    if not isinstance(case, dict) or not isinstance(case_limits := case.get("limits"), dict):
+        return case
+    step_limits = execute.get("limits") if isinstance(execute, dict) else None
+    return {**case, "limits": {**_as_dict(step_limits), **case_limits}}
 
 
-def _fields(given: object) -> Document:
-    """Return limits or an object as a document; nothing of anything else."""
-    if isinstance(given, Limits):
-        return msgspec.structs.asdict(given)
-    return given if isinstance(given, dict) else {}
+def _as_dict(value: object) -> Document:
+    """Return limits or a dict as a dict, and {} for anything else."""
+    if isinstance(value, Limits):
+        return msgspec.structs.asdict(value)
+    return value if isinstance(value, dict) else {}
 
 
-def whole_runnable(given: Document, caps: Limits, place: str) -> Document:
-    """Return a program with whole steps and named files. Raises Invalid, naming the field below ``place``."""
-    found = dict(given)
-    step = found.pop("execute", {})
-    short = {name: found.pop(name) for name in SHORT if name in found}
+def expand_runnable(document: Document, caps: Limits, field_prefix: str) -> Document:
+    """Expand a program to complete steps and named files. Raises Invalid for a field under
+    ``field_prefix``.
+    """
+    expanded = dict(document)
+    step = expanded.pop("execute", {})
+    top_level = {name: expanded.pop(name) for name in SHORT_FORM_FIELDS if name in expanded}
     if not isinstance(step, dict):
-        return found | {"execute": step}
-    for name in short:
+        return expanded | {"execute": step}
+    for name in top_level:
         if step.get(name) is not None:
             raise Invalid(
-                f"{name} stands both at the top and in execute. Give it once.",
-                field=f"{place}{name}",
+                f"{name} is both at the top level and in execute. Give it once.",
+                field=f"{field_prefix}{name}",
             )
-    chosen = _language(found, place)
-    run = chosen.run if chosen else ()
-    source = found.get("source")
+    language = _resolve_language(expanded, field_prefix)
+    run_command = language.run if language else ()
+    source = expanded.get("source")
     if isinstance(source, dict) and isinstance(files := source.get("files"), dict):
-        source = found["source"] = {**source, "files": _tidy(files, f"{place}source.files")}
-    found["execute"] = _step({**step, **short}, run, EXECUTE_DEFAULTS, caps)
-    compiling = found.get("compile", {} if chosen and chosen.compile else None)
-    if isinstance(compiling, dict):
-        command = _compiler(chosen, source) if chosen else ()
-        found["compile"] = _step(compiling, command, COMPILE_DEFAULTS, caps)
+        source = expanded["source"] = {
+            **source,
+            "files": _normalize_paths(files, f"{field_prefix}source.files"),
+        }
+    expanded["execute"] = _fill_step_defaults(
+        {**step, **top_level}, run_command, DEFAULT_EXECUTE_LIMITS, caps
+    )
+    compile_step = expanded.get("compile", {} if language and language.compile else None)
+    if isinstance(compile_step, dict):
+        command = _compile_command(language, source) if language else ()
+        expanded["compile"] = _fill_step_defaults(
+            compile_step, command, DEFAULT_COMPILE_LIMITS, caps
+        )
     if is_content(source):
-        name = chosen.file if chosen else source.name if isinstance(source, FilePart) else ""
+        name = language.file if language else source.name if isinstance(source, FilePart) else ""
         if not name:
             raise Invalid(
-                "A source that is one text needs a language, or a name: source.files.",
-                field=f"{place}source",
+                "A source given as a string needs a language. Or name the file in source.files.",
+                field=f"{field_prefix}source",
             )
-        found["source"] = {"files": {name: source}}
+        expanded["source"] = {"files": {name: source}}
     elif source == {}:
-        raise Invalid("Give source.files or source.zip.", field=f"{place}source")
-    return found
+        raise Invalid("Give source.files or source.zip.", field=f"{field_prefix}source")
+    return expanded
 
 
-def _language(found: Document, place: str) -> Preset | None:
-    """Return the preset of a program, and put its name in the place of an alias. ``python@3.12`` asks for a
-    version, too. Raises Invalid.
+def _resolve_language(document: Document, field_prefix: str) -> Preset | None:
+    """Return the language's preset, and replace an alias in ``document`` with its canonical name.
+
+    At the top level, ``python@3.12`` also adds a version requirement. Raises Invalid.
     """
-    if not isinstance(language := found.get("language"), str):
+    if not isinstance(language := document.get("language"), str):
         return None
-    name, _, version = language.partition("@") if not place else (language, "", "")
+    name, _, version = language.partition("@") if not field_prefix else (language, "", "")
     try:
-        chosen = preset(name)
+        language_preset = get_preset(name)
     except Invalid as error:
-        raise Invalid(error.message, field=f"{place}language") from error
-    found["language"] = chosen.name
-    if version and isinstance(needs := found.get("requires", {}), dict):
-        found["requires"] = {"language_version": version, **needs}
-    return chosen
+        raise Invalid(error.message, field=f"{field_prefix}language") from error
+    document["language"] = language_preset.name
+    if version and isinstance(requires := document.get("requires", {}), dict):
+        document["requires"] = {"language_version": version, **requires}
+    return language_preset
 
 
-def _compiler(chosen: Preset, source: Any) -> Words:
-    """Return the compile command for these files. Nobody knows here what is in a zip."""
+def _compile_command(language: Preset, source: Any) -> CommandLine:
+    """Return the compile command for this source. The files inside a zip are not known here."""
     if is_content(source):
-        return chosen.compile
-    given = _fields(source)
-    return chosen.compile_of(None if given.get("zip") else given.get("files") or None)
+        return language.compile
+    fields = _as_dict(source)
+    return language.compile_command(None if fields.get("zip") else fields.get("files") or None)
 
 
-def _tidy(files: Document, field: str) -> Document:
-    tidied = {tidy_path(path): content for path, content in files.items()}
-    if len(tidied) < len(files):
+def _normalize_paths(files: Document, field: str) -> Document:
+    normalized = {normalize_path(path): content for path, content in files.items()}
+    if len(normalized) < len(files):
         raise Invalid("Two files have the same name. Rename one.", field=field)
-    return tidied
+    return normalized
 
 
-def _step(given: Document, command: Words, defaults: Limits, caps: Limits) -> Document:
-    found = {name: value for name, value in given.items() if value is not None}
-    found.setdefault("command", command)
-    usual = _usual(defaults, caps)
-    wish = found.get("limits", usual)
-    found["limits"] = {**msgspec.structs.asdict(usual), **wish} if isinstance(wish, dict) else wish
-    return found
+def _fill_step_defaults(
+    step: Document, command: CommandLine, defaults: Limits, caps: Limits
+) -> Document:
+    filled = {name: value for name, value in step.items() if value is not None}
+    filled.setdefault("command", command)
+    default_limits = _capped_defaults(defaults, caps)
+    limits = filled.get("limits", default_limits)
+    filled["limits"] = (
+        {**msgspec.structs.asdict(default_limits), **limits} if isinstance(limits, dict) else limits
+    )
+    return filled
 
 
 @functools.cache
-def _usual(defaults: Limits, caps: Limits) -> Limits:
-    """Return the limits of a step that names none."""
+def _capped_defaults(defaults: Limits, caps: Limits) -> Limits:
+    """Return the default limits, lowered to the server's caps."""
     fields = Limits.__struct_fields__
     return Limits(**{name: min(getattr(defaults, name), getattr(caps, name)) for name in fields})
 
 
-# -- what is left out ------------------------------------------------------------------------
+# -- defaults --------------------------------------------------------------------------------
 
 
-def _expected(found: Submission) -> Answer | None:
-    """Cases with an expected output are compared by lines, where nothing else is said."""
-    if found.expected is None and any(case.expected for case in found.cases):
-        return LinesAnswer()
-    return found.expected
+def _expected_or_default(submission: Submission) -> ExpectedOutput | None:
+    """Default to a line comparison if any test case has an expected output."""
+    if submission.expected is None and any(case.expected for case in submission.cases):
+        return ExpectedLines()
+    return submission.expected
 
 
-def roomy(found: Submission, given: Document) -> Redundancy:
-    """Return the policy, with room for what it asks and for what is tried again, where that was left open.
-    So a quorum of eight alone is a whole policy.
+def fill_redundancy_defaults(submission: Submission, requested: Document) -> Redundancy:
+    """Derive the replica limits that were not given from the quorum and the retry rules.
+
+    A quorum of eight, with nothing else, is therefore a valid policy.
     """
-    if not (given or found.public or found.retry):
-        return found.redundancy
-    policy, more = found.redundancy, _attempts(found)
-    asked = {name: getattr(policy, name) for name, value in given.items() if value is not None}
-    if found.public:  # the platform's own machines are trusted, unless a quorum is asked for
-        usual = {"min_quorum": 2, "distinct": "owner", "adaptive": "min_quorum" not in asked}
-        policy = replace(policy, **(usual | asked))
-    target = asked.get("target_replicas", policy.min_quorum)
-    successes, total = asked.get("max_success_replicas"), asked.get("max_total_replicas")
-    if successes is None:
-        successes = max(_USUAL.max_success_replicas, 2 * target)
-        successes = max(target, min(successes, total or _MOST))
-    if total is None:
-        beside = _USUAL.max_total_replicas - _USUAL.max_success_replicas
-        total = min(_MOST, max(_USUAL.max_total_replicas, successes + beside))
-        total = max(total, min(_MOST, asked.get("max_error_replicas", 0)))
-        total = min(_MOST, total + more)
+    if not (requested or submission.public or submission.retry):
+        return submission.redundancy
+    redundancy, retry_attempts = submission.redundancy, _total_retry_attempts(submission)
+    explicit = {
+        name: getattr(redundancy, name) for name, value in requested.items() if value is not None
+    }
+    if submission.public:  # the cluster's own executors are trusted unless a quorum is given
+        public_defaults = {
+            "min_quorum": 2,
+            "distinct": "owner",
+            "adaptive": "min_quorum" not in explicit,
+        }
+        redundancy = replace(redundancy, **(public_defaults | explicit))
+    target = explicit.get("target_replicas", redundancy.min_quorum)
+    max_successes, max_total = (
+        explicit.get("max_success_replicas"),
+        explicit.get("max_total_replicas"),
+    )
+    if max_successes is None:
+        max_successes = max(_DEFAULT_REDUNDANCY.max_success_replicas, 2 * target)
+        max_successes = max(target, min(max_successes, max_total or _MAX_REPLICAS))
+    if max_total is None:
+        headroom = _DEFAULT_REDUNDANCY.max_total_replicas - _DEFAULT_REDUNDANCY.max_success_replicas
+        max_total = min(
+            _MAX_REPLICAS, max(_DEFAULT_REDUNDANCY.max_total_replicas, max_successes + headroom)
+        )
+        max_total = max(max_total, min(_MAX_REPLICAS, explicit.get("max_error_replicas", 0)))
+        max_total = min(_MAX_REPLICAS, max_total + retry_attempts)
     return replace(
-        policy,
+        redundancy,
         target_replicas=target,
-        max_success_replicas=successes,
-        max_total_replicas=total,
-        max_error_replicas=asked.get(
-            "max_error_replicas", min(max(_USUAL.max_error_replicas, more), total)
+        max_success_replicas=max_successes,
+        max_total_replicas=max_total,
+        max_error_replicas=explicit.get(
+            "max_error_replicas",
+            min(max(_DEFAULT_REDUNDANCY.max_error_replicas, retry_attempts), max_total),
         ),
     )
 
 
-def _wider(policy: Redundancy, found: Submission) -> Redundancy:
-    """Return the policy of a task that is tried once more, with room for other retries than it had."""
-    more = _attempts(found)
-    total = max(policy.max_total_replicas, min(_MOST, policy.max_success_replicas + more))
-    errors = max(policy.max_error_replicas, min(_MOST, more))
-    return replace(policy, max_total_replicas=total, max_error_replicas=errors)
+def _raise_replica_limits(redundancy: Redundancy, submission: Submission) -> Redundancy:
+    """Raise a retried task's replica limits to fit its new retry rules."""
+    retry_attempts = _total_retry_attempts(submission)
+    max_total = max(
+        redundancy.max_total_replicas,
+        min(_MAX_REPLICAS, redundancy.max_success_replicas + retry_attempts),
+    )
+    max_errors = max(redundancy.max_error_replicas, min(_MAX_REPLICAS, retry_attempts))
+    return replace(redundancy, max_total_replicas=max_total, max_error_replicas=max_errors)
 
 
-def _attempts(found: Submission) -> int:
-    return sum(rule.attempts for rule in found.retry.values())
+def _total_retry_attempts(submission: Submission) -> int:
+    return sum(rule.attempts for rule in submission.retry.values())
 
 
 # -- changes ---------------------------------------------------------------------------------
 
 
-def _changed(task: Task, changes: Document, caps: Limits) -> Document:
-    """Return a task as a document, with what is to be different. What stays is in it as structs."""
+def _edited_document(task: Task, changes: Document, caps: Limits) -> Document:
+    """Return the task as a document with ``changes`` applied. Unchanged fields remain structs."""
     spec = task.spec
     step = {name: getattr(spec.execute, name) for name in Step.__struct_fields__}
-    for name in SHORT:
+    for name in SHORT_FORM_FIELDS:
         if name in changes:
-            step[name] = _merged(step[name], changes[name])
-    rest = {name: value for name, value in changes.items() if name not in SHORT}
-    if "source" in rest:
-        rest["source"] = _new_source(spec, rest["source"])
-    if isinstance(cases := rest.get("cases"), list):
-        rest["cases"] = [case_with_limits(case, step) for case in cases]
+            step[name] = _merge_step_field(step[name], changes[name])
+    other_changes = {
+        name: value for name, value in changes.items() if name not in SHORT_FORM_FIELDS
+    }
+    if "source" in other_changes:
+        other_changes["source"] = _edit_source(spec, other_changes["source"])
+    if isinstance(cases := other_changes.get("cases"), list):
+        other_changes["cases"] = [fill_case_limits(case, step) for case in cases]
     fields = {name: getattr(spec, name) for name in Spec.__struct_fields__}
-    return {**fields, "priority": task.priority, **_checks(rest, caps), "execute": step}
+    return {
+        **fields,
+        "priority": task.priority,
+        **_expand_checks_and_retries(other_changes, caps),
+        "execute": step,
+    }
 
 
-def _merged(former: object, given: object) -> object:
-    """Variables and limits are added to, or put in the place of, those that there are."""
-    if not isinstance(given, dict):
-        return given
-    if isinstance(former, Limits):
-        return {**msgspec.structs.asdict(former), **given}
-    return {**former, **given} if isinstance(former, dict) else given
+def _merge_step_field(old: object, new: object) -> object:
+    """Merge environment variables and limits key by key. Any other value is replaced."""
+    if not isinstance(new, dict):
+        return new
+    if isinstance(old, Limits):
+        return {**msgspec.structs.asdict(old), **new}
+    return {**old, **new} if isinstance(old, dict) else new
 
 
-def _new_source(spec: Spec, given: Any) -> object:
-    """Return the files, with those that are given in their places. A text stands for the program's only file,
-    or for that which its language runs.
+def _edit_source(spec: Spec, edit: Any) -> object:
+    """Return the source with the edited files replaced or added.
+
+    A bare content replaces the language's main file, or else the only file.
     """
     source = spec.source or Source()
-    if is_content(given):
-        main = preset(spec.language).file if spec.language else ""
-        names = [main] if main in source.files else list(source.files)
+    if is_content(edit):
+        main_file = get_preset(spec.language).file if spec.language else ""
+        names = [main_file] if main_file in source.files else list(source.files)
         if len(names) != 1:
             raise Invalid(
-                "It has not just one file. Name the one that is to be different: source.files.",
+                "The task does not have exactly one source file. Name the file to change in "
+                "source.files.",
                 field="source",
             )
-        given = {"files": {names[0]: given}}
-    files = given.get("files") if isinstance(given, dict) else None
+        edit = {"files": {names[0]: edit}}
+    files = edit.get("files") if isinstance(edit, dict) else None
     if not isinstance(files, dict) or not files:
-        raise Invalid("Give the files that are to be different.", field="source.files")
+        raise Invalid("Give the files to change.", field="source.files")
     if source.zip and not files.keys() <= source.files.keys():
-        raise Invalid("Its source is a zip. Submit it anew with another one.", field="source")
-    packed = {"zip": source.zip} if source.zip else {}
-    return {**packed, **given, "files": {**source.files, **files}}
+        raise Invalid(
+            "The task's source is a zip. Submit a new task with another zip.", field="source"
+        )
+    zip_field = {"zip": source.zip} if source.zip else {}
+    return {**zip_field, **edit, "files": {**source.files, **files}}
 
 
 # -- errors ----------------------------------------------------------------------------------
 
 
-def _as_written(given: object, make: Callable[[], NewTask]) -> NewTask:
-    """Call ``make`` and return its value. Its errors name the field where the submitter has it."""
+def _call_with_submitted_paths(document: object, parse: Callable[[], NewTask]) -> NewTask:
+    """Return ``parse()``. Field paths in its errors are rewritten to match the document as submitted."""
     try:
-        return make()
+        return parse()
     except (Invalid, NotFound) as error:
         field = str(error.fields.get("field", ""))
-        shown = written_path(field, given)
-        if shown != field:
-            error.fields["field"] = shown
-            error.message = error.message.replace(field, shown, 1)
+        submitted = submitted_path(field, document)
+        if submitted != field:
+            error.fields["field"] = submitted
+            error.message = error.message.replace(field, submitted, 1)
         raise
 
 
-def written_path(field: str, given: Any) -> str:
-    """Return the path of a field as a document in short form has it.
+def submitted_path(field: str, document: Any) -> str:
+    """Translate a field's long-form path to its path in ``document``, which may use the short form.
 
-    >>> written_path("execute.limits.wall", {"limits": {"wall": -1}})
+    >>> submitted_path("execute.limits.wall", {"limits": {"wall": -1}})
     'limits.wall'
-    >>> written_path("source.files", {"source": "print(6 * 7)"})
+    >>> submitted_path("source.files", {"source": "print(6 * 7)"})
     'source'
     """
-    shown: list[str] = []
+    path_parts: list[str] = []
     parts = field.split(".")
-    for part, following in zip(parts, [*parts[1:], ""], strict=True):
-        if part == "execute" and following in SHORT and following in _fields(given):
+    for part, next_part in zip(parts, [*parts[1:], ""], strict=True):
+        if part == "execute" and next_part in SHORT_FORM_FIELDS and next_part in _as_dict(document):
             continue
-        whole = is_content(given) or isinstance(_fields(given).get("zip"), FilePart)
-        if whole and shown[-1:] == ["source"]:
+        is_single_content = is_content(document) or isinstance(
+            _as_dict(document).get("zip"), FilePart
+        )
+        if is_single_content and path_parts[-1:] == ["source"]:
             break
-        shown.append(part)
-        if isinstance(given, list):
-            given = given[int(part)] if part.isdecimal() and int(part) < len(given) else None
+        path_parts.append(part)
+        if isinstance(document, list):
+            document = (
+                document[int(part)] if part.isdecimal() and int(part) < len(document) else None
+            )
         elif not part.isdecimal():  # a single check is not in a list
-            given = _fields(given).get(part)
-    return ".".join(shown)
+            document = _as_dict(document).get(part)
+    return ".".join(path_parts)
 
 
 # -- from a document to a struct -------------------------------------------------------------
 #
-# msgspec converts, but ignores unknown fields within unions and names no path into maps. So the document
-# and the type are walked together first: unknown fields are refused with the name that was probably
-# meant, and contents are taken in.
+# msgspec ignores unknown fields inside unions, and reports no path inside maps. So the document
+# and the type are walked together first, to reject unknown fields (with a suggestion) and to
+# load contents.
 
 T = TypeVar("T", bound=msgspec.Struct)
-Put = Callable[[object, str], Content]
-"""Makes a content of what stands for one, at that path. Raises Invalid."""
+LoadContent = Callable[[object, str], Content]
+"""Converts the JSON value at a field path to a Content. Raises Invalid."""
 
-_LONGEST_GUESS = 64
-"""Characters of a name for which another one is proposed: to compare long ones takes long."""
-_KINDS = {
-    "int": "a whole number",
+_MAX_SUGGESTION_CHARS = 64
+"""Longer names get no "did you mean", because comparing them is slow."""
+_TYPE_NAMES = {
+    "int": "an integer",
     "float": "a number",
-    "str": "a text",
+    "str": "a string",
     "bool": "true or false",
     "array": "a list",
     "object": "an object",
 }
-_EXPECTED = re.compile(r"Expected `([^`]+)`(?:, got `([^`]+)`)?")
-_MISSING = re.compile(r"Object missing required field `([^`]+)`")
+_WRONG_TYPE_PATTERN = re.compile(r"Expected `([^`]+)`(?:, got `([^`]+)`)?")
+_MISSING_FIELD_PATTERN = re.compile(r"Object missing required field `([^`]+)`")
 
 
-class _How(NamedTuple):
-    put: Put
+class _ConvertOptions(NamedTuple):
+    load_content: LoadContent
     strict: bool
 
 
-def converted(document: object, type_: type[T], put: Put, *, lax: bool = False) -> T:
-    """Return the document as a struct. ``lax`` takes texts for numbers, as forms send them. Raises
-    Invalid, naming the path, and what ``put`` raises.
+def convert_document(
+    document: object, type_: type[T], load_content: LoadContent, *, lax: bool = False
+) -> T:
+    """Convert a document to a struct. ``lax`` accepts numbers as strings, as forms send them.
+
+    Raises Invalid with the field path, and whatever ``load_content`` raises.
     """
-    how = _How(put, strict=not lax)
-    found: T = _convert(_prepared(document, _shape_of(type_), "", how), type_, "", how)
-    return found
+    options = _ConvertOptions(load_content, strict=not lax)
+    parsed: T = _convert(
+        _apply_walker(document, _walker_for(type_), "", options), type_, "", options
+    )
+    return parsed
 
 
-def _convert(value: object, hint: Any, path: str, how: _How) -> Any:
+def _convert(value: object, hint: Any, path: str, options: _ConvertOptions) -> Any:
     try:
-        return msgspec.convert(value, hint, strict=how.strict)
+        return msgspec.convert(value, hint, strict=options.strict)
     except msgspec.ValidationError as error:
-        raise _in_plain_words(str(error), path) from error
+        raise _translate_msgspec_error(str(error), path) from error
     except RecursionError as error:
         raise Invalid("The document is nested too deeply. Nest it less.", field=path) from error
 
 
-def no_contents(value: object, path: str) -> Content:
-    """Refuse contents, for documents that have none."""
+def reject_content(value: object, path: str) -> Content:
+    """A ``LoadContent`` for documents that have no contents."""
     raise Invalid(f"{path} cannot be {type(value).__name__}.", field=path)
 
 
 # -- the walk --------------------------------------------------------------------------------
 
-_Walk = Callable[[Any, str, _How], Any]
+_Walker = Callable[[Any, str, _ConvertOptions], Any]
 
 
-def _prepared(value: object, walk: _Walk | None, path: str, how: _How) -> object:
-    return value if walk is None or value is None else walk(value, path, how)
+def _apply_walker(
+    value: object, walker: _Walker | None, path: str, options: _ConvertOptions
+) -> object:
+    return value if walker is None or value is None else walker(value, path, options)
 
 
 @functools.cache
-def _shape_of(hint: Any) -> _Walk | None:
+def _walker_for(hint: Any) -> _Walker | None:
     """Return the function that walks values of a type, or None if they hold nothing to check."""
     origin, args = typing.get_origin(hint), typing.get_args(hint)
     if origin is typing.Annotated:
-        return _shape_of(args[0])
+        return _walker_for(args[0])
     if hint is Content:
-        return lambda value, path, how: how.put(value, path)
+        return lambda value, path, options: options.load_content(value, path)
     if isinstance(hint, type) and issubclass(hint, msgspec.Struct):
-        return _struct(hint)
+        return _struct_walker(hint)
     if origin in (typing.Union, types.UnionType):
-        return _union(args)
+        return _union_walker(args)
     if origin is tuple:
-        return _list(_shape_of(args[0]))
+        return _list_walker(_walker_for(args[0]))
     if isinstance(origin, type) and issubclass(origin, Mapping):
-        return _map(args[1])
+        return _map_walker(args[1])
     return None
 
 
-def _struct(type_: type[msgspec.Struct]) -> _Walk:
+def _struct_walker(type_: type[msgspec.Struct]) -> _Walker:
     hints = typing.get_type_hints(type_, include_extras=True)
-    shapes = {name: _shape_of(hints[name]) for name in type_.__struct_fields__}
+    walkers = {name: _walker_for(hints[name]) for name in type_.__struct_fields__}
     if type_.__struct_config__.tag_field:
-        shapes[type_.__struct_config__.tag_field] = None
-    bounds = bounds_of(type_)
+        walkers[type_.__struct_config__.tag_field] = None
+    bounds = constraints_of(type_)
 
-    def walk(value: Any, path: str, how: _How) -> Any:
+    def walk(value: Any, path: str, options: _ConvertOptions) -> Any:
         if not isinstance(value, dict):
-            return value  # a struct that is ready, or what the conversion refuses
-        found = {}
-        for name, inner in value.items():
-            if name not in shapes:
-                raise _unknown(name, path, shapes)
-            if isinstance(inner, list | dict) and name in bounds:
-                _check_number(inner, bounds[name], _join(path, name))
-            if inner is not None:  # as if it had been left out
-                found[name] = _prepared(inner, shapes[name], _join(path, name), how)
-        return found
+            return value  # already a struct, or a wrong type that the conversion rejects
+        fields = {}
+        for name, field_value in value.items():
+            if name not in walkers:
+                raise _unknown_field_error(name, path, walkers)
+            if isinstance(field_value, list | dict) and name in bounds:
+                _check_item_count(field_value, bounds[name], _join_path(path, name))
+            if field_value is not None:  # null means omitted
+                fields[name] = _apply_walker(
+                    field_value, walkers[name], _join_path(path, name), options
+                )
+        return fields
 
     return walk
 
 
-def _check_number(value: Sized, words: Mapping[str, Any], path: str) -> None:
-    """Refuse too many items before each of them takes time."""
-    most = words.get("maxItems", words.get("maxProperties"))
-    if most is not None and len(value) > most:
-        raise Invalid(f"{path} takes at most {most}.", field=path)
+def _check_item_count(value: Sized, constraints: Mapping[str, Any], path: str) -> None:
+    """Reject an oversized collection before spending time on its items."""
+    max_items = constraints.get("maxItems", constraints.get("maxProperties"))
+    if max_items is not None and len(value) > max_items:
+        raise Invalid(f"{path} takes at most {max_items}.", field=path)
 
 
-def _union(members: tuple[Any, ...]) -> _Walk | None:
-    """Of structs the one of that type; else the one member that is to be looked at."""
+def _union_walker(members: tuple[Any, ...]) -> _Walker | None:
+    """Choose a tagged struct by its ``type`` field. Otherwise use the first member that has a walker."""
     tagged = {
-        member.__struct_config__.tag: _shape_of(member)
+        member.__struct_config__.tag: _walker_for(member)
         for member in members
         if isinstance(member, type)
         and issubclass(member, msgspec.Struct)
         and member.__struct_config__.tag
     }
     if not tagged:
-        return next((shape for member in members if (shape := _shape_of(member))), None)
+        return next((walker for member in members if (walker := _walker_for(member))), None)
 
-    def walk(value: Any, path: str, how: _How) -> Any:
+    def walk(value: Any, path: str, options: _ConvertOptions) -> Any:
         if not isinstance(value, dict):
             return value
         tag = value.get("type")
         if not isinstance(tag, str) or tag not in tagged:
-            known = ", ".join(map(str, tagged))
-            field = _join(path, "type")
-            raise Invalid(f"{field} must be one of {known}.", field=field)
-        return _prepared(value, tagged[tag], path, how)
+            choices = ", ".join(map(str, tagged))
+            field = _join_path(path, "type")
+            raise Invalid(f"{field} must be one of {choices}.", field=field)
+        return _apply_walker(value, tagged[tag], path, options)
 
     return walk
 
 
-def _list(inner: _Walk | None) -> _Walk | None:
-    if inner is None:
+def _list_walker(item_walker: _Walker | None) -> _Walker | None:
+    if item_walker is None:
         return None
-    return lambda value, path, how: (
-        [_prepared(one, inner, _join(path, str(n)), how) for n, one in enumerate(value)]
+    return lambda value, path, options: (
+        [
+            _apply_walker(item, item_walker, _join_path(path, str(n)), options)
+            for n, item in enumerate(value)
+        ]
         if isinstance(value, list | tuple)
         else value
     )
 
 
-def _map(hint: Any) -> _Walk | None:
-    """Each value is converted by itself, since msgspec does not say which of them is wrong."""
-    inner = _shape_of(hint)
-    if inner is None:
+def _map_walker(hint: Any) -> _Walker | None:
+    """Convert each value separately, because msgspec does not report which key is wrong."""
+    value_walker = _walker_for(hint)
+    if value_walker is None:
         return None
 
-    def walk(value: Any, path: str, how: _How) -> Any:
+    def walk(value: Any, path: str, options: _ConvertOptions) -> Any:
         if not isinstance(value, dict):
             return value
-        found = {}
-        for key, one in value.items():
-            place = _join(path, key[:100])
-            found[key] = _convert(_prepared(one, inner, place, how), hint, place, how)
-        return found
+        items = {}
+        for key, item in value.items():
+            item_path = _join_path(path, key[:100])
+            items[key] = _convert(
+                _apply_walker(item, value_walker, item_path, options), hint, item_path, options
+            )
+        return items
 
     return walk
 
 
-def _join(path: str, name: str) -> str:
+def _join_path(path: str, name: str) -> str:
     return f"{path}.{name}" if path else name
 
 
-# -- what is wrong ---------------------------------------------------------------------------
+# -- error messages --------------------------------------------------------------------------
 
 
-def _unknown(name: str, path: str, known: Mapping[str, object]) -> Invalid:
-    shown = _join(path, name[:100].encode("utf-8", "backslashreplace").decode())
-    near = difflib.get_close_matches(name, known, 1) if len(name) <= _LONGEST_GUESS else []
-    hint = f"Did you mean {near[0]}?" if near else f"There are: {', '.join(known)}."
-    return Invalid(f"{shown}: there is no such field. {hint}", field=shown)
+def _unknown_field_error(name: str, path: str, valid_names: Mapping[str, object]) -> Invalid:
+    field = _join_path(path, name[:100].encode("utf-8", "backslashreplace").decode())
+    suggestions = (
+        difflib.get_close_matches(name, valid_names, 1)
+        if len(name) <= _MAX_SUGGESTION_CHARS
+        else []
+    )
+    hint = (
+        f"Did you mean {suggestions[0]}?"
+        if suggestions
+        else f"There are: {', '.join(valid_names)}."
+    )
+    return Invalid(f"{field}: there is no such field. {hint}", field=field)
 
 
-def _in_plain_words(said: str, within: str) -> Invalid:
-    """Return the error of msgspec in words for people who write JSON."""
-    what, _, place = said.rpartition(" - at `$") if " - at `$" in said else (said, "", "")
-    inner = re.sub(r"\[(\d*)(?:\.\.\.)?\]", r".\1", place.rstrip("`")).strip(".")
-    path = _join(within, inner) if inner else within
-    if missing := _MISSING.match(what):
-        field = _join(path, missing[1])
+def _translate_msgspec_error(message: str, base_path: str) -> Invalid:
+    """Reword a msgspec validation message in JSON terms."""
+    problem, _, location = (
+        message.rpartition(" - at `$") if " - at `$" in message else (message, "", "")
+    )
+    inner_path = re.sub(r"\[(\d*)(?:\.\.\.)?\]", r".\1", location.rstrip("`")).strip(".")
+    path = _join_path(base_path, inner_path) if inner_path else base_path
+    if missing := _MISSING_FIELD_PATTERN.match(problem):
+        field = _join_path(path, missing[1])
         return Invalid(f"{field} is needed. Add it.", field=field)
-    if expected := _EXPECTED.match(what):
-        kinds = [_KINDS.get(kind, kind) for kind in expected[1].split(" | ") if kind != "null"]
-        got = _KINDS.get(expected[2] or "", expected[2] or "that")
-        what = f"must be {' or '.join(kinds)}, not {got}"
+    if expected := _WRONG_TYPE_PATTERN.match(problem):
+        type_names = [
+            _TYPE_NAMES.get(kind, kind) for kind in expected[1].split(" | ") if kind != "null"
+        ]
+        got = _TYPE_NAMES.get(expected[2] or "", expected[2] or "that")
+        problem = f"must be {' or '.join(type_names)}, not {got}"
     field = path or "The document"
-    return Invalid(f"{field} {what}.", field=path)
+    return Invalid(f"{field} {problem}.", field=path)

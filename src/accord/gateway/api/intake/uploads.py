@@ -1,4 +1,4 @@
-"""From a request's body to the document of a task and its contents, of which large ones become blobs."""
+"""Reads a task's document and contents from a request body. Large contents become blobs."""
 
 from __future__ import annotations
 
@@ -19,79 +19,80 @@ from flask import Request
 from werkzeug.datastructures import FileStorage, MultiDict
 
 from accord.config import SandboxSettings
-from accord.core.lifecycle.admission import check_path, check_paths, tidy_path
+from accord.core.lifecycle.admission import check_path, check_paths, normalize_path
 from accord.core.model import ids
 from accord.core.model.errors import Invalid, NotFound, TooLarge, Unavailable
 from accord.core.model.ids import Digest, UserName
-from accord.core.model.result import Content, content
+from accord.core.model.result import Content, inline_content
 from accord.core.model.spec import Environment
-from accord.core.model.task import INLINE_DOCUMENT, INLINE_STREAM, NewTask
-from accord.gateway.http.auth import caller, gateway
-from accord.gateway.http.fairness import apart, let_others
-from accord.gateway.http.parsing import LARGEST_DOCUMENT, parse_json
-from accord.ports.clock import Ids
+from accord.core.model.task import MAX_INLINE_STREAM_BYTES, MAX_INLINE_TOTAL_BYTES, NewTask
+from accord.gateway.http.auth import current_caller, current_services
+from accord.gateway.http.fairness import run_in_thread, yield_to_others
+from accord.gateway.http.parsing import MAX_DOCUMENT_BYTES, parse_json
+from accord.ports.clock import IdGenerator
 from accord.ports.judicator import Judicator
 
-_LONGEST_KEY = 200
-_FILE_PARTS = frozenset({"task", "source", "data", "stdin"})
-_DEEPEST_FIELD = 9
-"""Dots in a form field's name; no field of a task is so deep."""
-_REPEATED = frozenset({"args", "outputs"})
-_PAIRS = {"env": "=", "label": ":"}
+_MAX_IDEMPOTENCY_KEY_CHARS = 200
+_FILE_PART_NAMES = frozenset({"task", "source", "data", "stdin"})
+_MAX_FIELD_DEPTH = 9
+"""Dots in a form field's name. No real field is nested this deeply."""
+_LIST_FIELDS = frozenset({"args", "outputs"})
+_PAIR_SEPARATORS = {"env": "=", "label": ":"}
 _ZIP_TYPES = frozenset({"application/zip", "application/x-zip-compressed"})
 
 
 def read_submission(request: Request) -> tuple[object, bool]:
-    """Return the document that a request submits, its files in their places, and whether its values are
-    texts, as forms have them. Raises BadRequest, Invalid.
+    """Return the submitted document with its file parts inserted, and whether it came from form fields.
+
+    Form fields give every value as a string. Raises BadRequest or Invalid.
     """
     if request.mimetype != "multipart/form-data":
         return request.get_json(), False
     for name in request.files:
-        if name not in _FILE_PARTS or len(request.files.getlist(name)) > 1:
-            known = ", ".join(sorted(_FILE_PARTS))
-            raise Invalid(f"Unknown or repeated file part. There are: {known}.", field=name)
-    document, spelled = _document(request)
+        if name not in _FILE_PART_NAMES or len(request.files.getlist(name)) > 1:
+            choices = ", ".join(sorted(_FILE_PART_NAMES))
+            raise Invalid(f"Unknown or repeated file part. There are: {choices}.", field=name)
+    document, from_form_fields = _read_multipart_document(request)
     if not isinstance(document, dict):
-        return document, spelled
-    for name in _FILE_PARTS & request.files.keys() - {"task"}:
+        return document, from_form_fields
+    for name in _FILE_PART_NAMES & request.files.keys() - {"task"}:
         if document.get(name) is not None:
             raise Invalid(f"{name} came twice: as a field and as a file. Send it once.", field=name)
-        document[name] = part_of(request.files[name], name)
-    return document, spelled
+        document[name] = file_to_field_value(request.files[name], name)
+    return document, from_form_fields
 
 
-def key_parameter(repeated: str) -> dict[str, Any]:
-    """Return how the API's document describes the key. ``repeated`` says what a repeat does."""
+def idempotency_key_openapi(effect: str) -> dict[str, Any]:
+    """Describe the Idempotency-Key header for OpenAPI. ``effect`` says what a repeated request does."""
     return {
         "name": "Idempotency-Key",
         "in": "header",
         "required": False,
-        "description": f"A repeat with the same key {repeated}, again 201.",
+        "description": f"Repeating the request with the same key {effect}, again with 201.",
         "schema": {"type": "string", "minLength": 1, "maxLength": 200},
     }
 
 
 def idempotency_key(request: Request) -> str | None:
-    """Return the caller's key. Raises Invalid."""
+    """Return the Idempotency-Key header, or None. Raises Invalid if it is malformed."""
     key = request.headers.get("Idempotency-Key")
     if key is not None and not (
-        0 < len(key) <= _LONGEST_KEY and key.isascii() and key.isprintable()
+        0 < len(key) <= _MAX_IDEMPOTENCY_KEY_CHARS and key.isascii() and key.isprintable()
     ):
         raise Invalid(
-            f"Idempotency-Key must be 1 to {_LONGEST_KEY} printable ASCII characters.",
+            f"Idempotency-Key must be 1 to {_MAX_IDEMPOTENCY_KEY_CHARS} printable ASCII characters.",
             field="Idempotency-Key",
         )
     return key
 
 
-def _document(request: Request) -> tuple[object, bool]:
+def _read_multipart_document(request: Request) -> tuple[object, bool]:
     text: str | bytes | None = request.form.get("task")
     if text is None and "task" in request.files:
-        text = _document_part(request.files["task"])
+        text = _read_task_part(request.files["task"])
     fields = [name for name in request.form if name != "task"]
     if text is None:
-        return document_of(request.form), True
+        return form_to_document(request.form), True
     if fields:
         raise Invalid(
             "Give either a part 'task' with all in JSON, or form fields, not both.", field=fields[0]
@@ -99,128 +100,134 @@ def _document(request: Request) -> tuple[object, bool]:
     return parse_json(text.encode() if isinstance(text, str) else text), False
 
 
-def _document_part(part: FileStorage) -> bytes:
-    """Return the document that came as a file. Raises TooLarge: the bound for files is not for documents."""
+def _read_task_part(part: FileStorage) -> bytes:
+    """Read a document sent as a file part. Raises TooLarge above the limit for documents, not that for
+    files.
+    """
     with closing(part):  # a large one is a file on disk
-        text: bytes = part.read(LARGEST_DOCUMENT + 1)
-    if len(text) > LARGEST_DOCUMENT:
+        text: bytes = part.read(MAX_DOCUMENT_BYTES + 1)
+    if len(text) > MAX_DOCUMENT_BYTES:
         raise TooLarge(
-            f"The part task can have at most {LARGEST_DOCUMENT} bytes. Send large files as parts of their "
+            f"The part task can have at most {MAX_DOCUMENT_BYTES} bytes. Send large files as parts of their "
             "own.",
             field="task",
         )
     return text
 
 
-def document_of(form: MultiDict[str, str]) -> dict[str, Any]:
-    """Return the document that form fields spell: ``limits.wall=2``, ``args=a``, ``label=key:value``.
+def form_to_document(form: MultiDict[str, str]) -> dict[str, Any]:
+    """Convert form fields such as ``limits.wall=2``, ``args=a`` and ``label=key:value`` to a document.
 
     Raises Invalid.
     """
-    found: dict[str, Any] = {}
+    document: dict[str, Any] = {}
     for name, values in form.lists():
-        if not name:  # the library has None for a part without one
+        if not name:  # Werkzeug gives None for a part without a name
             raise Invalid("A part of the form has no name. Give it one.", field="")
-        if name in _PAIRS:
-            found["labels" if name == "label" else name] = _pairs(name, values)
-        elif name in _REPEATED:
-            found[name] = values
+        if name in _PAIR_SEPARATORS:
+            document["labels" if name == "label" else name] = _parse_pairs(name, values)
+        elif name in _LIST_FIELDS:
+            document[name] = values
         elif len(values) > 1:
             raise Invalid("This field appears twice. Send it once.", field=name)
         else:
-            _place(found, name, values[0])
-    return found
+            _set_dotted_field(document, name, values[0])
+    return document
 
 
-def _pairs(name: str, values: list[str]) -> dict[str, str]:
-    sign = _PAIRS[name]
-    split = [value.partition(sign) for value in values]
-    if not all(middle for _, middle, _ in split):
-        raise Invalid(f"Write {name} as NAME{sign}VALUE.", field=name)
-    return {key: value for key, _, value in split}
+def _parse_pairs(name: str, values: list[str]) -> dict[str, str]:
+    separator = _PAIR_SEPARATORS[name]
+    pairs = [value.partition(separator) for value in values]
+    if not all(matched_separator for _, matched_separator, _ in pairs):
+        raise Invalid(f"Write {name} as NAME{separator}VALUE.", field=name)
+    return {key: value for key, _, value in pairs}
 
 
-def _place(found: dict[str, Any], name: str, value: str) -> None:
-    path = name.split(".", _DEEPEST_FIELD)
-    at = found
+def _set_dotted_field(document: dict[str, Any], name: str, value: str) -> None:
+    path = name.split(".", _MAX_FIELD_DEPTH)
+    parent = document
     for part in path[:-1]:
-        at = at.setdefault(part, {})
-        if not isinstance(at, dict):
+        parent = parent.setdefault(part, {})
+        if not isinstance(parent, dict):
             raise Invalid("This field contradicts another one.", field=name)
-    at[path[-1]] = value
+    parent[path[-1]] = value
 
 
-def part_of(file: FileStorage, name: str) -> object:
-    """Return a file as the value of that field of a document: a source may be a zip."""
+def file_to_field_value(file: FileStorage, name: str) -> object:
+    """Return an uploaded file as the value of the field ``name``. A source is checked for being a zip."""
     part = FilePart(file.stream, (file.filename or "").rpartition("/")[2])
     return {"zip": part} if name == "source" and _is_zip(file) else part
 
 
 def _is_zip(part: FileStorage) -> bool:
-    named = part.mimetype in _ZIP_TYPES or (part.filename or "").lower().endswith(".zip")
-    return named or looks_like_zip(part.stream)
+    is_declared_zip = part.mimetype in _ZIP_TYPES or (part.filename or "").lower().endswith(".zip")
+    return is_declared_zip or looks_like_zip(part.stream)
 
 
 # -- contents --------------------------------------------------------------------------------
 
-_PIECE = 1 << 20
-_BUDGET = INLINE_DOCUMENT // 2
-"""Inline bytes of what is submitted; the other half of the document is the results'."""
-_ATTEMPTS = 3
-_REMEMBERED = 1024
-"""Blobs of one request that are known to have been sent."""
+_CHUNK_BYTES = 1 << 20
+_MAX_INLINE_BYTES = MAX_INLINE_TOTAL_BYTES // 2
+"""The other half of the task's document is reserved for results."""
+_MAX_UPLOAD_ATTEMPTS = 3
+_MAX_SENT_DIGESTS = 1024
+"""How many uploaded blobs one request remembers, to avoid sending them twice."""
 
 
 class PendingBlobs:
-    """The blobs of one request. They are known by their digests, and sent when the tasks that need them were
-    found good. What many tasks need goes once. ``user`` may name them later; an ``admin`` may name all that
-    there are.
+    """The blobs of one request, uploaded only after the tasks that need them have been validated.
+
+    A blob that several tasks share is sent once. ``user`` may refer to these blobs later; an ``admin`` may
+    refer to any blob.
     """
 
     def __init__(
-        self, judicator: Judicator, ids_: Ids, user: UserName, *, admin: bool = False
+        self, judicator: Judicator, ids_: IdGenerator, user: UserName, *, admin: bool = False
     ) -> None:
         self._judicator = judicator
         self._ids = ids_
         self._user = user
         self._admin = admin
-        self._waiting: dict[Digest, tuple[IO[bytes], int]] = {}
-        """Streams that can be read again, each with where it begins."""
+        self._unsent: dict[Digest, tuple[IO[bytes], int]] = {}
+        """Seekable streams, each with its start offset."""
         self._sent: OrderedDict[Digest, None] = OrderedDict()
         self._environments: dict[str, Environment] | None = None
 
-    def blob(self, stream: IO[bytes]) -> Content:
-        """Return the rest of a stream, not sent yet."""
-        begin, size, hash_ = stream.tell(), 0, hashlib.sha256()
-        while piece := stream.read(_PIECE):
-            size += len(piece)
-            hash_.update(piece)
-            let_others()
-        digest = Digest(hash_.hexdigest())
+    def enqueue(self, stream: IO[bytes]) -> Content:
+        """Hash the rest of a stream and queue it for upload. The stream must stay open until it is sent."""
+        start, size, hasher = stream.tell(), 0, hashlib.sha256()
+        while chunk := stream.read(_CHUNK_BYTES):
+            size += len(chunk)
+            hasher.update(chunk)
+            yield_to_others()
+        digest = Digest(hasher.hexdigest())
         if digest not in self._sent:
-            self._waiting[digest] = (stream, begin)
+            self._unsent[digest] = (stream, start)
         return Content(digest=digest, size=size)
 
-    def named(self, sha256: object, path: str) -> Content:
-        """Return the content of a blob that this user may name. Raises NotFound, in the same words where
-        there is none and where it is somebody else's; Invalid for what is no digest.
+    def resolve_digest(self, sha256: object, path: str) -> Content:
+        """Return a stored blob that the user may refer to.
+
+        Raises Invalid for a malformed digest, and the same NotFound for a missing blob as for another
+        user's.
         """
-        found = ids.digest(sha256 if isinstance(sha256, str) else "")
-        ask = self._judicator.allow_blob if self._admin else self._judicator.blob_size
-        size = ask(found, self._user)
+        digest = ids.parse_digest(sha256 if isinstance(sha256, str) else "")
+        lookup_size = self._judicator.allow_blob if self._admin else self._judicator.blob_size
+        size = lookup_size(digest, self._user)
         if size is None:
             raise NotFound(
-                f"You have no blob {found}. Upload it first: PUT /api/v1/blobs/{found}", field=path
+                f"You have no blob {digest}. Upload it first: PUT /api/v1/blobs/{digest}",
+                field=path,
             )
-        return Content(digest=found, size=size)
+        return Content(digest=digest, size=size)
 
     def environment(self, name: object) -> Environment:
-        """Return the environment of that name as it is now. Raises NotFound, Invalid."""
+        """Return the user's environment with this name. Raises NotFound or Invalid."""
         if not isinstance(name, str):
-            raise Invalid("environment must be the name of one.", field="environment")
+            raise Invalid("environment must be the name of an environment.", field="environment")
         if self._environments is None:
-            found = self._judicator.environments(self._user).all
-            self._environments = {one.name: one for one in found}
+            environments = self._judicator.environments(self._user).all
+            self._environments = {environment.name: environment for environment in environments}
         if name not in self._environments:
             raise NotFound(
                 f"You have no environment {name[:100]!r}. To make one: accord env create NAME "
@@ -229,120 +236,126 @@ class PendingBlobs:
             )
         return self._environments[name]
 
-    def opened(self, found: Content, most: int, path: str) -> IO[bytes]:
-        """Return the bytes of a stored blob as a file, at its beginning. Raises TooLarge beyond ``most``."""
-        if found.size > most:
-            raise TooLarge(f"{path} has {found.size} bytes; {most} are allowed.", field=path)
-        file = cast("IO[bytes]", tempfile.SpooledTemporaryFile(_PIECE))  # noqa: SIM115  # the caller closes it
-        while piece := self._judicator.read_blob(found.digest, file.tell(), _PIECE):
-            file.write(piece)
+    def download(self, blob: Content, max_bytes: int, path: str) -> IO[bytes]:
+        """Copy a stored blob to a temporary file, positioned at the start. Raises TooLarge above
+        ``max_bytes``.
+        """
+        if blob.size > max_bytes:
+            raise TooLarge(f"{path} has {blob.size} bytes; {max_bytes} are allowed.", field=path)
+        file = cast("IO[bytes]", tempfile.SpooledTemporaryFile(_CHUNK_BYTES))  # noqa: SIM115  # the caller closes it
+        while chunk := self._judicator.read_blob(blob.digest, file.tell(), _CHUNK_BYTES):
+            file.write(chunk)
         file.seek(0)
         return file
 
-    def text_of(self, found: Content) -> bytes:
-        """Return the bytes of a content that was not sent yet; none of another one."""
-        if found.inline is not None or found.digest not in self._waiting:
-            return found.inline or b""
-        stream, begin = self._waiting[found.digest]
-        stream.seek(begin)
+    def read_unsent(self, blob: Content) -> bytes:
+        """Return the bytes of an inline or queued content, and b"" for one that is already stored."""
+        if blob.inline is not None or blob.digest not in self._unsent:
+            return blob.inline or b""
+        stream, start = self._unsent[blob.digest]
+        stream.seek(start)
         return stream.read()
 
-    def read(self, found: Content) -> Iterator[bytes]:
-        """Yield the bytes of a content, sent or not. Raises NotFound where it is gone."""
-        if found.inline is not None:
-            yield found.inline
-        elif found.digest in self._waiting:
-            stream, begin = self._waiting[found.digest]
-            stream.seek(begin)
-            yield from iter(lambda: stream.read(_PIECE), b"")
+    def read(self, blob: Content) -> Iterator[bytes]:
+        """Yield a content's bytes, whether inline, queued or stored. Raises NotFound if it was deleted."""
+        if blob.inline is not None:
+            yield blob.inline
+        elif blob.digest in self._unsent:
+            stream, offset = self._unsent[blob.digest]
+            stream.seek(offset)
+            yield from iter(lambda: stream.read(_CHUNK_BYTES), b"")
         else:
-            begin = 0
-            while piece := self._judicator.read_blob(found.digest, begin, _PIECE):
-                begin += len(piece)
-                yield piece
+            offset = 0
+            while chunk := self._judicator.read_blob(blob.digest, offset, _CHUNK_BYTES):
+                offset += len(chunk)
+                yield chunk
 
     def send(self, tasks: Iterable[NewTask]) -> None:
-        """Send what these tasks need. Raises what the judicator raises."""
+        """Upload the queued blobs that these tasks need. Raises the judicator's errors."""
         for task in tasks:
             self.send_contents(task.spec.contents)
 
     def send_contents(self, contents: Iterable[Content]) -> None:
-        """Send those of them that wait for it. Raises what the judicator raises."""
-        for found in contents:
-            if found.digest in self._waiting:
-                self._send(*self._waiting[found.digest])
-                del self._waiting[found.digest]
-                self._note(found.digest)
+        """Upload those of ``contents`` that are queued. Raises the judicator's errors."""
+        for blob in contents:
+            if blob.digest in self._unsent:
+                self._upload_with_retries(*self._unsent[blob.digest])
+                del self._unsent[blob.digest]
+                self._remember_sent(blob.digest)
 
-    def _send(self, stream: IO[bytes], begin: int) -> None:
-        """Send a blob. If a judicator stops half-way, all of it goes to another."""
-        for _ in range(_ATTEMPTS - 1):
+    def _upload_with_retries(self, stream: IO[bytes], start: int) -> None:
+        """Upload a blob. If a judicator fails midway, start over with another."""
+        for _ in range(_MAX_UPLOAD_ATTEMPTS - 1):
             try:
-                return self._write(stream, begin)
-            except (Unavailable, NotFound, Invalid):  # the latter of a judicator that was restarted
+                return self._upload(stream, start)
+            except (Unavailable, NotFound, Invalid):  # the last two: the judicator restarted
                 continue
-        return self._write(stream, begin)
+        return self._upload(stream, start)
 
-    def _write(self, stream: IO[bytes], begin: int) -> None:
-        stream.seek(begin)
-        upload, offset = f"user/{self._user}/{self._ids.random()}", 0
-        while piece := stream.read(_PIECE):
-            self._judicator.write_blob(upload, offset, piece)
-            offset += len(piece)
+    def _upload(self, stream: IO[bytes], start: int) -> None:
+        stream.seek(start)
+        upload, offset = f"user/{self._user}/{self._ids.random_string()}", 0
+        while chunk := stream.read(_CHUNK_BYTES):
+            self._judicator.write_blob(upload, offset, chunk)
+            offset += len(chunk)
         self._judicator.commit_blob(upload, self._user)
 
-    def _note(self, digest: Digest) -> None:
+    def _remember_sent(self, digest: Digest) -> None:
         self._sent[digest] = None
-        if len(self._sent) > _REMEMBERED:
+        if len(self._sent) > _MAX_SENT_DIGESTS:
             self._sent.popitem(last=False)
 
 
 def pending_blobs(user: UserName) -> PendingBlobs:
-    """Return what holds the blobs of tasks of ``user``, which the caller submits."""
-    services = gateway()
-    return PendingBlobs(services.judicator, services.ids, user, admin=caller().admin)
+    """Create the blob queue for tasks that the caller submits on behalf of ``user``."""
+    services = current_services()
+    return PendingBlobs(services.judicator, services.ids, user, admin=current_caller().admin)
 
 
 class FilePart(msgspec.Struct, frozen=True):
-    """A file that came beside a document, where the document has it."""
+    """An uploaded file, as a value inside a task's document."""
 
     stream: IO[bytes]
-    """At its beginning."""
+    """Positioned at the start."""
     name: str = ""
 
 
-class SubmissionContents:
-    """Makes contents of the values in one submission."""
+class ContentLoader:
+    """Converts the values of one submission to contents: inline while they fit, otherwise blobs."""
 
     def __init__(self, blobs: PendingBlobs, caps: SandboxSettings) -> None:
         self._blobs = blobs
         self._caps = caps
-        self._inline = 0
+        self._inline_bytes = 0
         self.archives: dict[str, list[str]] = {}
-        """The paths of files in zips that came along, by field."""
+        """The file paths in each submitted zip, by field."""
 
-    def put(self, value: object, path: str) -> Content:
-        """Return the content that a value of a document stands for: a text, bytes in base64, the digest of
-        a blob, or a file that came beside it. Archives are looked at. Raises Invalid, NotFound.
+    def load(self, value: object, path: str) -> Content:
+        """Convert a string, base64 bytes, a blob's digest or a file part to a content.
+
+        Zip archives are validated, unless given by digest. Raises Invalid or NotFound.
         """
         if isinstance(value, Content):
             return value
         if isinstance(value, dict) and value.keys() == {"sha256"}:
-            return self._blobs.named(value["sha256"], path)
-        stream = _stream(value, path)
+            return self._blobs.resolve_digest(value["sha256"], path)
+        stream = _open_value(value, path)
         if path == "data" or path.endswith("source.zip"):
-            self.archives[path] = apart(lambda: check_zip(stream, self._caps, path))
-        return self.put_stream(stream)
+            self.archives[path] = run_in_thread(lambda: check_zip(stream, self._caps, path))
+        return self.load_stream(stream)
 
-    def put_stream(self, stream: IO[bytes]) -> Content:
-        """Return content of what the stream holds from where it is."""
-        begin = stream.tell()
-        start = stream.read(INLINE_STREAM + 1)
-        if len(start) <= INLINE_STREAM and self._inline + len(start) <= _BUDGET:
-            self._inline += len(start)
-            return content(start)
-        stream.seek(begin)
-        return self._blobs.blob(stream)
+    def load_stream(self, stream: IO[bytes]) -> Content:
+        """Convert the rest of a stream to a content."""
+        position = stream.tell()
+        head = stream.read(MAX_INLINE_STREAM_BYTES + 1)
+        if (
+            len(head) <= MAX_INLINE_STREAM_BYTES
+            and self._inline_bytes + len(head) <= _MAX_INLINE_BYTES
+        ):
+            self._inline_bytes += len(head)
+            return inline_content(head)
+        stream.seek(position)
+        return self._blobs.enqueue(stream)
 
 
 def is_content(value: object) -> bool:
@@ -351,39 +364,39 @@ def is_content(value: object) -> bool:
     )
 
 
-def _stream(value: object, path: str) -> IO[bytes]:
+def _open_value(value: object, path: str) -> IO[bytes]:
     if isinstance(value, FilePart):
         return value.stream
     if isinstance(value, str):
         return io.BytesIO(value.encode("utf-8"))
     if not isinstance(value, dict) or not isinstance(text := value.get("base64"), str):
         raise Invalid(
-            f'{path} must be a text, {{"base64": …}} for other bytes, or {{"sha256": …}} for a blob that '
-            "was uploaded.",
+            f'{path} must be a string, {{"base64": …}} for binary data, or {{"sha256": …}} for an '
+            "uploaded blob.",
             field=path,
         )
     try:
         return io.BytesIO(base64.b64decode("".join(text.split()), validate=True))
     except ValueError as error:
         raise Invalid(
-            f"{path}.base64 is no base64. Encode the bytes by RFC 4648.",
+            f"{path}.base64 is not valid base64. Encode the bytes as in RFC 4648.",
             field=f"{path}.base64",
         ) from error
 
 
 # -- archives --------------------------------------------------------------------------------
 
-_END = b"PK\x05\x06"
-_END_SIZE = 22
-_LOCATOR64 = b"PK\x06\x07"
-_LOCATOR64_SIZE = 20
-_LONGEST_COMMENT = 0xFFFF
-_LONGEST_DIRECTORY = 8 << 20
-"""Bytes of a central directory that are read at most; some 100 bytes an entry are usual."""
-_DEEPEST = 32
-"""Folders; the box takes no more."""
-_METHODS = frozenset({zipfile.ZIP_STORED, zipfile.ZIP_DEFLATED})
-_UNREADABLE = (
+_END_RECORD_SIGNATURE = b"PK\x05\x06"
+_END_RECORD_BYTES = 22
+_ZIP64_LOCATOR_SIGNATURE = b"PK\x06\x07"
+_ZIP64_LOCATOR_BYTES = 20
+_MAX_ZIP_COMMENT_BYTES = 0xFFFF
+_MAX_CENTRAL_DIRECTORY_BYTES = 8 << 20
+"""An entry typically takes about 100 bytes."""
+_MAX_PATH_DEPTH = 32
+"""The sandbox's limit."""
+_COMPRESSION_METHODS = frozenset({zipfile.ZIP_STORED, zipfile.ZIP_DEFLATED})
+_MALFORMED_ZIP_ERRORS = (
     zipfile.BadZipFile,
     NotImplementedError,
     ValueError,
@@ -398,33 +411,32 @@ _UNREADABLE = (
 def looks_like_zip(stream: IO[bytes]) -> bool:
     start = stream.read(4)
     stream.seek(0)
-    return start in {b"PK\x03\x04", _END}
+    return start in {b"PK\x03\x04", _END_RECORD_SIGNATURE}
 
 
 def check_zip(stream: IO[bytes], caps: SandboxSettings, field: str) -> list[str]:
-    """Check that ``stream`` is a zip with a readable directory and safe entries, and return the paths of its
-    files.
+    """Check that a zip has a readable directory and only safe entries, and return its file paths.
 
-    Leaves the stream at its beginning. Raises Invalid with what is wrong.
+    Rewinds the stream. Raises Invalid.
     """
-    count, directory = _check_end(stream, field)
-    _check_number(count, caps, field)  # before each entry takes time
+    count, directory_offset = _check_end_record(stream, field)
+    _check_entry_count(count, caps, field)  # before spending time on the entries
     try:
         with zipfile.ZipFile(stream) as archive:
             entries = archive.infolist()
-    except _UNREADABLE as error:
+    except _MALFORMED_ZIP_ERRORS as error:
         raise Invalid(
             "The directory of the zip file cannot be read. Create the zip file again.",
             field=field,
         ) from error
     finally:
         stream.seek(0)
-    if len(entries) != count or any(entry.header_offset >= directory for entry in entries):
+    if len(entries) != count or any(entry.header_offset >= directory_offset for entry in entries):
         raise Invalid(
             "The directory of the zip file is damaged. Create the zip file again.", field=field
         )
-    _check_size(entries, caps, field)
-    names = [name for entry in entries if (name := _checked_name(entry, field))]
+    _check_unpacked_size(entries, caps, field)
+    names = [name for entry in entries if (name := _validate_entry(entry, field))]
     if len({name.removesuffix("/") for name in names}) < len(names):
         raise Invalid(
             "Two entries of the zip file have the same name. Create the zip file again.",
@@ -435,26 +447,33 @@ def check_zip(stream: IO[bytes], caps: SandboxSettings, field: str) -> list[str]
     return files
 
 
-def _check_end(stream: IO[bytes], field: str) -> tuple[int, int]:
-    """Bound the directory before anything reads it: zipfile takes it whole into memory.
+def _check_end_record(stream: IO[bytes], field: str) -> tuple[int, int]:
+    """Validate the end record first, because zipfile loads the whole central directory into memory.
 
-    Returns how many entries it claims, and where it begins.
+    Returns the declared number of entries and the directory's offset.
     """
     size = stream.seek(0, 2)
-    stream.seek(max(0, size - _LONGEST_COMMENT - _END_SIZE - _LOCATOR64_SIZE))
+    stream.seek(max(0, size - _MAX_ZIP_COMMENT_BYTES - _END_RECORD_BYTES - _ZIP64_LOCATOR_BYTES))
     tail = stream.read()
     stream.seek(0)
-    at = tail.rfind(_END)
-    if at < 0 or len(tail) - at < _END_SIZE:
+    record_start = tail.rfind(_END_RECORD_SIGNATURE)
+    if record_start < 0 or len(tail) - record_start < _END_RECORD_BYTES:
         raise Invalid("This is not a zip file. Send a zip file.", field=field)
-    count, length, offset = struct.unpack_from("<HLL", tail, at + 10)
-    if tail[max(0, at - _LOCATOR64_SIZE) :].startswith(_LOCATOR64) or 0xFFFFFFFF in {
+    count, length, offset = struct.unpack_from("<HLL", tail, record_start + 10)
+    if tail[max(0, record_start - _ZIP64_LOCATOR_BYTES) :].startswith(
+        _ZIP64_LOCATOR_SIGNATURE
+    ) or 0xFFFFFFFF in {
         length,
         offset,
     }:
         raise Invalid("The archive is in the zip64 format. Make it without zip64.", field=field)
-    end = size - len(tail) + at
-    if length > _LONGEST_DIRECTORY or count * 46 > length or offset + length != end:
+    record_offset = size - len(tail) + record_start
+    # A central directory entry takes at least 46 bytes.
+    if (
+        length > _MAX_CENTRAL_DIRECTORY_BYTES
+        or count * 46 > length
+        or offset + length != record_offset
+    ):
         raise Invalid(
             "The directory of the zip file is too large or damaged. Create the zip file again.",
             field=field,
@@ -462,14 +481,14 @@ def _check_end(stream: IO[bytes], field: str) -> tuple[int, int]:
     return count, offset
 
 
-def _check_number(count: int, caps: SandboxSettings, field: str) -> None:
+def _check_entry_count(count: int, caps: SandboxSettings, field: str) -> None:
     if count > caps.archive_entries:
         raise Invalid(
             f"The archive has {count} entries; {caps.archive_entries} are allowed.", field=field
         )
 
 
-def _check_size(entries: list[zipfile.ZipInfo], caps: SandboxSettings, field: str) -> None:
+def _check_unpacked_size(entries: list[zipfile.ZipInfo], caps: SandboxSettings, field: str) -> None:
     total = sum(entry.file_size for entry in entries)
     if total > caps.archive_bytes:
         raise Invalid(
@@ -477,24 +496,26 @@ def _check_size(entries: list[zipfile.ZipInfo], caps: SandboxSettings, field: st
         )
 
 
-def _checked_name(entry: zipfile.ZipInfo, field: str) -> str:
-    """Return the path of an entry, with / at the end of a folder's; empty for the folder of all."""
-    # zipfile cuts names at a NUL; the name as it was stands in orig_filename.
-    name = tidy_path(entry.orig_filename)
+def _validate_entry(entry: zipfile.ZipInfo, field: str) -> str:
+    """Validate an entry and return its path: with a trailing slash for a directory, and "" for the root."""
+    # zipfile cuts names at a NUL; orig_filename has the full name.
+    name = normalize_path(entry.orig_filename)
     if not name and entry.orig_filename:
         return ""
     path = check_path(name.removesuffix("/"), field)
-    if path.count("/") >= _DEEPEST:
-        raise Invalid(f"{path[:100]!r} is over {_DEEPEST} folders deep. Flatten it.", field=field)
-    kind = stat.S_IFMT(entry.external_attr >> 16)
-    if kind not in {0, stat.S_IFREG, stat.S_IFDIR}:
+    if path.count("/") >= _MAX_PATH_DEPTH:
+        raise Invalid(
+            f"{path[:100]!r} is over {_MAX_PATH_DEPTH} directories deep. Flatten it.", field=field
+        )
+    file_type = stat.S_IFMT(entry.external_attr >> 16)
+    if file_type not in {0, stat.S_IFREG, stat.S_IFDIR}:
         raise Invalid(
             f"{entry.filename[:100]!r} in the zip file is a link or a device. Remove it.",
             field=field,
         )
     if entry.flag_bits & 0x1:
         raise Invalid("The archive is encrypted. Make it without a password.", field=field)
-    if entry.compress_type not in _METHODS:
+    if entry.compress_type not in _COMPRESSION_METHODS:
         raise Invalid(
             f"{entry.filename[:100]!r} uses an unknown compression. Use deflate or no compression.",
             field=field,

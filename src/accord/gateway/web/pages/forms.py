@@ -1,4 +1,4 @@
-"""Reading forms, and the form by which a done task is submitted again: as it was, or with changes."""
+"""Form parsing helpers, and the form for retrying a finished task with optional edits."""
 
 from __future__ import annotations
 
@@ -12,72 +12,75 @@ from werkzeug.datastructures import MultiDict
 from werkzeug.wrappers import Response
 
 from accord.core.model.errors import AccordError, Invalid
-from accord.core.model.languages import by_files, by_suffix
+from accord.core.model.languages import language_from_files, language_from_suffix
 from accord.core.model.limits import MIB
 from accord.core.model.result import Content
-from accord.core.model.spec import type_of
+from accord.core.model.spec import type_tag
 from accord.core.model.task import Task
-from accord.gateway.api.intake.uploads import FilePart, part_of
+from accord.gateway.api.intake.uploads import FilePart, file_to_field_value
 from accord.gateway.api.responses import read_content
-from accord.gateway.api.tasks import read_to_change, retried
-from accord.gateway.http.auth import gateway
+from accord.gateway.api.tasks import get_task_for_update, retry_task
+from accord.gateway.http.auth import current_services
 from accord.gateway.http.errors import STATUS_BY_CODE
 
 
-def text_area(text: str) -> str:
-    """Return the text of a text area, where browsers end lines with CR LF."""
+def normalize_newlines(text: str) -> str:
+    """Convert the CRLF line endings that browsers submit to LF."""
     return text.replace("\r\n", "\n")
 
 
 @functools.cache
-def samples() -> Mapping[str, str]:
-    """Return a program in each language, by its name. All multiply the two numbers of their input."""
-    folder = Path(__file__).parents[1] / "samples"
-    return {file.stem: file.read_text(encoding="utf-8") for file in folder.glob("*.txt")}
+def sample_programs() -> Mapping[str, str]:
+    """Return a sample program for each language. Each multiplies the two numbers on its stdin."""
+    directory = Path(__file__).parents[1] / "samples"
+    return {file.stem: file.read_text(encoding="utf-8") for file in directory.glob("*.txt")}
 
 
-def program_of(request: Request) -> dict[str, Any]:
-    """Return the language and the source that a form has. Files count instead of the text, and are taken as
-    what they are.
+def parse_program(request: Request) -> dict[str, Any]:
+    """Return the form's language and source.
+
+    Uploaded files take precedence over the editor's text, and their names over the selected language.
     """
     language = request.form.get("language")
     files = [file for file in request.files.getlist("files") if file.filename]
     if not files:
-        text = text_area(request.form.get("source", ""))
+        text = normalize_newlines(request.form.get("source", ""))
         return {
             name: value for name, value in {"language": language, "source": text}.items() if value
         }
     names = [(file.filename or "").rpartition("/")[2] for file in files]
-    known = by_files(names) if len(files) > 1 else by_suffix(names[0])
-    source = part_of(files[0], "source")
+    detected_language = (
+        language_from_files(names) if len(files) > 1 else language_from_suffix(names[0])
+    )
+    source = file_to_field_value(files[0], "source")
     if len(files) > 1:
         source = {"files": {n: FilePart(f.stream) for n, f in zip(names, files, strict=True)}}
-    return {"source": source} | ({"language": known or language} if language else {})
+    return {"source": source} | ({"language": detected_language or language} if language else {})
 
 
-def arguments_of(form: MultiDict[str, str]) -> list[str]:
-    """Return the arguments, one from each line."""
-    return [line for line in text_area(form.get("args", "")).split("\n") if line]
+def parse_arguments(form: MultiDict[str, str]) -> list[str]:
+    """Return the program's arguments, one per line."""
+    return [line for line in normalize_newlines(form.get("args", "")).split("\n") if line]
 
 
-def limits_of(form: MultiDict[str, str]) -> dict[str, float]:
-    """Return the limits that the form names: times in seconds, memory in MiB. Raises Invalid."""
-    found = {name: number(form[name], name) for name in ("wall", "cpu") if form.get(name)}
+def parse_limits(form: MultiDict[str, str]) -> dict[str, float]:
+    """Return the form's limits in seconds and bytes. The form has memory in MiB. Raises Invalid."""
+    limits = {name: parse_number(form[name], name) for name in ("wall", "cpu") if form.get(name)}
     if form.get("memory"):
-        found["memory"] = int(number(form["memory"], "memory") * MIB)
-    return found
+        limits["memory"] = int(parse_number(form["memory"], "memory") * MIB)
+    return limits
 
 
-def whole_number(text: str, field: str) -> int:
-    """Return a whole number from 0 on. Raises Invalid."""
-    value = number(text, field)
+def parse_integer(text: str, field: str) -> int:
+    """Parse a non-negative integer. Raises Invalid."""
+    value = parse_number(text, field)
     if not value.is_integer():
-        raise Invalid(f"{field} must be a whole number.", field=field)
+        raise Invalid(f"{field} must be an integer.", field=field)
     return int(value)
 
 
-def number(text: str, field: str) -> float:
-    """Return a number from 0 on. Raises Invalid."""
+def parse_number(text: str, field: str) -> float:
+    """Parse a non-negative number. Raises Invalid."""
     try:
         value = float(text)
     except ValueError as error:
@@ -87,84 +90,93 @@ def number(text: str, field: str) -> float:
     return value
 
 
-LARGEST = 256 << 10
-"""Bytes of a text that can be changed in a form."""
+MAX_EDITABLE_BYTES = 256 << 10
 
 blueprint = Blueprint("retry", __name__)
 
 
 @blueprint.get("/tasks/<task_id>/retry")
 def form(task_id: str) -> str:
-    """Show the form, filled in with what the task had."""
-    task = read_to_change(task_id).task
-    return _page(task, _had(task), None)
+    """Show the retry form, prefilled from the task."""
+    task = get_task_for_update(task_id).task
+    return _render_form(task, _form_values(task), None)
 
 
 @blueprint.post("/tasks/<task_id>/retry")
 def submit(task_id: str) -> Response | tuple[str, int]:
-    """Make a new task and show it, or show the form with what is wrong in it. Without the form's fields
-    the new task has the same content.
+    """Create the retry and redirect to it, or show the form with the error. An empty form retries
+    unchanged.
     """
-    view = read_to_change(task_id)
+    view = get_task_for_update(task_id)
     if not request.form:
-        return _to_page(retried(view, None))
-    had = _had(view.task)
+        return _redirect_to_task(retry_task(view, None))
+    original = _form_values(view.task)
     try:
-        fresh = retried(view, _edit(view.task, had, request.form))
+        new_task = retry_task(view, _parse_edits(view.task, original, request.form))
     except AccordError as error:
         status = STATUS_BY_CODE.get(error.code, 500)
-        return _page(view.task, had | request.form.to_dict(), error.message), status
-    return _to_page(fresh)
+        return _render_form(view.task, original | request.form.to_dict(), error.message), status
+    return _redirect_to_task(new_task)
 
 
-def _to_page(task: Task) -> Response:
+def _redirect_to_task(task: Task) -> Response:
     return redirect(url_for("web.task", task_id=task.id), 303)
 
 
-def _page(task: Task, values: dict[str, str], error: str | None) -> str:
+def _render_form(task: Task, values: dict[str, str], error: str | None) -> str:
     return render_template("retry.html", task=task, values=values, error=error)
 
 
-def _had(task: Task) -> dict[str, str]:
-    """Return the fields of the form. One that is not text, or too much of it, is none of them."""
+def _form_values(task: Task) -> dict[str, str]:
+    """Return the form's initial values, omitting content that is binary or too large to edit."""
     step = task.spec.execute
     files = task.spec.source.files if task.spec.source else {}
     texts = {
-        "source": _text(next(iter(files.values()))) if len(files) == 1 else None,
-        "stdin": _text(step.stdin) if step.stdin else "",
+        "source": _editable_text(next(iter(files.values()))) if len(files) == 1 else None,
+        "stdin": _editable_text(step.stdin) if step.stdin else "",
         "args": None if any("\n" in arg or not arg for arg in step.args) else "\n".join(step.args),
     }
-    if (wanted := task.spec.expected) and wanted.text and type_of(wanted) != "program":
-        texts["expected"] = _text(wanted.text)
-    found = {name: text for name, text in texts.items() if text is not None}
+    if (expected := task.spec.expected) and expected.text and type_tag(expected) != "program":
+        texts["expected"] = _editable_text(expected.text)
+    editable = {name: text for name, text in texts.items() if text is not None}
     limits = {"wall": step.limits.wall, "cpu": step.limits.cpu, "memory": step.limits.memory / MIB}
-    return found | {name: f"{value:g}" for name, value in limits.items()}
+    return editable | {name: f"{value:g}" for name, value in limits.items()}
 
 
-def _text(content: Content) -> str | None:
-    if content.size > LARGEST:
+def _editable_text(content: Content) -> str | None:
+    if content.size > MAX_EDITABLE_BYTES:
         return None
     try:
-        text = read_content(gateway().judicator, content, 0, LARGEST).decode("utf-8")
+        text = read_content(current_services().judicator, content, 0, MAX_EDITABLE_BYTES).decode(
+            "utf-8"
+        )
     except UnicodeDecodeError:
         return None
-    return None if "\r" in text or "\0" in text else text  # which a form would not give back
+    return None if "\r" in text or "\0" in text else text  # a form would alter these
 
 
-def _edit(task: Task, had: dict[str, str], given: MultiDict[str, str]) -> dict[str, Any] | None:
+def _parse_edits(
+    task: Task, original: dict[str, str], submitted: MultiDict[str, str]
+) -> dict[str, Any] | None:
     """Return the changes that the form makes to a task, or None. Raises Invalid."""
-    new = {name for name in had if name in given and text_area(given[name]) != had[name]}
-    found: dict[str, Any] = {name: text_area(given[name]) for name in new & {"source", "stdin"}}
-    if "args" in new:
-        found["args"] = arguments_of(given)
-    if limits := limits_of(MultiDict((name, given[name]) for name in new)):
-        found["limits"] = limits
-    if "expected" in new and task.spec.expected:
-        wanted = task.spec.expected  # compared as the former was
-        fields = {name: getattr(wanted, name) for name in wanted.__struct_fields__}
-        found["expected"] = {
+    changed = {
+        name
+        for name in original
+        if name in submitted and normalize_newlines(submitted[name]) != original[name]
+    }
+    edits: dict[str, Any] = {
+        name: normalize_newlines(submitted[name]) for name in changed & {"source", "stdin"}
+    }
+    if "args" in changed:
+        edits["args"] = parse_arguments(submitted)
+    if limits := parse_limits(MultiDict((name, submitted[name]) for name in changed)):
+        edits["limits"] = limits
+    if "expected" in changed and task.spec.expected:
+        expected = task.spec.expected  # keep the original comparison settings
+        fields = {name: getattr(expected, name) for name in expected.__struct_fields__}
+        edits["expected"] = {
             **fields,
-            "type": type_of(wanted),
-            "text": text_area(given["expected"]),
+            "type": type_tag(expected),
+            "text": normalize_newlines(submitted["expected"]),
         }
-    return found or None
+    return edits or None

@@ -1,4 +1,4 @@
-"""The list of tasks, and what is done with all tasks that match its filters."""
+"""The task list, and bulk actions on the tasks that match its filters."""
 
 from __future__ import annotations
 
@@ -11,18 +11,18 @@ from flask import Blueprint, Response, render_template, request, url_for
 from msgspec.structs import replace
 
 from accord.clock import format_timestamp
-from accord.core.lifecycle.status import Page, Query, Status, Summary
+from accord.core.lifecycle.status import Status, TaskPage, TaskQuery, TaskSummary
 from accord.core.model.errors import AlreadyDone, Invalid, NotFound
 from accord.gateway.api.responses import SummaryOut
-from accord.gateway.api.tasks import ListQuery, query_of, read_to_change, retried
-from accord.gateway.http.auth import caller, gateway
-from accord.gateway.http.fairness import let_others, rendered
-from accord.gateway.http.parsing import moment_of
-from accord.gateway.web.widgets.progress_bar import ANY_FAILING, DONE
-from accord.gateway.web.widgets.scatter_plot import plot
+from accord.gateway.api.tasks import ListQuery, get_task_for_update, retry_task, to_task_query
+from accord.gateway.http.auth import current_caller, current_services
+from accord.gateway.http.fairness import render_cooperatively, yield_to_others
+from accord.gateway.http.parsing import parse_timestamp
+from accord.gateway.web.widgets.progress_bar import DONE_STATUSES, FAILED_STATUS_FILTER
+from accord.gateway.web.widgets.scatter_plot import build_scatter_plot
 
-PORTION = 200
-"""Tasks that are drawn as dots, changed by one request, or read at once for a download."""
+PAGE_SIZE = 200
+"""Tasks per scatter plot, per bulk request and per read of a download."""
 
 blueprint = Blueprint("tasks", __name__)
 
@@ -30,118 +30,131 @@ blueprint = Blueprint("tasks", __name__)
 @blueprint.get("/tasks")
 def index() -> tuple[str, int]:
     """Show the list; its filters are the API's parameters."""
-    who, query = caller(), _filters()
-    error, dots, found = "", None, Page(items=(), total=0)
+    principal, query = current_caller(), _parse_filters()
+    error, scatter, page = "", None, TaskPage(items=(), total=0)
     try:
-        wanted = replace(query_of(query, who), limit=max(query.limit, PORTION))
-        found = gateway().judicator.search(wanted)
-        dots = plot(found.items)
-        if not dots and found.next and not wanted.status:  # a long queue hides those that ran
-            dots = plot(gateway().judicator.search(replace(wanted, status=DONE)).items)
-    except Invalid as wrong:  # the form comes back with it
-        error = wrong.message
-    rows = found.items[: query.limit]
-    more = query.order != "slowest" and (found.next or len(found.items) > len(rows))
-    waiting = gateway().backlog("").of(query.user if who.admin else who.user)
-    text = rendered(
+        search = replace(to_task_query(query, principal), limit=max(query.limit, PAGE_SIZE))
+        page = current_services().judicator.search(search)
+        scatter = build_scatter_plot(page.items)
+        if not scatter and page.next and not search.status:  # a long queue hides those that ran
+            scatter = build_scatter_plot(
+                current_services().judicator.search(replace(search, status=DONE_STATUSES)).items
+            )
+    except Invalid as invalid:  # shown with the form
+        error = invalid.message
+    rows = page.items[: query.limit]
+    has_more = query.order != "slowest" and (page.next or len(page.items) > len(rows))
+    backlog = (
+        current_services().backlog("").for_user(query.user if principal.admin else principal.user)
+    )
+    html = render_cooperatively(
         "tasks.html",
-        page=found,
+        page=page,
         rows=rows,
         query=query,
         chosen=",".join(query.status).split(","),
-        times={"since": _in_field(query.since), "until": _in_field(query.until)},
-        plot=dots,
-        any_failing=ANY_FAILING,
+        times={"since": _to_datetime_input(query.since), "until": _to_datetime_input(query.until)},
+        collusion=scatter,
+        any_failing=FAILED_STATUS_FILTER,
         statuses=list(Status),
-        stuck=[one for one in waiting if one.stuck and who.sees_machines],
-        address=cache(_address),
-        next=_address(cursor=rows[-1].id) if more else None,
+        stuck=[group for group in backlog if group.stuck and principal.sees_machines],
+        address=cache(_list_url),
+        next=_list_url(cursor=rows[-1].id) if has_more else None,
         error=error,
     )
-    return text, 422 if error else 200
+    return html, 422 if error else 200
 
 
-def _given() -> dict[str, list[str]]:
-    return {name: list(filter(None, all_)) for name, all_ in request.args.lists() if any(all_)}
+def _nonempty_args() -> dict[str, list[str]]:
+    return {
+        name: list(filter(None, values)) for name, values in request.args.lists() if any(values)
+    }
 
 
-def _filters() -> ListQuery:
+def _parse_filters() -> ListQuery:
     return ListQuery.model_validate(
-        {name: all_ if name in {"status", "label"} else all_[0] for name, all_ in _given().items()}
+        {
+            name: values if name in {"status", "label"} else values[0]
+            for name, values in _nonempty_args().items()
+        }
     )
 
 
-def _address(view: str = "index", **changes: str) -> str:
-    """Return an address with the filters of this request, but for the changes. It leads to the first page."""
-    query = urlencode({**_given(), "cursor": [], **changes}, doseq=True)
+def _list_url(view: str = "index", **changes: str) -> str:
+    """Return the URL of the first page with this request's filters, overridden by ``changes``."""
+    query = urlencode({**_nonempty_args(), "cursor": [], **changes}, doseq=True)
     return f"{url_for(f'web.tasks.{view}')}?{query}".rstrip("?")
 
 
-def _in_field(text: str | None) -> str:
-    """Return a time in UTC as a field of a form takes it; nothing for what is no time.
+def _to_datetime_input(text: str | None) -> str:
+    """Format a time in UTC for a datetime input. Return an empty string if it is invalid.
 
-    >>> _in_field("2026-01-31T12:00+02:00"), _in_field("soon"), _in_field("1e30")
+    >>> _to_datetime_input("2026-01-31T12:00+02:00"), _to_datetime_input("soon"), _to_datetime_input("1e30")
     ('2026-01-31T10:00:00', '', '')
     """
     try:
-        seconds = moment_of(text, "time")
+        seconds = parse_timestamp(text, "time")
         return "" if seconds is None else format_timestamp(seconds)[:19]
     except (Invalid, ValueError, OverflowError, OSError):
         return ""
 
 
-def _matching() -> Query:
-    """Return the query of a portion. The newest come first, so tasks that are added meanwhile are not met."""
-    wanted = query_of(_filters(), caller())
-    return replace(wanted, limit=PORTION, oldest_first=False, slowest_first=False)
+def _bulk_query() -> TaskQuery:
+    """Return the query for one page. Newest first, so tasks added during the operation are not included."""
+    query = to_task_query(_parse_filters(), current_caller())
+    return replace(query, limit=PAGE_SIZE, oldest_first=False, slowest_first=False)
 
 
 @blueprint.post("/tasks")
-def change() -> str:
-    """Cancel a portion of the tasks that match, or run it again. The answer has a form for the next one."""
+def apply_bulk_action() -> str:
+    """Cancel or retry one page of matching tasks. The response has a form for the next page."""
     verb = request.form.get("verb")
     if verb not in {"cancel", "retry"}:
         raise Invalid("verb must be cancel or retry.", field="verb")
-    wanted = _matching()
-    able = tuple(one for one in wanted.status or Status if one.done == (verb == "retry"))
-    found = Page(items=(), total=0)
-    if able:
-        found = gateway().judicator.search(replace(wanted, status=able))
+    query = _bulk_query()
+    eligible_statuses = tuple(
+        status for status in query.status or Status if status.done == (verb == "retry")
+    )
+    page = TaskPage(items=(), total=0)
+    if eligible_statuses:
+        page = current_services().judicator.search(replace(query, status=eligible_statuses))
     return render_template(
         "changed.html",
         verb=verb,
-        number=request.form.get("number", 0, type=int) + sum(map(_change, found.items)),
-        next=_address(cursor=found.next) if found.next else None,
-        back=_address(),
+        number=request.form.get("number", 0, type=int) + sum(map(_cancel_or_retry, page.items)),
+        next=_list_url(cursor=page.next) if page.next else None,
+        back=_list_url(),
     )
 
 
-def _change(task: Summary) -> bool:
-    """Cancel a task, or run it again if it is done. Return whether that was possible."""
-    let_others()
-    if task.status.done and task.problem:  # it would be another attempt
+def _cancel_or_retry(task: TaskSummary) -> bool:
+    """Retry a task if it is done, otherwise cancel it. Return whether that succeeded."""
+    yield_to_others()
+    if task.status.done and task.problem:  # a retry would count as another attempt at the problem
         return False
     with suppress(AlreadyDone, NotFound):  # it ended or was deleted meanwhile
         if task.status.done:
-            retried(read_to_change(task.id), None)
+            retry_task(get_task_for_update(task.id), None)
         else:
-            gateway().judicator.cancel(task.id)
+            current_services().judicator.cancel(task.id)
         return True
     return False
 
 
 @blueprint.get("/tasks.jsonl")
 def download() -> Response:
-    """Send all tasks that match, each as a line of JSON."""
-    wanted, judicator = _matching(), gateway().judicator
+    """Stream all matching tasks as JSON Lines."""
+    query, judicator = _bulk_query(), current_services().judicator
 
-    def lines(page: Page) -> Iterator[str]:
+    def lines(page: TaskPage) -> Iterator[str]:
         while True:
-            yield "".join(f"{SummaryOut.of(one).model_dump_json()}\n" for one in page.items)
+            yield "".join(
+                f"{SummaryOut.from_sources(summary).model_dump_json()}\n" for summary in page.items
+            )
             if not page.next:
                 return
-            page = judicator.search(replace(wanted, cursor=page.next))
+            page = judicator.search(replace(query, cursor=page.next))
 
-    response = Response(lines(judicator.search(wanted)), content_type="application/x-ndjson")
-    response.call_on_close(gateway().hold(caller().user).close)
+    response = Response(lines(judicator.search(query)), content_type="application/x-ndjson")
+    response.call_on_close(current_services().acquire_request_slot(current_caller().user).close)
     return response

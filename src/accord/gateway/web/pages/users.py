@@ -1,4 +1,4 @@
-"""The administrator's page of users: their roles, tokens and quotas. A gateway cannot make their tokens."""
+"""The admin page for users' roles, tokens and quotas. A gateway cannot create tokens."""
 
 from __future__ import annotations
 
@@ -7,62 +7,64 @@ from werkzeug.wrappers import Response
 
 from accord.core.model.errors import Invalid
 from accord.core.model.ids import TokenId, UserName
-from accord.core.model.user import AUDITOR, Role, User
-from accord.gateway.http.auth import caller, gateway
+from accord.core.model.user import AUDIT_USER, Role, User
+from accord.gateway.http.auth import current_caller, current_services
 from accord.gateway.web.pages import forms
 
-_SHOWN = 100
-"""Users on the page. The others are found by their names."""
+_MAX_USERS_SHOWN = 100
+"""The rest can be found by searching."""
 _GIB = 1 << 30
 
 blueprint = Blueprint("users", __name__, url_prefix="/users")
 
 
 @blueprint.before_request
-def _admit() -> None:
-    caller().need(Role.ADMIN)
+def _require_admin() -> None:
+    current_caller().require_role(Role.ADMIN)
 
 
 @blueprint.get("")
 def index(error: str = "") -> str:
     """Show the users who have or had a token, or have stored something."""
-    judicator, text = gateway().judicator, request.args.get("text", "")
-    accounts = judicator.accounts(text, _SHOWN)
-    stored = {one.user: one for one in judicator.storage("").users}
-    users = {one.name: one for one in accounts.users}
+    judicator, text = current_services().judicator, request.args.get("text", "")
+    accounts = judicator.accounts(text, _MAX_USERS_SHOWN)
+    usage_by_user = {entry.user: entry for entry in judicator.storage("").users}
+    users = {entry.name: entry for entry in accounts.users}
     if not accounts.more:
-        users = {name: User(name=name) for name in stored if text.lower() in name.lower()} | users
+        users = {
+            name: User(name=name) for name in usage_by_user if text.lower() in name.lower()
+        } | users
     return render_template(
         "users.html",
-        users=[users[name] for name in sorted(users) if name != AUDITOR],
+        users=[users[name] for name in sorted(users) if name != AUDIT_USER],
         accounts=accounts,
-        stored=stored,
+        stored=usage_by_user,
         text=text,
         error=error,
     )
 
 
 @blueprint.post("/<name>")
-def change(name: str) -> Response | tuple[str, int]:
-    """Set the weight of a user, and how much they can store."""
-    size = request.form.get("storage")
+def update_quotas(name: str) -> Response | tuple[str, int]:
+    """Set a user's scheduling weight and storage quota."""
+    size_gib = request.form.get("storage")
     try:
-        weight = forms.number(request.form.get("weight") or "1", "weight")
-        storage = round(forms.number(size, "storage") * _GIB) if size else None
+        weight = forms.parse_number(request.form.get("weight") or "1", "weight")
+        storage = round(forms.parse_number(size_gib, "storage") * _GIB) if size_gib else None
         user = User(name=UserName(name), weight=weight, storage=storage)
-        user.check()  # a huge number could not be sent
-        gateway().judicator.set_quotas(user)
-    except Invalid as wrong:
-        return index(wrong.message), 422
-    return _back("saved")
+        user.check()  # a huge number could not be serialized
+        current_services().judicator.set_quotas(user)
+    except Invalid as error:
+        return index(error.message), 422
+    return _redirect_to_index("saved")
 
 
 @blueprint.post("/tokens/<token_id>/revoke")
 def revoke(token_id: str) -> Response:
-    """End a token."""
-    gateway().judicator.revoke_token(TokenId(token_id))
-    return _back("revoked")
+    """Revoke a token."""
+    current_services().judicator.revoke_token(TokenId(token_id))
+    return _redirect_to_index("revoked")
 
 
-def _back(done: str) -> Response:
-    return redirect(url_for(".index", text=request.args.get("text") or None, done=done), 303)
+def _redirect_to_index(action: str) -> Response:
+    return redirect(url_for(".index", text=request.args.get("text") or None, done=action), 303)

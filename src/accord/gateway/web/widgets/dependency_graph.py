@@ -1,4 +1,4 @@
-"""The graph of what a task or batch waits for, as its page shows it."""
+"""The dependency graph shown on task and batch pages."""
 
 from __future__ import annotations
 
@@ -10,70 +10,72 @@ from flask import url_for
 
 from accord.core.lifecycle.batch import BatchView
 from accord.core.model.errors import NotFound
-from accord.core.model.ids import TaskId, member
+from accord.core.model.ids import TaskId, batch_task_id
 from accord.core.model.spec import Dependency
 from accord.gateway.api import batches, tasks
-from accord.gateway.http.auth import gateway
+from accord.gateway.http.auth import current_services
 
-MOST = 30
-"""Tasks and batches of one graph."""
-DEEPEST = 8
+MAX_NODES = 30
+MAX_DEPTH = 8
 
 
-class Before(msgspec.Struct, frozen=True, kw_only=True):
-    """A task or batch for which another waits, with those for which it waits itself."""
+class DependencyNode(msgspec.Struct, frozen=True, kw_only=True):
+    """A task or batch that another depends on, with its own dependencies."""
 
     kind: str
     name: str
     status: str
     href: str
-    before: list[Before]
+    dependencies: list[DependencyNode]
 
 
-def before(after: Sequence[Dependency]) -> list[Before]:
-    """Return the graph. Of a large one, only the part that is nearest."""
-    room = iter(range(MOST))
-    return list(_before(after, room, DEEPEST))
+def build_graph(after: Sequence[Dependency]) -> list[DependencyNode]:
+    """Return the dependency graph, truncated to ``MAX_NODES`` and ``MAX_DEPTH``."""
+    # One iterator is shared by the whole traversal, so it limits the total number of nodes.
+    budget = iter(range(MAX_NODES))
+    return list(_build_nodes(after, budget, MAX_DEPTH))
 
 
-def before_batch(view: BatchView) -> list[Before]:
-    """Return the graph of a batch: of its template, or of its first task."""
-    return before(_after(view))
+def build_batch_graph(view: BatchView) -> list[DependencyNode]:
+    """Return the dependency graph of a batch's template, or of its first task."""
+    return build_graph(_batch_dependencies(view))
 
 
-def _after(view: BatchView) -> Sequence[Dependency]:
+def _batch_dependencies(view: BatchView) -> Sequence[Dependency]:
     if view.batch.template is not None:
         return view.batch.template.spec.after
-    first = member(view.batch.id, 0)
+    first = batch_task_id(view.batch.id, 0)
     with suppress(NotFound):
-        return gateway().judicator.get(first).task.spec.after if view.batch.total else ()
+        return current_services().judicator.get(first).task.spec.after if view.batch.total else ()
     return ()
 
 
-def _before(after: Sequence[Dependency], room: Iterator[int], depth: int) -> Iterator[Before]:
+def _build_nodes(
+    after: Sequence[Dependency], budget: Iterator[int], depth: int
+) -> Iterator[DependencyNode]:
     if not depth:
         return
-    for one, _ in zip(after, room, strict=False):
+    for dependency, _ in zip(after, budget, strict=False):
         with suppress(NotFound):  # it was deleted
-            yield _found(TaskId(one.id), room, depth - 1)
+            yield _build_node(TaskId(dependency.id), budget, depth - 1)
 
 
-def _found(id_: TaskId, room: Iterator[int], depth: int) -> Before:
+def _build_node(node_id: TaskId, budget: Iterator[int], depth: int) -> DependencyNode:
     try:
-        view = batches.read(id_)
+        view = batches.get_batch(node_id)
     except NotFound:
-        task = tasks.read(id_)
-        return Before(
+        task = tasks.get_task(node_id)
+        return DependencyNode(
             kind="task",
-            name=task.task.name or id_,
+            name=task.task.name or node_id,
             status=task.status,
-            href=url_for("web.task", task_id=id_),
-            before=list(_before(task.task.spec.after, room, depth)),
+            href=url_for("web.task", task_id=node_id),
+            dependencies=list(_build_nodes(task.task.spec.after, budget, depth)),
         )
-    return Before(
+    return DependencyNode(
         kind="batch",
-        name=view.batch.name or id_,
+        name=view.batch.name or node_id,
         status=view.status,
-        href=url_for("web.batches.show", batch_id=id_),
-        before=list(_before(_after(view), room, depth)),
+        href=url_for("web.batches.show", batch_id=node_id),
+        dependencies=list(_build_nodes(_batch_dependencies(view), budget, depth)),
     )

@@ -1,6 +1,6 @@
-"""Two texts side by side, with what differs marked: an output beside the expected one, or beside another.
+"""A side-by-side diff of an output against the expected output or another replica's.
 
-Lines are compared in their order, as the judge does it, so this takes time in proportion to the texts.
+Lines are compared by position, as in grading, so this takes linear time.
 """
 
 from __future__ import annotations
@@ -13,127 +13,143 @@ import msgspec
 
 from accord.core.grading import diff
 
-_BEFORE = 3
-"""Lines that are shown before the first that differs."""
-_SHOWN = 25
-"""Lines that are shown."""
-_LONGEST = 400
-"""Characters of a line that are shown."""
-_BY_WORDS = ("tokens", "numbers")
+_CONTEXT_LINES = 3
+"""Shown before the first difference."""
+_MAX_ROWS = 25
+_MAX_LINE_CHARS = 400
+_TOKEN_BASED_TYPES = ("tokens", "numbers")
 
-Part = tuple[str, str, str]
-"""A line: what is the same at its beginning, what differs, and what is the same at its end."""
+LineParts = tuple[str, str, str]
+"""A line split into common prefix, differing middle and common suffix."""
 
 
-class Row(msgspec.Struct, frozen=True, kw_only=True):
-    """A line of both texts. None: this text has no such line."""
+class DiffRow(msgspec.Struct, frozen=True, kw_only=True):
+    """One line of both sides. A side is None if it has no such line."""
 
     number: int
-    left: Part | None
-    right: Part | None
+    left: LineParts | None
+    right: LineParts | None
     differs: bool
 
 
-class Comparison(msgspec.Struct, frozen=True, kw_only=True):
+class SideBySideDiff(msgspec.Struct, frozen=True, kw_only=True):
     """The lines around the first difference."""
 
-    rows: tuple[Row, ...]
-    left: str
-    """The heading of the first text."""
-    right: str
-    before: int
-    """Lines that are left out before these."""
-    more: bool
-    """True if more lines follow."""
+    rows: tuple[DiffRow, ...]
+    left_title: str
+    right_title: str
+    skipped_lines: int
+    """The number of lines omitted before the first row."""
+    has_more: bool
     stdin: str = ""
-    """The input of this run, where there are several."""
+    """The test case's input, if the task has test cases."""
 
 
 def compare(
     expected: str,
-    found: str,
+    actual: str,
     type_: str = "exact",
     options: Mapping[str, Any] | None = None,
     titles: tuple[str, str] = ("Expected", "Found"),
-) -> Comparison | None:
-    r"""Return both texts side by side, compared by a type of ``core.grading.diff``; None where no line
-    differs.
+) -> SideBySideDiff | None:
+    r"""Diff two strings with a comparison type of ``core.grading.diff``. Return None if no line differs.
 
     >>> compare("1\n2\n", "1\n3\n", "lines").rows[1]
     Row(number=2, left=('', '2', ''), right=('', '3', ''), differs=True)
     >>> compare("1 2\n3", "1\n2 3", "tokens")
     """
-    right = _arranged(expected, found) if type_ in _BY_WORDS else found
-    same = _rule(type_, options or {})
-    pairs = enumerate(zip_longest(_lines(expected, type_), _lines(right, type_)), start=1)
-    told, first = [], None
-    for number, (one, other) in pairs:
-        told.append((number, one, other, not same(one, other)))
-        if first is None and told[-1][3]:
-            first = len(told) - 1
-        if first is not None and len(told) > first + _SHOWN:  # the others are not shown
+    right = _reflow_to_match(expected, actual) if type_ in _TOKEN_BASED_TYPES else actual
+    lines_match = _line_matcher(type_, options or {})
+    pairs = enumerate(
+        zip_longest(_split_lines(expected, type_), _split_lines(right, type_)), start=1
+    )
+    scanned, first_diff = [], None
+    for number, (left_line, right_line) in pairs:
+        scanned.append((number, left_line, right_line, not lines_match(left_line, right_line)))
+        if first_diff is None and scanned[-1][3]:
+            first_diff = len(scanned) - 1
+        if (
+            first_diff is not None and len(scanned) > first_diff + _MAX_ROWS
+        ):  # the rest is not shown
             break
-    if first is None:
+    if first_diff is None:
         return None
-    begin = max(0, first - _BEFORE)
-    rows = tuple(_row(*row) for row in told[begin : begin + _SHOWN])
-    more = begin + len(rows) < len(told)
-    return Comparison(rows=rows, left=titles[0], right=titles[1], before=begin, more=more)
+    begin = max(0, first_diff - _CONTEXT_LINES)
+    rows = tuple(_make_row(*row) for row in scanned[begin : begin + _MAX_ROWS])
+    has_more = begin + len(rows) < len(scanned)
+    return SideBySideDiff(
+        rows=rows,
+        left_title=titles[0],
+        right_title=titles[1],
+        skipped_lines=begin,
+        has_more=has_more,
+    )
 
 
-def _lines(text: str, type_: str) -> list[str]:
-    whole = text if type_ == "exact" else text.rstrip()
-    return whole.split("\n") if whole else []
+def _split_lines(text: str, type_: str) -> list[str]:
+    content = text if type_ == "exact" else text.rstrip()
+    return content.split("\n") if content else []
 
 
-def _arranged(expected: str, found: str) -> str:
-    """Return the words of an output in the lines that the expected one has: only the words count."""
-    words = iter(found.split())
-    lines = [" ".join(islice(words, len(line.split()))) for line in expected.rstrip().split("\n")]
-    return "\n".join([*lines, *_rest(words)])
+def _reflow_to_match(expected: str, actual: str) -> str:
+    """Rewrap the actual tokens into the expected output's lines, because only the tokens are compared."""
+    tokens = iter(actual.split())
+    lines = [" ".join(islice(tokens, len(line.split()))) for line in expected.rstrip().split("\n")]
+    return "\n".join([*lines, *_leftover_line(tokens)])
 
 
-def _rest(words: Iterator[str]) -> list[str]:
-    rest = " ".join(words)
+def _leftover_line(tokens: Iterator[str]) -> list[str]:
+    rest = " ".join(tokens)
     return [rest] if rest else []
 
 
-def _rule(type_: str, options: Mapping[str, Any]) -> Callable[[str | None, str | None], bool]:
-    def same(one: str | None, other: str | None) -> bool:
-        if one is None or other is None or one == other or type_ not in {"lines", *_BY_WORDS}:
-            return one == other
-        return diff.difference(type_, options, one.encode(), other.encode()) is None
+def _line_matcher(
+    type_: str, options: Mapping[str, Any]
+) -> Callable[[str | None, str | None], bool]:
+    def same(left: str | None, right: str | None) -> bool:
+        if (
+            left is None
+            or right is None
+            or left == right
+            or type_ not in {"lines", *_TOKEN_BASED_TYPES}
+        ):
+            return left == right
+        return diff.first_difference(type_, options, left.encode(), right.encode()) is None
 
     return same
 
 
-def _row(number: int, left: str | None, right: str | None, differs: bool) -> Row:  # noqa: FBT001  # a row's own
+def _make_row(number: int, left: str | None, right: str | None, differs: bool) -> DiffRow:  # noqa: FBT001  # a row field
     if not differs or left is None or right is None:
-        whole = [None if text is None else _whole(text, differs) for text in (left, right)]
-        return Row(number=number, left=whole[0], right=whole[1], differs=differs)
-    begin = _alike(left, right)
-    end = _alike(left[begin:][::-1], right[begin:][::-1])
-    parts = [_part(text, begin, len(text) - end) for text in (left, right)]
-    return Row(number=number, left=parts[0], right=parts[1], differs=True)
+        unsplit = [None if text is None else _unsplit_line(text, differs) for text in (left, right)]
+        return DiffRow(number=number, left=unsplit[0], right=unsplit[1], differs=differs)
+    prefix_length = _common_prefix_length(left, right)
+    suffix_length = _common_prefix_length(left[prefix_length:][::-1], right[prefix_length:][::-1])
+    parts = [_split_line(text, prefix_length, len(text) - suffix_length) for text in (left, right)]
+    return DiffRow(number=number, left=parts[0], right=parts[1], differs=True)
 
 
-def _alike(one: str, other: str) -> int:
-    """Return the number of characters with which both begin.
+def _common_prefix_length(left: str, right: str) -> int:
+    """Return the length of the common prefix.
 
-    >>> _alike("abc", "abd"), _alike("a", "ab")
+    >>> _common_prefix_length("abc", "abd"), _common_prefix_length("a", "ab")
     (2, 1)
     """
-    differ = (at for at, (a, b) in enumerate(zip(one, other, strict=False)) if a != b)
-    return next(differ, min(len(one), len(other)))
+    mismatches = (index for index, (a, b) in enumerate(zip(left, right, strict=False)) if a != b)
+    return next(mismatches, min(len(left), len(right)))
 
 
-def _whole(text: str, differs: bool) -> Part:  # noqa: FBT001  # as above
-    shown = text[:_LONGEST]
-    return ("", shown, "") if differs else (shown, "", "")
+def _unsplit_line(text: str, differs: bool) -> LineParts:  # noqa: FBT001  # as above
+    truncated = text[:_MAX_LINE_CHARS]
+    return ("", truncated, "") if differs else (truncated, "", "")
 
 
-def _part(text: str, begin: int, end: int) -> Part:
-    """Return the parts of a line; of a long one those around the difference."""
-    start = max(0, begin - _LONGEST // 2)
-    before = ("…" if start else "") + text[start:begin]
-    return before, text[begin : min(end, begin + _LONGEST)], text[end : end + _LONGEST // 2]
+def _split_line(text: str, begin: int, end: int) -> LineParts:
+    """Split a line at the difference, truncating long parts."""
+    start = max(0, begin - _MAX_LINE_CHARS // 2)
+    prefix = ("…" if start else "") + text[start:begin]
+    return (
+        prefix,
+        text[begin : min(end, begin + _MAX_LINE_CHARS)],
+        text[end : end + _MAX_LINE_CHARS // 2],
+    )

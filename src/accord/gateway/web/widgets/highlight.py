@@ -1,7 +1,7 @@
-"""Source code in colours.
+"""Syntax highlighting.
 
-Pygments can take very long over a text that was made for it. So it runs in a process of its own, one at a
-time, and gets a second of a processor; without an answer, the page shows the code without colours.
+Crafted input can make Pygments very slow. So it runs in a subprocess, one at a time, limited to one second
+of CPU time. If that fails, the code is shown without highlighting.
 """
 
 from __future__ import annotations
@@ -14,39 +14,39 @@ import threading
 from markupsafe import Markup, escape
 from pygments.lexers import find_lexer_class_for_filename
 
-_PATIENCE = 5.0
-"""Seconds for which a page waits for colours on a busy machine."""
-_TURN = 0.1
-"""Seconds for which a page waits for its turn: another one may have such a text."""
-_LIMITED = ("/bin/sh", "-c", 'ulimit -t 1 && exec "$@"', "sh")
-_KEPT = 64
-"""Texts whose colours are remembered."""
-_OPTIONS = "nowrap=True,stripnl=False,ensurenl=False,encoding=utf-8"
-_turn = threading.Lock()
+_HIGHLIGHT_TIMEOUT_SECONDS = 5.0
+"""Longer than the CPU time limit, to allow for a busy machine."""
+_LOCK_TIMEOUT_SECONDS = 0.1
+"""Short, because another request may be highlighting crafted input."""
+_CPU_LIMIT_WRAPPER = ("/bin/sh", "-c", 'ulimit -t 1 && exec "$@"', "sh")
+_CACHE_SIZE = 64
+_PYGMENTS_OPTIONS = "nowrap=True,stripnl=False,ensurenl=False,encoding=utf-8"
+_pygments_lock = threading.Lock()
 
 
-def coloured(name: str, text: str) -> list[Markup]:
-    """Return the lines of a file as HTML, in the colours of the language that its name tells."""
+def highlight_lines(name: str, text: str) -> list[Markup]:
+    """Return a file's lines as highlighted HTML. The language is inferred from the file name."""
     lexer = find_lexer_class_for_filename(name)
-    html = _by_pygments(lexer.aliases[0], text) if lexer and lexer.aliases and text else None
+    html = _try_highlight(lexer.aliases[0], text) if lexer and lexer.aliases and text else None
     return (escape(text) if html is None else html).removesuffix("\n").split("\n")
 
 
-def _by_pygments(lexer: str, text: str) -> Markup | None:
+def _try_highlight(lexer: str, text: str) -> Markup | None:
     try:
-        return _remembered(lexer, text)
+        return _run_pygments(lexer, text)
     except (subprocess.SubprocessError, OSError):
         return None
 
 
-@functools.lru_cache(_KEPT)
-def _remembered(lexer: str, text: str) -> Markup | None:
-    """Return it as HTML, each line by itself; None if it takes too long. Raises SubprocessError, OSError.
+@functools.lru_cache(_CACHE_SIZE)
+def _run_pygments(lexer: str, text: str) -> Markup | None:
+    """Return HTML with self-contained lines, or None if Pygments fails or exceeds its CPU time.
 
-    If the text of another page takes long, that raises too, so that it is not remembered of this one.
+    Raises SubprocessError or OSError on transient failures such as a busy lock, so that they are not
+    cached.
     """
     argv = [
-        *_LIMITED,
+        *_CPU_LIMIT_WRAPPER,
         sys.executable,
         "-I",
         "-m",
@@ -56,14 +56,18 @@ def _remembered(lexer: str, text: str) -> Markup | None:
         "-f",
         "html",
         "-O",
-        _OPTIONS,
+        _PYGMENTS_OPTIONS,
     ]
-    if not _turn.acquire(timeout=_TURN):
+    if not _pygments_lock.acquire(timeout=_LOCK_TIMEOUT_SECONDS):
         raise TimeoutError
     try:
-        done = subprocess.run(
-            argv, input=text.encode(), capture_output=True, timeout=_PATIENCE, check=False
+        completed = subprocess.run(
+            argv,
+            input=text.encode(),
+            capture_output=True,
+            timeout=_HIGHLIGHT_TIMEOUT_SECONDS,
+            check=False,
         )
     finally:
-        _turn.release()
-    return None if done.returncode else Markup(done.stdout.decode())  # noqa: S704  # Pygments escapes it
+        _pygments_lock.release()
+    return None if completed.returncode else Markup(completed.stdout.decode())  # noqa: S704  # Pygments escapes it

@@ -1,8 +1,8 @@
-"""Kept files shown as pictures.
+"""Display output files as images.
 
-Whatever a program keeps is a stranger's. A picture is served as such only where its first bytes
-are those of a raster format that a page can do nothing by, and then under exactly that type,
-unsniffed and in a sandbox; an SVG could bring scripts and links, and stays a download.
+Output files are untrusted. A file is served as an image only if its magic bytes identify an inert raster
+format, and then with exactly that media type, ``nosniff`` and a sandbox policy. SVG can contain scripts
+and links, so it remains a download.
 """
 
 from __future__ import annotations
@@ -16,89 +16,100 @@ from accord.core.lifecycle.status import result_of
 from accord.core.model.errors import NotFound
 from accord.core.model.result import Content
 from accord.core.model.task import Task
-from accord.gateway.api.files import Download, send
-from accord.gateway.api.responses import beginning_of, read_content
-from accord.gateway.api.tasks import read
-from accord.gateway.http.auth import gateway
+from accord.gateway.api.files import Download, download_response
+from accord.gateway.api.responses import read_content, read_prefix
+from accord.gateway.api.tasks import get_task
+from accord.gateway.http.auth import current_services
 
-MOST_PICTURES = 12
-"""Pictures on one page; the others are in the list of files."""
-LARGEST = 32 << 20
-"""Bytes of a picture."""
-_SIGNATURES = {
+MAX_IMAGES_PER_PAGE = 12
+"""The rest appear only in the file list."""
+MAX_IMAGE_BYTES = 32 << 20
+_MEDIA_TYPE_BY_SIGNATURE = {
     b"\x89PNG\r\n\x1a\n": "image/png",
     b"\xff\xd8\xff": "image/jpeg",
     b"GIF87a": "image/gif",
     b"GIF89a": "image/gif",
 }
-_HEAD = 8
-"""Bytes of the longest signature."""
-_ENDINGS = (".png", ".jpg", ".jpeg", ".gif")
+_MAX_SIGNATURE_BYTES = 8
+_IMAGE_SUFFIXES = (".png", ".jpg", ".jpeg", ".gif")
 
 blueprint = Blueprint("pictures", __name__)
 
 
-class Picture(msgspec.Struct, frozen=True, kw_only=True):
-    """A kept file that is a picture."""
+class OutputImage(msgspec.Struct, frozen=True, kw_only=True):
+    """An output file that is an image."""
 
     task: str
     path: str
-    """As the program named it."""
+    """The path that the program wrote."""
 
 
-def media_of(head: bytes) -> str | None:
-    r"""Return the type of the picture that begins so, or None where it is none.
+def sniff_image_type(head: bytes) -> str | None:
+    r"""Return the media type for a file's first bytes, or None if it is not a supported image.
 
-    >>> media_of(b"\x89PNG\r\n\x1a\n..."), media_of(b"<svg onload=alert(1)>")
+    >>> sniff_image_type(b"\x89PNG\r\n\x1a\n..."), sniff_image_type(b"<svg onload=alert(1)>")
     ('image/png', None)
     """
-    return next((media for sign, media in _SIGNATURES.items() if head.startswith(sign)), None)
+    return next(
+        (
+            media_type
+            for signature, media_type in _MEDIA_TYPE_BY_SIGNATURE.items()
+            if head.startswith(signature)
+        ),
+        None,
+    )
 
 
-def pictures_of(task: Task) -> list[Picture]:
-    """Return the pictures that a task kept, by name; those that only pretend to be some are left out."""
-    found: list[Picture] = []
+def list_images(task: Task) -> list[OutputImage]:
+    """Return a task's output images, sorted by path. Files that only have an image suffix are skipped."""
+    images: list[OutputImage] = []
     for path, content in _candidates(task):
-        if _media(content) is not None:
-            found.append(Picture(task=task.id, path=path))
-        if len(found) == MOST_PICTURES:
+        if _image_type_of(content) is not None:
+            images.append(OutputImage(task=task.id, path=path))
+        if len(images) == MAX_IMAGES_PER_PAGE:
             break
-    return found
+    return images
 
 
 def _candidates(task: Task) -> Iterator[tuple[str, Content]]:
-    """Yield at most twice as many as are shown: each is looked into."""
-    named = [item for item in sorted(_kept(task).items()) if item[0].lower().endswith(_ENDINGS)]
-    yield from named[: 2 * MOST_PICTURES]
+    """Yield at most twice as many files as are shown, because each one must be read."""
+    with_suffix = [
+        item
+        for item in sorted(_output_files(task).items())
+        if item[0].lower().endswith(_IMAGE_SUFFIXES)
+    ]
+    yield from with_suffix[: 2 * MAX_IMAGES_PER_PAGE]
 
 
-def _kept(task: Task) -> Mapping[str, Content]:
+def _output_files(task: Task) -> Mapping[str, Content]:
     result = result_of(task)
     return result.kept if result else {}
 
 
-def _media(content: Content) -> str | None:
-    if content.size > LARGEST:
+def _image_type_of(content: Content) -> str | None:
+    if content.size > MAX_IMAGE_BYTES:
         return None
-    return media_of(beginning_of(gateway().judicator, content, _HEAD))
+    return sniff_image_type(
+        read_prefix(current_services().judicator, content, _MAX_SIGNATURE_BYTES)
+    )
 
 
 @blueprint.get("/tasks/<task_id>/pictures/<path:name>")
 def picture(task_id: str, name: str) -> Response:
-    """A kept file as a picture. NotFound where it is none."""
-    content = _kept(read(task_id).task).get(name)
-    media = _media(content) if content else None
-    if content is None or media is None:
+    """Serve an output file as an image. Raises NotFound if it is not one."""
+    content = _output_files(get_task(task_id).task).get(name)
+    media_type = _image_type_of(content) if content else None
+    if content is None or media_type is None:
         raise NotFound("The task has no such picture. The page of the task lists its files.")
-    return send(_piece(name, content, media))
+    return download_response(_make_download(name, content, media_type))
 
 
-def _piece(name: str, content: Content, media: str) -> Download:
-    judicator = gateway().judicator
+def _make_download(name: str, content: Content, media_type: str) -> Download:
+    judicator = current_services().judicator
     return Download(
         name=name.rpartition("/")[2],
         size=content.size,
-        tag=content.digest,
+        etag=content.digest,
         read=lambda start, size: read_content(judicator, content, start, size),
-        media=media,
+        media_type=media_type,
     )

@@ -1,7 +1,7 @@
-"""The progress of a batch as shapes: the segments of its bar, and the bars of its throughput.
+"""A batch's progress bar and throughput chart.
 
-Widths and heights are attributes of SVG, since the site's policy allows no inline style; the
-bar's script finds in each segment which statuses it counts.
+Sizes are SVG attributes, because the Content Security Policy forbids inline styles. Each segment lists the
+statuses that it counts, for the script that updates the bar.
 """
 
 from __future__ import annotations
@@ -12,152 +12,162 @@ from typing import Any
 
 import msgspec
 
-from accord.core.lifecycle.batch import BUCKET, BUCKETS, Counters
-from accord.core.lifecycle.status import OPEN, Status
+from accord.core.lifecycle.batch import (
+    MAX_THROUGHPUT_BUCKETS,
+    THROUGHPUT_BUCKET_SECONDS,
+    BatchCounters,
+)
+from accord.core.lifecycle.status import OPEN_STATUSES, Status
 from accord.gateway.api.responses import BatchOut
-from accord.gateway.web.filters import colour
+from accord.gateway.web.filters import status_color
 
-WIDTH = 1000
-"""Units of the whole bar."""
-_NARROWEST = 3
-"""Units of a segment that is to be seen."""
-_FEWEST = 12
-"""Buckets that a chart shows at least, so that a short batch is not one fat block."""
+BAR_WIDTH = 1000
+"""In SVG user units."""
+_MIN_SEGMENT_WIDTH = 3
+"""Keeps small segments visible."""
+_MIN_BUCKETS = 12
+"""Keeps a short batch from being drawn as one wide block."""
 
-_WAITING = frozenset({Status.PENDING, Status.RETRYING})
-DONE = tuple(s for s in Status if s.done)
-FAILED = frozenset(DONE) - {Status.CANCELLED, Status.SUCCESS}
-"""Ends that somebody should look at."""
-ANY_FAILING = ",".join(sorted(FAILED))
-"""The same, as a list of tasks is asked for them."""
-_KINDS = {
+_PENDING_STATUSES = frozenset({Status.PENDING, Status.RETRYING})
+DONE_STATUSES = tuple(s for s in Status if s.done)
+FAILED_STATUSES = frozenset(DONE_STATUSES) - {Status.CANCELLED, Status.SUCCESS}
+"""Final statuses that need attention."""
+FAILED_STATUS_FILTER = ",".join(sorted(FAILED_STATUSES))
+"""The failed statuses as a query parameter of the task list."""
+_STATUSES_BY_SEGMENT = {
     "success": frozenset({Status.SUCCESS}),
-    "failed": FAILED,
+    "failed": FAILED_STATUSES,
     "cancelled": frozenset({Status.CANCELLED}),
-    "running": OPEN - _WAITING,
+    "running": OPEN_STATUSES - _PENDING_STATUSES,
 }
-"""The segments in their order. What they leave over waits."""
+"""In drawing order. The unfilled rest of the bar represents pending tasks."""
 
 
 class Segment(msgspec.Struct, frozen=True, kw_only=True):
-    """A part of the bar."""
+    """A segment of the progress bar."""
 
     kind: str
     number: int
-    """Tasks."""
+    """The number of tasks."""
     statuses: tuple[str, ...]
     start: int
     width: int
 
 
 class ThroughputBar(msgspec.Struct, frozen=True, kw_only=True):
-    """The number of tasks that ended within ten seconds."""
+    """The number of tasks that finished in one ten-second bucket."""
 
-    place: int
+    position: int
     number: int
     height: int
-    """Of 100, which is the most."""
+    """In percent of the tallest bar."""
 
 
-def segments(batch: BatchOut) -> list[Segment]:
-    """Return the bar of a batch; a segment of some tasks is seen, however many others there are."""
-    numbers = [_number(batch, statuses) for statuses in _KINDS.values()]
-    widths = _widths(numbers, batch.total)
+def progress_segments(batch: BatchOut) -> list[Segment]:
+    """Return the segments of a batch's progress bar. Every non-empty segment is wide enough to see."""
+    counts = [_count_tasks(batch, statuses) for statuses in _STATUSES_BY_SEGMENT.values()]
+    widths = _segment_widths(counts, batch.total)
     return [
         Segment(
             kind=kind,
-            number=number,
+            number=count,
             statuses=tuple(sorted(statuses)),
             start=start,
             width=width,
         )
-        for (kind, statuses), number, width, start in zip(
-            _KINDS.items(), numbers, widths, accumulate(widths, initial=0), strict=False
+        for (kind, statuses), count, width, start in zip(
+            _STATUSES_BY_SEGMENT.items(),
+            counts,
+            widths,
+            accumulate(widths, initial=0),
+            strict=False,
         )
     ]
 
 
-def _number(batch: BatchOut, statuses: frozenset[Status]) -> int:
+def _count_tasks(batch: BatchOut, statuses: frozenset[Status]) -> int:
     return sum(batch.counts.get(status, 0) for status in statuses)
 
 
-def _widths(numbers: Sequence[int], total: int) -> list[int]:
-    """Units of the bar: at least a few for what there is at all, at the largest's expense.
+def _segment_widths(counts: Sequence[int], total: int) -> list[int]:
+    """Return segment widths. The widest segment shrinks to give non-empty ones the minimum width.
 
-    >>> _widths([5, 0, 1], 10), _widths([999_999, 1], 1_000_000)
+    >>> _segment_widths([5, 0, 1], 10), _segment_widths([999_999, 1], 1_000_000)
     ([500, 0, 100], [997, 3])
     """
-    widths = [max(_NARROWEST, round(WIDTH * n / total)) if n else 0 for n in numbers]
-    widths[widths.index(max(widths))] -= max(0, sum(widths) - WIDTH)
+    widths = [max(_MIN_SEGMENT_WIDTH, round(BAR_WIDTH * n / total)) if n else 0 for n in counts]
+    widths[widths.index(max(widths))] -= max(0, sum(widths) - BAR_WIDTH)
     return widths
 
 
-def kind_of(status: str) -> str:
-    """Return the segment in which a status counts; empty where it waits.
+def segment_kind(status: str) -> str:
+    """Return the segment that counts a status, or an empty string if it is pending.
 
-    >>> kind_of("wrong_answer"), kind_of("pending")
+    >>> segment_kind("wrong_answer"), segment_kind("pending")
     ('failed', '')
     """
-    return next((kind for kind, statuses in _KINDS.items() if status in statuses), "")
+    return next((kind for kind, statuses in _STATUSES_BY_SEGMENT.items() if status in statuses), "")
 
 
-def batch_colour(batch: BatchOut) -> str:
-    """Return the colour of its status: a batch with failed tasks does not look as if all went well."""
+def batch_color(batch: BatchOut) -> str:
+    """Return the color for a batch's status. A finished batch with failed tasks gets the failure color."""
     return (
         "danger"
-        if batch.done and any(batch.counts.get(one) for one in FAILED)
-        else colour(batch.status)
+        if batch.done and any(batch.counts.get(status) for status in FAILED_STATUSES)
+        else status_color(batch.status)
     )
 
 
-def ended(batch: BatchOut) -> int:
-    """Return tasks that are done, in whatever way."""
-    return sum(number for status, number in batch.counts.items() if Status(status).done)
+def count_done(batch: BatchOut) -> int:
+    """Return the number of finished tasks, whatever their status."""
+    return sum(count for status, count in batch.counts.items() if Status(status).done)
 
 
-def told(batch: BatchOut) -> str:
-    """Return the bar in words, for who does not see it."""
-    parts = [f"{ended(batch):,} of {batch.total:,} tasks done"]
+def describe_progress(batch: BatchOut) -> str:
+    """Describe the progress bar for screen readers."""
+    parts = [f"{count_done(batch):,} of {batch.total:,} tasks done"]
     parts += [
         f"{segment.number:,} {segment.kind}"
-        for segment in segments(batch)
+        for segment in progress_segments(batch)
         if segment.number and segment.kind != "success"
     ]
     return ", ".join(parts)
 
 
-def throughput(counters: Counters, now: float, *, live: bool) -> list[ThroughputBar]:
-    """Return ends in each ten seconds of the last ten minutes: before now, or before the last end."""
+def throughput_bars(counters: BatchCounters, now: float, *, live: bool) -> list[ThroughputBar]:
+    """Return tasks finished per ten seconds over ten minutes, ending now if ``live``, else at the last
+    finish.
+    """
     if not counters.ended:
         return []
-    last = int(now // BUCKET) if live else max(counters.ended)
-    first = max(min(counters.ended), last - BUCKETS + 2)
-    first = min(first, last - _FEWEST + 1)
-    return _bars({bucket: counters.ended.get(bucket, 0) for bucket in range(first, last + 1)})
+    last = int(now // THROUGHPUT_BUCKET_SECONDS) if live else max(counters.ended)
+    first = max(min(counters.ended), last - MAX_THROUGHPUT_BUCKETS + 2)
+    first = min(first, last - _MIN_BUCKETS + 1)
+    return _scale_bars({bucket: counters.ended.get(bucket, 0) for bucket in range(first, last + 1)})
 
 
-def _bars(numbers: Mapping[int, int]) -> list[ThroughputBar]:
-    most = max([1, *numbers.values()])
+def _scale_bars(counts: Mapping[int, int]) -> list[ThroughputBar]:
+    peak = max([1, *counts.values()])
     return [
-        ThroughputBar(place=place, number=number, height=_height(number, most))
-        for place, number in enumerate(numbers.values())
+        ThroughputBar(position=position, number=count, height=_bar_height(count, peak))
+        for position, count in enumerate(counts.values())
     ]
 
 
-def _height(number: int, most: int) -> int:
-    """Of 100; what is there at all is seen.
+def _bar_height(count: int, peak: int) -> int:
+    """Return a height in percent. A non-zero count is always visible.
 
-    >>> _height(0, 10), _height(5, 10), _height(1, 100_000)
+    >>> _bar_height(0, 10), _bar_height(5, 10), _bar_height(1, 100_000)
     (0, 50, 2)
     """
-    return max(2, round(100 * number / most)) if number else 0
+    return max(2, round(100 * count / peak)) if count else 0
 
 
-PROGRESS: Mapping[str, Callable[..., Any]] = {
-    "batch_colour": batch_colour,
-    "segments": segments,
-    "ended": ended,
-    "told": told,
-    "kind": kind_of,
+PROGRESS_FILTERS: Mapping[str, Callable[..., Any]] = {
+    "batch_color": batch_color,
+    "segments": progress_segments,
+    "count_done": count_done,
+    "describe_progress": describe_progress,
+    "segment_kind": segment_kind,
 }
-"""Filters, by the names that the templates use."""
+"""Keyed by the name used in templates."""

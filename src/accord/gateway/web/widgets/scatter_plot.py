@@ -1,4 +1,4 @@
-"""Tasks as dots: when each ran, and for how long."""
+"""A scatter plot of tasks: start time against wall time."""
 
 from __future__ import annotations
 
@@ -7,61 +7,63 @@ from collections.abc import Sequence
 
 import msgspec
 
-from accord.core.lifecycle.status import Summary
+from accord.core.lifecycle.status import TaskSummary
 
-_FEWEST = 5
-"""Tasks that make a picture."""
-_SHORTEST = 0.01
-"""Seconds at the bottom. Each ten times as long is one step up."""
+_MIN_POINTS = 5
+_MIN_AXIS_SECONDS = 0.01
+"""The bottom of the logarithmic y axis."""
 
 
 class Dot(msgspec.Struct, frozen=True, kw_only=True):
-    """A task. Its place is in percent, from the left and from the top."""
+    """One task. Its position is in percent from the left and from the top."""
 
-    task: Summary
+    task: TaskSummary
     left: float
     top: float
 
 
-class Plot(msgspec.Struct, frozen=True, kw_only=True):
-    """The dots with their axes."""
+class ScatterPlot(msgspec.Struct, frozen=True, kw_only=True):
+    """The points and axes of the plot."""
 
     dots: Sequence[Dot]
-    lines: Sequence[tuple[float, float]]
-    """Seconds, each with its place from the top."""
-    first: float
-    last: float
+    gridlines: Sequence[tuple[float, float]]
+    """Pairs of seconds and percent from the top."""
+    first_start: float
+    last_start: float
 
 
-def plot(tasks: Sequence[Summary]) -> Plot | None:
-    """Return the tasks that ran, by their beginnings and their wall times; None if there are too few."""
-    ran = [
+def build_scatter_plot(tasks: Sequence[TaskSummary]) -> ScatterPlot | None:
+    """Plot the tasks that have run. Return None if there are too few."""
+    runs = [
         (t, t.start_time, t.wall_time) for t in tasks if t.start_time and t.wall_time is not None
     ]
-    if len(ran) < _FEWEST:
+    if len(runs) < _MIN_POINTS:
         return None
-    first, *_, last = sorted(start for _, start, _ in ran)
-    steps = 1 + int(max(_steps(seconds) for _, _, seconds in ran))
+    first, *_, last = sorted(start for _, start, _ in runs)
+    decades = 1 + int(max(_decades_above_min(seconds) for _, _, seconds in runs))
     dots = [
         Dot(
             task=task,
             left=round(5 + 93 * (start - first) / (last - first or 1), 2),
-            top=_top(_steps(seconds) / steps),
+            top=_y_percent(_decades_above_min(seconds) / decades),
         )
-        for task, start, seconds in ran
+        for task, start, seconds in runs
     ]
-    lines = [(_SHORTEST * 10**step, _top(step / steps)) for step in range(steps + 1)]
-    return Plot(dots=dots, lines=lines, first=first, last=last)
+    gridlines = [
+        (_MIN_AXIS_SECONDS * 10**decade, _y_percent(decade / decades))
+        for decade in range(decades + 1)
+    ]
+    return ScatterPlot(dots=dots, gridlines=gridlines, first_start=first, last_start=last)
 
 
-def _steps(seconds: float) -> float:
-    """Return the steps above the bottom; at most eight.
+def _decades_above_min(seconds: float) -> float:
+    """Return the powers of ten above the bottom of the axis, at most eight.
 
-    >>> _steps(0.001), _steps(1.0)
+    >>> _decades_above_min(0.001), _decades_above_min(1.0)
     (0.0, 2.0)
     """
-    return min(8.0, math.log10(max(_SHORTEST, seconds) / _SHORTEST))
+    return min(8.0, math.log10(max(_MIN_AXIS_SECONDS, seconds) / _MIN_AXIS_SECONDS))
 
 
-def _top(part: float) -> float:
-    return round(93 - 80 * part, 1)
+def _y_percent(fraction: float) -> float:
+    return round(93 - 80 * fraction, 1)

@@ -1,4 +1,4 @@
-"""The chart of the first page: a row for each slot, and its runs of the last minute as bars."""
+"""The home page chart: one row per slot, with the last minute's runs as bars."""
 
 from __future__ import annotations
 
@@ -9,162 +9,195 @@ from itertools import pairwise
 import msgspec
 
 from accord.core.model.ids import ExecutorName, TaskId
-from accord.core.scheduling.activity import WINDOW, Activity, Ended, Run, RunSum
+from accord.core.scheduling.activity import (
+    ACTIVITY_WINDOW_SECONDS,
+    Activity,
+    Run,
+    RunAggregate,
+    RunOutcome,
+)
 from accord.core.scheduling.executor import Executor
-from accord.core.scheduling.matching import takes_work
-from accord.gateway.http.overview import Glance
+from accord.core.scheduling.matching import accepts_work
+from accord.gateway.http.overview import ClusterOverview
 
-_ORDER = (Ended.SUCCESS, Ended.CANCELLED, Ended.FAILED, Ended.FAULT, Ended.RUNNING)
-"""What is drawn later covers what is drawn before."""
-_FILLED = 0.85
-"""The part of the rows of a machine that a full column takes, so that machines stay apart."""
-_NARROWEST = 0.15
-"""Percent of the chart that a bar has at least."""
+_DRAW_ORDER = (
+    RunOutcome.SUCCESS,
+    RunOutcome.CANCELLED,
+    RunOutcome.FAILED,
+    RunOutcome.FAULT,
+    RunOutcome.RUNNING,
+)
+"""Later entries are drawn on top."""
+_COLUMN_HEIGHT_FRACTION = 0.85
+"""A full column leaves a gap, to separate the machines."""
+_MIN_BAR_PERCENT = 0.15
 
 
-class Bar(msgspec.Struct, frozen=True, kw_only=True):
-    """Runs in the chart. Places and widths are percent of it, rows count from its top."""
+class RunBar(msgspec.Struct, frozen=True, kw_only=True):
+    """A run in the chart. ``start`` and ``width`` are in percent; rows count from the top."""
 
     run: Run
-    mine: bool
-    """True if the reader may open the task."""
+    can_open: bool
+    """True if the user may open the task."""
     row: int
     start: float
     width: float
 
 
-class Machine(msgspec.Struct, frozen=True, kw_only=True):
-    """An executor in the chart."""
+class ExecutorLane(msgspec.Struct, frozen=True, kw_only=True):
+    """The rows of one executor."""
 
     name: ExecutorName
     state: str
     row: int
     slots: int
     busy: int
-    """Percent of its time in the last minute."""
+    """Slot utilization over the last minute, in percent."""
 
 
-class Join(msgspec.Struct, frozen=True, kw_only=True):
+class Connector(msgspec.Struct, frozen=True, kw_only=True):
     """A line between two runs of one task."""
 
-    place: float
-    """Where it leaves the earlier one: at its end, or where the later one begins beside it."""
+    x: float
+    """Where the line leaves the earlier bar: at its end, or at the later bar's start if they overlap."""
     row: int
-    to: Bar
+    to: RunBar
 
 
-class Chart(msgspec.Struct, frozen=True, kw_only=True):
+class SlotChart(msgspec.Struct, frozen=True, kw_only=True):
     """A row for each slot, a bar for each run of the last minute."""
 
-    machines: Sequence[Machine]
-    bars: Sequence[Bar]
-    joins: Sequence[Join]
-    columns: Mapping[Ended, str]
-    """Sums of runs, as an SVG path for each way to end."""
+    machines: Sequence[ExecutorLane]
+    bars: Sequence[RunBar]
+    connectors: Sequence[Connector]
+    columns: Mapping[RunOutcome, str]
+    """Aggregated runs, as one SVG path per outcome."""
     rows: int
     slots: int
-    """Of the executors that take work."""
+    """Total slots of the executors that accept work."""
     running: int
     ended: int
     faults: int
 
 
-def chart(seen: Glance, user: str, *, admin: bool) -> Chart:
-    """Return the chart for a reader: only administrators can open the tasks of others."""
-    activity = seen.activity
-    machines = _machines(activity, seen.executors)
+def build_slot_chart(overview: ClusterOverview, user: str, *, admin: bool) -> SlotChart:
+    """Build the chart for a user. Only administrators can open other users' tasks."""
+    activity = overview.activity
+    machines = _layout_lanes(activity, overview.executors)
     bars = [
-        _bar(run, machines[run.executor].row, activity.now, mine=admin or run.user == user)
+        _make_bar(run, machines[run.executor].row, activity.now, can_open=admin or run.user == user)
         for run in activity.runs
         if run.executor in machines
     ]
-    numbers = Counter[Ended]()
-    for run in _all(activity):
-        numbers[run.kind] += run.number
-    return Chart(
+    counts = Counter[RunOutcome]()
+    for run in _runs_and_sums(activity):
+        counts[run.kind] += run.number
+    return SlotChart(
         machines=list(machines.values()),
-        bars=sorted(bars, key=lambda bar: _ORDER.index(bar.run.kind)),
-        joins=list(_joins(bars)),
-        columns=_columns(activity, machines),
-        rows=sum(one.slots for one in machines.values()),
-        slots=sum(one.info.slots for one in seen.executors if takes_work(one)),
-        running=numbers.pop(Ended.RUNNING, 0),
-        ended=numbers.total(),
-        faults=numbers[Ended.FAULT],
+        bars=sorted(bars, key=lambda bar: _DRAW_ORDER.index(bar.run.kind)),
+        connectors=list(_connectors(bars)),
+        columns=_column_paths(activity, machines),
+        rows=sum(entry.slots for entry in machines.values()),
+        slots=sum(entry.info.slots for entry in overview.executors if accepts_work(entry)),
+        running=counts.pop(RunOutcome.RUNNING, 0),
+        ended=counts.total(),
+        faults=counts[RunOutcome.FAULT],
     )
 
 
-def busy(activity: Activity, executors: Sequence[Executor]) -> dict[ExecutorName, int]:
-    """Return the percent of the last minute in which the slots of each executor were busy."""
+def utilization_by_executor(
+    activity: Activity, executors: Sequence[Executor]
+) -> dict[ExecutorName, int]:
+    """Return each executor's slot utilization over the last minute, in percent."""
     seconds: defaultdict[ExecutorName, float] = defaultdict(float)
-    for run in _all(activity):
-        before = max(0.0, activity.now - WINDOW - run.begin)
-        seconds[run.executor] += max(0.0, run.seconds - before)
+    for run in _runs_and_sums(activity):
+        outside_window = max(0.0, activity.now - ACTIVITY_WINDOW_SECONDS - run.begin)
+        seconds[run.executor] += max(0.0, run.seconds - outside_window)
     return {
-        one.name: min(100, round(100 * seconds[one.name] / WINDOW / max(1, one.info.slots)))
-        for one in executors
+        executor.name: min(
+            100,
+            round(
+                100 * seconds[executor.name] / ACTIVITY_WINDOW_SECONDS / max(1, executor.info.slots)
+            ),
+        )
+        for executor in executors
     }
 
 
-def _all(activity: Activity) -> Sequence[Run | RunSum]:
+def _runs_and_sums(activity: Activity) -> Sequence[Run | RunAggregate]:
     return [*activity.runs, *activity.sums]
 
 
-def _machines(activity: Activity, executors: Sequence[Executor]) -> dict[ExecutorName, Machine]:
-    """Return the executors that take work or ran something, one below the other."""
-    used = {one.executor: 1 for one in activity.sums}
+def _layout_lanes(
+    activity: Activity, executors: Sequence[Executor]
+) -> dict[ExecutorName, ExecutorLane]:
+    """Assign rows to the executors that accept work or ran something."""
+    used_slots = {entry.executor: 1 for entry in activity.sums}
     for run in activity.runs:
-        used[run.executor] = max(used.get(run.executor, 0), run.slot + 1)
-    percent, found, row = busy(activity, executors), {}, 0
-    for one in sorted(executors, key=lambda one: one.name):
-        if one.name in used or takes_work(one):
-            slots = max(one.info.slots, used.get(one.name, 0))
-            found[one.name] = Machine(
-                name=one.name, state=one.state, row=row, slots=slots, busy=percent[one.name]
+        used_slots[run.executor] = max(used_slots.get(run.executor, 0), run.slot + 1)
+    utilization, lanes, row = utilization_by_executor(activity, executors), {}, 0
+    for entry in sorted(executors, key=lambda entry: entry.name):
+        if entry.name in used_slots or accepts_work(entry):
+            slots = max(entry.info.slots, used_slots.get(entry.name, 0))
+            lanes[entry.name] = ExecutorLane(
+                name=entry.name,
+                state=entry.state,
+                row=row,
+                slots=slots,
+                busy=utilization[entry.name],
             )
             row += slots
-    return found
+    return lanes
 
 
-def _columns(activity: Activity, machines: Mapping[ExecutorName, Machine]) -> dict[Ended, str]:
-    """Return the sums as columns that stand on each other, as high as the slots that they kept busy."""
-    paths: defaultdict[Ended, list[str]] = defaultdict(list)
-    below: defaultdict[tuple[ExecutorName, float], float] = defaultdict(float)
-    for one in sorted(activity.sums, key=lambda one: -_ORDER.index(one.kind)):
-        machine, length = machines.get(one.executor), one.end - one.begin
+def _column_paths(
+    activity: Activity, machines: Mapping[ExecutorName, ExecutorLane]
+) -> dict[RunOutcome, str]:
+    """Draw aggregated runs as stacked columns whose height is the number of busy slots."""
+    paths: defaultdict[RunOutcome, list[str]] = defaultdict(list)
+    stacked: defaultdict[tuple[ExecutorName, float], float] = defaultdict(float)
+    for run_sum in sorted(activity.sums, key=lambda run_sum: -_DRAW_ORDER.index(run_sum.kind)):
+        machine, length = machines.get(run_sum.executor), run_sum.end - run_sum.begin
         if machine is None or length <= 0:
             continue
-        room = machine.slots - below[one.executor, one.begin]
-        high = min(room, max(one.seconds / length, machine.slots / 20))
-        below[one.executor, one.begin] += high
-        left, wide = 100 * (1 - (activity.now - one.begin) / WINDOW), 94 * length / WINDOW
-        bottom = machine.row + machine.slots * (1 - _FILLED) + room * _FILLED
-        paths[one.kind].append(
-            f"M{left:.2f} {bottom:.2f}h{wide:.2f}v{-high * _FILLED:.2f}h{-wide:.2f}z"
+        free_slots = machine.slots - stacked[run_sum.executor, run_sum.begin]
+        height = min(free_slots, max(run_sum.seconds / length, machine.slots / 20))
+        stacked[run_sum.executor, run_sum.begin] += height
+        left, width = (
+            100 * (1 - (activity.now - run_sum.begin) / ACTIVITY_WINDOW_SECONDS),
+            94 * length / ACTIVITY_WINDOW_SECONDS,
+        )
+        bottom = (
+            machine.row
+            + machine.slots * (1 - _COLUMN_HEIGHT_FRACTION)
+            + free_slots * _COLUMN_HEIGHT_FRACTION
+        )
+        paths[run_sum.kind].append(
+            f"M{left:.2f} {bottom:.2f}h{width:.2f}v{-height * _COLUMN_HEIGHT_FRACTION:.2f}h{-width:.2f}z"
         )
     return {kind: "".join(parts) for kind, parts in paths.items()}
 
 
-def _bar(run: Run, row: int, now: float, *, mine: bool) -> Bar:
-    begin = max(0.0, 100 * (1 - (now - run.begin) / WINDOW))
-    end = min(100.0, 100 * (1 - (now - run.end) / WINDOW))
-    return Bar(
+def _make_bar(run: Run, row: int, now: float, *, can_open: bool) -> RunBar:
+    begin = max(0.0, 100 * (1 - (now - run.begin) / ACTIVITY_WINDOW_SECONDS))
+    end = min(100.0, 100 * (1 - (now - run.end) / ACTIVITY_WINDOW_SECONDS))
+    return RunBar(
         run=run,
-        mine=mine,
+        can_open=can_open,
         row=row + run.slot,
         start=round(begin, 2),
-        width=round(max(_NARROWEST, end - begin), 2),
+        width=round(max(_MIN_BAR_PERCENT, end - begin), 2),
     )
 
 
-def _joins(bars: Iterable[Bar]) -> Iterable[Join]:
-    """Yield lines between the runs of each task, in the order in which they began."""
-    of_task: defaultdict[TaskId, list[Bar]] = defaultdict(list)
+def _connectors(bars: Iterable[RunBar]) -> Iterable[Connector]:
+    """Yield lines that connect the runs of each task, in start order."""
+    bars_by_task: defaultdict[TaskId, list[RunBar]] = defaultdict(list)
     for bar in bars:
         if bar.run.number == 1:
-            of_task[bar.run.task].append(bar)
-    for several in of_task.values():
-        ordered = sorted(several, key=lambda bar: bar.run.begin)
-        for one, other in pairwise(ordered):
-            place = round(min(one.start + one.width, other.start), 2)
-            yield Join(place=place, row=one.row, to=other)
+            bars_by_task[bar.run.task].append(bar)
+    for task_bars in bars_by_task.values():
+        ordered = sorted(task_bars, key=lambda bar: bar.run.begin)
+        for earlier, later in pairwise(ordered):
+            x = round(min(earlier.start + earlier.width, later.start), 2)
+            yield Connector(x=x, row=earlier.row, to=later)

@@ -1,6 +1,7 @@
-"""The time that each run of a task took, and for what, as bars.
+"""A timeline of each replica of a task, with one bar per phase.
 
-Places and widths are percent, as attributes of SVG: the site's policy allows no inline style.
+Positions and widths are percentages in SVG attributes, because the Content Security Policy forbids inline
+styles.
 """
 
 from __future__ import annotations
@@ -13,9 +14,9 @@ from accord.core.model.replica import Outcome, Phase, Replica, ReplicaState
 from accord.core.model.result import Result
 from accord.core.model.task import Task
 
-_NARROWEST = 0.6
-"""Percent of a bar that is to be seen."""
-_NAMES = {
+_MIN_BAR_PERCENT = 0.6
+"""Keeps short phases visible."""
+_FINISHED_LABELS = {
     "wait": "waited",
     "fetch": "got its files",
     "compile": "compiled",
@@ -23,7 +24,7 @@ _NAMES = {
     "check": "checked and reported",
     "lost": "lost",
 }
-_NOW = {
+_LIVE_KIND_AND_LABEL = {
     None: ("fetch", "gets its files"),
     Phase.FETCHING: ("fetch", "gets its files"),
     Phase.COMPILING: ("compile", "compiles"),
@@ -32,22 +33,22 @@ _NOW = {
 }
 
 
-class Bar(msgspec.Struct, frozen=True, kw_only=True):
-    """What a run did for some time."""
+class PhaseBar(msgspec.Struct, frozen=True, kw_only=True):
+    """One phase of a replica."""
 
     kind: str
     text: str
-    """In words, without the time."""
+    """The label, without the duration."""
     seconds: float
     start: float
     width: float
 
 
-class Line(msgspec.Struct, frozen=True, kw_only=True):
-    """One run."""
+class TimelineRow(msgspec.Struct, frozen=True, kw_only=True):
+    """The bars of one replica."""
 
     replica: Replica
-    bars: Sequence[Bar]
+    bars: Sequence[PhaseBar]
     live: bool
 
 
@@ -58,36 +59,42 @@ class _Span(msgspec.Struct, frozen=True):
     text: str = ""
 
 
-def timeline(task: Task, phases: Mapping[int, Phase], now: float) -> list[Line]:
-    """Return the runs of a task, from when it was added until now or its end."""
-    found = {r.number: list(_spans(task, r, phases.get(r.number), now)) for r in task.replicas}
-    end = max([span.end for spans in found.values() for span in spans], default=task.add_time)
+def build_timeline(task: Task, phases: Mapping[int, Phase], now: float) -> list[TimelineRow]:
+    """Return a row for each replica, from the task's submission until it finished or until now."""
+    spans_by_replica = {
+        r.number: list(_replica_spans(task, r, phases.get(r.number), now)) for r in task.replicas
+    }
+    end = max(
+        [span.end for spans in spans_by_replica.values() for span in spans], default=task.add_time
+    )
     scale = 100 / max(end - task.add_time, 0.001)
     return [
-        Line(
+        TimelineRow(
             replica=replica,
-            bars=[_bar(span, task.add_time, scale) for span in spans],
+            bars=[_make_bar(span, task.add_time, scale) for span in spans],
             live=replica.state is not ReplicaState.OVER,
         )
-        for replica, spans in zip(task.replicas, found.values(), strict=True)
+        for replica, spans in zip(task.replicas, spans_by_replica.values(), strict=True)
         if spans
     ]
 
 
-def _bar(span: _Span, begin: float, scale: float) -> Bar:
-    width = max(_NARROWEST, (span.end - span.begin) * scale)
-    start = min(max(0.0, (span.begin - begin) * scale), 100 - _NARROWEST)
-    return Bar(
+def _make_bar(span: _Span, origin: float, scale: float) -> PhaseBar:
+    width = max(_MIN_BAR_PERCENT, (span.end - span.begin) * scale)
+    start = min(max(0.0, (span.begin - origin) * scale), 100 - _MIN_BAR_PERCENT)
+    return PhaseBar(
         kind=span.kind,
-        text=span.text or _NAMES[span.kind],
+        text=span.text or _FINISHED_LABELS[span.kind],
         seconds=span.end - span.begin,
         start=round(start, 2),
         width=round(min(width, 100 - start), 2),
     )
 
 
-def _spans(task: Task, replica: Replica, phase: Phase | None, now: float) -> Iterator[_Span]:
-    """Yield what a run did, one after the other. The times within it are the executor's."""
+def _replica_spans(
+    task: Task, replica: Replica, phase: Phase | None, now: float
+) -> Iterator[_Span]:
+    """Yield a replica's phases in order. Step durations are as reported by the executor."""
     since = max(replica.since, task.add_time)
     if replica.sent_time is None:
         if replica.outcome is None:
@@ -97,25 +104,27 @@ def _spans(task: Task, replica: Replica, phase: Phase | None, now: float) -> Ite
     yield _Span("wait", min(since, sent), sent)
     end = replica.received_time or replica.over_time
     if end is None:
-        yield _Span(_NOW[phase][0], sent, max(sent, now), _NOW[phase][1])
+        yield _Span(
+            _LIVE_KIND_AND_LABEL[phase][0], sent, max(sent, now), _LIVE_KIND_AND_LABEL[phase][1]
+        )
     elif replica.result is None:
         killed = replica.outcome is Outcome.ABORTED
         yield _Span("run" if killed else "lost", sent, end)
     else:
-        yield from _steps(replica.result, sent, max(sent, end))
+        yield from _step_spans(replica.result, sent, max(sent, end))
 
 
-def _steps(result: Result, sent: float, end: float) -> Iterator[_Span]:
-    compiled, ran = result.compile, result.execute
-    times = {
+def _step_spans(result: Result, sent: float, end: float) -> Iterator[_Span]:
+    compile_step, execute_step = result.compile, result.execute
+    durations = {
         "fetch": result.fetch_time,
-        "compile": compiled.wall_time if compiled and not compiled.cached else 0.0,
-        "run": ran.wall_time if ran else 0.0,
+        "compile": compile_step.wall_time if compile_step and not compile_step.cached else 0.0,
+        "run": execute_step.wall_time if execute_step else 0.0,
     }
-    at = sent
-    for kind, time in times.items():
-        if time:
-            until = min(at + time, end)
-            yield _Span(kind, at, until)
-            at = until
-    yield _Span("check", at, end)
+    cursor = sent
+    for kind, duration in durations.items():
+        if duration:
+            until = min(cursor + duration, end)
+            yield _Span(kind, cursor, until)
+            cursor = until
+    yield _Span("check", cursor, end)

@@ -1,1 +1,1 @@
-"""Code that Python programs find in their box. It records an exception that nobody catches."""
+"""Hooks that run inside sandboxed Python programs to record uncaught exceptions."""

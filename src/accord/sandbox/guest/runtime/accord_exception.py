@@ -1,7 +1,7 @@
-"""Tell the executor of an exception that nobody caught: its type, message and frames.
+"""Reports an uncaught exception to the executor: its type, message and stack frames.
 
-Nothing of the program is run for the record: no ``__repr__``, no property, no ``__str__`` but that of
-printing.
+Building the record never calls the program's code: no ``__repr__``, no property, and no ``__str__`` beyond
+the call that prints the traceback.
 """
 
 from __future__ import annotations
@@ -15,194 +15,213 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
-_MOST = 60_000
-"""Bytes of a record: as much as a pipe takes that nobody reads."""
-_ROOM = 16_000
-"""Bytes of all that is told of locals."""
-_MESSAGE = 2_000
-"""Characters of it."""
-_TEXT = 80
-"""Characters of a local's text."""
-_ITEMS = 5
-"""Of a container, or attributes of an object."""
-_LOCALS = 12
-"""Of a frame."""
-_FIRST, _LAST = 5, 15
-"""Frames that are told of where there are many."""
-_PIECES = 64
+_MAX_RECORD_BYTES = 60_000
+"""The record must fit into a pipe that is read only after the program exits."""
+_MAX_LOCALS_BYTES = 16_000
+"""For all frames together."""
+_MAX_MESSAGE_CHARS = 2_000
+_MAX_REPR_CHARS = 80
+_MAX_ITEMS = 5
+"""Per container, or attributes per object."""
+_MAX_LOCALS_PER_FRAME = 12
+_OUTER_FRAMES, _INNER_FRAMES = 5, 15
+"""How many frames are kept at each end of a long traceback."""
+_MAX_CAPTURED_WRITES = 64
 
-_SHUT = {list: "[]", tuple: "()", set: "{}", frozenset: "{}", dict: "{}"}
-_PLAIN = (int, float, complex, bool, type(None), range)
-_SHOWN = ("datetime.date", "datetime.timedelta", "decimal.Decimal")
-"""Types whose text is short and their own, where no program has made them."""
-_MADE = 1 << 9
-"""The flag of a class that was made by a program (Py_TPFLAGS_HEAPTYPE)."""
-_DULL = (type, types.ModuleType, types.FunctionType, types.BuiltinFunctionType)
+_BRACKETS = {list: "[]", tuple: "()", set: "{}", frozenset: "{}", dict: "{}"}
+_SCALAR_TYPES = (int, float, complex, bool, type(None), range)
+_SAFE_REPR_TYPE_NAMES = ("datetime.date", "datetime.timedelta", "decimal.Decimal")
+"""Their repr is short and runs no program code, unless the program defined a class of the same name."""
+_TPFLAGS_HEAPTYPE = 1 << 9
+"""Set on every class that Python code defines."""
+_OMITTED_LOCAL_TYPES = (type, types.ModuleType, types.FunctionType, types.BuiltinFunctionType)
 
 
-class _Heard:
-    """Standard error, of which the last pieces are remembered."""
+class _StderrTee:
+    """Wraps stderr and remembers the last writes."""
 
     def __init__(self, stream: Any) -> None:
         self._stream = stream
-        self.said: list[str] = []
+        self.writes: list[str] = []
 
     def write(self, text: str) -> Any:
-        """As the stream does."""
-        self.said = [*self.said[-_PIECES:], text[:_MESSAGE]]
+        """Remember the string, and write it to the stream."""
+        self.writes = [*self.writes[-_MAX_CAPTURED_WRITES:], text[:_MAX_MESSAGE_CHARS]]
         return self._stream.write(text)
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._stream, name)
 
 
-def tell(line: int, library: list[str], kind: type, value: Any, trace: Any) -> None:
-    """Print an exception, then write what is known of it to the descriptor ``line``."""
+def report_exception(
+    record_fd: int, original_path: list[str], exc_type: type, value: Any, traceback: Any
+) -> None:
+    """Print an exception, then write its record to ``record_fd``."""
     stream = sys.stderr
-    heard = None if stream is None else _Heard(stream)
-    sys.stderr = heard
+    tee = None if stream is None else _StderrTee(stream)
+    sys.stderr = tee
     try:
-        sys.__excepthook__(kind, value, trace)
+        sys.__excepthook__(exc_type, value, traceback)
     finally:
-        if sys.stderr is heard:
+        if sys.stderr is tee:
             sys.stderr = stream
-    path = sys.path[:]
+    program_path = sys.path[:]
     try:
-        sys.path[:] = library
-        os.write(line, _record(kind, trace, "".join(heard.said) if heard else ""))
-    except BaseException:  # noqa: BLE001 - then there is no record; the program ends as it would
+        # Do not let the program's files shadow the standard library.
+        sys.path[:] = original_path
+        os.write(record_fd, _build_record(exc_type, traceback, "".join(tee.writes) if tee else ""))
+    except BaseException:  # noqa: BLE001 - no record then; the program exits as usual
         return
     finally:
-        sys.path[:] = path
+        sys.path[:] = program_path
 
 
-def _record(kind: type, trace: Any, said: str) -> bytes:
-    """JSON, with as much as there is room for."""
-    name = _name(kind)
-    kinds = [_name(one) for one in _of(kind, "__mro__")[:12]]
-    frames = _frames(trace)
-    told = {"type": name, "message": _message(name, said), "kinds": kinds, "frames": frames}
-    text = _json(told)
-    if len(text) > _MOST:
-        text = _json({**told, "frames": [{**frame, "locals": {}} for frame in frames[-_LAST:]]})
-    return (text if len(text) <= _MOST else _json({**told, "frames": []})).encode("ascii")
+def _build_record(exc_type: type, traceback: Any, printed: str) -> bytes:
+    """Return the record as JSON. If it is too large, drop the locals, and then the frames."""
+    name = _qualified_name(exc_type)
+    base_names = [_qualified_name(base) for base in _class_attribute(exc_type, "__mro__")[:12]]
+    frames = _describe_frames(traceback)
+    record = {
+        "type": name,
+        "message": _extract_message(name, printed),
+        "kinds": base_names,
+        "frames": frames,
+    }
+    text = _to_json(record)
+    if len(text) > _MAX_RECORD_BYTES:
+        text = _to_json(
+            {**record, "frames": [{**frame, "locals": {}} for frame in frames[-_INNER_FRAMES:]]}
+        )
+    return (text if len(text) <= _MAX_RECORD_BYTES else _to_json({**record, "frames": []})).encode(
+        "ascii"
+    )
 
 
-def _message(name: str, said: str) -> str:
-    printed = name[len("__main__.") :] if name.startswith("__main__.") else name
-    lines = said.split("\n")
-    for place in range(len(lines) - 1, -1, -1):
-        if lines[place].startswith(f"{printed}:"):
-            return "\n".join(lines[place:])[len(printed) + 1 :].strip()[:_MESSAGE]
+def _extract_message(name: str, output: str) -> str:
+    """Take the message from the printed traceback, to avoid calling ``__str__`` again."""
+    printed_name = name[len("__main__.") :] if name.startswith("__main__.") else name
+    lines = output.split("\n")
+    for index in range(len(lines) - 1, -1, -1):
+        if lines[index].startswith(f"{printed_name}:"):
+            return "\n".join(lines[index:])[len(printed_name) + 1 :].strip()[:_MAX_MESSAGE_CHARS]
     return ""
 
 
-def _frames(trace: Any) -> list[dict[str, Any]]:
-    """Return the frames, from the outermost to where it was raised."""
-    import inspect  # only where a program fails: it takes some milliseconds
+def _describe_frames(traceback: Any) -> list[dict[str, Any]]:
+    """Return the frames, outermost first."""
+    import inspect  # imported late, because it takes several milliseconds
 
-    steps = []
-    while trace is not None:
-        steps.append(trace)
-        trace = trace.tb_next
-    if len(steps) > _FIRST + _LAST:
-        steps = steps[:_FIRST] + steps[-_LAST:]
-    room = _ROOM
+    entries = []
+    while traceback is not None:
+        entries.append(traceback)
+        traceback = traceback.tb_next
+    if len(entries) > _OUTER_FRAMES + _INNER_FRAMES:
+        entries = entries[:_OUTER_FRAMES] + entries[-_INNER_FRAMES:]
+    remaining_bytes = _MAX_LOCALS_BYTES
     frames: list[dict[str, Any]] = []
-    for step in reversed(steps):
-        about = inspect.getframeinfo(step, context=0)
-        found = _locals(step.tb_frame) if room > 0 else {}
-        room -= len(_json(found))
-        where = {"file": about.filename[-300:], "line": about.lineno}
-        frames.insert(0, {**where, "function": about.function[:100], "locals": found})
+    for entry in reversed(entries):
+        info = inspect.getframeinfo(entry, context=0)
+        variables = _describe_locals(entry.tb_frame) if remaining_bytes > 0 else {}
+        remaining_bytes -= len(_to_json(variables))
+        location = {"file": info.filename[-300:], "line": info.lineno}
+        frames.insert(0, {**location, "function": info.function[:100], "locals": variables})
     return frames
 
 
-def _locals(frame: types.FrameType) -> dict[str, str]:
-    found: dict[str, str] = {}
+def _describe_locals(frame: types.FrameType) -> dict[str, str]:
+    variables: dict[str, str] = {}
     for name, value in list(frame.f_locals.items()):
-        if len(found) == _LOCALS:
+        if len(variables) == _MAX_LOCALS_PER_FRAME:
             break
-        if not name.startswith("__") and not issubclass(type(value), _DULL):
-            found[name[:100]] = _short(value, 2)
-    return found
+        if not name.startswith("__") and not issubclass(type(value), _OMITTED_LOCAL_TYPES):
+            variables[name[:100]] = _short_repr(value, 2)
+    return variables
 
 
-def _short(value: object, depth: int) -> str:
-    """Return a short text for a value, without a call into the program."""
+def _short_repr(value: object, depth: int) -> str:
+    """Return a truncated repr without calling the program's code."""
     try:
-        text = _shown(value, depth)
-    except Exception:  # noqa: BLE001 - another thread changes it, say
-        text = f"<{_name(type(value))}>"
-    return text if len(text) <= _TEXT else f"{text[: _TEXT - 1]}…"
+        text = _safe_repr(value, depth)
+    except Exception:  # noqa: BLE001 - e.g. another thread mutates it
+        text = f"<{_qualified_name(type(value))}>"
+    return text if len(text) <= _MAX_REPR_CHARS else f"{text[: _MAX_REPR_CHARS - 1]}…"
 
 
-def _shown(value: Any, depth: int) -> str:
-    kind = type(value)
-    if kind in (str, bytes, bytearray):
-        return repr(value[:_TEXT])
-    if kind is int and value.bit_length() > 256:
+def _safe_repr(value: Any, depth: int) -> str:
+    cls = type(value)
+    if cls in (str, bytes, bytearray):
+        return repr(value[:_MAX_REPR_CHARS])
+    if cls is int and value.bit_length() > 256:
         return f"<int of {value.bit_length()} bits>"
-    if kind in _PLAIN or (_name(kind) in _SHOWN and not _of(kind, "__flags__") & _MADE):
+    if cls in _SCALAR_TYPES or (
+        _qualified_name(cls) in _SAFE_REPR_TYPE_NAMES
+        and not _class_attribute(cls, "__flags__") & _TPFLAGS_HEAPTYPE
+    ):
         return repr(value)
-    if kind in _SHUT:
-        return _container(value, kind, depth)
-    held = _attributes(value, kind) if depth else None
-    pairs = itertools.islice((held or {}).items(), _ITEMS)
-    told = [f" {name}={_short(one, depth - 1)}" for name, one in pairs if type(name) is str]
-    return f"<{_name(kind)}{''.join(told)}>"
+    if cls in _BRACKETS:
+        return _container_repr(value, cls, depth)
+    attributes = _instance_dict(value, cls) if depth else None
+    pairs = itertools.islice((attributes or {}).items(), _MAX_ITEMS)
+    parts = [f" {name}={_short_repr(item, depth - 1)}" for name, item in pairs if type(name) is str]
+    return f"<{_qualified_name(cls)}{''.join(parts)}>"
 
 
-def _container(value: Any, kind: Any, depth: int) -> str:
-    begin, end = _SHUT[kind][0], _SHUT[kind][1]
+def _container_repr(value: Any, cls: Any, depth: int) -> str:
+    opening, closing = _BRACKETS[cls][0], _BRACKETS[cls][1]
     if not depth and value:
-        return f"{begin}…{end}"
-    if kind is dict:
-        pairs = itertools.islice(value.items(), _ITEMS)
-        told = [f"{_short(key, 0)}: {_short(one, depth - 1)}" for key, one in pairs]
+        return f"{opening}…{closing}"
+    if cls is dict:
+        pairs = itertools.islice(value.items(), _MAX_ITEMS)
+        parts = [f"{_short_repr(key, 0)}: {_short_repr(item, depth - 1)}" for key, item in pairs]
     else:
-        told = [_short(one, depth - 1) for one in itertools.islice(value, _ITEMS)]
-    more = ["…"] if len(value) > _ITEMS else []
-    return f"{begin}{', '.join(told + more)}{end}"
+        parts = [_short_repr(item, depth - 1) for item in itertools.islice(value, _MAX_ITEMS)]
+    ellipsis = ["…"] if len(value) > _MAX_ITEMS else []
+    return f"{opening}{', '.join(parts + ellipsis)}{closing}"
 
 
-def _attributes(value: object, kind: type) -> dict[object, object] | None:
-    """Return the attributes of an object, where they are an ordinary dict; a class may say otherwise."""
-    for one in _of(kind, "__mro__"):
-        held = _of(one, "__dict__").get("__dict__")
-        if held is not None:
-            found = held.__get__(value) if type(held) is types.GetSetDescriptorType else None
-            return found if type(found) is dict else None
+def _instance_dict(value: object, cls: type) -> dict[object, object] | None:
+    """Return an object's ``__dict__``, or None if it has none or its class overrides it."""
+    for base in _class_attribute(cls, "__mro__"):
+        descriptor = _class_attribute(base, "__dict__").get("__dict__")
+        if descriptor is not None:
+            attributes = (
+                descriptor.__get__(value)
+                if type(descriptor) is types.GetSetDescriptorType
+                else None
+            )
+            return attributes if type(attributes) is dict else None
     return None
 
 
-def _of(kind: type, name: str) -> Any:
-    """Return what ``type`` itself knows of a class, whatever its metaclass says."""
-    return type.__dict__[name].__get__(kind)
+def _class_attribute(cls: type, name: str) -> Any:
+    """Read a class attribute through ``type`` itself, bypassing any metaclass."""
+    return type.__dict__[name].__get__(cls)
 
 
-def _name(kind: type) -> str:
-    module, name = _of(kind, "__module__"), _of(kind, "__qualname__")
-    whole = name if type(module) is not str or module == "builtins" else f"{module}.{name}"
-    return str(whole[:200])
+def _qualified_name(cls: type) -> str:
+    module, name = _class_attribute(cls, "__module__"), _class_attribute(cls, "__qualname__")
+    full_name = name if type(module) is not str or module == "builtins" else f"{module}.{name}"
+    return str(full_name[:200])
 
 
-def _json(value: object) -> str:
-    """As json.dumps, which a program's own json.py may have taken the place of."""
+def _to_json(value: object) -> str:
+    """A minimal ``json.dumps``, because the program's own json.py may have shadowed the module."""
     if isinstance(value, str):
-        return f'"{"".join(map(_escaped, value))}"'
+        return f'"{"".join(map(_escape_char, value))}"'
     if isinstance(value, dict):
-        return "{" + ",".join(f"{_json(key)}:{_json(one)}" for key, one in value.items()) + "}"
+        return (
+            "{" + ",".join(f"{_to_json(key)}:{_to_json(item)}" for key, item in value.items()) + "}"
+        )
     if isinstance(value, list):
-        return f"[{','.join(map(_json, value))}]"
+        return f"[{','.join(map(_to_json, value))}]"
     return str(value or 0)
 
 
-def _escaped(letter: str) -> str:
-    code = ord(letter)
-    if 32 <= code < 127 and letter not in '"\\':
-        return letter
-    if 0xD800 <= code < 0xE000:  # half of a character, which no other text may hold
+def _escape_char(char: str) -> str:
+    code = ord(char)
+    if 32 <= code < 127 and char not in '"\\':
+        return char
+    if 0xD800 <= code < 0xE000:  # a lone surrogate cannot be encoded as UTF-8
         return "?"
     if code < 0x10000:
         return f"\\u{code:04x}"

@@ -1,8 +1,8 @@
-"""Runs before each Python program of a box whose end is to be recorded, and as the first process of a box
-(see fork_server.py). Python finds it by its name.
+"""Python imports this module at startup. It installs the exception and flush hooks in sandboxed programs.
 
-The folder on PYTHONPATH and descriptor 3 are hidden from the program. What is seldom needed is in
-accord_exception.py.
+In a sandbox's first process, it also starts the fork server (see fork_server.py). This directory and
+descriptor 3 are hidden from the program. Rarely needed code is in accord_exception.py, to keep startup
+fast.
 """
 
 from __future__ import annotations
@@ -17,103 +17,108 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
-_HERE = os.path.dirname(__file__)  # noqa: PTH120 - pathlib is slow to import
-_GIVEN, _KEPT = 3, 99
-_FLUSH, _KILL, _CPU = 63, 9, 24
-"""Signals: the executor's at a time limit (FLUSH_SIGNAL), SIGKILL, and the kernel's SIGXCPU."""
+_RUNTIME_DIR = os.path.dirname(__file__)  # noqa: PTH120 - pathlib is slow to import
+_INHERITED_RECORD_FD, _HIDDEN_RECORD_FD = 3, 99
+_FLUSH_SIGNAL, _SIGKILL, _SIGXCPU = 63, 9, 24
+"""The first is sent at a time limit, and must match ``FLUSH_SIGNAL`` in command.py."""
 
 
-def _arm() -> None:
+def _install_hooks() -> None:
     first, _, rest = os.environ.get("PYTHONPATH", "").partition(":")
-    if first != _HERE:  # somebody else imports it
+    if first != _RUNTIME_DIR:  # not imported by the sandbox
         return
-    sys.path.remove(_HERE)
+    sys.path.remove(_RUNTIME_DIR)
     if rest:
         os.environ["PYTHONPATH"] = rest
     else:
         del os.environ["PYTHONPATH"]
     try:
-        pipe = os.fstat(_GIVEN)
-        if not stat.S_ISFIFO(pipe.st_mode):  # a script has opened something of its own there
+        pipe_stat = os.fstat(_INHERITED_RECORD_FD)
+        if not stat.S_ISFIFO(pipe_stat.st_mode):  # a wrapper script uses descriptor 3 itself
             return
         try:
-            line = os.dup2(_GIVEN, _KEPT, False)
+            record_fd = os.dup2(_INHERITED_RECORD_FD, _HIDDEN_RECORD_FD, False)
         finally:
-            os.close(_GIVEN)
-    except OSError:  # there is none, or no room for it
+            os.close(_INHERITED_RECORD_FD)
+    except OSError:  # descriptor 3 is closed, or RLIMIT_NOFILE is too low
         return
-    library, pid = sys.path[:], os.getpid()
+    original_path, pid = sys.path[:], os.getpid()
 
-    def hook(kind: type, value: Any, trace: Any) -> None:
-        path, tell = sys.path[:], _printed
+    def excepthook(exc_type: type, value: Any, traceback: Any) -> None:
+        program_path, report = sys.path[:], _print_exception
         try:
-            ours = os.getpid() == pid and os.path.samestat(os.fstat(line), pipe)
-            if ours and issubclass(kind, Exception):  # Python ends otherwise after an interrupt
-                sys.path[:] = [_HERE, *library]  # whatever the program's own files are called
+            # Skip the record in a forked child, or if the program has reused the descriptor.
+            can_report = os.getpid() == pid and os.path.samestat(os.fstat(record_fd), pipe_stat)
+            if can_report and issubclass(
+                exc_type, Exception
+            ):  # not for KeyboardInterrupt and the like
+                sys.path[:] = [_RUNTIME_DIR, *original_path]  # so the program cannot shadow modules
                 import accord_exception  # type: ignore[import-not-found]  # beside this file
 
-                tell = accord_exception.tell
-        except BaseException:  # noqa: BLE001 - the program's own is to be printed, whatever happens
-            tell = _printed
-        sys.path[:] = path
-        tell(line, library, kind, value, trace)
+                report = accord_exception.report_exception
+        except BaseException:  # noqa: BLE001 - the program's exception must still be printed
+            report = _print_exception
+        sys.path[:] = program_path
+        report(record_fd, original_path, exc_type, value, traceback)
 
-    sys.excepthook = hook
-    _signal.signal(_FLUSH, _last_words)
-    _signal.signal(_CPU, _last_words)
+    sys.excepthook = excepthook
+    _signal.signal(_FLUSH_SIGNAL, _flush_and_die)
+    _signal.signal(_SIGXCPU, _flush_and_die)
 
 
-def _last_words(number: int, _frame: Any) -> None:
-    """Write what was printed and is still held back, and end as the signal wants it."""
+def _flush_and_die(signum: int, _frame: Any) -> None:
+    """Flush buffered output, then die from SIGXCPU, or from SIGKILL after the flush signal."""
     for stream in (sys.stdout, sys.__stdout__):
         try:
             stream.flush()  # type: ignore[union-attr]  # whatever it is
-        except BaseException:  # noqa: BLE001, S112 - it may be closed, another object, or just at this
+        except BaseException:  # noqa: BLE001, S112 - closed, replaced, or in the middle of a write
             continue
-    _signal.signal(number, _signal.SIG_DFL)
-    os.kill(os.getpid(), _KILL if number == _FLUSH else number)
+    _signal.signal(signum, _signal.SIG_DFL)
+    os.kill(os.getpid(), _SIGKILL if signum == _FLUSH_SIGNAL else signum)
 
 
-def _printed(_line: int, _library: list[str], kind: type, value: Any, trace: Any) -> None:
-    """As ``accord_exception.tell``, without a record."""
-    sys.__excepthook__(kind, value, trace)
+def _print_exception(
+    _record_fd: int, _original_path: list[str], exc_type: type, value: Any, traceback: Any
+) -> None:
+    """The fallback for ``report_exception``: print the exception without a record."""
+    sys.__excepthook__(exc_type, value, traceback)
 
 
 def _preload(name: str) -> int:
-    """Import a module. Return the bytes of memory that this took."""
+    """Import a module, and return the bytes of memory that this took."""
 
-    def held() -> int:
+    def private_bytes() -> int:
         with open("/proc/self/statm") as file:  # noqa: PTH123 - pathlib is slow to import
-            numbers = file.read().split()
-        return (int(numbers[1]) - int(numbers[2])) * os.sysconf("SC_PAGESIZE")
+            pages = file.read().split()
+        return (int(pages[1]) - int(pages[2])) * os.sysconf("SC_PAGESIZE")
 
-    before = held()
+    before = private_bytes()
     try:
         if name:
             __import__(name)
-    except Exception:  # noqa: BLE001 - as the program will find out
+    except Exception:  # noqa: BLE001 - the program's own import will report it
         return 0
-    return max(0, held() - before)
+    return max(0, private_bytes() - before)
 
 
-def _serve() -> None:
-    """Be the first process of a box. Return in a fork of it that is to run main.py."""
-    preloaded = _preload(os.environ["ACCORD_PRELOADS"])
-    before = frozenset(sys.modules)
+def _start_fork_server() -> None:
+    """Run as the sandbox's init. Returns only in a fork that is to run main.py."""
+    preloaded_bytes = _preload(os.environ["ACCORD_PRELOADS"])
+    startup_modules = frozenset(sys.modules)
     with open(int(os.environ["ACCORD_CODE"]), "rb") as file:  # noqa: PTH123 - as above
-        parts = marshal.load(file)  # noqa: S302 - it is the executor's
-    for name, code in parts:
+        modules = marshal.load(file)  # noqa: S302 - the executor compiled it
+    for name, code in modules:
         module: Any = type(sys)(name)
         sys.modules[name] = module
         exec(code, vars(module))  # noqa: S102 - as above
-    line, library = (int(os.environ[name]) for name in ("ACCORD_LINE", "ACCORD_LIBRARY"))
-    module.begin(before, line, library, preloaded)
-    if os.environ.get("PYTHONPATH") != _HERE:
-        sys.path.remove(_HERE)
-        del sys.path_importer_cache[_HERE], sys.modules["__future__"]
-        raise ImportError(name="usercustomize")  # which Python takes for "there is none"
+    socket_fd, library_fd = (int(os.environ[name]) for name in ("ACCORD_LINE", "ACCORD_LIBRARY"))
+    module.run_fork_server(startup_modules, socket_fd, library_fd, preloaded_bytes)
+    if os.environ.get("PYTHONPATH") != _RUNTIME_DIR:
+        sys.path.remove(_RUNTIME_DIR)
+        del sys.path_importer_cache[_RUNTIME_DIR], sys.modules["__future__"]
+        raise ImportError(name="usercustomize")  # site.py treats this as "no such module"
 
 
 if "ACCORD_CODE" in os.environ:
-    _serve()
-_arm()
+    _start_fork_server()
+_install_hooks()

@@ -1,4 +1,4 @@
-"""A real platform for tests: ``accord up`` in a directory of its own, on free ports."""
+"""A real server for tests: ``accord up`` in its own directory, on free ports."""
 
 from __future__ import annotations
 
@@ -15,37 +15,39 @@ from typing import Any
 
 import psutil
 
-from accord.boot.data_dir import Layout
+from accord.boot.data_dir import DataLayout
 from accord.client import Client, Conflict
-from accord.client.model import OPEN
-from tests.support.uids import OWN_PLATFORM_UID
-from tests.support.waiting import until
+from accord.client.model import UNFINISHED_STATUSES
+from tests.support.uids import OWN_SERVER_UID
+from tests.support.waiting import poll_until
 
 SERVICES = ("judicator", "executor", "gateway")
-STOP = 60.0
+STOP_TIMEOUT_SECONDS = 60.0
 
 
-def clean_env(**more: str) -> dict[str, str]:
-    """Our environment without what would steer the command line."""
-    kept = {k: v for k, v in os.environ.items() if not k.startswith("ACCORD_")}
-    return {**kept, "ACCORD_EXECUTOR_FIRST_UID": str(OWN_PLATFORM_UID), **more}
+def clean_env(**extra: str) -> dict[str, str]:
+    """Return this process's environment without the variables that configure Accord."""
+    inherited = {k: v for k, v in os.environ.items() if not k.startswith("ACCORD_")}
+    return {**inherited, "ACCORD_EXECUTOR_FIRST_UID": str(OWN_SERVER_UID), **extra}
 
 
-class Site:
-    """What tests ask of a gateway."""
+class GatewayClient:
+    """A minimal HTTP client for a running gateway."""
 
     url = ""
 
     def wait_healthy(self) -> None:
         """Wait until the gateway reaches a judicator."""
-        until(lambda: self.get("/api/v1/health")[0] == 200, what="the platform is healthy")
+        poll_until(
+            lambda: self.get("/api/v1/health")[0] == 200, description="the server is healthy"
+        )
 
     def get(self, path: str) -> tuple[int, Any]:
-        """Status and JSON of a GET; status 0 where nothing answers."""
+        """Return the status and JSON body of a GET; status 0 if there is no response."""
         return self._call("GET", path, None)
 
     def post(self, path: str, document: Mapping[str, Any]) -> tuple[int, Any]:
-        """Status and JSON of a POST; status 0 where nothing answers."""
+        """Return the status and JSON body of a POST; status 0 if there is no response."""
         return self._call("POST", path, json.dumps(document).encode())
 
     def submit(self, **task: Any) -> str:
@@ -54,47 +56,47 @@ class Site:
         assert status == 201, document
         return str(document["id"])
 
-    def wait_done(self, id_: str) -> Any:
+    def wait_done(self, task_id: str) -> Any:
         """Return the JSON of a task once it has ended; the gateway may be down meanwhile."""
 
         def fetch_if_done() -> Any:
-            status, document = self.get(f"/api/v1/tasks/{id_}?wait=30")
+            status, document = self.get(f"/api/v1/tasks/{task_id}?wait=30")
             return document if status == 200 and document["done"] else None
 
-        return until(fetch_if_done, 90, what=f"task {id_} ends")
+        return poll_until(fetch_if_done, 90, description=f"task {task_id} ends")
 
     def _call(self, method: str, path: str, body: bytes | None) -> tuple[int, Any]:
         headers = {"Content-Type": "application/json"} if body else {}
         connection = http.client.HTTPConnection(self.url.removeprefix("http://"), timeout=70)
         try:
             connection.request(method, path, body, headers)
-            answer = connection.getresponse()
-            return answer.status, json.loads(answer.read())
+            response = connection.getresponse()
+            return response.status, json.loads(response.read())
         except (OSError, http.client.HTTPException):
             return 0, None
         finally:
             connection.close()
 
 
-class RunningPlatform(Site):
+class RunningServer(GatewayClient):
     """``accord up`` as a process. Its data directory and logs outlive it."""
 
     def __init__(self, data: Path, options: Sequence[str] = (), **env: str) -> None:
         self.data = data
-        """The data directory; ``data / "logs"`` tells what went wrong."""
+        """The data directory. Look in ``data / "logs"`` after a failure."""
         self.url = self.debug_url = self.network_url = self.join = ""
-        self._said = data.with_name(f"{data.name}.stderr")
+        self._stderr_path = data.with_name(f"{data.name}.stderr")
         self._options = list(options)
         self._env = clean_env(**env)
         self._process: subprocess.Popen[str] | None = None
-        self._seen: set[psutil.Process] = set()
+        self._known_processes: set[psutil.Process] = set()
 
     def start(self) -> None:
-        """Start, or start again on the same data and ports; returns when it serves."""
+        """Start the server, or restart it on the same data and ports. Return once it is serving."""
         self._end_process()
         argv = [sys.executable, "-m", "accord", "up", "--json", "--data", str(self.data)]
         port = self.url.rpartition(":")[2] or "0"
-        with self._said.open("a") as stderr:
+        with self._stderr_path.open("a") as stderr:
             self._process = subprocess.Popen(
                 [*argv, "--port", port, *self._options],
                 stdout=subprocess.PIPE,
@@ -104,19 +106,19 @@ class RunningPlatform(Site):
             )
         assert self._process.stdout is not None
         line = self._process.stdout.readline()
-        assert line, f"accord up did not start: {self.said}"
-        said = json.loads(line)
+        assert line, f"accord up did not start: {self.stderr}"
+        startup_info = json.loads(line)
         self.url, self.debug_url, self.network_url = (
-            said[name] for name in ("url", "debug_url", "network_url")
+            startup_info[name] for name in ("url", "debug_url", "network_url")
         )
-        self.join = said.get("join", "")
-        self.note_processes()
+        self.join = startup_info.get("join", "")
+        self.record_processes()
 
     def restore(self) -> None:
-        """Start what does not run, and cancel what a former test has left open."""
+        """Restart the server if it is down, and cancel the tasks that an earlier test left open."""
         if "boot" not in self.pids():
             self.start()
-        until(self._is_online, 60, what="the platform and its executor work")
+        poll_until(self._is_online, 60, description="the server and its executor are online")
         self.cancel_open_tasks()
         with Client(self.url) as client:
             # An executor that was just killed is listed as online for some seconds. Only a result is proof.
@@ -126,65 +128,65 @@ class RunningPlatform(Site):
     def cancel_open_tasks(self) -> None:
         """Cancel every task that has not ended, so that it holds no slot."""
         with Client(self.url) as client:
-            for task in client.list(status=[*OPEN]):
+            for task in client.list(status=[*UNFINISHED_STATUSES]):
                 with suppress(Conflict):  # it has just ended
                     client.cancel(task.id)
 
     def _is_online(self) -> bool:
-        status, found = self.get("/api/v1/executors")
-        return status == 200 and [one["state"] for one in found["items"]] == ["online"]
+        status, page = self.get("/api/v1/executors")
+        return status == 200 and [executor["state"] for executor in page["items"]] == ["online"]
 
     @property
-    def said(self) -> str:
-        """What ``accord up`` said on stderr so far."""
-        return self._said.read_text()
+    def stderr(self) -> str:
+        """The stderr of ``accord up`` so far."""
+        return self._stderr_path.read_text()
 
     def pids(self) -> dict[str, int]:
         """Boot and the services that run now, by name."""
-        layout = Layout(self.data)
-        found = {name: layout.pid_file(name).running() for name in ("boot", *SERVICES)}
-        return {name: identity.pid for name, identity in found.items() if identity}
+        layout = DataLayout(self.data)
+        identities = {name: layout.pid_file(name).read_if_alive() for name in ("boot", *SERVICES)}
+        return {name: identity.pid for name, identity in identities.items() if identity}
 
     def kill(self, service: str, number: signal.Signals = signal.SIGKILL) -> int:
         """Send a signal to ``boot`` or a service; returns the pid that got it."""
-        pid = until(lambda: self.pids().get(service), what=f"{service} runs")
-        self.note_processes()
+        pid = poll_until(lambda: self.pids().get(service), description=f"{service} runs")
+        self.record_processes()
         os.kill(pid, number)
         if service == "boot" and number == signal.SIGKILL and self._process:
             self._process.wait()
         return pid
 
-    def wait_replaced(self, service: str, former: int) -> int:
+    def wait_replaced(self, service: str, old_pid: int) -> int:
         """Wait until the service runs as another process; returns its pid."""
 
-        def fresh() -> int | None:
+        def find_new_pid() -> int | None:
             pid = self.pids().get(service)
-            return pid if pid != former else None
+            return pid if pid != old_pid else None
 
-        return until(fresh, what=f"{service} is started again") or 0
+        return poll_until(find_new_pid, description=f"{service} is started again") or 0
 
-    def note_processes(self) -> None:
-        """Remember every process that belongs to it by now, for ``left``."""
+    def record_processes(self) -> None:
+        """Record the server's current processes, to detect leaks later."""
         for pid in self.pids().values():
             try:
                 process = psutil.Process(pid)
-                self._seen |= {process, *process.children(recursive=True)}
+                self._known_processes |= {process, *process.children(recursive=True)}
             except psutil.NoSuchProcess:
                 continue
 
-    def left(self) -> list[psutil.Process]:
-        """The processes seen so far that still run."""
-        return [process for process in self._seen if _runs(process)]
+    def surviving_processes(self) -> list[psutil.Process]:
+        """Return the recorded processes that are still running."""
+        return [process for process in self._known_processes if _is_running(process)]
 
     def stop(self, number: signal.Signals = signal.SIGTERM) -> int:
-        """Stop it and wait; the exit code. May be called twice, also after a kill of Boot."""
+        """Stop the server and return its exit code. Idempotent, and safe after Boot was killed."""
         if self._process is None:
             return 0
         if self._process.poll() is None:
-            self.note_processes()
+            self.record_processes()
             self._process.send_signal(number)
         try:
-            code = self._process.wait(STOP)
+            code = self._process.wait(STOP_TIMEOUT_SECONDS)
         finally:
             self._clean_up()
         return code
@@ -201,19 +203,19 @@ class RunningPlatform(Site):
         try:
             self.wait_gone()
         finally:
-            for process in self.left():
+            for process in self.surviving_processes():
                 process.kill()
 
     def wait_gone(self, seconds: float = 20.0) -> None:
-        """Wait until every process that was seen is gone. Fails with those that stay."""
+        """Wait until all recorded processes have exited. Fail with the list of survivors."""
         try:
-            until(lambda: not self.left(), seconds)
+            poll_until(lambda: not self.surviving_processes(), seconds)
         except TimeoutError as error:
-            stay = [f"{p.pid} {p.status()} {p.cmdline()}" for p in self.left()]
-            raise AssertionError(f"still there after {seconds:g} s: {stay}") from error
+            survivors = [f"{p.pid} {p.status()} {p.cmdline()}" for p in self.surviving_processes()]
+            raise AssertionError(f"still there after {seconds:g} s: {survivors}") from error
 
 
-def _runs(process: psutil.Process) -> bool:
+def _is_running(process: psutil.Process) -> bool:
     try:
         return process.is_running() and process.status() != psutil.STATUS_ZOMBIE
     except psutil.NoSuchProcess:

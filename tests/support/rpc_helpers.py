@@ -1,4 +1,4 @@
-"""Servers and clients for the tests of the wire."""
+"""Servers, clients and raw socket helpers for the RPC tests."""
 
 from __future__ import annotations
 
@@ -12,22 +12,21 @@ from typing import Any
 from accord.clock import SystemClock
 from accord.core.model.ids import ExecutorName, RegistrationId
 from accord.ports.calls import Channel, RemoteCall
-from accord.ports.judicator import Pong, Served
-from accord.ports.reports import Orders, Report
+from accord.ports.judicator import JudicatorEndpoint, JudicatorStatus
+from accord.ports.reports import Report, ReportResponse
 from accord.rpc.client import RemoteJudicator
 from accord.rpc.server import RpcServer
 from tests.support.wire import CALLS, METHODS
 
-PATIENCE = 20.0
-"""Real seconds after which waiting for what must come is a failure."""
-PONG = Pong(name="j1", version="1", now=1.0, leader=True)
+TIMEOUT_SECONDS = 20.0
+"""Real time after which an expected event counts as missing."""
+PING_RESPONSE = JudicatorStatus(name="j1", version="1", now=1.0, leader=True)
 
 
-class Scripted(Channel):
-    """A handler for tests of the server alone: answers what the test says.
+class ScriptedHandler(Channel):
+    """A handler that returns what the test specifies, for testing the RPC server in isolation.
 
-    It keeps no tasks and no rules; the judicator itself is run through the wire by
-    ``test_rpc_tls``.
+    It has no tasks or rules. ``test_rpc_tls`` runs the real judicator over RPC.
     """
 
     def __init__(self, **calls: Callable[..., Any]) -> None:
@@ -40,59 +39,59 @@ class Scripted(Channel):
             "report": self.report,
             **calls,
         }
-        self.served = Served(self, CALLS, self)
+        self.served = JudicatorEndpoint(self, CALLS, self)
 
     def send(self, call: RemoteCall, arguments: tuple[Any, ...]) -> Any:
         return self._calls[call.name](*arguments)
 
-    def ping(self) -> Pong:
-        return PONG
+    def ping(self) -> JudicatorStatus:
+        return PING_RESPONSE
 
-    def report(self, report: Report) -> Orders:
-        """A poll that asks to be held is held until the test releases it."""
+    def report(self, report: Report) -> ReportResponse:
+        """Record the report. A long poll blocks until the test releases it."""
         with self.changed:
             self.reports.append(report)
             self.changed.notify_all()
         if report.wait:
-            assert self.release.wait(3 * PATIENCE)
-        return Orders(sequence=report.sequence)
+            assert self.release.wait(3 * TIMEOUT_SECONDS)
+        return ReportResponse(sequence=report.sequence)
 
     def connection_opened(
         self, executor: ExecutorName, registration: RegistrationId, kind: str
     ) -> None:
-        self._note("opened", executor, registration, kind)
+        self._record("opened", executor, registration, kind)
 
     def connection_closed(
         self, executor: ExecutorName, registration: RegistrationId, kind: str
     ) -> None:
-        self._note("closed", executor, registration, kind)
+        self._record("closed", executor, registration, kind)
 
-    def _note(self, *what: str) -> None:
+    def _record(self, *event: str) -> None:
         with self.changed:
-            self.connections.append(what)  # type: ignore[arg-type]  # four of them
+            self.connections.append(event)  # type: ignore[arg-type]  # four of them
             self.changed.notify_all()
 
-    def wait_for(self, met: Callable[[], bool]) -> None:
+    def wait_for(self, predicate: Callable[[], bool]) -> None:
         with self.changed:
-            assert self.changed.wait_for(met, PATIENCE)
+            assert self.changed.wait_for(predicate, TIMEOUT_SECONDS)
 
 
 @contextlib.contextmanager
 def serving(service: Any = None, **settings: Any) -> Iterator[RpcServer]:
     """A server on a free port or at an ``address``, stopped at the end."""
     address = settings.pop("address", "127.0.0.1:0")
-    server = RpcServer((service or Scripted()).served, address, SystemClock(), **settings)
+    server = RpcServer((service or ScriptedHandler()).served, address, SystemClock(), **settings)
     server.start()
     try:
         yield server
     finally:
-        if isinstance(service, Scripted):
+        if isinstance(service, ScriptedHandler):
             service.release.set()
         server.stop()
 
 
 @contextlib.contextmanager
-def remote(*addresses: str, **settings: Any) -> Iterator[RemoteJudicator]:
+def remote_client(*addresses: str, **settings: Any) -> Iterator[RemoteJudicator]:
     """A client of those addresses, closed at the end."""
     client = RemoteJudicator(lambda: addresses, **settings)
     try:
@@ -102,36 +101,36 @@ def remote(*addresses: str, **settings: Any) -> Iterator[RemoteJudicator]:
 
 
 @contextlib.contextmanager
-def raw(address: str) -> Iterator[socket.socket]:
-    """A bare connection."""
+def raw_connection(address: str) -> Iterator[socket.socket]:
+    """Yield a plain TCP connection."""
     host, port = address.split(":")
-    with socket.create_connection((host, int(port)), PATIENCE) as sock:
-        sock.settimeout(PATIENCE)
+    with socket.create_connection((host, int(port)), TIMEOUT_SECONDS) as sock:
+        sock.settimeout(TIMEOUT_SECONDS)
         yield sock
 
 
-def framed(data: bytes) -> bytes:
+def frame(data: bytes) -> bytes:
     return struct.pack("!i", len(data)) + data
 
 
 def receive(sock: socket.socket) -> bytes:
-    """One frame's content."""
-    (size,) = struct.unpack("!i", exactly(sock, 4))
-    return exactly(sock, size)
+    """Read one frame and return its payload."""
+    (size,) = struct.unpack("!i", receive_exactly(sock, 4))
+    return receive_exactly(sock, size)
 
 
-def exactly(sock: socket.socket, size: int) -> bytes:
+def receive_exactly(sock: socket.socket, size: int) -> bytes:
     data = b""
     while len(data) < size:
-        piece = sock.recv(size - len(data))
-        if not piece:
+        chunk = sock.recv(size - len(data))
+        if not chunk:
             raise ConnectionResetError("the connection was closed")
-        data += piece
+        data += chunk
     return data
 
 
-def closed(sock: socket.socket) -> bool:
-    """Whether the server has closed it, or does so within PATIENCE."""
+def is_closed(sock: socket.socket) -> bool:
+    """Whether the server closes the connection within the timeout."""
     try:
         return sock.recv(1) == b""
     except ConnectionError:
@@ -139,18 +138,17 @@ def closed(sock: socket.socket) -> bool:
 
 
 def send(sock: socket.socket, data: bytes) -> None:
-    """Send what a server may refuse half-way."""
+    """Send data, ignoring a disconnect by the server."""
     with contextlib.suppress(ConnectionError):
         sock.sendall(data)
 
 
-def pinged(sock: socket.socket, sequence: int = 1) -> bool:
-    """Whether the connection still answers."""
-    sock.sendall(framed(METHODS["ping"].request(sequence, [])))
-    return bool(METHODS["ping"].response(receive(sock), sequence) == PONG)
+def responds_to_ping(sock: socket.socket, sequence: int = 1) -> bool:
+    sock.sendall(frame(METHODS["ping"].encode_request(sequence, [])))
+    return bool(METHODS["ping"].decode_response(receive(sock), sequence) == PING_RESPONSE)
 
 
 def a_report(name: str = "e1", registration: str = "s1", **changes: Any) -> Report:
-    """A push, or what the changes make of it."""
+    """A report; a push by default."""
     fields = {"sequence": 1, "poll": False, **changes}
     return Report(executor=ExecutorName(name), registration=RegistrationId(registration), **fields)

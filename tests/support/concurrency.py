@@ -1,4 +1,4 @@
-"""Running things at the same time, for suites that look at races."""
+"""Concurrency helpers for tests of races."""
 
 from __future__ import annotations
 
@@ -10,8 +10,8 @@ from typing import TypeVar
 T = TypeVar("T")
 
 
-def together(calls: Sequence[Callable[[], T]]) -> list[T]:
-    """Make all calls at once, each in a thread; their results in order. Raises what one raised."""
+def run_concurrently(calls: Sequence[Callable[[], T]]) -> list[T]:
+    """Start all calls at once in threads. Return their results in order, or raise the first error."""
     barrier = threading.Barrier(len(calls))
 
     def run(call: Callable[[], T]) -> T:
@@ -23,7 +23,7 @@ def together(calls: Sequence[Callable[[], T]]) -> list[T]:
 
 
 def in_background(call: Callable[[], T]) -> Callable[[], T]:
-    """Begin a call in a thread; the answer waits for its end and gives its result."""
+    """Start a call in a thread. Return a function that waits for its result."""
     pool = ThreadPoolExecutor(1)
     future = pool.submit(call)
     pool.shutdown(wait=False)

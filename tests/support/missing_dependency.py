@@ -1,4 +1,4 @@
-"""What a test needs and this machine has not."""
+"""Handling of test dependencies that are missing on this machine."""
 
 from __future__ import annotations
 
@@ -8,8 +8,8 @@ from typing import NoReturn
 import pytest
 
 
-def absent(why: str) -> NoReturn:
+def skip_missing_dependency(reason: str) -> NoReturn:
     """Fail the test under ``CI``, skip it elsewhere: a server, browser, compiler or network is missing."""
     if os.environ.get("CI"):
-        pytest.fail(why)
-    pytest.skip(why)
+        pytest.fail(reason)
+    pytest.skip(reason)

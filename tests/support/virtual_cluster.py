@@ -1,4 +1,4 @@
-"""A judicator on memory adapters and executors on scripted boxes, over lines that fail as told."""
+"""An in-memory judicator and executors with scripted sandboxes, joined by links that inject faults."""
 
 from __future__ import annotations
 
@@ -18,68 +18,70 @@ from accord.executor.service import ExecutorService
 from accord.judicator.service import JudicatorService
 from accord.judicator.signing import StoreSigner
 from accord.ports.judicator import Judicator as JudicatorPort
-from accord.ports.reports import Orders, Report
-from accord.ports.sandbox import Sandbox
+from accord.ports.reports import Report, ReportResponse
+from accord.ports.sandbox import SandboxProvider
 from tests.support.apps import judicator_apps
 from tests.support.builders import a_new_task
 from tests.support.memory.blobs import MemoryBlobs
 from tests.support.memory.registry import MemoryRegistry
 from tests.support.memory.store import MemoryStore
-from tests.support.scripted_sandbox import Act, ScriptedSandbox
+from tests.support.scripted_sandbox import ScriptedProgram, ScriptedSandboxProvider
 
-PATIENCE = 30.0
+TIMEOUT_SECONDS = 30.0
 
 
-class Line:
-    """A line to a judicator. ``lost`` decides whose answers are lost on the way."""
+class FaultyLink:
+    """A connection to a judicator. ``lost`` selects the responses to drop."""
 
     def __init__(self, judicator: JudicatorService) -> None:
         self._judicator = judicator
         self._changed = threading.Condition()
         self.away = False
-        self.lost: Callable[[Report, Orders], bool] = lambda report, orders: False
+        self.lost: Callable[[Report, ReportResponse], bool] = lambda report, response: False
         self.twice = False
-        self.answered: list[tuple[Report, Orders]] = []
-        """Reports with their orders, the lost ones too."""
+        self.answered: list[tuple[Report, ReportResponse]] = []
+        """Reports with their responses, including dropped ones."""
         self.failed = 0
         self.sent: list[Report] = []
         self.cut: Callable[[Report], Report] = lambda report: report
-        """What of a report arrives."""
-        self.altered: Callable[[Report, Orders], Orders] = lambda report, orders: orders
+        """Transforms a report before it reaches the judicator."""
+        self.altered: Callable[[Report, ReportResponse], ReportResponse] = lambda report, response: (
+            response
+        )
 
-    def report(self, report: Report) -> Orders:
+    def report(self, report: Report) -> ReportResponse:
         with self._changed:
             self.sent.append(report)
             self._changed.notify_all()
-        self._pass()
-        orders = self.altered(report, self._judicator.report(self.cut(report)))
+        self._fail_if_down()
+        response = self.altered(report, self._judicator.report(self.cut(report)))
         if self.twice:
             self._judicator.report(report)
         with self._changed:
-            self.answered.append((report, orders))
+            self.answered.append((report, response))
             self._changed.notify_all()
-            if self.lost(report, orders):
+            if self.lost(report, response):
                 raise Unavailable
-        return orders
+        return response
 
     def read_blob(self, digest: Digest, offset: int, size: int) -> bytes:
-        self._pass()
+        self._fail_if_down()
         return self._judicator.read_blob(digest, offset, size)
 
     def write_blob(self, upload: str, offset: int, data: bytes) -> None:
-        self._pass()
+        self._fail_if_down()
         self._judicator.write_blob(upload, offset, data)
 
     def commit_blob(self, upload: str) -> tuple[Digest, int]:
-        self._pass()
+        self._fail_if_down()
         return self._judicator.commit_blob(upload)
 
-    def wait_for(self, true: Callable[[], bool]) -> None:
-        """Wait until ``true``, which is asked again at every answer and every failure."""
+    def wait_for(self, predicate: Callable[[], bool]) -> None:
+        """Wait for a predicate, which is checked after every response and failure."""
         with self._changed:
-            assert self._changed.wait_for(true, PATIENCE)
+            assert self._changed.wait_for(predicate, TIMEOUT_SECONDS)
 
-    def _pass(self) -> None:
+    def _fail_if_down(self) -> None:
         with self._changed:
             if self.away:
                 self.failed += 1
@@ -87,12 +89,14 @@ class Line:
                 raise Unavailable
 
 
-def once(true: Callable[[Report, Orders], bool]) -> Callable[[Report, Orders], bool]:
-    """True for the first report of which it is, and never again."""
+def once(
+    predicate: Callable[[Report, ReportResponse], bool],
+) -> Callable[[Report, ReportResponse], bool]:
+    """Wrap a predicate so that it is true only for the first report that matches."""
     done = threading.Event()
 
-    def first(report: Report, orders: Orders) -> bool:
-        if done.is_set() or not true(report, orders):
+    def first(report: Report, response: ReportResponse) -> bool:
+        if done.is_set() or not predicate(report, response):
             return False
         done.set()
         return True
@@ -100,8 +104,8 @@ def once(true: Callable[[Report, Orders], bool]) -> Callable[[Report, Orders], b
     return first
 
 
-class Platform:
-    """One judicator; executors as many as a test starts."""
+class VirtualCluster:
+    """One judicator and any number of executors."""
 
     def __init__(self, root: Path, policy: Policy = Policy()) -> None:
         self.root = root
@@ -126,19 +130,19 @@ class Platform:
 
     def executor(
         self,
-        acts: Mapping[str, Act | Callable[[Any], Act]] | Sandbox,
+        acts: Mapping[str, ScriptedProgram | Callable[[Any], ScriptedProgram]] | SandboxProvider,
         *,
         data: str = "e1",
         name: str = "e1",
-        polls: Line | None = None,
-        pushes: Line | None = None,
+        polls: FaultyLink | None = None,
+        pushes: FaultyLink | None = None,
         start: bool = True,
-        delivery: float = PATIENCE,
+        delivery: float = TIMEOUT_SECONDS,
         presets: Mapping[str, Preset] | None = None,
         boxes: SandboxSettings = SandboxSettings(),
         **settings: Any,
     ) -> tuple[ExecutorService, Any]:
-        sandbox = ScriptedSandbox(acts) if isinstance(acts, Mapping) else acts
+        sandbox = ScriptedSandboxProvider(acts) if isinstance(acts, Mapping) else acts
         fields: dict[str, Any] = {"name": name, "slots": 1, "drain": 0.0} | settings
         executor = ExecutorService(
             Settings(executor=ExecutorSettings(**fields), sandbox=boxes),
@@ -150,32 +154,32 @@ class Platform:
             ids=self.ids,
             home=self.root,
             presets=presets or {},
-            delivery=delivery,
+            delivery_timeout=delivery,
         )
         self._executors.append(executor)
         if start:
             executor.start()
         return executor, sandbox
 
-    def line(self) -> Line:
-        return Line(self.judicator)
+    def line(self) -> FaultyLink:
+        return FaultyLink(self.judicator)
 
     def add(self, **changes: Any) -> TaskId:
         return self.judicator.add([a_new_task(**changes)])[0].id
 
-    def done(self, id_: TaskId) -> Task:
-        """The task, once it is done."""
-        view = self.judicator.get(id_, PATIENCE)
-        assert view.status.done, self.judicator.explain(id_)
+    def done(self, task_id: TaskId) -> Task:
+        """Wait until the task is done and return it."""
+        view = self.judicator.get(task_id, TIMEOUT_SECONDS)
+        assert view.status.done, self.judicator.explain(task_id)
         return view.task
 
-    def handed_back(self, id_: TaskId) -> None:
-        """Wait until the task's first replica has come back unstarted: the next has its place."""
+    def wait_handed_back(self, task_id: TaskId) -> None:
+        """Wait until the task's first replica is returned unstarted and replaced."""
         cursor = ""
-        while [r.number for r in self.judicator.get(id_).task.replicas] == [0]:
-            news = self.judicator.follow(id_, cursor, PATIENCE)
-            assert news.cursor != cursor, "nothing more happened to the task"
-            cursor = news.cursor
+        while [r.number for r in self.judicator.get(task_id).task.replicas] == [0]:
+            updates = self.judicator.follow(task_id, cursor, TIMEOUT_SECONDS)
+            assert updates.cursor != cursor, "nothing more happened to the task"
+            cursor = updates.cursor
 
     def close(self) -> None:
         for executor in self._executors:
@@ -183,5 +187,5 @@ class Platform:
         self.judicator.stop()
         self.store.close()
 
-    def _port(self, line: Line | None) -> JudicatorPort:
+    def _port(self, line: FaultyLink | None) -> JudicatorPort:
         return line or self.judicator  # type: ignore[return-value]  # the part that an executor uses

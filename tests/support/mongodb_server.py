@@ -1,6 +1,6 @@
-"""The real servers of other makers that tests use: started once for a session, and ended with it.
+"""Real third-party servers, started once per test session.
 
-Each is started by a launcher that has the kernel kill it when the tests end in whatever way.
+A launcher sets PR_SET_PDEATHSIG, so the kernel kills each server however the tests end.
 """
 
 from __future__ import annotations
@@ -19,20 +19,20 @@ from pymongo.errors import PyMongoError
 from pymongo.write_concern import WriteConcern
 
 from accord.boot.child_server import MONGOD, find_program
-from accord.boot.mongodb.mongod import SWITCH, TIMES
-from accord.cli.admin.launcher import free_ports
+from accord.boot.mongodb.mongod import ELECTION_SETTINGS, OPLOG_TIMEOUT_PARAMETER
+from accord.cli.admin.launcher import find_free_ports
 from accord.core.model.errors import Unavailable
-from accord.stores.mongodb.client import REPLICA_SET, Client, connect
+from accord.stores.mongodb.client import REPLICA_SET_NAME, Client, connect
 from accord.stores.mongodb.schema import COLLECTIONS
-from tests.support.absent import absent
-from tests.support.waiting import until
+from tests.support.missing_dependency import skip_missing_dependency
+from tests.support.waiting import poll_until
 
-PATIENCE = 60
-"""Seconds for which servers may start on a busy machine."""
-MANY = 2000
-"""Documents that take longer to remove than it takes to make the collections anew."""
+STARTUP_TIMEOUT_SECONDS = 60
+"""Enough for a busy machine."""
+DROP_THRESHOLD_DOCUMENTS = 2000
+"""Above this, recreating the collections is faster than deleting their documents."""
 
-_LAUNCH = """
+_LAUNCHER_SCRIPT = """
 import ctypes, os, signal, sys
 ctypes.CDLL(None).prctl(1, signal.SIGKILL, 0, 0, 0)
 if os.getppid() != int(sys.argv[1]):
@@ -41,9 +41,9 @@ os.execv(sys.argv[2], sys.argv[2:])
 """
 
 
-def launched(argv: list[str], log: Path) -> subprocess.Popen[bytes]:
-    """A server that dies with the tests."""
-    launcher = [sys.executable, "-S", "-c", _LAUNCH, str(os.getpid())]
+def launch_server(argv: list[str], log: Path) -> subprocess.Popen[bytes]:
+    """Start a server that dies with the test process."""
+    launcher = [sys.executable, "-S", "-c", _LAUNCHER_SCRIPT, str(os.getpid())]
     with log.open("ab") as output:
         return subprocess.Popen([*launcher, *argv], stdout=output, stderr=subprocess.STDOUT)
 
@@ -56,38 +56,38 @@ class Mongod:
         self._folder = folder
         self._argv = [
             str(program),
-            *("--replSet", REPLICA_SET, "--dbpath", str(folder), "--port", str(port)),
+            *("--replSet", REPLICA_SET_NAME, "--dbpath", str(folder), "--port", str(port)),
             *("--bind_ip", "127.0.0.1", "--nounixsocket", "--oplogSize", "200"),
             *("--wiredTigerCacheSizeGB", "0.25"),
             *("--setParameter", "diagnosticDataCollectionEnabled=false"),
             *("--setParameter", "enableTestCommands=1"),  # faults on demand: failCommand
-            *("--setParameter", SWITCH),
+            *("--setParameter", OPLOG_TIMEOUT_PARAMETER),
         ]
         folder.mkdir()
         self.start()
 
     def start(self) -> None:
-        """Start it, also again after a kill, on its data."""
-        self._process = launched(self._argv, self._folder.with_suffix(".log"))
+        """Start the member, or restart it on its data after a kill."""
+        self._process = launch_server(self._argv, self._folder.with_suffix(".log"))
 
     def send(self, number: signal.Signals) -> None:
-        """Kill it, freeze it, or let it go on."""
+        """Kill, suspend or resume the member."""
         self._process.send_signal(number)
         if number is signal.SIGKILL:
             self._process.wait()
 
     def recover(self, fault: signal.Signals) -> None:
-        """Let it go on after it was killed or frozen."""
+        """Restart or resume the member after this fault."""
         if fault is signal.SIGSTOP:
             self.send(signal.SIGCONT)
         else:
             self.start()
 
-    def direct(self) -> Client:
+    def direct_client(self) -> Client:
         """A client of this member alone."""
         return pymongo.MongoClient(
             f"mongodb://{self.address}/?directConnection=true",
-            serverSelectionTimeoutMS=1000 * PATIENCE,
+            serverSelectionTimeoutMS=1000 * STARTUP_TIMEOUT_SECONDS,
         )
 
 
@@ -96,24 +96,28 @@ class ReplicaSet:
 
     def __init__(self, program: Path, folder: Path, members: int) -> None:
         self.members = [
-            Mongod(program, folder / str(n), port) for n, port in enumerate(free_ports(members))
+            Mongod(program, folder / str(n), port)
+            for n, port in enumerate(find_free_ports(members))
         ]
         self.addresses = [member.address for member in self.members]
         self.client = connect(self.addresses, "")
 
     def initiate(self) -> None:
-        """Make one replica set of them."""
+        """Form the replica set."""
         hosts = [{"_id": n, "host": address} for n, address in enumerate(self.addresses)]
         for member in self.members[1:]:
-            with member.direct() as client:
-                client.admin.command("ping")  # who initiates asks the others whether they are there
-        with self.members[0].direct() as first:
+            with member.direct_client() as client:
+                client.admin.command("ping")  # initiation needs every member to be up
+        with self.members[0].direct_client() as first:
             first.admin.command(
-                "replSetInitiate", {"_id": REPLICA_SET, "members": hosts, "settings": TIMES}
+                "replSetInitiate",
+                {"_id": REPLICA_SET_NAME, "members": hosts, "settings": ELECTION_SETTINGS},
             )
-        until(self.is_whole, PATIENCE, "a primary, and the others following it")
+        poll_until(
+            self.is_healthy, STARTUP_TIMEOUT_SECONDS, "a primary, and the others following it"
+        )
 
-    def is_whole(self) -> bool:
+    def is_healthy(self) -> bool:
         """Whether there is a primary, and the others follow it."""
         try:
             members = self.client.admin.command("replSetGetStatus")["members"]
@@ -128,18 +132,20 @@ class ReplicaSet:
         return next(member for member in self.members if member.address == host)
 
     def empty(self, database: str) -> None:
-        """Remove what a database holds, but for its schema where that is quicker."""
-        if self.client[database]["tasks"].estimated_document_count() > MANY:
+        """Empty a database. Its schema is kept unless dropping it is faster."""
+        if self.client[database]["tasks"].estimated_document_count() > DROP_THRESHOLD_DOCUMENTS:
             self.client.drop_database(database)
             return
         for name in COLLECTIONS:
-            unsafe = self.client[database].get_collection(name, write_concern=WriteConcern(1))
-            unsafe.delete_many({})
-        nothing = {"_id": "none"}
-        self.client[database]["schema"].delete_one(nothing)  # waits until a majority has all that
+            collection = self.client[database].get_collection(name, write_concern=WriteConcern(1))
+            collection.delete_many({})
+        no_match = {"_id": "none"}
+        self.client[database]["schema"].delete_one(
+            no_match
+        )  # waits until a majority has the deletes
 
     def stop(self) -> None:
-        """End them."""
+        """Kill all members."""
         self.client.close()
         for member in self.members:
             member.send(signal.SIGKILL)
@@ -147,13 +153,13 @@ class ReplicaSet:
 
 @contextmanager
 def replica_set(where: Path | None = None, members: int = 3) -> Iterator[ReplicaSet]:
-    """A replica set for as long as the context lasts; ``where`` its data are, if not in /tmp."""
+    """Yield a running replica set. Its data goes under ``where``, by default the temp directory."""
     try:
         program = find_program(MONGOD)
     except Unavailable as error:
-        absent(error.message)
-    with tempfile.TemporaryDirectory(prefix="accord-mongodb-", dir=where) as folder:
-        running = ReplicaSet(program, Path(folder), members)
+        skip_missing_dependency(error.message)
+    with tempfile.TemporaryDirectory(prefix="accord-mongodb-", dir=where) as directory:
+        running = ReplicaSet(program, Path(directory), members)
         try:
             running.initiate()
             yield running

@@ -1,4 +1,4 @@
-"""What another account of this machine can do: one that owns nothing, in a process of its own."""
+"""Probes what another, unprivileged account on this machine can access."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.ordinary import UID, python
+from tests.support.unprivileged import UID, find_python
 
 needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="only root can become another account")
 
@@ -31,10 +31,10 @@ except OSError as error:
 """
 
 
-def stranger(what: str, path: Path) -> str:
-    """Let another account ``connect`` to a path, or ``open`` it. The name of its error, empty if it could."""
-    argv = [python(), "-I", "-S", "-c", _PROGRAM, what, str(path)]
-    done = subprocess.run(
+def try_as_other_user(action: str, path: Path) -> str:
+    """``connect`` to or ``open`` a path as another user. Return the error's name, or "" on success."""
+    argv = [find_python(), "-I", "-S", "-c", _PROGRAM, action, str(path)]
+    completed = subprocess.run(
         argv,
         capture_output=True,
         text=True,
@@ -44,12 +44,12 @@ def stranger(what: str, path: Path) -> str:
         group=UID,
         extra_groups=[],
     )
-    return done.stdout.strip()
+    return completed.stdout.strip()
 
 
 @contextmanager
-def open_folder() -> Iterator[Path]:
-    """A folder that every account can enter, as pytest's own are not."""
-    with tempfile.TemporaryDirectory(prefix="accord-tests-", dir="/tmp") as folder:
-        Path(folder).chmod(0o755)
-        yield Path(folder)
+def public_directory() -> Iterator[Path]:
+    """Yield a directory that every account can enter, unlike pytest's own."""
+    with tempfile.TemporaryDirectory(prefix="accord-tests-", dir="/tmp") as directory:
+        Path(directory).chmod(0o755)
+        yield Path(directory)
