@@ -4,7 +4,7 @@
 #   export ACCORD_TOKEN=$(docker-compose exec -T judicator-1 accord token create --user me --role admin)
 #   curl -H "Authorization: Bearer $ACCORD_TOKEN" 'http://localhost:5000/execute?code=print(42)'
 #
-# docs/howto/containers.md tells more. Needs Docker Compose 2.15 or newer.
+# docs/howto/administration/containers.md tells more. Needs Docker Compose 2.15 or newer.
 
 name: accord
 

@@ -4,7 +4,7 @@
 #   accord cluster init --data ./authority --tokens ./tokens
 #   ACCORD_IMAGE=registry.example/accord docker stack deploy -c deploy/docker-stack.yml accord
 #
-# docs/howto/containers.md tells more, above all of the boxes: Swarm lets no service make namespaces.
+# docs/howto/administration/containers.md tells more, above all of the boxes: Swarm lets no service make namespaces.
 
 version: "3.9"
 

@@ -1,6 +1,6 @@
 # kubectl apply -k deploy/kubernetes
 #
-# Put your image's name and tag here. docs/howto/containers.md tells more.
+# Put your image's name and tag here. docs/howto/administration/containers.md tells more.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 namespace: accord

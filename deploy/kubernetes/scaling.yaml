@@ -1,4 +1,4 @@
-# What judicators may do in Kubernetes: change the number of executors, if a pool says so (docs/howto/scale.md).
+# What judicators may do in Kubernetes: change the number of executors, if a pool says so (docs/howto/administration/autoscaling.md).
 # For pools of other Deployments than this one, add their names.
 apiVersion: v1
 kind: ServiceAccount

@@ -1,4 +1,4 @@
-# What to be woken for, and what to look at in the morning. docs/howto/monitor.md says of each what it means
+# What to be woken for, and what to look at in the morning. docs/howto/administration/monitoring.md says of each what it means
 # and what to do. Every gateway tells the same of the whole, hence max and min over them.
 groups:
   - name: accord

@@ -1,5 +1,5 @@
 # How Prometheus finds Accord: an example for one gateway, one judicator and one executor on this machine.
-# Name your own addresses. docs/howto/monitor.md explains all of it.
+# Name your own addresses. docs/howto/administration/monitoring.md explains all of it.
 global:
   scrape_interval: 15s
 

@@ -133,7 +133,7 @@ class ExecutorSettings(msgspec.Struct, frozen=True, kw_only=True):
     environment_bytes: int = 4 << 30
     """Disk space for task environments, in bytes. The least recently used are evicted first."""
     languages: tuple[LanguageSettings, ...] = ()
-    """Additional toolchains; see docs/howto/toolchains.md."""
+    """Additional toolchains; see docs/howto/administration/toolchains.md."""
     benchmark: float = 0.0
     """The relative speed of one core, used for credit. A typical core is 1. 0: measure it at startup."""
     metrics_port: int = 0
@@ -349,7 +349,7 @@ class ScalingSettings(msgspec.Struct, frozen=True, kw_only=True):
     """Settings for autoscaling executors."""
 
     pools: tuple[PoolSettings, ...] = ()
-    """The pools of executors that Accord starts and stops; see docs/howto/scale.md."""
+    """The pools of executors that Accord starts and stops; see docs/howto/administration/autoscaling.md."""
 
 
 class Settings(msgspec.Struct, frozen=True, kw_only=True):

@@ -343,7 +343,7 @@ def can_read_etcd(address: str, identity: Credentials | None) -> bool:
 
 # -- a backup, growth and repair ---------------------------------------------------------------
 
-GUIDE = ROOT / "docs" / "howto" / "ha.md"
+GUIDE = ROOT / "docs" / "howto" / "administration" / "high-availability.md"
 
 
 def try_command(

@@ -23,7 +23,7 @@ from tests.support.paths import ROOT
 from tests.support.running_server import RunningServer, clean_env
 from tests.support.waiting import poll_until
 
-GUIDE = ROOT / "docs" / "howto" / "grow.md"
+GUIDE = ROOT / "docs" / "howto" / "administration" / "migrate-to-cluster.md"
 TASK_COUNT = 150
 LARGE_INPUT = "x" * 300_000
 """Too large to be inlined in a task document, so it is transferred as a blob."""

@@ -30,7 +30,7 @@ from tests.support.paths import ROOT
 from tests.system.published import APIS
 
 DEPLOY = ROOT / "deploy"
-SCALING = DEPLOY.parent / "docs" / "howto" / "scale.md"
+SCALING = DEPLOY.parent / "docs" / "howto" / "administration" / "autoscaling.md"
 DOCKERFILE = (DEPLOY / "Dockerfile").read_text(encoding="utf-8")
 COMPOSE = yaml.safe_load((DEPLOY / "docker-compose.yml").read_text(encoding="utf-8"))
 STACK = yaml.safe_load((DEPLOY / "docker-stack.yml").read_text(encoding="utf-8"))

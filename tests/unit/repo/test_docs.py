@@ -83,7 +83,7 @@ def test_final_statuses_are_marked_as_such():
 
 
 def test_the_isolation_levels_are_explained():
-    text = (ROOT / "docs" / "explanation" / "box.md").read_text(encoding="utf-8")
+    text = (ROOT / "docs" / "explanation" / "sandbox.md").read_text(encoding="utf-8")
     for level in ISOLATION_LEVELS:
         if level.startswith("bwrap"):
             assert f"`{level}`" in text

@@ -11,7 +11,7 @@ from tests.support.paths import ROOT
 
 ALERTS = ROOT / "deploy" / "prometheus" / "alerts.yml"
 DASHBOARD = ROOT / "deploy" / "grafana" / "accord.json"
-HOWTO = (ROOT / "docs" / "howto" / "monitor.md").read_text(encoding="utf-8")
+HOWTO = (ROOT / "docs" / "howto" / "administration" / "monitoring.md").read_text(encoding="utf-8")
 HISTOGRAM_SUFFIXES = ("_bucket", "_sum", "_count")
 PROMETHEUS_LABELS = {"job", "instance", "le"}
 """Labels that Prometheus adds."""

@@ -31,6 +31,8 @@ def test_pins_are_names_and_versions_only():
 
 
 def test_every_public_client_name_is_documented():
-    page = (ROOT / "docs" / "howto" / "client.md").read_text(encoding="utf-8")
+    page = (ROOT / "docs" / "howto" / "development" / "python-client.md").read_text(
+        encoding="utf-8"
+    )
     for name in accord.client.__all__:
-        assert name in page, f"docs/howto/client.md does not name {name}"
+        assert name in page, f"docs/howto/development/python-client.md does not name {name}"

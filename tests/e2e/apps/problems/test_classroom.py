@@ -146,7 +146,7 @@ def test_local_clients_need_no_certificate_and_remote_ones_get_https(school: Sch
     assert httpx.get(f"{school.site}/api/v1/health", verify=trusted).json()["status"] == "ok"
 
 
-GUIDE = ROOT / "docs" / "howto" / "homework.md"
+GUIDE = ROOT / "docs" / "howto" / "teaching" / "grading.md"
 
 
 EXPECTED_FAILURES = [
