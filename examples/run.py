@@ -54,11 +54,11 @@ class ExpectedBatch(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fi
     status: str
     counts: dict[str, int]
     """The numbers of its tasks, by status."""
-    finish: str
+    reduce: str
     """The status of its reduce task."""
     first_line: str | None = None
     """The first line that the reduce task prints."""
-    kept: tuple[str, ...] = ()
+    outputs: tuple[str, ...] = ()
     """The output files that the reduce task must produce."""
 
 
@@ -103,14 +103,14 @@ class BatchDefinition(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_
 
     template: ExampleProgram
     parameters: dict[str, dict[str, list[float | int | str]]]
-    finish: ExampleProgram
+    reduce: ExampleProgram
 
     def submit_arguments(self, directory: Path) -> dict[str, Any]:
         """Return the keyword arguments for ``Client.create_batch``."""
         return {
             "template": spec(**self.template.submit_arguments(directory)),
             "parameters": self.parameters,
-            "finish": spec(**self.finish.submit_arguments(directory)),
+            "reduce": spec(**self.reduce.submit_arguments(directory)),
         }
 
 
@@ -345,22 +345,22 @@ def evaluate_batch(client: Client, example: BatchExample, batch: Batch) -> Examp
     """Compare a finished batch and its reduce task with the example's expectation."""
     expected, reduce_task = (
         example.expect,
-        client.get(batch.finish_task) if batch.finish_task else None,
+        client.get(batch.reduce_task) if batch.reduce_task else None,
     )
     line = _first_line(reduce_task) if reduce_task else ""
     output_files = {str(file["name"]) for file in reduce_task.outputs} if reduce_task else set()
-    status_matches = (batch.status, batch.counts, batch.finish_status) == (
+    status_matches = (batch.status, batch.counts, batch.reduce_status) == (
         expected.status,
         expected.counts,
-        expected.finish,
+        expected.reduce,
     )
-    has_all_files = output_files >= {f"outputs/{name}" for name in expected.kept}
+    has_all_files = output_files >= {f"outputs/{name}" for name in expected.outputs}
     return ExampleResult(
         name=batch.name,
         as_expected=status_matches and has_all_files and expected.first_line in (None, line),
         expectation=f"{expected.status}, {_format_counts(expected.counts)}, "
-        f"its reduce task as {expected.finish} "
-        f"with {', '.join(expected.kept)}{_first_line_suffix(expected.first_line)}",
+        f"its reduce task as {expected.reduce} "
+        f"with {', '.join(expected.outputs)}{_first_line_suffix(expected.first_line)}",
         status=batch.status,
         verdict=_format_counts(batch.counts),
         seconds=_seconds_between(batch.created, batch.done_time),

@@ -59,7 +59,7 @@ def run(accord, script, *lines, check):
 def output(task):
     """What it printed; the end of the crawl where that is no good."""
     if task["status"] != "success":
-        sys.exit(f"Task {task['id']} is {task['status']}: {task['finding'] or task['stderr']}")
+        sys.exit(f"Task {task['id']} is {task['status']}: {task['feedback'] or task['stderr']}")
     return task["stdout"]
 
 
@@ -71,7 +71,7 @@ def crawl(accord, site):
     for episode in episodes:
         task = run(accord, "images.py", episode["url"], check=IMAGES)
         if task["status"] == "format_error":
-            yield f"{episode['title']}: {task['finding']['message']}"
+            yield f"{episode['title']}: {task['feedback']['message']}"
         else:
             images = len(output(task).splitlines())
             failed = any(run["error"] == "network_fail" for run in task["replicas"])

@@ -1,4 +1,4 @@
-"""The finishing task: joins the tiles that the tasks kept to mandelbrot.png.
+"""The reduce task: joins the tiles that the tasks kept to mandelbrot.png.
 
 Its data/ holds results.jsonl, a line for each task, and the files that they kept.
 """

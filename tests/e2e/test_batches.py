@@ -140,7 +140,7 @@ def test_reduce_task_sees_all_results_of_a_stream(server, tmp_path, client):
     batch = json.loads(result.stdout)
     assert (batch["source"], batch["total"], batch["name"]) == ("stream", 9, "tasks.ndjson")
     squares = sorted(n * n for n in range(9))
-    assert client.get(batch["finish_task"]).stdout == f"9 36 {squares}\n"
+    assert client.get(batch["reduce_task"]).stdout == f"9 36 {squares}\n"
 
 
 def test_a_repeated_key_is_the_same_batch(server):
@@ -472,7 +472,7 @@ def test_tasks_and_reduce_task_store_requested_output_files(server, tmp_path, cl
     reduce_options = ["--finish", str(finish), "--finish-keep", "joined"]
     result = accord(server, "batch", "submit", *template, *reduce_options, "--wait")
     assert result.returncode == 0, result.stderr
-    reduce_id = client.batch(result.stdout.decode().split()[0]).finish_task
+    reduce_id = client.batch(result.stdout.decode().split()[0]).reduce_task
     assert client.file(reduce_id, "outputs/joined") == b"1\n2\n3\n"
     refused = accord(server, "batch", "submit", *template, "--finish-keep", "joined")
     assert refused.returncode != 0

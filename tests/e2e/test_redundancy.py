@@ -78,8 +78,8 @@ def test_large_outputs_are_compared_in_a_sandbox(client):
         LARGE_SUM, language="python", redundancy={**QUORUM_OF_TWO, "comparator": tolerant}
     )
     assert (task.status, task.agreeing_count, len(digests(task))) == ("success", 2, 2)
-    assert task.raw["judging"]["state"] == "over"
-    assert task.raw["judging"]["executor"] == task.replicas[0].executor
+    assert task.raw["comparison"]["state"] == "over"
+    assert task.raw["comparison"]["executor"] == task.replicas[0].executor
     differing = {**QUORUM_OF_TWO, "comparator": {"type": "numbers"}, "max_success_replicas": 2}
     task = client.run(LARGE_SUM, language="python", redundancy=differing)
     assert (task.status, task.reason) == ("failed", "no_consensus")
@@ -118,7 +118,7 @@ def test_failing_comparator_ends_in_no_consensus(client):
     policy = {**policy_with_comparator("raise SystemExit(1)"), "max_success_replicas": 2}
     task = client.run(PRINT_REPLICA_NUMBER, language="python", redundancy=policy, timeout=60)
     assert (task.status, task.reason) == ("failed", "no_consensus")
-    assert "ended with runtime_error" in task.raw["judging"]["message"]
+    assert "ended with runtime_error" in task.raw["comparison"]["message"]
 
 
 def test_batch_and_its_reduce_task_run_twice(client):
@@ -126,12 +126,12 @@ def test_batch_and_its_reduce_task_run_twice(client):
     batch = client.create_batch(
         template=task,
         parameters={"n": {"range": [0, 2]}},
-        finish={"execute": {"command": "wc -l < data/results.jsonl"}, "redundancy": QUORUM_OF_TWO},
+        reduce={"execute": {"command": "wc -l < data/results.jsonl"}, "redundancy": QUORUM_OF_TWO},
     )
     batch = client.wait_batch(batch.id, 90)
     assert (batch.status, batch.counts) == ("done", {"success": 2})
-    finish = client.get(batch.finish_task)
-    assert (finish.status, finish.stdout.strip(), finish.agreeing_count) == ("success", "2", 2)
+    reduce = client.get(batch.reduce_task)
+    assert (reduce.status, reduce.stdout.strip(), reduce.agreeing_count) == ("success", "2", 2)
 
 
 def test_replica_that_needs_a_distinct_executor_stays_pending(client, server):

@@ -29,7 +29,7 @@ class StopRun(msgspec.Struct, frozen=True, kw_only=True, tag=True):
     registration: RegistrationId
     task: TaskId
     number: int
-    judging: bool = False
+    comparison: bool = False
     """True if ``number`` refers to a comparison run."""
 
 
@@ -96,12 +96,12 @@ def _is_ready(replica: Replica | None) -> bool:
 
 
 def _is_comparison_ready(task: Task) -> bool:
-    return task.judging is not None and task.judging.sendable
+    return task.comparison is not None and task.comparison.sendable
 
 
 def _comparison_stop_effects(before: Task, after: Task, event: Event) -> list[Effect]:
     """Return a stop for an in-progress comparison run that is no longer needed or has timed out."""
-    previous, current = before.judging, after.judging
+    previous, current = before.comparison, after.comparison
     if previous is None or previous.state is not ComparisonState.IN_PROGRESS:
         return []
     if isinstance(event, ComparisonReported | ComparisonReturned) or _is_loss_of(event, previous):
@@ -117,7 +117,7 @@ def _comparison_stop_effects(before: Task, after: Task, event: Event) -> list[Ef
             registration=previous.registration or RegistrationId(""),
             task=after.id,
             number=previous.number,
-            judging=True,
+            comparison=True,
         )
     ]
 

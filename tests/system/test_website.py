@@ -72,7 +72,7 @@ EXAMPLES = ROOT / "examples"
 WRONG_EXPECTATIONS: list[dict[str, Any]] = [
     {"status": "cancelled"},
     {"counts": {"success": 63}},
-    {"finish": "run_failed"},
+    {"reduce": "run_failed"},
     {"first_line": "64 of 64"},
     {"kept": ("mandelbrot.png", "other.png")},
 ]

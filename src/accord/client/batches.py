@@ -39,7 +39,7 @@ class BatchMethods:
         csv: str | None = None,
         name: str = "",
         labels: Mapping[str, str] | None = None,
-        finish: Mapping[str, Any] | None = None,
+        reduce: Mapping[str, Any] | None = None,
         cushion: int | None = None,
         open: bool = False,  # noqa: A002  # the API's name
         key: str | None = None,
@@ -49,7 +49,7 @@ class BatchMethods:
 
         Use ``stream_batch`` for more tasks. ``parameters`` are ``{"n": {"range": [start, stop]}}`` (stop
         excluded) or ``{"c": {"list": [...]}}``; several parameters yield their Cartesian product. ``csv``
-        is a parameter table with a header row. ``finish`` is the reduce task, which runs on the results of
+        is a parameter table with a header row. ``reduce`` is the reduce task, which runs on the results of
         all others. Build tasks, templates and reduce tasks with ``spec``.
 
         With ``open``, tasks can be added until the batch is closed. ``key`` is the idempotency key,
@@ -62,7 +62,7 @@ class BatchMethods:
             "csv": csv,
             "name": name or None,
             "labels": labels or None,
-            "finish": finish,
+            "reduce": reduce,
             "cushion": cushion,
             "open": open or None,
             **extra_fields,
@@ -81,7 +81,7 @@ class BatchMethods:
         *,
         name: str = "",
         labels: Mapping[str, str] | None = None,
-        finish: Mapping[str, Any] | None = None,
+        reduce: Mapping[str, Any] | None = None,
         open: bool = False,  # noqa: A002  # the API's name
         key: str | None = None,
         **extra_fields: Any,
@@ -92,13 +92,13 @@ class BatchMethods:
         raises Unreachable: call again with the same ``key`` and tasks, and no task runs twice.
         """
         key = key or fresh_key()
-        query = _stream_query(name=name, labels=labels, finish=finish, open=open, **extra_fields)
-        if len(quote(query.get("finish", ""))) > _MAX_REDUCE_TASK_QUERY_BYTES:
+        query = _stream_query(name=name, labels=labels, reduce=reduce, open=open, **extra_fields)
+        if len(quote(query.get("reduce", ""))) > _MAX_REDUCE_TASK_QUERY_BYTES:
             batch = self.create_batch(
                 tasks=[],
                 name=name,
                 labels=labels,
-                finish=finish,
+                reduce=reduce,
                 open=True,
                 key=key,
                 **extra_fields,
@@ -311,7 +311,7 @@ def _stream_query(
     *,
     name: str,
     labels: Mapping[str, str] | None,
-    finish: Mapping[str, Any] | None,
+    reduce: Mapping[str, Any] | None,
     open: bool,  # noqa: A002  # the API's name
     **extra_fields: Any,
 ) -> dict[str, Any]:
@@ -321,7 +321,7 @@ def _stream_query(
         "open": "true" if open else "",
         **{
             field: value if isinstance(value, str) else json.dumps(value)
-            for field, value in {"finish": finish, **extra_fields}.items()
+            for field, value in {"reduce": reduce, **extra_fields}.items()
             if value is not None
         },
     }

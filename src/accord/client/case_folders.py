@@ -108,7 +108,9 @@ class CaseGroups:
         self._scoring = scoring
         self._allow_missing_expected = allow_missing_expected
         self.checker_args: dict[tuple[str, ...], Path] = {}
-        """Each distinct list of checker arguments (``judge_args``), with the first directory that uses it."""
+        """Each distinct list of checker arguments (``checker_args``), with the first directory that uses
+        it.
+        """
         settings = self._load_settings(data_dir, {})
         hidden_dir = data_dir / "secret" if (data_dir / "secret").is_dir() else data_dir
         if scoring:
@@ -171,7 +173,7 @@ class CaseGroups:
             )
             flags = flags.get("flags") if isinstance(flags, Mapping) else flags
             self.checker_args.setdefault(parse_words(flags), directory)
-            case["judge_args"] = list(parse_words(flags))
+            case["checker_args"] = list(parse_words(flags))
             case["name"] = f"{prefix}/{case['name']}" if prefix else case["name"]
         return cases
 

@@ -47,7 +47,7 @@ class Invalid(AccordClientError):
     """The request is not valid; ``field`` says what to change."""
 
 
-class NotYet(Invalid):
+class NotSupported(Invalid):
     """The request uses a feature that this version does not support yet."""
 
 
@@ -77,7 +77,7 @@ class Forbidden(AccordClientError):
 
 _ERROR_BY_CODE: dict[str, type[AccordClientError]] = {
     "invalid": Invalid,
-    "not_yet": NotYet,
+    "not_supported": NotSupported,
     "too_large": TooLarge,
     "not_found": NotFound,
     "already_done": Conflict,

@@ -103,25 +103,25 @@ class Case(_ApiModel):
     verdict: str | None = None
     """None if the test case was not run."""
     points: float = 0.0
-    most_points: float = 0.0
+    max_points: float = 0.0
     exit_code: int | None = None
     signal: int | None = None
     limit: str | None = None
     wall_time: float | None = None
     cpu_time: float | None = None
     peak_memory: int | None = None
-    finding: Feedback | None = None
+    feedback: Feedback | None = None
     """Feedback on the mismatch, if the output is wrong."""
     stdout: str = ""
     """The start of the standard output."""
 
     @staticmethod
     def _parse_nested(document: Mapping[str, Any]) -> dict[str, Any]:
-        return {"finding": _parse_feedback(document)}
+        return {"feedback": _parse_feedback(document)}
 
 
 def _parse_feedback(document: Mapping[str, Any]) -> Feedback | None:
-    feedback = document.get("finding")
+    feedback = document.get("feedback")
     return Feedback.from_json(feedback) if feedback else None
 
 
@@ -149,11 +149,11 @@ class Task(_ApiModel):
     """The exact failure, such as ``connection_refused``."""
     exception: ExceptionInfo | None = None
     """The exception that ended a Python program."""
-    finding: Feedback | None = None
+    feedback: Feedback | None = None
     """Feedback on the mismatch, if the status is ``wrong_answer`` or ``format_error``."""
     score: float | None = None
-    """Points earned, out of ``most_score``. None without test cases or without a verdict."""
-    most_score: float | None = None
+    """Points earned, out of ``max_score``. None without test cases or without a verdict."""
+    max_score: float | None = None
     problem: str = ""
     """The problem to which it was submitted."""
     problem_version: int | None = None
@@ -162,7 +162,7 @@ class Task(_ApiModel):
     """True if its replicas produced different results."""
     cases: Sequence[Case] = ()
     """At most 100 test case results, preferring failed ones. ``Client.cases`` yields all."""
-    all_cases: int = 0
+    case_count: int = 0
     """The total number of test cases."""
     stdout: str = ""
     """The start of the output, as text. ``Client.file`` returns all the bytes."""
@@ -188,7 +188,7 @@ class Task(_ApiModel):
     """Its position in the batch, starting at 0."""
     parameters: Mapping[str, Any] = dataclasses.field(default_factory=dict)
     """The values that a template was filled with."""
-    finishes: str = ""
+    reduces: str = ""
     """The batch whose reduce task this is."""
     retried_by: str = ""
     """The task that replaced it in the batch."""
@@ -208,7 +208,7 @@ class Task(_ApiModel):
         return {
             "replicas": tuple(map(Replica.from_json, document.get("replicas") or ())),
             "cases": tuple(map(Case.from_json, document.get("cases") or ())),
-            "finding": _parse_feedback(document),
+            "feedback": _parse_feedback(document),
             "exception": ExceptionInfo.from_json(exception) if exception else None,
         }
 
@@ -255,12 +255,12 @@ class Batch(_ApiModel):
     """The number of tasks still to be generated from the template."""
     open: bool = False
     """True if tasks may be added."""
-    broken_off: bool = False
+    interrupted: bool = False
     """True if its submission was interrupted."""
     parameters: Mapping[str, Any] = dataclasses.field(default_factory=dict)
-    finish_task: str = ""
+    reduce_task: str = ""
     """The ID of the reduce task, once it exists."""
-    finish_status: str = ""
+    reduce_status: str = ""
     rate: float = 0.0
     """Tasks finished per second, over the last minute."""
     eta: float | None = None
@@ -286,8 +286,8 @@ class Batch(_ApiModel):
     @property
     def ok(self) -> bool:
         """True if all its tasks succeeded, including the reduce task."""
-        is_complete = self.status == "done" and not self.broken_off
-        return is_complete and not self.failed and self.finish_status in {"", "success"}
+        is_complete = self.status == "done" and not self.interrupted
+        return is_complete and not self.failed and self.reduce_status in {"", "success"}
 
 
 @dataclasses.dataclass(frozen=True, kw_only=True)
@@ -304,7 +304,7 @@ class Problem(_ApiModel):
     """Public test cases: name, stdin and expected."""
     groups: Sequence[Mapping[str, Any]] = ()
     """The test groups: name, sample, points and number (of test cases)."""
-    most_score: float = 0.0
+    max_score: float = 0.0
     languages: Sequence[str] = ()
     """The allowed languages. Empty allows all."""
     limits: Mapping[str, float] = dataclasses.field(default_factory=dict)

@@ -15,7 +15,7 @@ import msgspec
 from accord.core.model.result import Content
 from accord.core.model.task import Task
 
-DEFAULT_ASSIMILATOR = "keep"
+DEFAULT_ASSIMILATOR = "none"
 """Used if a task names no handler. The result stays in the store, and nothing is called."""
 
 AUDIT_ASSIMILATOR = "audit"

@@ -22,7 +22,7 @@ from typing import Any, NamedTuple, TypeVar, TypeVarTuple, cast
 
 import msgspec
 
-from accord.core.model.errors import NotYet
+from accord.core.model.errors import NotSupported
 
 F = TypeVar("F", bound=Callable[..., Any])
 C = TypeVar("C", bound=type)
@@ -199,7 +199,9 @@ class Channel(abc.ABC):
 
 
 class HandlerChannel(Channel):
-    """Calls handlers in this process. A call without a handler raises NotYet, as it does over the wire."""
+    """Calls handlers in this process. A call without a handler raises NotSupported, as it does over the
+    wire.
+    """
 
     def __init__(self, handlers: Iterable[object]) -> None:
         self._methods = bind_handlers(handlers)
@@ -208,7 +210,7 @@ class HandlerChannel(Channel):
     def send(self, call: RemoteCall, arguments: tuple[Any, ...]) -> Any:
         method = self._methods.get(call)
         if method is None:
-            raise NotYet(
+            raise NotSupported(
                 f"This version of the judicator does not support {call.name}.", field=call.name
             )
         return method(*arguments)

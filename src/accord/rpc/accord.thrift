@@ -20,7 +20,7 @@
 namespace * accord
 
 /** What a replica in progress is at. */
-enum Phase { FETCHING = 1, COMPILING = 2, RUNNING = 3, JUDGING = 4 }
+enum Phase { FETCHING = 1, COMPILING = 2, RUNNING = 3, CHECKING = 4 }
 
 /** What a program did. */
 enum Verdict {
@@ -36,7 +36,7 @@ enum Outcome {
 
 /** Why the infrastructure failed a replica. */
 enum ErrorClass {
-  NETWORK_FAIL = 1, INTERNAL_FAIL = 2, RESOURCE_FAIL = 3, LOST = 4, BAD_INPUT = 5, JUDGE_FAIL = 6
+  NETWORK_FAIL = 1, INTERNAL_FAIL = 2, RESOURCE_FAIL = 3, LOST = 4, BAD_INPUT = 5, CHECKER_FAIL = 6
 }
 
 /** What a user sees of a task. */
@@ -199,9 +199,9 @@ struct Result {
   3: optional StepResult execute
   /** Kept output files by relative path. */
   4: optional map<string, Content> kept
-  5: optional list<string> kept_dropped
+  5: optional list<string> dropped_output_files
   /** Why the verdict is WRONG_ANSWER or FORMAT_ERROR. */
-  6: optional Feedback finding
+  6: optional Feedback feedback
   /** What became of each case: a msgpack list of CaseResult of accord.core. */
   7: optional binary cases
   /** Seconds that went by on the executor before the first program: for the box and its files. */

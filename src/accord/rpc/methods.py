@@ -13,7 +13,7 @@ from thriftpy2.thrift import TApplicationException
 from accord.core.lifecycle.batch import BatchPage
 from accord.core.lifecycle.status import TaskPage
 from accord.core.model import ids
-from accord.core.model.errors import AccordError, Invalid, NotFound, NotYet, TooLarge
+from accord.core.model.errors import AccordError, Invalid, NotFound, NotSupported, TooLarge
 from accord.core.model.ids import BatchId, TaskId
 from accord.ports.calls import RemoteCall
 from accord.ports.judicator import ResultsPage
@@ -140,7 +140,9 @@ def check_frame_size(data: bytes) -> bytes:
 def _application_error(name: str, kind: int | None) -> Exception:
     """Return the error to raise if the other side did not understand the call."""
     if kind == binary.UNKNOWN_METHOD:
-        return RemoteError(NotYet(f"The judicator is of a version without {name}.", field=name))
+        return RemoteError(
+            NotSupported(f"The judicator is of a version without {name}.", field=name)
+        )
     return MalformedMessage(f"a TApplicationException of type {kind}")
 
 

@@ -12,7 +12,7 @@ from collections.abc import Callable, Sequence
 from types import FrameType
 from typing import Any
 
-from accord.core.model.errors import AccordError, NotYet, TooLarge
+from accord.core.model.errors import AccordError, NotSupported, TooLarge
 from accord.ports.clock import Clock
 from accord.ports.tracing import TracedCall
 from accord.rpc import binary, codec
@@ -127,7 +127,7 @@ class ObservedPool(ConnectionPool):
         try:
             try:
                 result = super().call(address, observed, arguments, wait)
-            except NotYet as error:
+            except NotSupported as error:
                 if error.fields.get("field") != OBSERVE_METHOD:
                     raise
                 result = super().call(address, method, arguments, wait)

@@ -78,7 +78,7 @@ def task_notices(task: Task, index: TaskIndex) -> tuple[ChangeNotice, ...]:
         abandoned_by = {r.executor for r in task.replicas if timed_out_silently(r) and r.executor}
         held_by = tuple(sorted({*held_by, *abandoned_by}))
     notice = ChangeNotice(task=task.id, ready=index.ready, held_by=held_by)
-    return (notice,) if task.finishes is None else (notice, ChangeNotice(batch=task.finishes))
+    return (notice,) if task.reduces is None else (notice, ChangeNotice(batch=task.reduces))
 
 
 class BoundedFeed(ChangeFeed):

@@ -60,7 +60,7 @@ def build_page(
     return TaskPage(
         items=items,
         total=min(total, MAX_EXACT_TOTAL),
-        more_than_total=total > MAX_EXACT_TOTAL,
+        total_is_lower_bound=total > MAX_EXACT_TOTAL,
         next=items[-1].id if has_next else None,
     )
 

@@ -176,11 +176,11 @@ def test_rewindable_stream_is_resent_in_full(gateway):
         lambda request, number: None if number == 1 else (201, batch_response(request))
     )
     tasks = [spec(execute=f"echo {n}") for n in range(5000)]
-    client.stream_batch(tasks, name="x", labels={"a": "b"}, finish=spec(execute="true"), open=True)
+    client.stream_batch(tasks, name="x", labels={"a": "b"}, reduce=spec(execute="true"), open=True)
     assert [json.loads(line) for line in requests[1].body.splitlines()] == tasks
     assert requests[0].body == requests[1].body
     assert requests[0].path == requests[1].path
-    for part in ("name=x", "label=a%3Ab", "open=true", "finish=%7B"):
+    for part in ("name=x", "label=a%3Ab", "open=true", "reduce=%7B"):
         assert part in requests[1].path
     assert requests[0].headers["Idempotency-Key"] == requests[1].headers["Idempotency-Key"]
 
@@ -215,7 +215,7 @@ def _body_chunks(client, number):
 
 def test_large_reduce_task_is_not_sent_in_the_url(gateway):
     client, requests = gateway(lambda request, number: (201, BATCH))
-    client.stream_batch([spec(execute="true")], finish=spec("x" * 20_000, language="python"))
+    client.stream_batch([spec(execute="true")], reduce=spec("x" * 20_000, language="python"))
     create, extend = requests
     assert json.loads(create.body)["open"] is True
     assert len(create.path) < 100

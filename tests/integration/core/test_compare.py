@@ -42,7 +42,7 @@ def run_comparator(
     for number, output in outputs.items():
         (directory / "results" / str(number)).mkdir(parents=True)
         (directory / "results" / str(number) / "stdout").write_bytes(output)
-    (directory / "judge.py").write_bytes(Path(compare.__file__).read_bytes())
+    (directory / "compare.py").write_bytes(Path(compare.__file__).read_bytes())
     command = comparator_program(comparator).execute.command[1:]
     argv = [sys.executable, "-I", "-S", *command, *(str(n) for n in outputs)]
     completed = subprocess.run(argv, cwd=directory, capture_output=True, check=True, text=True)

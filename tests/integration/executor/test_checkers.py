@@ -66,8 +66,8 @@ def run_task(cluster: VirtualCluster, spec: Spec) -> tuple[Task, Result]:
 
 def run_for_feedback(cluster: VirtualCluster, spec: Spec) -> tuple[Status, Feedback]:
     task, result = run_task(cluster, spec)
-    assert result.finding is not None, result
-    return status_of(task), result.finding
+    assert result.feedback is not None, result
+    return status_of(task), result.feedback
 
 
 PAGES = "http://c.example/1/page{}.png\n"
@@ -106,10 +106,10 @@ def test_malformed_output_is_a_format_error_with_its_location(
     cluster, good, bad, check, where, message
 ):
     assert status_of(run_task(cluster, spec_printing(good, check))[0]) is Status.SUCCESS
-    status, finding = run_for_feedback(cluster, spec_printing(bad, check))
+    status, feedback = run_for_feedback(cluster, spec_printing(bad, check))
     assert status is Status.FORMAT_ERROR
-    assert (finding.check, finding.where) == (type_tag(check), where)
-    assert message in finding.message
+    assert (feedback.check, feedback.where) == (type_tag(check), where)
+    assert message in feedback.message
 
 
 def test_catastrophic_regex_is_stopped_as_bad_input(cluster, monkeypatch):
@@ -125,9 +125,9 @@ def test_large_output_is_compared_in_a_sandbox(cluster):
     numbers = "".join(f"{n}\n" for n in range(5000))
     execute = a_step(command="seq 0 4999 | sed 's/^4321$/x/'")
     spec = a_spec(execute=execute, expected=ExpectedTokens(text=inline_content(numbers.encode())))
-    status, finding = run_for_feedback(cluster, spec)
+    status, feedback = run_for_feedback(cluster, spec)
     assert status is Status.WRONG_ANSWER
-    assert (finding.where, finding.expected, finding.found) == ("word 4322", "4321", "x")
+    assert (feedback.where, feedback.expected, feedback.found) == ("word 4322", "4321", "x")
 
 
 def test_a_file_that_the_program_wrote_is_checked(cluster):
@@ -136,8 +136,8 @@ def test_a_file_that_the_program_wrote_is_checked(cluster):
         outputs=("*.csv",),
         check=(a_check("csv", file="people.csv", columns=["name", "age"]),),
     )
-    status, finding = run_for_feedback(cluster, spec)
-    assert (status, finding.where) == (Status.FORMAT_ERROR, "line 3")
+    status, feedback = run_for_feedback(cluster, spec)
+    assert (status, feedback.where) == (Status.FORMAT_ERROR, "line 3")
 
 
 CHECKER_SCRIPT = """
@@ -155,7 +155,7 @@ def test_custom_checker_receives_input_output_and_expected_output(cluster, outpu
         assert status_of(task) is Status.SUCCESS
     else:
         assert status_of(task) is Status.WRONG_ANSWER
-        assert result.finding == Feedback(check="program", message="41 is not 6 times 7")
+        assert result.feedback == Feedback(check="program", message="41 is not 6 times 7")
 
 
 @pytest.mark.parametrize(
@@ -189,9 +189,9 @@ def test_an_output_validator_reads_the_output_and_leaves_its_message(cluster):
         return a_spec(execute=execute, expected=checker)
 
     assert status_of(run_task(cluster, spec("42"))[0]) is Status.SUCCESS
-    status, finding = run_for_feedback(cluster, spec("41"))
+    status, feedback = run_for_feedback(cluster, spec("41"))
     assert status is Status.WRONG_ANSWER
-    assert finding.message == "strictly: 41 is not 6 times 7"
+    assert feedback.message == "strictly: 41 is not 6 times 7"
 
 
 TWO_PASS_CHECKER = """
@@ -219,8 +219,8 @@ def test_a_program_runs_again_with_the_input_that_its_checker_wrote(cluster):
 
     task, result = run_task(cluster, spec(CIPHER_PROGRAM))
     assert status_of(task) is Status.SUCCESS, result
-    status, finding = run_for_feedback(cluster, spec("tr -d ' '"))
-    assert (status, finding.message) == (
+    status, feedback = run_for_feedback(cluster, spec("tr -d ' '"))
+    assert (status, feedback.message) == (
         Status.WRONG_ANSWER,
         "thereabc became backthereabc",
     )
@@ -237,7 +237,7 @@ def test_checker_may_award_partial_points(cluster):
     task, result = run_task(cluster, spec)
     assert score_of(task.spec, result) == (14, 30)
     assert [case.verdict for case in result.cases] == ["ok", "ok", "wrong_answer"]
-    feedback = result.cases[0].finding
+    feedback = result.cases[0].feedback
     assert feedback is not None
     assert feedback.message == "of 10"
 
@@ -309,7 +309,7 @@ def test_cases_run_in_isolation_and_are_scored(cluster):
     verdicts = [case.verdict for case in result.cases]
     assert verdicts == ["ok", "wrong_answer", "time_limit", "ok"]
     assert score_of(task.spec, result) == (7, 11)
-    wrong = result.cases[1].finding
+    wrong = result.cases[1].feedback
     assert wrong is not None
     assert (wrong.expected, wrong.found) == ("7", "0")
     assert result.execute is not None

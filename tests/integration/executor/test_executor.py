@@ -129,8 +129,8 @@ def test_checker_has_all_its_files_for_each_case(cluster):
         cluster, a_spec(execute=a_step(command=("cat",)), cases=cases, expected=checker)
     )
     assert [case.verdict for case in result.cases] == ["ok", "ok", "wrong_answer"]
-    assert result.finding is not None
-    assert result.finding.message == "One line."
+    assert result.feedback is not None
+    assert result.feedback.message == "One line."
 
 
 CURIOUS = """
@@ -214,7 +214,7 @@ def test_input_data_and_output_files_pass_through_the_sandbox(cluster):
     )
     _, result = run_task(cluster, spec)
     assert list(result.kept) == ["out/count"]
-    assert result.kept_dropped == ("out/link",)
+    assert result.dropped_output_files == ("out/link",)
     output_file = result.kept["out/count"]
     assert cluster.judicator.read_blob(output_file.digest, 0, 10) == b"3\n"
 

@@ -67,8 +67,8 @@ def run_task(cluster: VirtualCluster, spec: Spec) -> tuple[Task, Result | None]:
 
 def feedback_of(result: Result | None) -> str:
     assert result is not None
-    assert result.finding is not None, result
-    return result.finding.message
+    assert result.feedback is not None, result
+    return result.feedback.message
 
 
 def test_interactor_decides_the_verdict(cluster):

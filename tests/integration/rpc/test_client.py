@@ -16,7 +16,7 @@ from thriftpy2.thrift import TApplicationException
 
 from accord.clock import SystemClock
 from accord.core.lifecycle.batch import BatchQuery, BatchSource, NewBatch
-from accord.core.model.errors import NotFound, NotYet, TooLarge, Unavailable
+from accord.core.model.errors import NotFound, NotSupported, TooLarge, Unavailable
 from accord.core.model.ids import Digest, RegistrationId, TaskId, UserName
 from accord.core.model.result import Result, Verdict, inline_content
 from accord.ports.reports import FinishedReplica, HeldReplica, Report, ReportResponse
@@ -149,7 +149,7 @@ def test_invalid_response_closes_the_connection(answer):
 def test_unknown_method_is_reported_as_version_mismatch():
     with peer(application_error_responder(1)) as server, remote_client(server.address) as client:
         for _ in range(2):
-            with pytest.raises(NotYet):
+            with pytest.raises(NotSupported):
                 client.ping()
         assert server.connections == 1, "the connection is as good as before"
 

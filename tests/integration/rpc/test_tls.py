@@ -294,12 +294,12 @@ def test_executor_cannot_update_another_executors_replica(served: TlsJudicator) 
         liar.hello()
         (run,) = honest.take()
         named = HeldReplica(
-            task=run.task.id, number=run.number, registration=run.registration, phase=Phase.JUDGING
+            task=run.task.id, number=run.number, registration=run.registration, phase=Phase.CHECKING
         )
         liar.report(poll=False, progress=(named,))
         assert served.service.get(task.id).phases == {}
         honest.report(poll=False, progress=(named,))
-        assert served.service.get(task.id).phases == {run.number: Phase.JUDGING}
+        assert served.service.get(task.id).phases == {run.number: Phase.CHECKING}
         liar.finish(run)  # under its own name, with the number and registration of the other's
         assert served.service.get(task.id).task.replicas[0].result is None
 

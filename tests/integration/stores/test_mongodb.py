@@ -356,7 +356,7 @@ def test_a_task_of_an_older_version_is_read_and_becomes_one_of_this(stores, repl
     store, *_ = stores
     store.add([task(1)])
     older = msgspec.to_builtins(task(1), builtin_types=(bytes,))
-    assert not older.keys() & {"barred", "disputed_by", "judging", "parameters"}
+    assert not older.keys() & {"barred", "disputed_by", "comparison", "parameters"}
     write_as_other_version(replica_set, "tasks", task_id(1), older)
     assert store.get([task_id(1)]) == {task_id(1): task(1)}
     assert store.apply([task(1)]) == [True]

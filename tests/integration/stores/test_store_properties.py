@@ -81,7 +81,7 @@ def tasks(draw, of=st.none() | BATCHES.map(batch_id)):
     return task(
         number,
         batch=batch,
-        finishes=None if batch else draw(st.sampled_from([None, None, batch_id(1)])),
+        reduces=None if batch else draw(st.sampled_from([None, None, batch_id(1)])),
         retried_by=task_id(9) if batch and draw(st.sampled_from([False] * 4 + [True])) else None,
         user=draw(USERS),
         name=draw(NAMES),

@@ -260,7 +260,7 @@ class MemoryStore(MemoryExecutors, MemoryAccounts, MemoryValues, MemoryOutput, S
         return TaskPage(
             items=items,
             total=min(len(matching), MAX_EXACT_TOTAL),
-            more_than_total=len(matching) > MAX_EXACT_TOTAL,
+            total_is_lower_bound=len(matching) > MAX_EXACT_TOTAL,
             next=items[-1].id if len(rest) > query.limit and not query.slowest_first else None,
         )
 

@@ -142,7 +142,7 @@ class BatchStoreSuite:
 
     def test_reduce_task_does_not_count_in_its_batch(self) -> None:
         self.store_batch()
-        self.store.add([task(1, finishes=BATCH_ID)])
+        self.store.add([task(1, reduces=BATCH_ID)])
         assert self.counts() == {}
 
     def test_compiling_counts_as_running_in_a_batch(self) -> None:
@@ -216,14 +216,14 @@ class BatchStoreSuite:
             template=new,
             axes=(rows, ListAxis(name="c", values=("a", 3, 0.5))),
             cushion=5,
-            finish=new,
+            reduce=new,
             total=9,
             taken=4,
             row_offset=17,
             closed=START_TIME + 0.1,
             retry_before=START_TIME + 0.3,
-            finish_task=task_id(1),
-            finish_round=2,
+            reduce_task=task_id(1),
+            reduce_round=2,
             omitted=1,
         )
         assert self.store.put_batch(full) == full
@@ -747,7 +747,7 @@ class BatchStoreSuite:
 
     def test_feed_reports_a_batch_whose_reduce_task_was_written(self) -> None:
         self.store.put_batch(batch())
-        reduce_task = task(1, finishes=BATCH_ID, replicas=())
+        reduce_task = task(1, reduces=BATCH_ID, replicas=())
         expected = [ChangeNotice(task=reduce_task.id), ChangeNotice(batch=BATCH_ID)]
         assert self.notices_from(partial(self.store.add, [reduce_task])) == expected
         assert self.notices_from(partial(self.store.apply, [reduce_task])) == expected
@@ -766,10 +766,10 @@ class BatchStoreSuite:
         inline = Content(digest=Digest("1" * 64), size=1, inline=b"x")
         new = [NewTask(user=BOB, spec=msgspec.structs.replace(task().spec, data=b)) for b in blob]
         rows = TableAxis(names=("n",), rows=blob[2], size=3)
-        self.store.put_batch(batch(1, template=new[0], finish=new[1], axes=(rows,)))
+        self.store.put_batch(batch(1, template=new[0], reduce=new[1], axes=(rows,)))
         self.store.put_batch(batch(2, axes=(TableAxis(names=("n",), rows=inline, size=3),)))
         assert set(self.store.blob_digests()) == {b.digest for b in blob}
-        self.store.apply_batches([batch(1, finish=new[1])])
+        self.store.apply_batches([batch(1, reduce=new[1])])
         assert set(self.store.blob_digests()) == {blob[1].digest}
         self.store.purge_batch(BATCH_ID)
         assert set(self.store.blob_digests()) == set()

@@ -180,14 +180,14 @@ class BatchSuite:
             (a_sweep(axes=(ListAxis(name="n", values=(1,)),) * 2), "parameters"),
             (a_sweep(200_000_000), "parameters"),
             (a_sweep(template=a_task_request(priority=500)), "priority"),
-            (a_batch(finish=a_task_request(data=inline_content(b""))), "finish.data"),
-            (a_batch(finish=a_task_request(outputs=("../*",))), "outputs"),
+            (a_batch(reduce=a_task_request(data=inline_content(b""))), "reduce.data"),
+            (a_batch(reduce=a_task_request(outputs=("../*",))), "outputs"),
             (
                 a_sweep(template=a_task_request(redundancy=_IMPOSSIBLE_QUORUM)),
                 "redundancy.min_quorum",
             ),
             (
-                a_batch(finish=a_task_request(redundancy=_IMPOSSIBLE_QUORUM)),
+                a_batch(reduce=a_task_request(redundancy=_IMPOSSIBLE_QUORUM)),
                 "redundancy.min_quorum",
             ),
         ],
@@ -202,7 +202,7 @@ class BatchSuite:
         assert judicator.batches(BatchQuery()).items == ()
 
     def test_unknown_assimilator_is_rejected(self, judicator: Judicator) -> None:
-        with pytest.raises(Invalid, match="There are: keep"):
+        with pytest.raises(Invalid, match="Choose one of: none"):
             judicator.add([a_task_request(assimilate=Assimilation(handler="nobody"))])
 
     # -- templates -----------------------------------------------------------------------
@@ -280,15 +280,15 @@ class BatchSuite:
     def test_reduce_task_gets_the_results_as_its_data(self, judicator: Judicator) -> None:
         machine = FakeExecutor(judicator)
         machine.hello()
-        finish = a_task_request(name="sum up")
-        batch = judicator.create_batch(a_sweep(2, finish=finish))
+        reduce = a_task_request(name="sum up")
+        batch = judicator.create_batch(a_sweep(2, reduce=reduce))
         assignments = sorted(wait_for_assignments(machine, 2), key=lambda a: a.task.id)
         output_files = {"out/a.txt": inline_content(b"kept")}
         machine.finish(assignments[0], end=a_result(b"zero\n", kept=output_files))
         machine.finish(assignments[1], end=a_result(b"", verdict=Verdict.RUNTIME_ERROR))
         (reduce_run,) = wait_for_assignments(machine, 1)
         assert reduce_run.task.name == "sum up"
-        assert reduce_run.task.finishes == batch.id
+        assert reduce_run.task.reduces == batch.id
         assert judicator.batch(batch.id).status is BatchStatus.FINISHING
         archive = _read_data_archive(judicator, reduce_run.task.spec)
         rows = [json.loads(line) for line in archive.read("results.jsonl").splitlines()]
@@ -301,10 +301,10 @@ class BatchSuite:
         assert (path, archive.read(path)) == ("files/0/out/a.txt", b"kept")
         machine.finish(reduce_run)
         view = wait_until_done(judicator, batch.id)
-        assert (view.batch.finish_task, view.finish_status) == (reduce_run.task.id, Status.SUCCESS)
+        assert (view.batch.reduce_task, view.reduce_status) == (reduce_run.task.id, Status.SUCCESS)
         assert view.counters.counts == {Status.SUCCESS: 1, Status.RUN_FAILED: 1}
         (listed,) = judicator.batches(BatchQuery()).items
-        assert (listed.finish_status, listed.why) == (view.finish_status, view.why)
+        assert (listed.reduce_status, listed.why) == (view.reduce_status, view.why)
 
     def test_batch_results_are_read_in_order(self, judicator: Judicator) -> None:
         machine = FakeExecutor(judicator)
@@ -361,7 +361,7 @@ class BatchSuite:
     def test_failed_task_is_retried_at_the_same_index(self, judicator: Judicator) -> None:
         machine = FakeExecutor(judicator)
         machine.hello()
-        batch = judicator.create_batch(a_sweep(3, finish=a_task_request()))
+        batch = judicator.create_batch(a_sweep(3, reduce=a_task_request()))
         assignments = sorted(wait_for_assignments(machine, 3), key=lambda a: a.task.id)
         machine.finish(assignments[0], assignments[2])
         machine.finish(assignments[1], end=a_result(verdict=Verdict.RUNTIME_ERROR))
@@ -374,7 +374,7 @@ class BatchSuite:
         assert index_and_attempt(again.task.id) == (1, 1)
         machine.finish(again)
         (reduce_run,) = wait_for_assignments(machine, 1)
-        assert reduce_run.task.finishes == batch.id
+        assert reduce_run.task.reduces == batch.id
         machine.finish(reduce_run)
         view = wait_until_done(judicator, batch.id)
         assert view.counters.counts == {Status.SUCCESS: 3}

@@ -228,7 +228,7 @@ class RedundancySuite:
         assert not second.poll(vacant=1).assign
         (assignment,) = third.take()
         assert assignment.number == -1
-        assert judicator.get(task.id).task.judging is not None
+        assert judicator.get(task.id).task.comparison is not None
         assert "The comparison runs on e3" in judicator.explain(task.id)
         third.finish(assignment, end=a_comparison_result([[0, 1]]))
         ended = judicator.get(task.id)
@@ -327,7 +327,7 @@ class RedundancySuite:
         third.finish(assignment, end=end)
         view = judicator.get(task.id)
         assert validities(view.task) == ["init", "init"]
-        run = view.task.judging
+        run = view.task.comparison
         assert run is not None
         assert (run.state, run.attempts) == (ComparisonState.UNSENT, 1)
         assert "The next comparison starts in 1 s" in judicator.explain(task.id)
@@ -374,7 +374,7 @@ class RedundancySuite:
         restarted = FakeExecutor(judicator, "e3", "another registration")
         restarted.hello()
         restarted.poll()
-        run = judicator.get(task.id).task.judging
+        run = judicator.get(task.id).task.comparison
         assert run is not None
         assert (run.state, run.attempts) == (ComparisonState.UNSENT, 1)
 

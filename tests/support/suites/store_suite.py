@@ -308,7 +308,7 @@ class StoreSuite(BatchStoreSuite):
         page = self.store.search(TaskQuery())
         newest_first = (task(3), task(2, name="b"), task(1, name="a"))
         assert page.items == tuple(index_of(t).summary for t in newest_first)
-        assert (page.total, page.more_than_total, page.next) == (3, False, None)
+        assert (page.total, page.total_is_lower_bound, page.next) == (3, False, None)
 
     def test_search_can_list_oldest_first(self) -> None:
         self.store.add([task(2), task(1), task(3)])
@@ -393,7 +393,9 @@ class StoreSuite(BatchStoreSuite):
         )
 
         def totals() -> set[tuple[int, bool]]:
-            return {(page.total, page.more_than_total) for page in map(self.store.search, queries)}
+            return {
+                (page.total, page.total_is_lower_bound) for page in map(self.store.search, queries)
+            }
 
         assert totals() == {(MAX_EXACT_TOTAL, False)}
         self.store.add([succeeded(MAX_EXACT_TOTAL, batch=first_batch, labels={"a": "b"})])

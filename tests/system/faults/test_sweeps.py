@@ -23,7 +23,7 @@ def test_a_sweep_survives_kills_of_the_judicator_at_random(server: RunningServer
         batch = client.create_batch(
             template={"execute": {"command": ["/bin/echo", "{n}"]}},
             parameters={"n": {"range": [0, TASK_COUNT]}},
-            finish={"execute": {"command": "wc -l < data/results.jsonl"}},
+            reduce={"execute": {"command": "wc -l < data/results.jsonl"}},
             cushion=10,
         )
         for kill in range(KILL_COUNT):
@@ -42,7 +42,7 @@ def test_a_sweep_survives_kills_of_the_judicator_at_random(server: RunningServer
         ]
         created = {task.id for task in client.list()} - before
         assert len(created) == TASK_COUNT + 1  # the reduce task, once
-        assert client.get(str(batch.finish_task)).stdout == f"{TASK_COUNT}\n"
+        assert client.get(str(batch.reduce_task)).stdout == f"{TASK_COUNT}\n"
 
 
 def has_done(client: Client, batch_id: str, count: int) -> bool:

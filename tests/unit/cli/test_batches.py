@@ -341,10 +341,10 @@ def test_batch_is_ok_only_if_all_its_tasks_succeeded():
         return Batch.from_json({"id": "b", "status": "done", "done": True, **fields})
 
     assert batch(counts={"success": 3}).ok
-    assert batch(counts={"success": 3}, finish_status="success").ok
-    assert not batch(counts={"success": 3}, finish_status="run_failed").ok
+    assert batch(counts={"success": 3}, reduce_status="success").ok
+    assert not batch(counts={"success": 3}, reduce_status="run_failed").ok
     assert not batch(counts={"success": 3, "run_failed": 1}).ok
-    assert not batch(counts={"success": 3}, broken_off=True).ok
+    assert not batch(counts={"success": 3}, interrupted=True).ok
     assert not batch(counts={"success": 3}, status="cancelled").ok
     assert not batch(counts={"success": 3}, status="running").ok
     assert batch(counts={"success": 3, "failed": 1, "pending": 2}).failed == 1

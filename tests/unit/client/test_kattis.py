@@ -134,7 +134,7 @@ def test_groups_can_override_validator_arguments(tmp_path):
         read(tmp_path / "none", {**files, "problem.yaml": "name: Sum\n"})
     problem = read(tmp_path, {**files, "output_validators/check.py": "print()"}).problem
     assert "args" not in problem["expected"]["execute"]
-    cases = {case["name"]: case["judge_args"] for case in problem["groups"][0]["cases"]}
+    cases = {case["name"]: case["checker_args"] for case in problem["groups"][0]["cases"]}
     assert cases == {"a/1": ["strict", "3"], "b/1": ["lax"], "c/1": ["strict", "3"]}
 
 

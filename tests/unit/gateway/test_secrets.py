@@ -140,7 +140,7 @@ def test_batches_show_no_secret(site):
     template = {
         "execute": {"command": "use {n}", "env": {"TOKEN": {"secret": SECRET_VALUE + "{n}"}}}
     }
-    document = {"template": template, "parameters": {"n": {"range": [0, 2]}}, "finish": TASK}
+    document = {"template": template, "parameters": {"n": {"range": [0, 2]}}, "reduce": TASK}
     response = site.post("/api/v1/batches", json=document)
     assert (response.status_code, SECRET_VALUE in response.text) == (201, False)
     job = site.executor.take()

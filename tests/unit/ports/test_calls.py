@@ -7,7 +7,7 @@ import pytest
 
 from accord.apps.autoscale.client import PoolStub
 from accord.apps.problems.client import ProblemStub
-from accord.core.model.errors import NotYet
+from accord.core.model.errors import NotSupported
 from accord.ports import method_names
 from accord.ports.calls import (
     GATEWAYS,
@@ -67,7 +67,7 @@ def test_a_call_reaches_the_handler_that_inherits_its_protocol():
 
 
 def test_a_call_of_an_absent_app_is_refused():
-    with pytest.raises(NotYet, match="pools"):
+    with pytest.raises(NotSupported, match="pools"):
         PoolStub(HandlerChannel([EchoHandler()])).list_pools()
 
 

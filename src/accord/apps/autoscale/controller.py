@@ -227,7 +227,7 @@ def _runs_on_executor(task: Task, name: ExecutorName) -> list[RequirementClass]:
         for r in task.replicas
         if r.executor == name and r.state is ReplicaState.IN_PROGRESS
     ]
-    run = task.judging
+    run = task.comparison
     if run is not None and run.executor == name and run.state is ComparisonState.IN_PROGRESS:
         runs.append(comparison_class(task))
     return runs

@@ -396,6 +396,6 @@ def _message(task: Task, status: Status) -> str:
     result = result_of(task)
     if result is None:
         return explain_missing_result(task) if status.done else ""
-    if result.finding:
-        return result.finding.message
+    if result.feedback:
+        return result.feedback.message
     return "" if result.verdict is Verdict.OK else result.verdict.replace("_", " ")

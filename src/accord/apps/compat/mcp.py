@@ -258,11 +258,11 @@ def _tool_result(view: TaskView) -> dict[str, Any]:
     for name in ("compile_stdout", "compile_stderr", "stdout", "stderr"):
         if output := getattr(body, name):
             parts.append(f"{name}:\n{output}")
-    if body.finding:
-        parts.append(body.finding.message)
+    if body.feedback:
+        parts.append(body.feedback.message)
     if body.cases:
         passed = sum(case.verdict == "ok" for case in body.cases)
-        parts.append(f"{passed} of {body.all_cases} tests are right.")
+        parts.append(f"{passed} of {body.case_count} tests are right.")
     if failed := view.status is Status.FAILED:
         parts.append(explain_task(view))
     return _text_result("\n".join(parts), failed=failed, structuredContent=short_form(body))

@@ -309,7 +309,7 @@ def _test_result(case: CaseResult) -> dict[str, Any]:
         "execution_time": case.wall_time,
         "return_code": case.exit_code,
         "stdout": None,
-        "stderr": case.finding.message if case.finding else "",
+        "stderr": case.feedback.message if case.feedback else "",
     }
     info = {"status": "Success" if passed else "Failed", "message": "", "run_result": run_result}
     return {"passed": passed, "exec_info": info}

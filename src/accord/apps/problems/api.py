@@ -103,7 +103,7 @@ class ProblemOut(ApiDocument):
             "version",
             "statement",
             "samples",
-            "most_score",
+            "max_score",
             "limits",
             "language_limits",
             "audience",
@@ -119,7 +119,7 @@ class ProblemOut(ApiDocument):
     statement: str = Field(description="Markdown.")
     samples: list[SampleOut]
     groups: list[GroupOut]
-    most_score: float
+    max_score: float
     languages: list[str] = Field(description="The allowed languages. Empty allows all.")
     limits: dict[str, Any]
     language_limits: dict[str, dict[str, Any]]
@@ -138,13 +138,13 @@ class EntryOut(ApiDocument):
     """A problem summary in a listing."""
 
     SOURCES = (ProblemEntry,)
-    COMPUTED = frozenset({"title", "most_score", "tests"})
+    COMPUTED = frozenset({"title", "max_score", "tests"})
 
     name: str
     title: str
     owner: str
     version: int
-    most_score: float
+    max_score: float
     tests: int
     opens: OptionalTime
     closes: OptionalTime
@@ -198,7 +198,7 @@ class ScoresOut(BaseModel):
 
     problem: str
     version: int = Field(description="The active version.")
-    most_score: float
+    max_score: float
     items: list[ScoreOut]
 
 
@@ -259,7 +259,7 @@ def problem_out(version: ProblemVersion) -> ProblemOut:
             )
             for sample in version.samples
         ],
-        most_score=version.tests.points,
+        max_score=version.tests.points,
         limits=msgspec.to_builtins(version.limits),
         language_limits=msgspec.to_builtins(version.language_limits),
         audience=msgspec.to_builtins(version.audience) if caller_teaches(version) else None,
@@ -279,7 +279,7 @@ def _read_text(content: Content | None) -> str | None:
 def entry_out(entry: ProblemEntry) -> EntryOut:
     """Return the listing summary of a problem."""
     title = entry.title or entry.name
-    return EntryOut.from_sources(entry, title=title, most_score=entry.points, tests=entry.number)
+    return EntryOut.from_sources(entry, title=title, max_score=entry.points, tests=entry.number)
 
 
 @api.get("", responses={200: ProblemsOut})
@@ -493,7 +493,7 @@ def scores(path: ProblemPath, query: NoQuery) -> Response:  # noqa: ARG001  # re
     body = ScoresOut(
         problem=version.name,
         version=version.number,
-        most_score=version.tests.points,
+        max_score=version.tests.points,
         items=items,
     )
     return json_response(body)

@@ -85,7 +85,7 @@ def push(
         )
     if not json:
         case_count = sum(group["number"] for group in stored.groups)
-        points = "1 point" if stored.most_score == 1 else f"{stored.most_score:g} points"
+        points = "1 point" if stored.max_score == 1 else f"{stored.max_score:g} points"
         print(f"{name} version {stored.version}: {case_count} tests, {points}")
     if has_submissions:
         print_progress(
@@ -115,7 +115,7 @@ def list_problems(
     """List the problems that you can see."""
     with connect(url, token) as client:
         problems = list(client.problems(text=text))
-    rows = [(p.name, p.title, p.version, f"{p.most_score:g}", p.closes) for p in problems]
+    rows = [(p.name, p.title, p.version, f"{p.max_score:g}", p.closes) for p in problems]
     columns = ("name", "title", "version", "points", "closes")
     print_json_or_table([p.raw for p in problems], columns, rows, json=json, shrink_column="title")
 
@@ -131,7 +131,7 @@ def show(name: ProblemName, json: Json = False, url: Url = None, token: Token = 
     facts = [
         ("title", problem.title),
         ("version", problem.version),
-        ("points", f"{problem.most_score:g}"),
+        ("points", f"{problem.max_score:g}"),
         ("tests", sum(group["number"] for group in problem.groups)),
         ("languages", ", ".join(problem.languages) or "all"),
         ("time", f"{problem.limits['cpu']:g} s" if "cpu" in problem.limits else ""),
@@ -201,7 +201,7 @@ def scores(name: ProblemName, json: Json = False, url: Url = None, token: Token 
     rows = [
         (
             entry.user,
-            "" if entry.score is None else f"{entry.score:g}/{problem.most_score:g}",
+            "" if entry.score is None else f"{entry.score:g}/{problem.max_score:g}",
             entry.attempts,
             entry.task,
             *(f"{entry.versions[n]:g}" if n in entry.versions else "" for n in versions),

@@ -332,7 +332,7 @@ def scores(path: CoursePath, query: ScoresParameters) -> Response:
     if query.format == "csv":
         return csv_response(path.course, board, tests, query.problem)
     problems = [
-        {"name": p.name, "title": p.title or p.name, "most_score": p.points} for p in board.problems
+        {"name": p.name, "title": p.title or p.name, "max_score": p.points} for p in board.problems
     ]
     rows = [
         {

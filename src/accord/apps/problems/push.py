@@ -233,7 +233,7 @@ def _await_trial(
     allowed, needed = VERDICTS_BY_CATEGORY.get(expected, VERDICTS_BY_CATEGORY["rejected"])
     actual = "accepted" if judged_cases else describe_outcome(task, client)
     if failed := next((case for case in judged_cases if case.verdict != "ok"), None):
-        feedback = f": {failed.finding.message}" if failed.finding else ""
+        feedback = f": {failed.feedback.message}" if failed.feedback else ""
         actual = f"{failed.verdict} in test {case_names[failed.number - 1]}{feedback}".replace(
             "_", " "
         )

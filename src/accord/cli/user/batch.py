@@ -165,7 +165,7 @@ def submit(
     batch_fields = without_none(
         name=name or None,
         labels=parse_labels(label) or None,
-        finish=batch_params.with_output_patterns(
+        reduce=batch_params.with_output_patterns(
             batch_params.load_reduce_task(finish), finish_keep, "--finish-keep"
         ),
         open=open_ or None,
@@ -347,7 +347,7 @@ def _batch_fields(batch: Batch) -> list[tuple[str, object]]:
         ("tasks", f"{batch.total}{' so far' if batch.open else ''}: {', '.join(counts)}"),
         ("speed", format_rate(batch.rate) if batch.rate else ""),
         ("left", format_duration(batch.eta) if batch.eta is not None else ""),
-        ("finish", f"{batch.finish_task} {batch.finish_status}".strip()),
+        ("finish", f"{batch.reduce_task} {batch.reduce_status}".strip()),
         ("created", batch.created),
         ("done", batch.done_time),
     ]

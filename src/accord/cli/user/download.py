@@ -67,9 +67,9 @@ def get_batch(
                     client, result["id"], result["files"], directory, force=force
                 ):
                     print(path)
-        if batch.finish_task:
+        if batch.reduce_task:
             for path in save_output_files(
-                client, client.get(batch.finish_task), output, force=force
+                client, client.get(batch.reduce_task), output, force=force
             ):
                 has_files = True
                 print(path)

@@ -389,16 +389,16 @@ def describe_outcome(task: Task, client: Client) -> str:
         return _describe_exceeded_limit(task)
     if task.signal is not None:
         return f"the program was killed by {_signal_name(task.signal)}"
-    if task.finding is not None:
-        return f"{task.verdict.replace('_', ' ')}: {task.finding.message}{_score_suffix(task)}"
+    if task.feedback is not None:
+        return f"{task.verdict.replace('_', ' ')}: {task.feedback.message}{_score_suffix(task)}"
     return format_score(task)
 
 
 def format_score(task: Task) -> str:
     """Format the score, such as ``7 of 10 points``. Return an empty string if there is none."""
-    if task.score is None or task.most_score is None:
+    if task.score is None or task.max_score is None:
         return ""
-    return f"{task.score:g} of {task.most_score:g} points"
+    return f"{task.score:g} of {task.max_score:g} points"
 
 
 def _score_suffix(task: Task) -> str:
@@ -415,7 +415,7 @@ def exit_code_of(task: Task) -> int:
         return _LIMIT_EXIT_CODES.get(task.verdict or "", EXIT_OTHER_FAILURE)
     if task.signal is not None:
         return 128 + task.signal
-    if task.finding is not None:
+    if task.feedback is not None:
         return EXIT_OTHER_FAILURE
     return task.exit_code if task.exit_code is not None else EXIT_OTHER_FAILURE
 

@@ -404,18 +404,18 @@ def print_cases(task: Task) -> None:
     columns = ("case", "verdict", "points", "time", "memory", "what is wrong")
     if task.cases:
         print_table(columns, map(_case_row, task.cases), overflow="fold")
-    if len(task.cases) < task.all_cases and task.done:
-        print(f"{len(task.cases)} of {task.all_cases} cases, the failed ones first.")
+    if len(task.cases) < task.case_count and task.done:
+        print(f"{len(task.cases)} of {task.case_count} cases, the failed ones first.")
 
 
 def _case_row(case: Case) -> tuple[object, ...]:
     return (
         case.name or case.number,
         case.verdict or "not run",
-        f"{case.points:g}/{case.most_points:g}" if case.most_points else "",
+        f"{case.points:g}/{case.max_points:g}" if case.max_points else "",
         format_seconds(case.wall_time),
         format_size(case.peak_memory),
-        case.finding.message if case.finding else "",
+        case.feedback.message if case.feedback else "",
     )
 
 

@@ -204,7 +204,7 @@ def _allowed_languages(meta: Mapping[str, Any]) -> list[str]:
 def _resolve_checker_args(
     root: Path, meta: Mapping[str, Any], tests: CaseGroups
 ) -> tuple[str, ...]:
-    """Return the checker arguments shared by all test cases, removing their ``judge_args``.
+    """Return the checker arguments shared by all test cases, removing their ``checker_args``.
 
     If the arguments differ, they stay on the test cases and the result is empty. That needs a custom
     checker: raises ValueError without one.
@@ -219,10 +219,10 @@ def _resolve_checker_args(
                 "supports this only with a custom output validator."
             )
         for case in cases:
-            case["judge_args"] = case["judge_args"] or list(default_args)
+            case["checker_args"] = case["checker_args"] or list(default_args)
         return ()
     for case in cases:
-        case.pop("judge_args", None)  # a test may be in several groups
+        case.pop("checker_args", None)  # a test may be in several groups
     return next(iter(tests.checker_args), ()) or default_args
 
 

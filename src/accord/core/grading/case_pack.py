@@ -102,7 +102,7 @@ def make_pack_ref(
         number=len(tests.cases),
         points=max_points(tests),
         limits=fieldwise_max(case_limits) if case_limits else None,
-        judging=max_check_seconds(
+        check_seconds=max_check_seconds(
             (*tests.check, tests.expected) if tests.expected else tests.check, tests.interactor
         ),
         beside=tests.interactor.execute.limits.memory if tests.interactor else 0,

@@ -49,10 +49,10 @@ def spec_for_case(spec: Spec, case: Case) -> Spec:
     if expected is not None and case.expected is not None:
         expected = replace(expected, text=case.expected)
     interactor = spec.interactor
-    if case.judge_args:
-        interactor = interactor and _with_args(interactor, case.judge_args)
+    if case.checker_args:
+        interactor = interactor and _with_args(interactor, case.checker_args)
         if isinstance(expected, CustomChecker):
-            expected = _with_args(expected, case.judge_args)
+            expected = _with_args(expected, case.checker_args)
     return replace(spec, execute=step, expected=expected, interactor=interactor, cases=())
 
 
@@ -153,7 +153,7 @@ def make_case_result(
         peak_memory=step.peak_memory,
         stdout=stdout,
         stderr=stderr,
-        finding=result.finding,
+        feedback=result.feedback,
         share=share,
     )
 
@@ -189,7 +189,7 @@ def combine_case_results(
         verdict=cases[deciding].verdict,
         compile=compiled,
         execute=execute,
-        finding=cases[deciding].finding,
+        feedback=cases[deciding].feedback,
         cases=limit_total_feedback(cases),
     )
 
@@ -232,9 +232,9 @@ def limit_total_feedback(
     cases: Sequence[CaseResult], max_chars: int = _MAX_INLINE_FEEDBACK_CHARS
 ) -> tuple[CaseResult, ...]:
     """Drop the feedback of all test cases from the one at which the total exceeds ``max_chars``."""
-    sizes = itertools.accumulate(_feedback_chars(case.finding) for case in cases)
+    sizes = itertools.accumulate(_feedback_chars(case.feedback) for case in cases)
     return tuple(
-        case if size <= max_chars else replace(case, finding=None)
+        case if size <= max_chars else replace(case, feedback=None)
         for case, size in zip(cases, sizes, strict=True)
     )
 

@@ -56,7 +56,7 @@ _SCORE_PATH = f"{FEEDBACK_DIR}score.txt"
 _MULTIPLIER_PATH = f"{FEEDBACK_DIR}score_multiplier.txt"
 MAX_FEEDBACK_DIR_BYTES = 16 * MIB
 
-CHECKER_FAILED_CHECK = "judge"
+CHECKER_FAILED_CHECK = "checker"
 """The ``check`` of feedback that reports a failure of the problem's checker. Only the teacher sees it."""
 
 _CANNOT_EXECUTE_EXIT_CODES = (126, 127)

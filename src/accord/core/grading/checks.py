@@ -191,7 +191,7 @@ def check_seconds_per_run(spec: Spec) -> float:
     deadline.
     """
     inline_seconds = max_check_seconds(checks_of(spec), spec.interactor)
-    return inline_seconds + (spec.tests.judging if spec.tests else 0.0)
+    return inline_seconds + (spec.tests.check_seconds if spec.tests else 0.0)
 
 
 def max_check_seconds(

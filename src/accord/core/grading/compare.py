@@ -1,7 +1,7 @@
 """Compare two outputs: by lines, by tokens, by numbers within a tolerance, or as JSON.
 
 ``validator`` calls this for inline outputs. The file is also the built-in program of comparison runs, so
-it must need only Python 3.8. In the sandbox it runs as ``judge.py TYPE OPTIONS N...``, reads
+it must need only Python 3.8. In the sandbox it runs as ``compare.py TYPE OPTIONS N...``, reads
 ``results/N/stdout`` for each N, and prints the groups of equal Ns and those it could not parse.
 """
 

@@ -37,12 +37,12 @@ def redact_hidden_cases(task: Task) -> Task:
     tests = task.spec.tests
     if tests is None or not tests.problem or tests.pack == EMPTY_CONTENT:
         return task
-    comparison = task.judging and replace(task.judging, message="")
+    comparison = task.comparison and replace(task.comparison, message="")
     return replace(
         task,
         spec=replace(task.spec, tests=replace(tests, pack=EMPTY_CONTENT)),
         replicas=tuple(_redact_replica(replica, tests) for replica in task.replicas),
-        judging=comparison,
+        comparison=comparison,
     )
 
 
@@ -54,7 +54,9 @@ def _redact_replica(replica: Replica, tests: CasePackRef) -> Replica:
 
 def _redact_result(result: Result, tests: CasePackRef) -> Result:
     cases = [
-        replace(case, place=spec_index_of(result.cases, n), finding=_public_feedback(case.finding))
+        replace(
+            case, place=spec_index_of(result.cases, n), feedback=_public_feedback(case.feedback)
+        )
         for n, case in enumerate(result.cases)
     ]
     samples = tuple(case for case in cases if (case.place or 0) < tests.samples)
@@ -68,8 +70,8 @@ def _redact_result(result: Result, tests: CasePackRef) -> Result:
         execute=result.execute
         and _redact_step(result.execute, samples, decided_by_sample=decided_by_sample),
         kept={},
-        kept_dropped=(),
-        finding=_public_feedback(result.finding) if show_feedback else None,
+        dropped_output_files=(),
+        feedback=_public_feedback(result.feedback) if show_feedback else None,
         cases=(*samples, *hidden),
         many=replace(result.many, file=EMPTY_CONTENT)
         if result.many and tests.show != SHOW_SCORE

@@ -84,7 +84,7 @@ def sanitize_result(result: Result, spec: Spec, cores: int, elapsed: float) -> R
         and spilled is result.many
         and compiled is result.compile
         and executed is result.execute
-        and feedback is result.finding
+        and feedback is result.feedback
         and output_files is result.kept
     )
     if unchanged and not result.cases:
@@ -101,7 +101,7 @@ def sanitize_result(result: Result, spec: Spec, cores: int, elapsed: float) -> R
         result,
         compile=compiled,
         execute=executed,
-        finding=feedback,
+        feedback=feedback,
         cases=cases,
         kept=output_files,
         points=points,
@@ -138,7 +138,7 @@ def _sanitize_feedback(result: Result | CaseResult) -> Feedback | None:
     is_partial = isinstance(result, CaseResult) and result.share < 1
     timed_out = result.verdict is Verdict.TIME_LIMIT
     return (
-        drop_oversized_feedback(result.finding)
+        drop_oversized_feedback(result.feedback)
         if is_partial or timed_out or result.verdict in _CHECK_VERDICTS
         else None
     )
@@ -158,7 +158,7 @@ def _sanitize_case(case: CaseResult, step: StepResult | None) -> CaseResult:
         case,
         stdout=stdout,
         stderr=stderr,
-        finding=_sanitize_feedback(case),
+        feedback=_sanitize_feedback(case),
         share=share,
         place=index,
     )

@@ -436,9 +436,9 @@ def check_retry(rules: Mapping[str, RetryRule], caps: Limits) -> None:
                 "exit:N for an exit code.",
                 field=field,
             )
-        if rule.longest is not None and rule.longest < (rule.delay or 0.0):
-            raise Invalid(f"{field}.longest must not be less than delay.", field=field)
-        _require(rule.most_memory <= caps.memory, field, f"takes at most {caps.memory} bytes")
+        if rule.max_delay is not None and rule.max_delay < (rule.delay or 0.0):
+            raise Invalid(f"{field}.max_delay must not be less than delay.", field=field)
+        _require(rule.max_memory <= caps.memory, field, f"takes at most {caps.memory} bytes")
 
 
 # -- output checks ---------------------------------------------------------------------------

@@ -71,7 +71,7 @@ class NewBatch(msgspec.Struct, frozen=True, kw_only=True):
     template: NewTask | None = None
     axes: tuple[Axis, ...] = ()
     cushion: int = DEFAULT_CUSHION
-    finish: NewTask | None = None
+    reduce: NewTask | None = None
     """The reduce task, which receives the batch's results as its data."""
     stays_open: bool = False
     """True if tasks may be added until the batch is explicitly closed."""
@@ -93,7 +93,7 @@ class Batch(msgspec.Struct, frozen=True, kw_only=True):
     template: NewTask | None = None
     axes: tuple[Axis, ...] = ()
     cushion: int = DEFAULT_CUSHION
-    finish: NewTask | None = None
+    reduce: NewTask | None = None
     stays_open: bool = False
     on_finish: Assimilation | None = None
     told: bool = False
@@ -109,13 +109,13 @@ class Batch(msgspec.Struct, frozen=True, kw_only=True):
     """When tasks were last added."""
     closed: float | None = None
     """When the batch stopped accepting tasks."""
-    broken_off: bool = False
+    interrupted: bool = False
     """True if the batch was closed because its submission was interrupted."""
     cancel_requested_at: float | None = None
     retry_before: float | None = None
     """Tasks that failed up to this time are being retried. None if no retry is in progress."""
-    finish_task: TaskId | None = None
-    finish_round: int = 0
+    reduce_task: TaskId | None = None
+    reduce_round: int = 0
     """The number of reduce tasks submitted so far. Each retry adds one."""
     omitted: int = 0
     """The number of result files and lines that did not fit into the reduce task's data."""
@@ -176,7 +176,7 @@ class BatchCounters(msgspec.Struct, frozen=True, kw_only=True):
 
 def batch_blobs(batch: Batch) -> frozenset[Digest]:
     """Return the digests of the blobs that must not be swept while the batch exists."""
-    specs: list[Spec] = [new_task.spec for new_task in (batch.template, batch.finish) if new_task]
+    specs: list[Spec] = [new_task.spec for new_task in (batch.template, batch.reduce) if new_task]
     contents = [content for spec in specs for content in spec.contents]
     contents += [axis.rows for axis in batch.axes if isinstance(axis, TableAxis)]
     return frozenset(content.digest for content in contents if content.inline is None)
@@ -207,7 +207,7 @@ class BatchView(msgspec.Struct, frozen=True, kw_only=True):
     status: BatchStatus
     now: float
     """Store time, for computing rates and durations."""
-    finish_status: Status | None = None
+    reduce_status: Status | None = None
     """The status of the reduce task, if any. Not set in lists."""
     followers: tuple[TaskId, ...] = ()
     """Some of the tasks that depend on the batch. Not set in lists."""
@@ -243,7 +243,7 @@ def due_thresholds(batch: Batch) -> DueThresholds:
             if batch.awaited or needs_assimilator_call
             else DueThresholds()
         )
-    if batch.cancel_requested_at or batch.retry_before is not None or batch.finish_task:
+    if batch.cancel_requested_at or batch.retry_before is not None or batch.reduce_task:
         return DueThresholds(open=ALWAYS_DUE)
     if batch.taken < batch.total:
         return DueThresholds(pending=batch.cushion // 2)
@@ -260,11 +260,11 @@ class BatchStep(enum.StrEnum):
     """Cancel tasks that are not done."""
     RETRY = "retry"
     """Resubmit the unsuccessful tasks, then clear ``retry_before``."""
-    REDUCE = "finish"
+    REDUCE = "reduce"
     """Collect the results and submit the reduce task."""
-    MARK_DONE = "conclude"
-    NOTIFY_DEPENDENTS = "tell"
-    CALL_ASSIMILATOR = "call"
+    MARK_DONE = "mark_done"
+    NOTIFY_DEPENDENTS = "notify_dependents"
+    CALL_ASSIMILATOR = "call_assimilator"
     """Notify ``on_finish`` that the batch has ended."""
     PURGE = "purge"
     """Delete the tasks, then the batch."""
@@ -280,7 +280,7 @@ def next_step(batch: Batch, counters: BatchCounters, *, reduce_done: bool) -> Ba
         needs_assimilator_call = batch.on_finish is not None and not batch.told
         return BatchStep.CALL_ASSIMILATOR if needs_assimilator_call else BatchStep.NOTHING
     if batch.cancel_requested_at is not None:
-        running = counters.open > 0 or (batch.finish_task is not None and not reduce_done)
+        running = counters.open > 0 or (batch.reduce_task is not None and not reduce_done)
         return BatchStep.CANCEL if running else BatchStep.MARK_DONE
     if batch.retry_before is not None:
         return BatchStep.RETRY
@@ -289,9 +289,9 @@ def next_step(batch: Batch, counters: BatchCounters, *, reduce_done: bool) -> Ba
         return BatchStep.GENERATE if needs_more_tasks else BatchStep.NOTHING
     if batch.closed is None or counters.open:
         return BatchStep.NOTHING
-    if batch.finish is None:
+    if batch.reduce is None:
         return BatchStep.MARK_DONE
-    if batch.finish_task is None:
+    if batch.reduce_task is None:
         return BatchStep.REDUCE
     return BatchStep.MARK_DONE if reduce_done else BatchStep.NOTHING
 
@@ -305,7 +305,7 @@ def status_of_batch(batch: Batch, counters: BatchCounters) -> BatchStatus:
         return BatchStatus.RECEIVING
     if batch.taken < batch.total or counters.open or batch.retry_before is not None:
         return BatchStatus.RUNNING
-    return BatchStatus.FINISHING if batch.finish else BatchStatus.RUNNING
+    return BatchStatus.FINISHING if batch.reduce else BatchStatus.RUNNING
 
 
 def completion_of_batch(
@@ -352,17 +352,17 @@ def _explain_running(view: BatchView) -> str:
             f"{batch.cushion:,} wait at the "
             "same time."
         )
-    if batch.finish is not None:
+    if batch.reduce is not None:
         text += " When all are done, the reduce task receives their results."
     return text
 
 
-def _explain_finishing(view: BatchView) -> str:
-    if view.batch.finish_task is None:
+def _explain_reducing(view: BatchView) -> str:
+    if view.batch.reduce_task is None:
         return "All of its tasks are done. Their results are being collected for the reduce task."
     return (
-        f"All of its tasks are done; the reduce task {view.batch.finish_task} is "
-        f"{view.finish_status or 'being submitted'}."
+        f"All of its tasks are done; the reduce task {view.batch.reduce_task} is "
+        f"{view.reduce_status or 'being submitted'}."
     )
 
 
@@ -379,10 +379,10 @@ def _explain_done(view: BatchView) -> str:
         if failed
         else "."
     )
-    if view.batch.broken_off:
+    if view.batch.interrupted:
         text += " The submission was interrupted, so the tasks after these never arrived."
-    if view.finish_status is not None and view.finish_status is not Status.SUCCESS:
-        text += f" The reduce task ended as {view.finish_status}."
+    if view.reduce_status is not None and view.reduce_status is not Status.SUCCESS:
+        text += f" The reduce task ended as {view.reduce_status}."
     if view.batch.omitted:
         text += f" {view.batch.omitted:,} results or files were too large for the data of the reduce task."
     return text
@@ -416,7 +416,7 @@ def _running_count(counters: BatchCounters) -> int:
 _EXPLAINERS = {
     BatchStatus.RECEIVING: _explain_receiving,
     BatchStatus.RUNNING: _explain_running,
-    BatchStatus.FINISHING: _explain_finishing,
+    BatchStatus.FINISHING: _explain_reducing,
     BatchStatus.CANCELLING: _explain_cancelling,
     BatchStatus.DONE: _explain_done,
     BatchStatus.CANCELLED: _explain_cancelled,

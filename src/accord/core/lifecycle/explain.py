@@ -121,12 +121,14 @@ def explain_for_student(task: Task, status: Status) -> str:
 def redact_executors(task: Task) -> Task:
     """Return the task with all information about executors removed."""
     replace = msgspec.structs.replace
-    blank_fields = {"executor": None, "owner": "", "returned_by": None, "message": ""}
-    comparison_run = task.judging and replace(task.judging, executor=None, failed_on=(), message="")
+    blank_fields = {"executor": None, "owner": "", "handed_back_by": None, "message": ""}
+    comparison_run = task.comparison and replace(
+        task.comparison, executor=None, failed_on=(), message=""
+    )
     return replace(
         task,
         replicas=tuple(replace(replica, **blank_fields) for replica in task.replicas),
-        judging=comparison_run,
+        comparison=comparison_run,
         judged_by=None,
         disputed_by=None,
         hr_class="",
@@ -156,8 +158,8 @@ def _batch_note(task: Task) -> str:
     """Say whether the task was replaced in its batch, or is the batch's reduce task."""
     if task.retried_by is not None:
         return f" Task {task.retried_by} replaces it in batch {task.batch}."
-    if task.finishes is not None:
-        return f" It is the reduce task of batch {task.finishes}."
+    if task.reduces is not None:
+        return f" It is the reduce task of batch {task.reduces}."
     return ""
 
 
@@ -391,7 +393,7 @@ _PHASE_LABELS = {
     Phase.FETCHING: "Fetching its files",
     Phase.COMPILING: "Compiling",
     Phase.RUNNING: "Running",
-    Phase.JUDGING: "Checking its output",
+    Phase.CHECKING: "Checking its output",
     None: "Starting",
 }
 
@@ -411,12 +413,12 @@ def _explain_validating(task: Task, cluster: ClusterSnapshot) -> str:
         return _explain_running(task, cluster)
     result_count = sum(r.outcome is Outcome.SUCCESS for r in task.replicas)
     text = f"{result_count} of {_pluralize(quorum_of(task), 'result')} are being compared."
-    return f"{text}{_comparison_note(task, cluster)}" if task.judging else text
+    return f"{text}{_comparison_note(task, cluster)}" if task.comparison else text
 
 
 def _comparison_note(task: Task, cluster: ClusterSnapshot) -> str:
     """Describe the progress of the comparison run, if one is pending."""
-    run = task.judging
+    run = task.comparison
     if run is None or not run.pending:
         return ""
     failure_note = f" The last comparison failed: {run.message.rstrip('.')}." if run.message else ""
@@ -508,7 +510,7 @@ def _describe_problem_result(task: Task, result: Result) -> str:
     failed_indexes = [n for n, case in enumerate(result.cases) if case.verdict is not Verdict.OK]
     if not failed_indexes:
         return text
-    feedback = f" {result.finding.message.rstrip('.')}." if result.finding else ""
+    feedback = f" {result.feedback.message.rstrip('.')}." if result.feedback else ""
     first_failed = spec_index_of(result.cases, failed_indexes[0]) + 1
     return f"{text} The first failed test case is {first_failed} ({_humanize(result.verdict)}).{feedback}"
 
@@ -523,7 +525,7 @@ def _describe_case_results(task: Task, result: Result, location: str) -> str:
     if result.verdict is Verdict.OK:
         return text
     first_failed = deciding_case_index(result.cases)
-    feedback = f" {result.finding.message.rstrip('.')}." if result.finding else ""
+    feedback = f" {result.feedback.message.rstrip('.')}." if result.feedback else ""
     skipped_note = " The cases after it were not run." if run_count < total else ""
     name = case_name(task.spec, spec_index_of(result.cases, first_failed))
     return f"{text} The first wrong case is {name} ({_humanize(result.verdict)}).{feedback}{skipped_note}"
@@ -546,8 +548,8 @@ def _describe_termination(step: StepResult, step_name: str, task: Task) -> str:
 def _failure_advice(task: Task, result: Result, step: StepResult, step_name: str) -> str:
     if result.verdict is Verdict.OK:
         return ""
-    if result.finding is not None:
-        return f" {result.finding.message.rstrip('.')}."
+    if result.feedback is not None:
+        return f" {result.feedback.message.rstrip('.')}."
     if step.limit is not None:
         return f" Make it use less, or submit it again with a larger limits.{step.limit}."
     network_off = classify_result(result, network=task.spec.network) is NETWORK_OFF

@@ -83,7 +83,7 @@ class TaskOrigin(msgspec.Struct, frozen=True, kw_only=True):
 
     batch: BatchId | None = None
     parameters: Mapping[str, Scalar] = {}
-    finishes: BatchId | None = None
+    reduces: BatchId | None = None
     ended: tuple[DependencyOutcome, ...] = ()
     """The dependencies that have already ended."""
 
@@ -143,7 +143,7 @@ def _build_task(new_task: NewTask, task_id: TaskId, now: float, origin: TaskOrig
         target_replicas=_initial_target_replicas(new_task.spec.redundancy),
         batch=origin.batch,
         parameters=origin.parameters,
-        finishes=origin.finishes,
+        reduces=origin.reduces,
         ended=fit_outcomes(origin.ended),
     )
 
@@ -317,7 +317,7 @@ def _on_handed_back(task: Task, event: HandedBack, now: float, _policy: Policy) 
 def _on_lost(task: Task, event: Lost, now: float, policy: Policy) -> Task | str:
     """F4: end a lost executor's replicas as no_reply, or as detached if it has restarted."""
     lost_replicas = [r for r in task.replicas if _affects_replica(event, r)]
-    run = task.judging if _affects_comparison(event, task.judging) else None
+    run = task.comparison if _affects_comparison(event, task.comparison) else None
     if not lost_replicas and run is None:
         return "nothing of that registration is in progress"
     outcome = Outcome.DETACHED if event.detached else Outcome.NO_REPLY
@@ -327,7 +327,7 @@ def _on_lost(task: Task, event: Lost, now: float, policy: Policy) -> Task | str:
         else f"Executor {event.executor} was lost."
     )
     if run is not None:
-        task = replace(task, judging=comparison.record_failure(run, message, now, policy))
+        task = replace(task, comparison=comparison.record_failure(run, message, now, policy))
     return transitioner.replace_replicas(
         task,
         [
@@ -391,13 +391,13 @@ def _on_unsendable(task: Task, event: Unsendable, now: float, policy: Policy) ->
 
 
 def _abandon_comparison(task: Task, now: float, policy: Policy) -> Task | str:
-    run = task.judging
+    run = task.comparison
     if run is None or run.state is not ComparisonState.UNSENT:
         return "no comparison run is waiting to be sent"
     if now < run.since + policy.unsendable_after:
         return "not waiting for long enough"
     return replace(
-        task, judging=comparison.abandon(run, "No executor could compare the results.", policy)
+        task, comparison=comparison.abandon(run, "No executor could compare the results.", policy)
     )
 
 
@@ -405,13 +405,13 @@ def _on_comparison_claimed(
     task: Task, event: ComparisonClaimed, now: float, policy: Policy
 ) -> Task | str:
     """Assign the comparison run to an executor that produced none of the results."""
-    run = task.judging
+    run = task.comparison
     if run is None or not comparison.is_ready(run, now):
         return "no comparison run is ready to be sent"
     if not may_run_comparison(task, event.executor, event.owner):
         return "it made one of the results"
     return replace(
-        task, judging=comparison.mark_sent(run, event.executor, event.registration, now, policy)
+        task, comparison=comparison.mark_sent(run, event.executor, event.registration, now, policy)
     )
 
 
@@ -423,8 +423,8 @@ def _on_comparison_reported(
     if isinstance(run, str):
         return run
     if isinstance(event.end, ComparisonResult):
-        return replace(task, judging=comparison.record_result(run, event.end))
-    return replace(task, judging=comparison.record_failure(run, event.end.message, now, policy))
+        return replace(task, comparison=comparison.record_result(run, event.end))
+    return replace(task, comparison=comparison.record_failure(run, event.end.message, now, policy))
 
 
 def _on_comparison_returned(
@@ -433,14 +433,14 @@ def _on_comparison_returned(
     run = _assigned_comparison(task, event)
     if isinstance(run, str):
         return run
-    return replace(task, judging=comparison.record_handback(run, now, policy))
+    return replace(task, comparison=comparison.record_handback(run, now, policy))
 
 
 def _assigned_comparison(
     task: Task, event: ComparisonReported | ComparisonReturned
 ) -> ComparisonRun | str:
     """Return the comparison run that the event refers to, or the reason for refusing the event."""
-    run = task.judging
+    run = task.comparison
     if run is None or run.state is not ComparisonState.IN_PROGRESS:
         return "no comparison run is in progress"
     if (run.number, run.executor, run.registration) != (
@@ -578,18 +578,18 @@ def _expire_comparison(task: Task, now: float, policy: Policy) -> Task:
     """T2 for comparison runs: fail one that missed its deadline. Not while cancelling, which needs
     confirmation.
     """
-    run = task.judging
+    run = task.comparison
     if run is None or not comparison.is_expired(run, now) or transitioner.is_cancelling(task):
         return task
     message = f"Executor {run.executor} did not report the comparison in time."
-    return replace(task, judging=comparison.record_failure(run, message, now, policy))
+    return replace(task, comparison=comparison.record_failure(run, message, now, policy))
 
 
 def _end_comparison_backoff(task: Task, now: float, _policy: Policy) -> Task:
-    run = task.judging
+    run = task.comparison
     if run is None or not run.not_before or not comparison.is_ready(run, now):
         return task
-    return replace(task, judging=replace(run, not_before=0.0))
+    return replace(task, comparison=replace(run, not_before=0.0))
 
 
 def _request_late_validation(task: Task, _now: float, _policy: Policy) -> Task:
@@ -611,12 +611,12 @@ def _drop_unneeded_comparison(task: Task, _now: float, _policy: Policy) -> Task:
     """End a comparison run that is no longer needed. While cancelling, wait until its sandbox is empty
     (F2).
     """
-    run = task.judging
+    run = task.comparison
     if run is None or not run.pending or task.need_validate:
         return task
     if run.state is ComparisonState.IN_PROGRESS and transitioner.is_cancelling(task):
         return task
-    return replace(task, judging=comparison.cancel(run))
+    return replace(task, comparison=comparison.cancel(run))
 
 
 _STAGES: transitioner.Stages = (

@@ -151,7 +151,7 @@ class TaskPage(msgspec.Struct, frozen=True, kw_only=True):
     items: tuple[TaskSummary, ...]
     total: int
     """The number of matching tasks, counted up to 10,000."""
-    more_than_total: bool = False
+    total_is_lower_bound: bool = False
     """True if counting stopped at that limit."""
     next: str | None = None
     """The cursor of the next page, None on the last."""
@@ -186,7 +186,7 @@ _STATUS_BY_PHASE = {
     Phase.FETCHING: Status.RUNNING,
     Phase.COMPILING: Status.COMPILING,
     Phase.RUNNING: Status.RUNNING,
-    Phase.JUDGING: Status.VALIDATING,
+    Phase.CHECKING: Status.VALIDATING,
 }
 
 _CANCELLED = int(ErrorMask.CANCELLED)
@@ -310,7 +310,7 @@ def _truncate_parameters(parameters: Mapping[str, Scalar]) -> Mapping[str, Scala
 
 def _may_be_running(task: Task) -> bool:
     """Return whether a replica or the comparison run may still be in a sandbox."""
-    comparing = task.judging is not None and task.judging.state is ComparisonState.IN_PROGRESS
+    comparing = task.comparison is not None and task.comparison.state is ComparisonState.IN_PROGRESS
     return comparing or any(r.state is ReplicaState.IN_PROGRESS for r in task.replicas)
 
 
@@ -465,8 +465,12 @@ def index_of(task: Task) -> TaskIndex:
     boost = max([r.priority for r in task.replicas if r.sendable], default=0) if needs else 0
     priority = max(-MAX_ABS_PRIORITY, min(MAX_ABS_PRIORITY, task.priority + boost))
     held_by = {r.executor for r in task.replicas if r.state is _IN_PROGRESS and r.executor}
-    if task.judging and task.judging.state is ComparisonState.IN_PROGRESS and task.judging.executor:
-        held_by.add(task.judging.executor)
+    if (
+        task.comparison
+        and task.comparison.state is ComparisonState.IN_PROGRESS
+        and task.comparison.executor
+    ):
+        held_by.add(task.comparison.executor)
     summary = summary_with_dead_letter(task)
     held_by |= dependency_holders(task, done=summary.status.done)
     return TaskIndex(

@@ -334,7 +334,7 @@ def create_replicas(task: Task, now: float, policy: Policy) -> Task:
             priority=priority_boost(counts, policy),
             memory=attempt.memory,
             returns=returns,
-            returned_by=returned[-1].executor if returned else None,
+            handed_back_by=returned[-1].executor if returned else None,
         )
         for i in range(needed)
     ]
@@ -385,7 +385,7 @@ def due_times(task: Task) -> list[float]:
             times.append(replica.report_deadline or 0.0)
     if not is_done(task) and not awaits_kill_confirmation:
         times.append(task_deadline(task))
-    run = task.judging
+    run = task.comparison
     if (
         run is not None
         and run.state is ComparisonState.IN_PROGRESS
@@ -466,7 +466,7 @@ def next_file_deletion_time(task: Task, now: float, policy: Policy) -> float:
 
 def task_expires_at(task: Task) -> float:
     """Return when the task's TTL expires and the whole task is to be deleted, or NEVER."""
-    ttl = task.spec.keep
+    ttl = task.spec.ttl
     if ttl is None or task.batch is not None or task.assimilate_state is not Stage.DONE:
         return NEVER
     if task.awaited:  # notify dependent tasks first
@@ -669,7 +669,7 @@ def _deletion_violation(task: Task) -> str:
 
 
 def _comparison_violation(task: Task) -> str:
-    run = task.judging
+    run = task.comparison
     pending = run is not None and run.pending
     if task.need_validate and not pending:
         return "it wants validation, which nothing will do"
@@ -696,7 +696,7 @@ def _liveness_violation(task: Task) -> str:
     elif is_blocked(task):
         if task.replicas:
             return "it has a replica, yet waits for its dependencies"
-    elif not unsent and not running and not (task.judging and task.judging.pending):
+    elif not unsent and not running and not (task.comparison and task.comparison.pending):
         return "an open task must have a replica that can still end it"
     if len(task.replicas) > 1 and _requires_distinct_executors(task):
         if len({r.executor for r in running}) < len(running):

@@ -79,7 +79,7 @@ class TaskComparison:
     def __init__(self, task: Task) -> None:
         self._comparator = task.spec.redundancy.comparator
         self._canonical = task.canonical
-        self._comparison_run = task.judging
+        self._comparison_run = task.comparison
         self._peers = [r for r in viable_replicas(task) if task.canonical in (None, r.number)]
         self._max_parse_bytes = MAX_PARSE_BYTES
         """Larger outputs are left to a comparison run."""
@@ -200,7 +200,7 @@ def _choose_canonical(
     readable = [r for r in candidates if readability[r.number] is Readability.READABLE]
     unreadable_replicas = [r for r in candidates if readability[r.number] is Readability.UNREADABLE]
     deferred = [r for r in candidates if readability[r.number] is Readability.RETRY_LATER]
-    final = task.judging is not None and is_abandoned(task.judging, policy)
+    final = task.comparison is not None and is_abandoned(task.comparison, policy)
     try:
         has_quorum = len(readable) >= quorum_of(task)
         canonical = (
@@ -231,8 +231,8 @@ _UNREADABLE_FIELDS = {
 def _request_comparison_run(task: Task, candidates: Sequence[Replica], now: float) -> Task:
     """Request a comparison run. Nothing is decided until it ends (V3, Q3)."""
     numbers = tuple(dict.fromkeys(r.number for r in candidates))
-    run = request_run(task.judging, numbers, now)
-    return task if run is task.judging else replace(task, judging=run, transition_time=now)
+    run = request_run(task.comparison, numbers, now)
+    return task if run is task.comparison else replace(task, comparison=run, transition_time=now)
 
 
 def _on_consensus(
@@ -243,7 +243,7 @@ def _on_consensus(
     task = replace(
         replace_replicas(task, validated),
         canonical=canonical.number,
-        judged_by=task.judging.executor if task.judging and task.judging.answer else None,
+        judged_by=task.comparison.executor if task.comparison and task.comparison.answer else None,
         need_validate=False,
         assimilate_state=Stage.READY,
         transition_time=NEVER,
@@ -298,7 +298,7 @@ def _validate_late_results(task: Task, comparison: Comparison, now: float, polic
             task, [replace(r, validity=Validity.TOO_LATE) for r in late], now
         )
     canonical_readability = comparison.readability(canonical)
-    final = task.judging is not None and is_abandoned(task.judging, policy)
+    final = task.comparison is not None and is_abandoned(task.comparison, policy)
     final = final or canonical_readability is Readability.UNREADABLE
     validated: list[Replica] = []
     for replica in late:

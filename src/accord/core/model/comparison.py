@@ -45,7 +45,7 @@ from accord.core.model.spec import (
 )
 from accord.core.model.task import Task
 
-BUILTIN_COMPARATOR_FILE = "judge.py"
+BUILTIN_COMPARATOR_FILE = "compare.py"
 """The name in the sandbox of a verbatim copy of ``grading.compare``."""
 RESULTS_DIR = "results"
 _BUILTIN_COMPARATOR_LIMITS = Limits(wall=120.0, cpu=120.0, memory=1024 * MIB)

@@ -26,10 +26,10 @@ class Invalid(AccordError):
     code = "invalid"
 
 
-class NotYet(AccordError):
+class NotSupported(AccordError):
     """This version of Accord does not support that yet."""
 
-    code = "not_yet"
+    code = "not_supported"
 
 
 class NotFound(AccordError):
@@ -125,7 +125,7 @@ class SandboxError(AccordError):
     retry = True
 
 
-class JudgeBroke(SandboxError):
+class CheckerFailed(SandboxError):
     """The problem's checker failed on this output. Accord grades it once more."""
 
 

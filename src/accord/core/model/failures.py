@@ -89,7 +89,7 @@ FAILURE_KINDS: tuple[FailureKind, ...] = (
     *_failure_kinds(
         FailureSource.CHECK,
         Verdict.FORMAT_ERROR,
-        ("form", "wrong_form", "The output has the wrong format."),
+        ("format", "format_error", "The output has the wrong format."),
     ),
     *_failure_kinds(
         FailureSource.LIMIT,
@@ -149,7 +149,7 @@ FAILURE_KINDS: tuple[FailureKind, ...] = (
         FailureSource.EXCEPTION,
         _RUNTIME,
         *(
-            (name, "bad_address", "The URL is not valid.")
+            (name, "bad_url", "The URL is not valid.")
             for name in (
                 "http.client.InvalidURL",
                 "requests.exceptions.InvalidURL",
@@ -204,19 +204,24 @@ FAILURE_KINDS: tuple[FailureKind, ...] = (
     *(
         FailureKind(FailureSource.EXECUTOR, what, fails_as, code, meaning)
         for what, fails_as, code, meaning in (
-            ("box", ErrorClass.INTERNAL_FAIL, "internal", "The sandbox or the executor failed."),
+            (
+                "sandbox",
+                ErrorClass.INTERNAL_FAIL,
+                "internal",
+                "The sandbox or the executor failed.",
+            ),
             ("network", ErrorClass.NETWORK_FAIL, "network", "The network of the executor failed."),
             (
-                "room",
+                "resources",
                 ErrorClass.RESOURCE_FAIL,
                 "resources",
                 "The machine had no free memory or disk space.",
             ),
-            ("silence", ErrorClass.LOST, "lost", "The executor stopped responding."),
+            ("no response", ErrorClass.LOST, "lost", "The executor stopped responding."),
             (
-                "judge",
-                ErrorClass.JUDGE_FAIL,
-                "judge",
+                "checker",
+                ErrorClass.CHECKER_FAIL,
+                "checker",
                 "The problem's checker failed on the output.",
             ),
             ("input", ErrorClass.BAD_INPUT, "bad_input", "The files of the task cannot be used."),
@@ -538,7 +543,7 @@ def latest_failed_attempt(task: Task) -> Replica | None:
 
 def _retry_delay(task: Task, rule: RetryRule, count: int, policy: Policy) -> float:
     initial = policy.retry_first if rule.delay is None else rule.delay
-    maximum = max(policy.retry_most, initial) if rule.longest is None else rule.longest
+    maximum = max(policy.retry_most, initial) if rule.max_delay is None else rule.max_delay
     return _add_jitter(task, count, exponential_delay(count, initial, maximum), policy)
 
 
@@ -555,7 +560,7 @@ def _retry_memory(task: Task, rule: RetryRule) -> int:
     if rule.memory <= 1:
         return max((r.memory for r in task.replicas), default=0)
     previous = max([task.spec.execute.limits.memory, *(r.memory for r in task.replicas)])
-    return max(previous, min(int(previous * rule.memory) // _MIB * _MIB, rule.most_memory))
+    return max(previous, min(int(previous * rule.memory) // _MIB * _MIB, rule.max_memory))
 
 
 def with_memory(spec: Spec, memory: int) -> Spec:

@@ -63,7 +63,7 @@ class Phase(enum.StrEnum):
     FETCHING = "fetching"
     COMPILING = "compiling"
     RUNNING = "running"
-    JUDGING = "judging"
+    CHECKING = "checking"
 
 
 class Replica(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -82,7 +82,7 @@ class Replica(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The execute step's memory limit in bytes, if it exceeds the spec's."""
     returns: int = 0
     """The number of replicas in a row that were handed back before this one replaced them."""
-    returned_by: ExecutorName | None = None
+    handed_back_by: ExecutorName | None = None
     """The executor that handed back the last of them."""
     executor: ExecutorName | None = None
     owner: str = ""
@@ -130,7 +130,7 @@ class ComparisonState(enum.StrEnum):
     OVER = "over"
 
 
-class ComparisonResult(msgspec.Struct, frozen=True, kw_only=True, tag="Judgement"):
+class ComparisonResult(msgspec.Struct, frozen=True, kw_only=True, tag=True):
     """Groups of replica numbers with equal results. A candidate in no group equals no other."""
 
     groups: tuple[tuple[int, ...], ...] = ()

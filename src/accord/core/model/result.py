@@ -50,7 +50,7 @@ class ErrorClass(enum.StrEnum):
     INTERNAL_FAIL = "internal_fail"
     RESOURCE_FAIL = "resource_fail"
     LOST = "lost"
-    JUDGE_FAIL = "judge_fail"
+    CHECKER_FAIL = "checker_fail"
     """A problem's checker failed on the output. If it fails again, the output counts as wrong."""
     BAD_INPUT = "bad_input"
     """The task's own archive or files are unusable, so a retry would fail too."""
@@ -132,7 +132,7 @@ class CaseResult(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     stdout: tuple[int, int] = (0, 0)
     """The start and end offsets of its output within the execute step's."""
     stderr: tuple[int, int] = (0, 0)
-    finding: Feedback | None = None
+    feedback: Feedback | None = None
     share: float = 1.0
     """The fraction of its points that the checker awarded, from 0 to 1."""
     place: int | None = None
@@ -160,9 +160,9 @@ class Result(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=
     execute: StepResult | None = None
     kept: Mapping[str, Content] = {}
     """Output files by path. Paths are relative and never contain ``..``."""
-    kept_dropped: tuple[str, ...] = ()
+    dropped_output_files: tuple[str, ...] = ()
     """Paths that matched ``outputs`` but were over the caps or not regular files."""
-    finding: Feedback | None = None
+    feedback: Feedback | None = None
     """The reason for wrong_answer or format_error. With test cases, that of the first failure."""
     cases: tuple[CaseResult, ...] = ()
     """The test cases that ran. The execute step has their concatenated output and total times."""

@@ -301,7 +301,7 @@ class Case(msgspec.Struct, frozen=True, kw_only=True):
     """The points for a correct output."""
     limits: Limits | None = None
     """Limits for this test case. Omitted limits are those of the execute step."""
-    judge_args: Annotated[tuple[str, ...], constraint(maxItems=100)] = ()
+    checker_args: Annotated[tuple[str, ...], constraint(maxItems=100)] = ()
     """Extra arguments for the checker or interactor, appended to its own."""
 
 
@@ -320,7 +320,7 @@ class CasePackRef(msgspec.Struct, frozen=True, kw_only=True):
     """The total points of all test cases."""
     limits: Limits | None = None
     """The field-wise maximum of the test cases' own limits."""
-    judging: float = 0.0
+    check_seconds: float = 0.0
     """The maximum seconds that the pack's checks may take for one run."""
     beside: int = 0
     """The memory limit in bytes of the pack's interactor, which runs alongside the program."""
@@ -412,7 +412,7 @@ class Redundancy(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 class Assimilation(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The handler that is notified when the task is done (rule A1)."""
 
-    handler: Annotated[str, constraint(maxLength=200)] = "keep"
+    handler: Annotated[str, constraint(maxLength=200)] = "none"
     """A registered handler."""
     options: Annotated[Mapping[str, str], constraint(maxProperties=32)] = {}
     """Options for the handler."""
@@ -436,7 +436,7 @@ class RetryRule(msgspec.Struct, frozen=True, kw_only=True):
     """The maximum number of retries, counted over the whole task."""
     delay: Annotated[float | None, constraint(minimum=0, maximum=86400)] = None
     """Seconds before the first retry, doubled for each further one. Defaults to the cluster's setting."""
-    longest: Annotated[float | None, constraint(minimum=0, maximum=7 * 86400)] = None
+    max_delay: Annotated[float | None, constraint(minimum=0, maximum=7 * 86400)] = None
     """The maximum delay in seconds. Defaults to the cluster's setting."""
     executor: Annotated[str, constraint(enum=("other", "same", "any"))] = "other"
     """The preferred executor for a retry. The preference is dropped if that executor is gone or stays
@@ -444,7 +444,7 @@ class RetryRule(msgspec.Struct, frozen=True, kw_only=True):
     """
     memory: Annotated[float, constraint(minimum=1, maximum=16)] = 1.0
     """The factor by which the memory limit grows with each retry."""
-    most_memory: Annotated[int, constraint(minimum=0)] = 0
+    max_memory: Annotated[int, constraint(minimum=0)] = 0
     """The most bytes that the memory limit may grow to. Defaults to the maximum for a task."""
 
 
@@ -477,7 +477,7 @@ class Spec(Runnable, frozen=True, kw_only=True, omit_defaults=True, dict=True):
     """Retry rules, keyed by failure class, failure code or exit:N."""
     assimilate: Assimilation = Assimilation()
     """A registered handler that is notified when the task is done."""
-    keep: Annotated[float | None, constraint(minimum=0, maximum=YEAR_SECONDS)] = None
+    ttl: Annotated[float | None, constraint(minimum=0, maximum=YEAR_SECONDS)] = None
     """The task is deleted this many seconds after it is done. Defaults to the server's setting. Tasks in a
     batch are deleted with the batch.
     """

@@ -70,7 +70,7 @@ class Task(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The batch that it belongs to."""
     parameters: Mapping[str, Scalar] = {}
     """The values with which its batch's template was filled."""
-    finishes: BatchId | None = None
+    reduces: BatchId | None = None
     """The batch whose reduce task it is. A reduce task is not a member of that batch."""
     retried_by: TaskId | None = None
     """The task that replaced it in its batch. The batch no longer counts this one."""
@@ -104,7 +104,7 @@ class Task(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The audit that contradicts its result."""
     judged_by: ExecutorName | None = None
     """The executor of the comparison run that chose the canonical result, if one did."""
-    judging: ComparisonRun | None = None
+    comparison: ComparisonRun | None = None
     """The comparison run that validation waits for, or whose result it uses."""
     ended: tuple[DependencyOutcome, ...] = ()
     """The outcomes of the dependencies that are done."""

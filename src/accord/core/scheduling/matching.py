@@ -102,7 +102,7 @@ def comparison_class(task: Task) -> RequirementClass:
 
 def next_sendable_class(task: Task) -> RequirementClass | None:
     """Return the class of the comparison run or, failing that, the replica that can be sent now, or None."""
-    if task.judging is not None and task.judging.sendable:
+    if task.comparison is not None and task.comparison.sendable:
         return comparison_class(task)
     if any(r.sendable for r in task.replicas):
         return requirement_class(task)
@@ -111,8 +111,8 @@ def next_sendable_class(task: Task) -> RequirementClass | None:
 
 def pending_since(task: Task) -> float:
     """Return since when the sendable replica or comparison run has been waiting for an executor (T6)."""
-    if task.judging is not None and task.judging.sendable:
-        return task.judging.since
+    if task.comparison is not None and task.comparison.sendable:
+        return task.comparison.since
     times = [t for r in task.replicas for t in (r.since, r.sent_time, r.over_time) if t]
     return max(task.add_time, *times, 0.0)
 
@@ -325,7 +325,7 @@ def should_avoid_for_comparison(
     """Return whether the comparison run recently failed on this executor, and one of ``others`` is
     untried.
     """
-    run = task.judging
+    run = task.comparison
     if (
         run is None
         or executor not in run.failed_on
@@ -382,7 +382,7 @@ def _is_same_source(task: Task, replica: Replica, executor: str | None, owner: s
 def _keeps_handing_back(task: Task, executor: ExecutorName, now: float) -> bool:
     return any(
         r.returns >= HANDBACKS_BEFORE_BACKOFF
-        and r.returned_by == executor
+        and r.handed_back_by == executor
         and now < r.since + AVOIDANCE_TIMEOUT_SECONDS
         for r in task.replicas
         if r.state is ReplicaState.UNSENT

@@ -528,7 +528,7 @@ def _event_kinds(earlier: Replica | None, replica: Replica) -> list[ReputationEv
 def _is_executor_error(replica: Replica) -> bool:
     return replica.outcome is Outcome.CLIENT_ERROR and replica.error_class not in (
         ErrorClass.BAD_INPUT,
-        ErrorClass.JUDGE_FAIL,
+        ErrorClass.CHECKER_FAIL,
     )
 
 

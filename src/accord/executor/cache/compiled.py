@@ -51,7 +51,7 @@ FIELDS_NOT_IN_KEY = frozenset(
         "retry",
         "assimilate",
         "public",
-        "keep",
+        "ttl",
         # It chooses the executor and the toolchain, and that toolchain is in the key.
         "requires",
     }

@@ -29,7 +29,7 @@ from accord.core.grading.cases import (
 )
 from accord.core.grading.checker_protocols import checker_failure_result, is_checker_bug
 from accord.core.grading.checks import Check, CheckResult
-from accord.core.model.errors import Invalid, JudgeBroke, SandboxError
+from accord.core.model.errors import CheckerFailed, Invalid, SandboxError
 from accord.core.model.replica import Phase
 from accord.core.model.result import (
     EMPTY_CONTENT,
@@ -218,8 +218,8 @@ class CaseRun(CheckedRun):
             raise error
         if not is_checker_bug(error):
             raise SandboxError("The problem's checker cannot be run on this executor.") from error
-        if not any(run.error_class is ErrorClass.JUDGE_FAIL for run in self._task.replicas):
-            raise JudgeBroke(
+        if not any(run.error_class is ErrorClass.CHECKER_FAIL for run in self._task.replicas):
+            raise CheckerFailed(
                 f"The checker failed on the output of test case {self._index + 1}."
             ) from error
         return checker_failure_result(error)
@@ -321,7 +321,10 @@ class MultiCaseRun(ReplicaRun):
             result = spill_case_results(result, self._results, self._write_case_results())
         points = earned_points(self._test_set, self._results) if self._test_set else None
         return replace(
-            result, kept=self._output_files, kept_dropped=tuple(self._dropped_paths), points=points
+            result,
+            kept=self._output_files,
+            dropped_output_files=tuple(self._dropped_paths),
+            points=points,
         )
 
     def _write_case_results(self) -> Content:
@@ -397,7 +400,7 @@ class MultiCaseRun(ReplicaRun):
         """Add a test case's output files under its own directory, within the limits for the whole task."""
         settings, prefix = self._context.settings, f"{len(self._results) + 1}/"
         output_files, dropped = self._output_files, self._dropped_paths
-        entries = (*result.kept.items(), *((path, None) for path in result.kept_dropped))
+        entries = (*result.kept.items(), *((path, None) for path in result.dropped_output_files))
         if not entries:
             return
         name_bytes_left = MAX_OUTPUT_NAME_BYTES - sum(

@@ -83,10 +83,10 @@ class CheckedRun(ReplicaRun):
         check_result = self._interactor_result or CheckResult(result.verdict)
         requested = checks.plan_checks(self._spec, self._points)
         if check_result.verdict is Verdict.OK and requested:
-            self._enter_phase(Phase.JUDGING)
+            self._enter_phase(Phase.CHECKING)
             check_result = self._check_output(requested, result.kept) or check_result
         self.score_fraction = check_result.share
-        return replace(result, verdict=check_result.verdict, finding=check_result.feedback)
+        return replace(result, verdict=check_result.verdict, feedback=check_result.feedback)
 
     def _run_step(
         self, sandbox: Sandbox, step: Step, phase: Phase, prefix: str
@@ -202,7 +202,7 @@ class CheckerRun(ReplicaRun):
             self._raise_if_stopped()
             sandbox.write(path, chunks())
         self._request.on_start()
-        step, verdict = self._run_step(sandbox, self._spec.execute, Phase.JUDGING, "")
+        step, verdict = self._run_step(sandbox, self._spec.execute, Phase.CHECKING, "")
         return CheckerOutput(
             verdict=verdict,
             step=step,
@@ -266,7 +266,7 @@ class CheckerRun(ReplicaRun):
     def _open_capture(self, name: str) -> OutputCapture:
         """Capture separately from the program's output, which users can see."""
         capture = self._streams[name] = OutputCapture(
-            self._spool_dir, f"judge_{self._slot}_{name}", ignore_output
+            self._spool_dir, f"checker_{self._slot}_{name}", ignore_output
         )
         return capture
 

@@ -23,7 +23,7 @@ import msgspec
 from accord import logs
 from accord.config import SandboxSettings
 from accord.core.lifecycle.admission import active_preset
-from accord.core.model.errors import Corrupt, Invalid, JudgeBroke, NotFound, SandboxError
+from accord.core.model.errors import CheckerFailed, Corrupt, Invalid, NotFound, SandboxError
 from accord.core.model.failures import VERDICT_BY_LIMIT, parse_exception_info
 from accord.core.model.ids import Digest
 from accord.core.model.languages import HELPER_DIR, PRESETS
@@ -211,7 +211,7 @@ class ReplicaRun:
         compiled, verdict = self._prepare(sandbox)
         if verdict is not Verdict.OK:
             return Result(verdict=verdict, compile=compiled)
-        phase = Phase.JUDGING if is_comparison_number(self._assignment.number) else Phase.RUNNING
+        phase = Phase.CHECKING if is_comparison_number(self._assignment.number) else Phase.RUNNING
         executed, verdict = self._run_step(sandbox, self._spec.execute, phase, "")
         output_files, dropped = self._collect_output_files(sandbox)
         return Result(
@@ -219,7 +219,7 @@ class ReplicaRun:
             compile=compiled,
             execute=executed,
             kept=output_files,
-            kept_dropped=dropped,
+            dropped_output_files=dropped,
         )
 
     def _prepare(self, sandbox: Sandbox) -> tuple[StepResult | None, Verdict]:
@@ -627,8 +627,8 @@ def _classify_error(error: Exception) -> tuple[ErrorClass, str]:
         return ErrorClass.INTERNAL_FAIL, "An input file of the task no longer exists."
     if isinstance(error, Stopped):
         return ErrorClass.INTERNAL_FAIL, "The run was stopped."
-    if isinstance(error, JudgeBroke):
-        return ErrorClass.JUDGE_FAIL, error.message
+    if isinstance(error, CheckerFailed):
+        return ErrorClass.CHECKER_FAIL, error.message
     if isinstance(error, (SandboxError, Corrupt)):
         return ErrorClass.INTERNAL_FAIL, error.message
     return ErrorClass.INTERNAL_FAIL, f"The run failed: {type(error).__name__}: {error}"

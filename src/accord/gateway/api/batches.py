@@ -25,7 +25,7 @@ from accord.core.model.errors import (
     AlreadyDone,
     Invalid,
     NotFound,
-    NotYet,
+    NotSupported,
     StorageFull,
     TooLarge,
     Unavailable,
@@ -126,7 +126,7 @@ class CreateQuery(QueryModel):
 
     name: str = ""
     label: list[str] = Field(default=[], description="key:value; may be repeated.")
-    finish: str | None = Field(default=None, description="The reduce task, as JSON.")
+    reduce: str | None = Field(default=None, description="The reduce task, as JSON.")
     open: bool = False
     assimilate: str | None = Field(default=None, description="An assimilator's name, or JSON.")
     after: str | None = Field(default=None, description="The id of a task or batch, or JSON.")
@@ -273,15 +273,15 @@ def _create_from_list(
     writer = BatchWriter(judicator, parser.blobs, batch.total, lambda: batch, owns_batch=True)
     try:
         return add_list(writer, tasks, batch.total, close=not batch_in.open)
-    except (Invalid, NotYet, StorageFull, TooLarge, NotFound):
+    except (Invalid, NotSupported, StorageFull, TooLarge, NotFound):
         if writer.batch is not None:
             judicator.cancel_batch(batch.id)  # a rejected list must not run in part
         raise
 
 
 def _create_empty_batch(parser: BatchParser, new_batch: NewBatch) -> Batch:
-    if new_batch.finish is not None:
-        parser.blobs.send([new_batch.finish])
+    if new_batch.reduce is not None:
+        parser.blobs.send([new_batch.reduce])
     return current_services().judicator.create_batch(new_batch)
 
 
@@ -327,8 +327,8 @@ def _create_from_ndjson(
 def _fields_from_query(query: CreateQuery) -> dict[str, Any]:
     fields: dict[str, Any] = {"name": query.name, "open": query.open}
     fields["labels"] = parse_labels(query.label)
-    if query.finish is not None:
-        fields["finish"] = parse_json_parameter(query.finish, "finish")
+    if query.reduce is not None:
+        fields["reduce"] = parse_json_parameter(query.reduce, "reduce")
     if query.on_finish is not None:
         fields["on_finish"] = query.on_finish
     for name in ("assimilate", "after"):

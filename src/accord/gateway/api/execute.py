@@ -235,8 +235,8 @@ def _output_response(result: Result) -> Response:
         if step is result.compile and step is not None:
             parts.append(step.stdout)
         parts += [step.stderr] if step else []
-    if result.finding is not None:
-        parts.append(inline_content(f"\n{result.finding.message}\n".encode()))
+    if result.feedback is not None:
+        parts.append(inline_content(f"\n{result.feedback.message}\n".encode()))
     response = Response(
         _stream_contents(current_services().judicator, parts),
         content_type="text/plain; charset=utf-8",

@@ -167,7 +167,7 @@ class ReplicaOut(ApiDocument):
     message: str
 
 
-class JudgingOut(ApiDocument):
+class ComparisonRunOut(ApiDocument):
     """The comparison run: a program that compares the replicas' results, for tasks that need one."""
 
     SOURCES = (ComparisonRun,)
@@ -179,7 +179,7 @@ class JudgingOut(ApiDocument):
     message: str
 
 
-class FindingOut(ApiDocument):
+class FeedbackOut(ApiDocument):
     """Feedback: the first difference that a check found in the output."""
 
     SOURCES = (Feedback,)
@@ -217,21 +217,21 @@ class CaseOut(ApiDocument):
 
     SOURCES = (CaseResult,)
     COMPUTED = frozenset(
-        {"number", "name", "points", "most_points", "stdout", "stdout_range", "stderr_range"}
+        {"number", "name", "points", "max_points", "stdout", "stdout_range", "stderr_range"}
     )
 
     number: int
     name: str
     verdict: str | None = Field(description="Null if the test case was not run.")
     points: float | None = Field(description="Null if the test cases belong to a problem.")
-    most_points: float | None
+    max_points: float | None
     exit_code: int | None
     signal: int | None
     limit: str | None
     wall_time: float | None
     cpu_time: float | None
     peak_memory: int | None
-    finding: FindingOut | None
+    feedback: FeedbackOut | None
     stdout: str = Field(description="The first 1 KiB of the output.")
     stdout_range: tuple[int, int] = Field(
         description="The byte range of the output in the task's stdout file."
@@ -253,12 +253,12 @@ class TaskOut(ApiDocument):
             "error_code",
             "exception",
             "score",
-            "most_score",
+            "max_score",
             "problem",
             "problem_version",
             "unstable",
             "cases",
-            "all_cases",
+            "case_count",
             "quorum",
             "replicas",
             "outputs",
@@ -306,9 +306,9 @@ class TaskOut(ApiDocument):
     error_class: str | None = Field(description="The category of the failure.")
     error_code: str | None = Field(description="The specific cause. The reference lists all codes.")
     exception: ExceptionOut | None
-    finding: FindingOut | None
+    feedback: FeedbackOut | None
     score: float | None = Field(description="The points earned over all test cases.")
-    most_score: float | None
+    max_score: float | None
     problem: str | None = Field(description="The problem to which it was submitted.")
     problem_version: int | None = Field(
         description="The version of the problem that it is graded against."
@@ -317,13 +317,13 @@ class TaskOut(ApiDocument):
     cases: list[CaseOut] = Field(
         description="The test case results. Above 100, only a selection with failed ones first."
     )
-    all_cases: int = Field(description="The total number of test cases.")
+    case_count: int = Field(description="The total number of test cases.")
     quorum: int
     target_replicas: int
     hr_class: str
     disputed_by: str | None
     need_validate: bool
-    judging: JudgingOut | None
+    comparison: ComparisonRunOut | None
     replicas: list[ReplicaOut]
     outputs: list[FileOut]
     outputs_dropped: list[str]
@@ -338,7 +338,7 @@ class TaskOut(ApiDocument):
     batch: str | None
     index: int | None
     parameters: dict[str, Scalar]
-    finishes: str | None
+    reduces: str | None
     add_time: Time
     start_time: OptionalTime
     done_time: OptionalTime
@@ -403,7 +403,7 @@ class PageOut(ApiDocument):
 
     items: list[SummaryOut]
     total: int
-    more_than_total: bool
+    total_is_lower_bound: bool
     next: str | None
 
 
@@ -562,7 +562,7 @@ class BatchOut(ApiDocument):
             "open",
             "parameters",
             "template",
-            "finish",
+            "reduce",
             "rate",
             "eta",
             "explanation",
@@ -588,11 +588,11 @@ class BatchOut(ApiDocument):
     )
     """The values are typed Any because validating thousands of them for each listed batch is slow."""
     template: dict[str, Any] | None
-    finish: dict[str, Any] | None
-    finish_task: str | None
-    finish_status: str | None
+    reduce: dict[str, Any] | None
+    reduce_task: str | None
+    reduce_status: str | None
     omitted: int
-    broken_off: bool
+    interrupted: bool
     rate: float
     eta: float | None
     explanation: str
@@ -685,16 +685,16 @@ def task_out(view: TaskView, judicator: Judicator) -> TaskOut:
         error_code=failure.code if failure else None,
         exception=step.raised if step else None,
         score=score[0] if score and result else None,
-        most_score=score[1] if score else None,
+        max_score=score[1] if score else None,
         problem=(pack_ref := task.spec.tests) and (pack_ref.problem or None),
         problem_version=pack_ref and (pack_ref.version or None),
         unstable=any(r.validity in _MISMATCH_VALIDITIES for r in task.replicas),
         cases=cases_out(task.spec, result, judicator, _cases_to_inline(task.spec, result)),
-        all_cases=number_of_cases(task.spec),
+        case_count=number_of_cases(task.spec),
         quorum=quorum_of(task),
         replicas=[_replica_out(r, view) for r in task.replicas],
         outputs=_output_files(task, result),
-        outputs_dropped=result.kept_dropped if result else [],
+        outputs_dropped=result.dropped_output_files if result else [],
         index=index_and_attempt(task.id)[0] if task.batch else None,
         language=task.spec.language,
         spec=spec_out(task.spec),
@@ -732,7 +732,7 @@ def _case_out(index: int, case: Case | None, result: CaseResult | None, stdout: 
         number=index + 1,
         name=case.name if case else "",
         points=(case_points(case, result) if result else 0.0) if case else None,
-        most_points=case.points if case else None,
+        max_points=case.points if case else None,
         stdout=_trim_partial_utf8(preview).decode("utf-8", "replace"),
         stdout_range=(begin, end),
         stderr_range=result.stderr if result else (0, 0),
@@ -863,7 +863,7 @@ def batch_out(view: BatchView) -> BatchOut:
         open=batch.closed is None,
         parameters=_parameters_out(batch.axes),
         template=_new_task_out(batch.template),
-        finish=_new_task_out(batch.finish),
+        reduce=_new_task_out(batch.reduce),
         rate=round(rate, 3),
         eta=_eta(view, rate),
         explanation=view.why,

@@ -140,7 +140,7 @@ class InputOut(BaseModel):
     size: int = Field(description="The total in bytes, which is also the next offset.")
 
 
-class Explained(BaseModel):
+class ExplanationOut(BaseModel):
     """The explanation of a task's state."""
 
     id: str
@@ -505,12 +505,12 @@ def purge_task(task: Task) -> None:
     current_services().judicator.purge(task.id)
 
 
-@api.get("/<task_id>/explain", responses={200: Explained})
+@api.get("/<task_id>/explain", responses={200: ExplanationOut})
 def explain(path: TaskPath, query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
     """Explain why the task is in its current state, and what happens next."""
     view = get_task(path.task_id)
     return json_response(
-        Explained(id=view.task.id, status=view.status, explanation=explain_task(view))
+        ExplanationOut(id=view.task.id, status=view.status, explanation=explain_task(view))
     )
 
 

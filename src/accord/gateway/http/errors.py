@@ -20,7 +20,7 @@ from werkzeug.exceptions import (
 )
 
 from accord import logs
-from accord.core.model.errors import AccordError, Invalid, NotYet, errors_by_code
+from accord.core.model.errors import AccordError, Invalid, NotSupported, errors_by_code
 from accord.gateway.http.auth import current_services
 
 _log = logs.get_logger("gateway")
@@ -28,7 +28,7 @@ T = TypeVar("T")
 
 STATUS_BY_CODE = {
     "invalid": 422,
-    "not_yet": 422,
+    "not_supported": 422,
     "not_found": 404,
     "already_done": 409,
     "not_done": 409,
@@ -183,10 +183,12 @@ def _handle_validation_error(error: ValidationError) -> Response:
 
 
 def call_with_field_prefix(prefix: str, function: Callable[[], T]) -> T:
-    """Return ``function()``. If it raises Invalid or NotYet, prepend ``prefix`` to the error's field path."""
+    """Return ``function()``. If it raises Invalid or NotSupported, prepend ``prefix`` to the error's field
+    path.
+    """
     try:
         return function()
-    except (Invalid, NotYet) as error:
+    except (Invalid, NotSupported) as error:
         raise with_field_prefix(error, prefix) from error
 
 

@@ -82,7 +82,7 @@ class AppendAssimilator:
 
     def _file_path(self, ending: TaskCompletion) -> Path:
         task = ending.task
-        name = ending.options.get("file") or task.batch or task.finishes or "tasks"
+        name = ending.options.get("file") or task.batch or task.reduces or "tasks"
         return self._directory / task.user / f"{name}.jsonl"
 
 

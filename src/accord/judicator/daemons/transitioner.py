@@ -191,7 +191,7 @@ def _lost_event(task: Task, name: ExecutorName) -> Lost:
         for r in task.replicas
         if r.executor == name and r.state is ReplicaState.IN_PROGRESS
     )
-    comparison = task.judging
+    comparison = task.comparison
     holds_comparison = (
         comparison is not None
         and comparison.executor == name
@@ -271,7 +271,7 @@ class FailUnsendable:
 
 
 def _unsendable_event(task: Task) -> Unsendable:
-    return Unsendable(comparison=task.judging is not None and task.judging.sendable)
+    return Unsendable(comparison=task.comparison is not None and task.comparison.sendable)
 
 
 def _was_recently_alive(executor: Executor, cutoff: float) -> bool:

@@ -142,8 +142,8 @@ class AdvanceBatches:
 
     def _cancel(self, batch: Batch, _counters: BatchCounters, _now: float) -> int:
         tasks = self._store.batch_tasks(batch.id, _CANCELLABLE_STATUSES, None, MAX_TASKS_PER_STEP)
-        if batch.finish_task is not None:
-            reduce_tasks = self._store.get([batch.finish_task])
+        if batch.reduce_task is not None:
+            reduce_tasks = self._store.get([batch.reduce_task])
             tasks += [
                 t for t in reduce_tasks.values() if not is_done(t) and not t.cancel_requested_at
             ]
@@ -186,8 +186,8 @@ class AdvanceBatches:
 
     def _cancel_previous_reduce_task(self, batch: Batch) -> None:
         """Cancel a reduce task that is still running on the results that the retry replaces."""
-        if batch.finish_round:
-            previous = self._store.get([reduce_task_id(batch.id, batch.finish_round - 1)])
+        if batch.reduce_round:
+            previous = self._store.get([reduce_task_id(batch.id, batch.reduce_round - 1)])
             self._cancel_tasks([task for task in previous.values() if not is_done(task)])
 
     def _make_retry(self, batch: Batch, task: Task, now: float) -> Task:
@@ -230,7 +230,7 @@ class AdvanceBatches:
             TaskQuery(user=batch.user, cursor=first_id, oldest_first=True, limit=MAX_TASKS_PER_STEP)
         )
         tasks = self._store.get([first_id, *(item.id for item in page.items)])
-        return [task for task in tasks.values() if batch.id in (task.batch, task.finishes)]
+        return [task for task in tasks.values() if batch.id in (task.batch, task.reduces)]
 
     def _close_stale(self, now: float) -> int:
         """Close batches that an interrupted submission left open and never resumed."""
@@ -238,7 +238,7 @@ class AdvanceBatches:
             return 0
         self._next_stale_check_at = now + STALE_CHECK_INTERVAL_SECONDS
         stale = self._store.stale_batches(now - SUBMISSION_IDLE_TIMEOUT_SECONDS, BATCH_PAGE_SIZE)
-        closed = [_replace(batch, closed=now, broken_off=True) for batch in stale]
+        closed = [_replace(batch, closed=now, interrupted=True) for batch in stale]
         return self._store.apply_batches(closed).count(True) if closed else 0
 
 
@@ -249,9 +249,9 @@ def _log_batch_failure(batch: Batch, error: Exception, delay: float) -> None:
 
 def is_reduce_task_done(store: TaskStore, batch: Batch) -> bool:
     """Return whether the batch has a reduce task that is done or was purged."""
-    if batch.finish_task is None:
+    if batch.reduce_task is None:
         return False
-    task = store.get([batch.finish_task]).get(batch.finish_task)
+    task = store.get([batch.reduce_task]).get(batch.reduce_task)
     return task is None or is_done(task)
 
 
@@ -307,7 +307,7 @@ class FinalizeBatches:
     does not get it. The archive is limited to ``max_bytes``, and to half of the reduce task's disk limit.
     """
 
-    name = "finish"
+    name = "reduce"
     interval_seconds = 0.0
 
     def __init__(
@@ -343,9 +343,9 @@ class FinalizeBatches:
         if step is BatchStep.CALL_ASSIMILATOR and batch.on_finish is not None:
             work = partial(self._deliver_webhook, batch, counters, batch.on_finish)
         elif (
-            step is BatchStep.REDUCE and batch.finish and not self._storage.hold_reason(batch.user)
+            step is BatchStep.REDUCE and batch.reduce and not self._storage.hold_reason(batch.user)
         ):
-            work = partial(self._submit_reduce_task, batch, batch.finish)
+            work = partial(self._submit_reduce_task, batch, batch.reduce)
         else:
             return 0
         return self._backoff.attempt(batch.id, now, work, partial(_log_batch_failure, batch))
@@ -366,10 +366,10 @@ class FinalizeBatches:
     def _submit_reduce_task(self, batch: Batch, reduce_task: NewTask) -> int:
         data, omitted = self._archive_results(batch, reduce_task)
         task = self._create_reduce_task(batch, reduce_task, data)
-        updated = _replace(batch, finish_task=task.id, omitted=omitted)
+        updated = _replace(batch, reduce_task=task.id, omitted=omitted)
         if not self._store.add_to_batch(updated, [task]):
             return 0
-        extra = {"action": "finishing", "batch": batch.id, "task": task.id, "bytes": data.size}
+        extra = {"action": "reducing", "batch": batch.id, "task": task.id, "bytes": data.size}
         _log.info("The reduce task of a batch was submitted", extra=extra)
         return 1
 
@@ -382,9 +382,9 @@ class FinalizeBatches:
     def _create_reduce_task(self, batch: Batch, reduce_task: NewTask, data: Content) -> Task:
         new_task = _replace(
             reduce_task,
-            name=reduce_task.name or f"finish {batch.name or batch.id}",
+            name=reduce_task.name or f"reduce {batch.name or batch.id}",
             spec=_replace(reduce_task.spec, data=data),
         )
-        task_id = reduce_task_id(batch.id, batch.finish_round)
+        task_id = reduce_task_id(batch.id, batch.reduce_round)
         now = self._store.now()  # gathering may have taken long
-        return self._task_factory.create(new_task, task_id, now, TaskOrigin(finishes=batch.id))
+        return self._task_factory.create(new_task, task_id, now, TaskOrigin(reduces=batch.id))

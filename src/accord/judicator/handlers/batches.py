@@ -116,13 +116,13 @@ class BatchHandler(BatchCalls):
                 f"These parameters make {task_count:,} tasks; a batch has at most {MAX_TASKS_PER_BATCH:,}.",
                 field="parameters",
             )
-        for new_task in (new_batch.template, new_batch.finish):
+        for new_task in (new_batch.template, new_batch.reduce):
             if new_task is not None:
                 self._validate_batch_task(new_task, new_batch)
-        if new_batch.finish is not None and new_batch.finish.spec.data is not None:
+        if new_batch.reduce is not None and new_batch.reduce.spec.data is not None:
             raise Invalid(
                 "A reduce task gets the results in data/, so it cannot have other data.",
-                field="finish.data",
+                field="reduce.data",
             )
         self._task_factory.validate_tables(new_batch.axes, new_batch.user)
         if new_batch.on_finish is not None:
@@ -257,7 +257,7 @@ class BatchHandler(BatchCalls):
         return self._reduce_task_statuses([batch]).get(batch.id)
 
     def _reduce_task_statuses(self, batches: Iterable[Batch]) -> dict[BatchId, Status]:
-        batch_by_task = {batch.finish_task: batch.id for batch in batches if batch.finish_task}
+        batch_by_task = {batch.reduce_task: batch.id for batch in batches if batch.reduce_task}
         tasks = self._store.get(list(batch_by_task)) if batch_by_task else {}
         return {batch_by_task[id_]: status_of(task) for id_, task in tasks.items()}
 
@@ -427,7 +427,7 @@ def _require_replaceable(task: Task | None, batch_id: BatchId) -> Task:
 
 def _check_reduce_attempts(batch: Batch) -> None:
     """Raise AlreadyDone if no id is left for another reduce task. It has as many attempts as any task."""
-    if batch.finish_task is not None and batch.finish_round + 1 >= MAX_ATTEMPTS_PER_INDEX:
+    if batch.reduce_task is not None and batch.reduce_round + 1 >= MAX_ATTEMPTS_PER_INDEX:
         raise AlreadyDone(
             f"The batch had {MAX_ATTEMPTS_PER_INDEX} reduce tasks, and no more are possible. Submit a "
             "new batch instead.",
@@ -437,14 +437,14 @@ def _check_reduce_attempts(batch: Batch) -> None:
 
 def _reset_for_retry(batch: Batch, now: float) -> Batch:
     """Return the batch as running again. If it had a reduce task, it will get a new one."""
-    had_reduce_task = batch.finish_task is not None
+    had_reduce_task = batch.reduce_task is not None
     return _replace(
         batch,
         retry_before=now,
         cancel_requested_at=None,
         done=None,
-        finish_task=None,
-        finish_round=batch.finish_round + had_reduce_task,
+        reduce_task=None,
+        reduce_round=batch.reduce_round + had_reduce_task,
         omitted=0,
         told=False,
     )
@@ -458,5 +458,5 @@ def _make_view(
         counters=counters,
         status=status_of_batch(batch, counters),
         now=now,
-        finish_status=reduce_status,
+        reduce_status=reduce_status,
     )

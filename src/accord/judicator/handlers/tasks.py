@@ -152,7 +152,7 @@ class TaskFactory:
         if assimilator is None:
             names = ", ".join([DEFAULT_ASSIMILATOR, *sorted(self._assimilators)])
             raise Invalid(
-                f"There is no assimilator {assimilation.handler!r}. There are: {names}.",
+                f"There is no assimilator {assimilation.handler!r}. Choose one of: {names}.",
                 field="assimilate",
             )
         assimilator.check(assimilation.options)

@@ -333,7 +333,7 @@ class ClaimAttempt:
 
 
 def _needs_comparison_run(task: Task) -> bool:
-    return task.judging is not None and task.judging.sendable
+    return task.comparison is not None and task.comparison.sendable
 
 
 def _may_have_run_before(task: Task) -> bool:
@@ -350,7 +350,7 @@ def _claimed_run_number(event: Claimed | ComparisonClaimed, task: Task) -> int:
     """Return the number of the claimed replica or comparison run."""
     if isinstance(event, Claimed):
         return event.number
-    return comparison_replica_number(task.judging) if task.judging else 0
+    return comparison_replica_number(task.comparison) if task.comparison else 0
 
 
 def make_assignment(task: Task, number: int, registration: RegistrationId) -> Assignment:
@@ -359,7 +359,7 @@ def make_assignment(task: Task, number: int, registration: RegistrationId) -> As
     Replicas on which the checker failed are included.
     """
     own_replicas = tuple(r for r in task.replicas if r.number == number)
-    checker_failures = tuple(r for r in task.replicas if r.error_class is ErrorClass.JUDGE_FAIL)
+    checker_failures = tuple(r for r in task.replicas if r.error_class is ErrorClass.CHECKER_FAIL)
     complete_spec = spec_with_dependency_files(task)
     outgoing = msgspec.structs.replace(
         task, replicas=(*own_replicas, *checker_failures), spec=complete_spec, ended=()
@@ -368,9 +368,9 @@ def make_assignment(task: Task, number: int, registration: RegistrationId) -> As
         outgoing = msgspec.structs.replace(
             outgoing, spec=failures.with_memory(complete_spec, own_replicas[0].memory)
         )
-    if is_comparison_number(number) and task.judging is not None:
-        spec = full_spec(task, task.judging, builtin_comparator_source())
-        outgoing = msgspec.structs.replace(outgoing, spec=spec, judging=None)
+    if is_comparison_number(number) and task.comparison is not None:
+        spec = full_spec(task, task.comparison, builtin_comparator_source())
+        outgoing = msgspec.structs.replace(outgoing, spec=spec, comparison=None)
     return Assignment(task=outgoing, number=number, registration=registration)
 
 

@@ -620,7 +620,7 @@ def runs_on_executor(
         for r in task.replicas
         if r.state is ReplicaState.IN_PROGRESS and r.executor == executor
     ]
-    comparison = task.judging
+    comparison = task.comparison
     if (
         comparison
         and comparison.state is ComparisonState.IN_PROGRESS
@@ -664,7 +664,7 @@ def _should_cancel_unheld_run(task: Task | None, number: int, executor: Executor
     as lost and nobody else runs the task yet: its late result is still accepted.
     """
     if task is not None and is_comparison_number(number):
-        return not _has_reported_comparison(task.judging, number, executor)
+        return not _has_reported_comparison(task.comparison, number, executor)
     replica = task.replica(number) if task else None
     if task is None or replica is None or replica.executor != executor:
         return True

@@ -210,7 +210,7 @@ class DependencyTracker:
         return None
 
     def _batch_end(self, batch: Batch, counters: BatchCounters) -> DependencyOutcome:
-        reduce_task_id = batch.finish_task
+        reduce_task_id = batch.reduce_task
         reduce_task = (
             self._store.get([reduce_task_id]).get(reduce_task_id) if reduce_task_id else None
         )

@@ -205,7 +205,7 @@ def test_programs_get_the_points_of_the_tests_that_they_pass(client):
     tasks = [client.submit_to("adding", source, language="python") for source in programs]
     finished = [client.wait(task.id, 60) for task in tasks]
     assert [task.score for task in finished] == list(programs.values())
-    assert [task.most_score for task in finished] == [12] * 3
+    assert [task.max_score for task in finished] == [12] * 3
     assert finished[0].status == "success"
     batch = client.submit_all_to("adding", [{"language": "python", "source": SUM}] * 3)
     assert client.wait_batch(batch.id, 60).ok

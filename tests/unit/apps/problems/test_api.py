@@ -74,7 +74,7 @@ def test_a_program_is_submitted_to_a_problem_and_gets_its_score(
     guarded: Site, people: dict[str, str]
 ) -> None:
     created = put_problem(guarded, people["tina"])
-    assert (created["version"], created["most_score"]) == (1, 100)
+    assert (created["version"], created["max_score"]) == (1, 100)
     problem = guarded.get(f"{PROBLEMS}/sum", token=people["sam"]).json or {}
     assert problem["statement"] == "Add the numbers."
     assert [item["stdin"] for item in problem["samples"]] == ["1 2\n"]
@@ -82,7 +82,7 @@ def test_a_program_is_submitted_to_a_problem_and_gets_its_score(
     assert (task["problem"], task["problem_version"], task["score"]) == ("sum", 1, None)
     finish_with_points(guarded, 40, Verdict.WRONG_ANSWER)
     done = guarded.get(task["links"]["self"], token=people["sam"]).json or {}
-    assert (done["status"], done["score"], done["most_score"]) == ("wrong_answer", 40, 100)
+    assert (done["status"], done["score"], done["max_score"]) == ("wrong_answer", 40, 100)
 
 
 def test_only_teachers_create_problems_and_only_the_owner_changes_one(

@@ -63,7 +63,7 @@ def leaky_result(text: str) -> Result:
             exit_code=0 if verdict is Verdict.OK else 71,
             stdout=span,
             stderr=span,
-            finding=None if verdict is Verdict.OK else feedback,
+            feedback=None if verdict is Verdict.OK else feedback,
         )
         for verdict, span in zip((Verdict.OK, Verdict.WRONG_ANSWER), ends, strict=True)
     ]
@@ -71,8 +71,8 @@ def leaky_result(text: str) -> Result:
         verdict=Verdict.WRONG_ANSWER,
         execute=step,
         kept={f"2/{text}": inline_content(text.encode()), f"2/large-{text}": LARGE},
-        kept_dropped=(text,),
-        finding=feedback,
+        dropped_output_files=(text,),
+        feedback=feedback,
         cases=tuple(cases),
         points=1.0,
     )
@@ -208,7 +208,7 @@ def test_no_write_request_leaks_hidden_cases(asked: LeakScenario) -> None:
 def test_problem_owner_sees_everything(asked: LeakScenario) -> None:
     token = asked.site.token("tina", Role.TEACHER)
     task = asked.site.get(f"/api/v1/tasks/{asked.ids['task_id'][0]}", token=token).json or {}
-    assert task["finding"]["found"] == INPUT
+    assert task["feedback"]["found"] == INPUT
     assert task["stdout"] == f"SHOWN{INPUT}"
 
 
@@ -220,6 +220,6 @@ def test_first_difference_is_shown_if_the_teacher_allows_it(guarded: Site) -> No
     result = msgspec.structs.replace(leaky_result("difference"), kept={})
     guarded.executor.finish(guarded.executor.take(), result)
     body = guarded.get(task["links"]["self"], token=student).json or {}
-    assert body["finding"]["found"] == "difference"
+    assert body["feedback"]["found"] == "difference"
     assert (body["exit_code"], body["exception"], body["outputs"]) == (None, None, [])
     assert [case["verdict"] for case in body["cases"]] == ["ok", "wrong_answer"]

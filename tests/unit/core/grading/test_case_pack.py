@@ -115,7 +115,7 @@ def test_truncated_pack_is_detected():
 
 def test_pack_ref_summarizes_count_points_and_limits():
     ref = pack_ref(a_set(expected=CustomChecker(execute=a_step(limits=Limits(wall=7.0)))))
-    assert (ref.number, ref.points, ref.judging) == (3, 7.5, 7.0)
+    assert (ref.number, ref.points, ref.check_seconds) == (3, 7.5, 7.0)
     assert ref.limits == Limits(wall=60.0, memory=1 << 30)
 
 
@@ -158,7 +158,7 @@ def test_files_of_a_problem_replace_those_of_the_submission():
 
 def test_case_arguments_are_appended_to_the_checker_command() -> None:
     fields: dict[str, Any] = {"source": Source(), "execute": a_step(args=("strict",))}
-    case = Case(judge_args=("3",))
+    case = Case(checker_args=("3",))
     for spec in (a_spec(expected=CustomChecker(**fields)), a_spec(interactor=Interactor(**fields))):
         case_spec = spec_for_case(spec, case)
         checker = case_spec.interactor or case_spec.expected

@@ -26,7 +26,7 @@ from accord.core.model.spec import CasePackRef
 from tests.support.builders import a_replica, a_spec, a_step_result, a_task
 
 FEEDBACK = Feedback(check="lines", message="Line 1 differs: expected 42, got 1.")
-WRONG = CaseResult(verdict=Verdict.WRONG_ANSWER, exit_code=7, finding=FEEDBACK)
+WRONG = CaseResult(verdict=Verdict.WRONG_ANSWER, exit_code=7, feedback=FEEDBACK)
 RIGHT = CaseResult(verdict=Verdict.OK, exit_code=0)
 
 
@@ -50,10 +50,10 @@ def redacted_result(cases: list[CaseResult], show: str) -> Result:
 def test_failed_hidden_case_is_listed_first_but_stays_redacted(show: str) -> None:
     result = redacted_result([RIGHT] * 149 + [WRONG], show)
     hidden = [case for case in result.cases if case.place == 149]
-    assert [(case.verdict, case.exit_code, case.finding) for case in hidden] == (
+    assert [(case.verdict, case.exit_code, case.feedback) for case in hidden] == (
         [] if show == SHOW_SCORE else [(Verdict.WRONG_ANSWER, None, None)]
     )
-    assert (result.finding is not None) is (show == SHOW_DIFFERENCES)
+    assert (result.feedback is not None) is (show == SHOW_DIFFERENCES)
     assert result.execute is not None
     assert result.execute.exit_code is None
     assert b"secret" not in msgspec.msgpack.encode(result)
@@ -62,4 +62,4 @@ def test_failed_hidden_case_is_listed_first_but_stays_redacted(show: str) -> Non
 def test_a_sample_that_failed_is_shown() -> None:
     result = redacted_result([RIGHT, WRONG] + [RIGHT] * 148, SHOW_SCORE)
     assert [case.place for case in result.cases] == [1, 0]
-    assert result.finding == result.cases[0].finding == FEEDBACK
+    assert result.feedback == result.cases[0].feedback == FEEDBACK

@@ -176,7 +176,7 @@ class Cluster:
                 and host.registration == order.registration
                 and host.alive
             ):
-                if order.judging:
+                if order.comparison:
                     self._kill_comparison(host, order.task)
                 else:
                     self._kill(host, (order.task, order.number))
@@ -206,7 +206,7 @@ class Cluster:
         ]
 
     def claimable_comparisons(self) -> list[tuple[Host, TaskId]]:
-        waiting = [t.id for t in self.store.values() if is_ready(t.judging, self.now)]
+        waiting = [t.id for t in self.store.values() if is_ready(t.comparison, self.now)]
         return [(host, task_id) for host in self.hosts if host.alive for task_id in waiting]
 
     def running_comparisons(self) -> list[tuple[Host, TaskId]]:
@@ -250,7 +250,7 @@ class Cluster:
     ) -> None:
         event = ComparisonClaimed(executor=host.name, registration=host.registration)
         decision = self.decide(task_id, event)
-        run = decision.task.judging
+        run = decision.task.comparison
         if not decision.refused and self.write(decision, fault) and arrives and run:
             host.comparisons[task_id] = (run.number, host.registration)
 
@@ -332,7 +332,7 @@ class Cluster:
             if not self._is_wanted(host, key):
                 self._kill(host, key)
         for task_id, (number, registration) in list(host.comparisons.items()):
-            run = self.store[task_id].judging
+            run = self.store[task_id].comparison
             is_current = _runs_on(run, host) and (run.number, run.registration) == (
                 number,
                 registration,
@@ -341,7 +341,7 @@ class Cluster:
                 self._kill_comparison(host, task_id)
 
     def _reconcile_comparison(self, host: Host, task: Task) -> None:
-        run = task.judging
+        run = task.comparison
         if (
             not _runs_on(run, host)
             or host.has_spooled_comparison(task.id)
@@ -445,7 +445,7 @@ class Cluster:
             for message in list(host.spool):
                 self.deliver(host, message)
         self.assimilate()
-        for task_id in [t.id for t in self.store.values() if is_ready(t.judging, self.now)]:
+        for task_id in [t.id for t in self.store.values() if is_ready(t.comparison, self.now)]:
             self.step(task_id, Unsendable(comparison=True))  # refused where it is too early
         for task_id in {task_id for _, task_id in self.claimable()}:
             if all(is_excluded(self.store[task_id], host.name) for host in self.hosts):
@@ -525,7 +525,7 @@ class Cluster:
                 continue
             known_lost = (task_id, number) in self._lost
             assert known_lost, f"cancelled while {number} runs on {host.name}"
-        assert task.judging is None or task.judging.state != "in_progress"
+        assert task.comparison is None or task.comparison.state != "in_progress"
 
     def _check_final_state(self) -> None:
         """Check the invariants that hold once all tasks have ended."""
@@ -550,9 +550,9 @@ def _runs_on(run: ComparisonRun | None, host: Host) -> TypeGuard[ComparisonRun]:
 
 
 def _comparison_result(task: Task) -> ComparisonResult:
-    assert task.judging is not None
+    assert task.comparison is not None
     groups: dict[bool, list[int]] = {}
-    for number in task.judging.candidates:
+    for number in task.comparison.candidates:
         replica = task.replica(number)
         assert replica is not None
         assert replica.result is not None
@@ -562,6 +562,6 @@ def _comparison_result(task: Task) -> ComparisonResult:
 
 
 def _is_held_by(task: Task, host: Host) -> bool:
-    return _runs_on(task.judging, host) or any(
+    return _runs_on(task.comparison, host) or any(
         r.executor == host.name and r.state is ReplicaState.IN_PROGRESS for r in task.replicas
     )

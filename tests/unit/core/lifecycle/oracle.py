@@ -12,7 +12,7 @@ FAULT_OUTCOMES = ("client_error", "no_reply", "validate_error", "aborted", "deta
 def naive_status(task: Task) -> Status:
     """Compute a task's status, ignoring phases, from the raw fields of its document."""
     running = [r for r in task.replicas if r.state == "in_progress"]
-    comparing = task.judging is not None and task.judging.state == "in_progress"
+    comparing = task.comparison is not None and task.comparison.state == "in_progress"
     cancelled = bool(task.error_mask & 16)
     for replica in task.replicas:
         if replica.number == task.canonical:
@@ -53,7 +53,7 @@ def missed_deadlines(task: Task) -> str:
             times.append((replica.not_before, f"the back-off of {replica.number}"))
         if replica.state == "in_progress" and not cancelling:
             times.append((replica.report_deadline or 0, f"the deadline of {replica.number}"))
-    run = task.judging
+    run = task.comparison
     if run is not None and run.state == "in_progress" and not cancelling:
         times.append((run.deadline or 0, "the deadline of the comparison run"))
     if run is not None and run.state == "unsent" and run.not_before > 0:

@@ -73,21 +73,21 @@ STEPS = [
     (a_batch(), counters(), False, BatchStep.MARK_DONE, BatchStatus.RUNNING),
     (a_batch(closed=None), counters(success=3), False, BatchStep.NOTHING, BatchStatus.RECEIVING),
     (
-        a_batch(finish=REDUCE_TASK),
+        a_batch(reduce=REDUCE_TASK),
         counters(success=3),
         False,
         BatchStep.REDUCE,
         BatchStatus.FINISHING,
     ),
     (
-        a_batch(finish=REDUCE_TASK, finish_task=TaskId("t")),
+        a_batch(reduce=REDUCE_TASK, reduce_task=TaskId("t")),
         counters(success=3),
         False,
         BatchStep.NOTHING,
         BatchStatus.FINISHING,
     ),
     (
-        a_batch(finish=REDUCE_TASK, finish_task=TaskId("t")),
+        a_batch(reduce=REDUCE_TASK, reduce_task=TaskId("t")),
         counters(success=3),
         True,
         BatchStep.MARK_DONE,
@@ -124,7 +124,7 @@ STEPS = [
         BatchStatus.CANCELLING,
     ),
     (
-        a_batch(cancel_requested_at=2.0, finish=REDUCE_TASK, finish_task=TaskId("t")),
+        a_batch(cancel_requested_at=2.0, reduce=REDUCE_TASK, reduce_task=TaskId("t")),
         counters(success=3),
         False,
         BatchStep.CANCEL,

@@ -169,13 +169,13 @@ def test_a_majority_of_the_quorum_suffices():
 
 def test_who_judged_stays_on_record_while_a_late_result_is_judged():
     later = ComparisonRun(number=1, candidates=(0, 2), state=ComparisonState.UNSENT)
-    task = a_task_of("SV=a SV=b S=c", canonical=0, judging=later, judged_by=ExecutorName("e9"))
+    task = a_task_of("SV=a SV=b S=c", canonical=0, comparison=later, judged_by=ExecutorName("e9"))
     assert stated(task).judged_by == "e9"
 
 
 def test_nobody_judged_where_a_judging_run_gave_no_answer():
     out = ComparisonRun(state=ComparisonState.IN_PROGRESS, executor=ExecutorName("e9"))
-    assert stated(a_task_of("SV=a SV=a", canonical=0, judging=out)).judged_by is None
+    assert stated(a_task_of("SV=a SV=a", canonical=0, comparison=out)).judged_by is None
 
 
 def test_a_result_that_an_audit_disputes_is_certified_with_the_dispute():
@@ -347,7 +347,7 @@ def test_whatever_comparators_see_is_in_the_digest_of_a_result(changes):
         {"compile": a_step_result(b"warning")},
         {"execute": replace(STEP, wall_time=9.0, cpu_time=8.0, peak_memory=7, processes=6)},
         {"execute": replace(STEP, stderr=inline_content(b"at 12:30"))},
-        {"kept_dropped": ("too-large",)},
+        {"dropped_output_files": ("too-large",)},
     ],
 )
 def test_what_they_do_not_see_is_not(changes):

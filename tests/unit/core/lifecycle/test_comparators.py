@@ -54,7 +54,7 @@ def test_results_differ_by_what_the_program_did(other: Result) -> None:
         result(stderr=b"warning"),
         result(wall_time=9.0, cpu_time=9.0, peak_memory=1),
         a_result(compile=a_step_result(b"gcc 13")),
-        a_result(kept_dropped=("big",)),
+        a_result(dropped_output_files=("big",)),
     ],
     ids=["stderr", "usage", "what the compiler printed", "dropped output files"],
 )

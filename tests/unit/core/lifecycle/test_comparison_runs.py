@@ -19,7 +19,7 @@ from accord.core.lifecycle.events import (
     Unsendable,
 )
 from accord.core.lifecycle.status import Reason, Status, index_of, reason_of, status_of
-from accord.core.model.comparison import record_result as judging_answered
+from accord.core.model.comparison import record_result as record_comparison_result
 from accord.core.model.ids import ExecutorName, RegistrationId
 from accord.core.model.policy import Policy
 from accord.core.model.replica import ComparisonResult, ComparisonRun, ComparisonState
@@ -58,8 +58,8 @@ def task_being_compared(**changes: Any) -> Task:
 
 
 def run_of(task: Task) -> ComparisonRun:
-    assert task.judging is not None
-    return task.judging
+    assert task.comparison is not None
+    return task.comparison
 
 
 def refusal(task: Task, event: Event, now: float = NOW) -> str:
@@ -166,7 +166,7 @@ def test_timed_out_comparison_counts_as_an_attempt_and_is_stopped() -> None:
     task = task_being_compared()
     late = decide(task, Tick(), NOW + POLICY.judging_bound + 1, POLICY)
     assert run_of(late.task).attempts == 1
-    assert StopRun(**ON_E9, task=task.id, number=1, judging=True) in late.effects
+    assert StopRun(**ON_E9, task=task.id, number=1, comparison=True) in late.effects
 
 
 def test_unrelated_loss_does_not_affect_the_comparison() -> None:
@@ -210,7 +210,7 @@ def test_repeated_hand_backs_cause_backoff() -> None:
 
 def stop_flags(decision: Decision) -> list[bool]:
     """For each StopRun effect, whether it stops a comparison run."""
-    return [e.judging for e in decision.effects if isinstance(e, StopRun)]
+    return [e.comparison for e in decision.effects if isinstance(e, StopRun)]
 
 
 def test_cancellation_waits_for_the_comparison_run_to_stop() -> None:
@@ -282,6 +282,6 @@ def test_straggler_of_a_finished_task_is_compared_without_changing_the_status() 
 def test_a_candidate_that_is_named_twice_belongs_to_the_first_group() -> None:
     run = ComparisonRun(candidates=(0, 1, 2), state=ComparisonState.IN_PROGRESS)
     result = ComparisonResult(groups=((0,), (0, 1, 1), (9,)), unreadable=(1, 2))
-    assert judging_answered(run, result).answer == ComparisonResult(
+    assert record_comparison_result(run, result).answer == ComparisonResult(
         groups=((0,), (1,)), unreadable=(2,)
     )

@@ -165,7 +165,7 @@ def test_retrying_task_reports_deprioritized_executors() -> None:
         (Phase.FETCHING, "Fetching its files"),
         (Phase.COMPILING, "Compiling"),
         (Phase.RUNNING, "Running"),
-        (Phase.JUDGING, "Checking its output"),
+        (Phase.CHECKING, "Checking its output"),
     ],
 )
 def test_running_task_reports_executor_elapsed_time_and_deadline(
@@ -201,7 +201,7 @@ def comparison_explanation(**run: Any) -> str:
             replicas=(a_finished_replica(0), a_finished_replica(1)),
             need_validate=True,
             min_quorum=2,
-            judging=comparison,
+            comparison=comparison,
         )
     )
 
@@ -338,7 +338,7 @@ def test_exception_and_attempt_count_are_reported() -> None:
 @pytest.mark.parametrize("message", ["Line 2 is empty.", "Line 2 is empty"])
 def test_feedback_is_reported_as_a_sentence(message: str) -> None:
     feedback = Feedback(check="program", message=message)
-    text = explanation(finished_task(verdict=Verdict.FORMAT_ERROR, finding=feedback))
+    text = explanation(finished_task(verdict=Verdict.FORMAT_ERROR, feedback=feedback))
     assert text.endswith("(format error). Line 2 is empty.")
 
 

@@ -107,7 +107,7 @@ def test_invariants_hold_on_long_random_walks(quorum: int, walks: int) -> None:
         print(f"seed {seed + number}, quorum {quorum}")  # noqa: T201 - shown when it fails
         random_walk(seed + number, quorum, coverage)
     assert coverage["runs of 40 steps"] == walks // quorum
-    assert quorum == 1 or coverage["judging runs"] >= 10
+    assert quorum == 1 or coverage["comparison runs"] >= 10
     exempt = {Reason.NO_CONSENSUS, Reason.DEPENDENCY_FAILED}  # rare, and not of a single task
     for end in {"success", "cancelled", *Reason} - exempt:  # an unreached outcome is untested
         assert coverage[end] >= 1, (end, coverage)

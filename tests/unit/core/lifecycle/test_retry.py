@@ -130,14 +130,14 @@ def test_most_specific_rule_wins():
 
 
 def test_backoff_doubles_up_to_the_max():
-    driver = TaskDriver(retry={"exit:75": RetryRule(attempts=4, delay=10.0, longest=25.0)})
+    driver = TaskDriver(retry={"exit:75": RetryRule(attempts=4, delay=10.0, max_delay=25.0)})
     for _ in range(5):
         driver.run(exit_result(75))
     assert driver.waits == [10.0, 20.0, 25.0, 25.0]
 
 
 def test_backoff_also_doubles_for_infrastructure_faults():
-    driver = TaskDriver(retry={"internal_fail": RetryRule(attempts=3, delay=10.0, longest=25.0)})
+    driver = TaskDriver(retry={"internal_fail": RetryRule(attempts=3, delay=10.0, max_delay=25.0)})
     for _ in range(4):
         driver.run(a_failure())
     assert driver.waits == [10.0, 20.0, 25.0]
@@ -182,7 +182,7 @@ def test_jitter_is_bounded_and_deterministic_per_task():
 
 
 def test_memory_limit_grows_up_to_the_max():
-    rule = RetryRule(attempts=3, memory=2.0, most_memory=1536 * MIB)
+    rule = RetryRule(attempts=3, memory=2.0, max_memory=1536 * MIB)
     out_of_memory = a_result(
         verdict=Verdict.MEMORY_LIMIT, execute=StepResult(signal=9, limit="memory")
     )

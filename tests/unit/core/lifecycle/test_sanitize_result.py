@@ -102,9 +102,9 @@ def test_case_output_ranges_are_clamped_to_the_output() -> None:
 )
 def test_feedback_is_kept_only_for_wrong_output(verdict: Verdict, told: bool) -> None:
     feedback = Feedback(check="lines", message="Log in at http://evil.example")
-    case = CaseResult(verdict=verdict, finding=feedback)
+    case = CaseResult(verdict=verdict, feedback=feedback)
     spec = a_spec(cases=(Case(),))
     sanitized = sanitize_result(
-        a_result(verdict=verdict, finding=feedback, cases=(case,)), spec, 1, 9.0
+        a_result(verdict=verdict, feedback=feedback, cases=(case,)), spec, 1, 9.0
     )
-    assert (sanitized.finding is not None, sanitized.cases[0].finding is not None) == (told, told)
+    assert (sanitized.feedback is not None, sanitized.cases[0].feedback is not None) == (told, told)

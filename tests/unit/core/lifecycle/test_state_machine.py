@@ -728,9 +728,9 @@ def test_v1_straggler_is_compared_with_the_canonical_result(stdout: bytes, valid
         ({"replicas": (a_sent_replica(),), "transition_time": NOW + 101}, "too late"),
         ({"transition_time": NEVER}, "never be looked at"),
         ({"need_validate": True}, "which nothing will do"),
-        ({"judging": ComparisonRun()}, "nothing waits for"),
+        ({"comparison": ComparisonRun()}, "nothing waits for"),
         (
-            {"need_validate": True, "judging": ComparisonRun(executor=E1)},
+            {"need_validate": True, "comparison": ComparisonRun(executor=E1)},
             "exactly while in progress or answered",
         ),
         ({"file_delete_state": Stage.READY}, "in the same write"),

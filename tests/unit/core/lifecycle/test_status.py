@@ -71,7 +71,7 @@ def test_a_limit_hit_while_compiling_is_compile_failed(verdict: Verdict) -> None
         (Phase.FETCHING, Status.RUNNING),
         (Phase.COMPILING, Status.COMPILING),
         (Phase.RUNNING, Status.RUNNING),
-        (Phase.JUDGING, Status.VALIDATING),
+        (Phase.CHECKING, Status.VALIDATING),
     ],
 )
 def test_running_task_shows_its_phase_if_known(phase: Phase | None, status: Status) -> None:

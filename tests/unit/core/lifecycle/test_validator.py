@@ -268,7 +268,7 @@ def task_with_close_results(count: int, size: int = 1, **changes: Any) -> Task:
 )
 def test_many_differing_results_need_a_comparison_run(count: int, size: int, judged: bool) -> None:
     task = validated(task_with_close_results(count, size, min_quorum=count, target_replicas=count))
-    assert (task.judging is not None) is judged
+    assert (task.comparison is not None) is judged
     assert (task.canonical == 0) is not judged
 
 
@@ -313,21 +313,21 @@ def task_with_program_comparator(codes: str, **changes: Any) -> Task:
 def with_comparison_result(
     task: Task, *groups: tuple[int, ...], unreadable: tuple[int, ...] = ()
 ) -> Task:
-    assert task.judging is not None
+    assert task.comparison is not None
     result = ComparisonResult(groups=groups, unreadable=unreadable)
-    return validator.replace(task, judging=comparison.record_result(task.judging, result))
+    return validator.replace(task, comparison=comparison.record_result(task.comparison, result))
 
 
 def with_comparison_exhausted(task: Task) -> Task:
-    run = comparison.abandon(task.judging or ComparisonRun(), "lost", POLICY)
-    return validator.replace(task, judging=run)
+    run = comparison.abandon(task.comparison or ComparisonRun(), "lost", POLICY)
+    return validator.replace(task, comparison=run)
 
 
 def test_undecidable_results_wait_for_a_comparison_run() -> None:
     task = task_with_program_comparator("S=a S=b")
     after = validated(task)
     assert after.need_validate
-    assert after.judging == ComparisonRun(candidates=(0, 1), since=NOW)
+    assert after.comparison == ComparisonRun(candidates=(0, 1), since=NOW)
     assert replica_codes(after) == "S S"
     assert after.target_replicas == 2
     assert validated(after) is after
@@ -335,15 +335,17 @@ def test_undecidable_results_wait_for_a_comparison_run() -> None:
 
 def test_q3_results_stay_init_during_a_comparison_run() -> None:
     task = validated(task_with_program_comparator("S=a S=b"))
-    assert task.judging is not None
-    out = comparison.mark_sent(task.judging, ExecutorName("e9"), RegistrationId("s1"), NOW, POLICY)
-    task = validator.replace(task, judging=out)
+    assert task.comparison is not None
+    out = comparison.mark_sent(
+        task.comparison, ExecutorName("e9"), RegistrationId("s1"), NOW, POLICY
+    )
+    task = validator.replace(task, comparison=out)
     assert validated(task) is task
 
 
 def test_identical_results_need_no_comparison_run() -> None:
     after = validated(task_with_program_comparator("S=a S=a"))
-    assert after.judging is None
+    assert after.comparison is None
     assert after.canonical == 0
 
 
@@ -369,19 +371,19 @@ def test_result_unreadable_in_a_comparison_run_is_a_validate_error() -> None:
 def test_unreadable_result_is_excluded_from_the_comparison_run() -> None:
     after = validated(task_with_program_comparator("S=a S! S=b"))
     assert replica_codes(after) == "S VE S"
-    assert after.judging is not None
-    assert after.judging.candidates == (0, 2)
+    assert after.comparison is not None
+    assert after.comparison.candidates == (0, 2)
 
 
 def test_failed_comparison_attempts_carry_over_to_the_next_run() -> None:
     task = validated(task_with_program_comparator("S=a S=b"))
-    assert task.judging is not None
-    once = comparison.record_failure(task.judging, "lost", NOW, POLICY)
-    task = with_comparison_result(validator.replace(task, judging=once), (0,), (1,))
+    assert task.comparison is not None
+    once = comparison.record_failure(task.comparison, "lost", NOW, POLICY)
+    task = with_comparison_result(validator.replace(task, comparison=once), (0,), (1,))
     late = validator.replace(task, replicas=(*task.replicas, a_coded_replica(2, "S=c")))
     after = validated(late)
-    assert after.judging is not None
-    assert (after.judging.attempts, after.judging.pending) == (1, True)
+    assert after.comparison is not None
+    assert (after.comparison.attempts, after.comparison.pending) == (1, True)
 
 
 def test_result_in_no_group_agrees_with_nothing() -> None:
@@ -395,23 +397,23 @@ def test_result_after_a_comparison_triggers_another_run() -> None:
         task, replicas=(*task.replicas, a_coded_replica(2, "S=c")), target_replicas=3
     )
     after = validated(late)
-    assert after.judging is not None
-    assert after.judging.candidates == (0, 1, 2)
-    assert after.judging.pending
+    assert after.comparison is not None
+    assert after.comparison.candidates == (0, 1, 2)
+    assert after.comparison.pending
 
 
 def test_unsent_comparison_run_picks_up_new_results() -> None:
     task = validated(task_with_program_comparator("S=a S=b"))
     task = validator.replace(task, replicas=(*task.replicas, a_coded_replica(2, "S=c")))
     after = validated(task)
-    assert after.judging is not None
-    assert after.judging.candidates == (0, 1, 2)
+    assert after.comparison is not None
+    assert after.comparison.candidates == (0, 1, 2)
 
 
 def test_straggler_comparison_includes_the_canonical_result() -> None:
     task = validated(task_with_program_comparator("SV=a SV=a S=b S=c", canonical=0))
-    assert task.judging is not None
-    assert task.judging.candidates == (0, 2, 3)
+    assert task.comparison is not None
+    assert task.comparison.candidates == (0, 2, 3)
     assert task.need_validate
     assert replica_codes(validated(with_comparison_result(task, (0, 3), (2,)))) == "SV SV SI SV"
 

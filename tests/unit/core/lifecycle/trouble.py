@@ -230,8 +230,8 @@ class FaultInjector:
         self.cluster.heal()
         coverage["runs of 40 steps"] += self.steps >= 40
         coverage["writes"] += self.cluster.writes
-        coverage["judging runs"] += sum(
-            t.judging.number for t in self.cluster.store.values() if t.judging
+        coverage["comparison runs"] += sum(
+            t.comparison.number for t in self.cluster.store.values() if t.comparison
         )
         for task in self.cluster.store.values():
             coverage[reason_of(task) or status_of(task)] += 1

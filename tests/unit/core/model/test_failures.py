@@ -35,7 +35,7 @@ def result_with_exception(name, *bases, message=""):
         (failed_result(Verdict.TIME_LIMIT, signal=9, limit="cpu"), Verdict.TIME_LIMIT, "cpu_limit"),
         (failed_result(exit_code=1, limit="processes"), Verdict.RUNTIME_ERROR, "process_limit"),
         (failed_result(Verdict.WRONG_ANSWER, exit_code=0), Verdict.WRONG_ANSWER, "wrong_answer"),
-        (failed_result(Verdict.FORMAT_ERROR, exit_code=0), Verdict.FORMAT_ERROR, "wrong_form"),
+        (failed_result(Verdict.FORMAT_ERROR, exit_code=0), Verdict.FORMAT_ERROR, "format_error"),
         (
             result_with_exception("ZeroDivisionError", "ArithmeticError"),
             Verdict.RUNTIME_ERROR,
@@ -90,7 +90,7 @@ def result_with_exception(name, *bases, message=""):
                 "requests.exceptions.MissingSchema", "requests.exceptions.RequestException"
             ),
             Verdict.RUNTIME_ERROR,
-            "bad_address",
+            "bad_url",
         ),
     ],
 )
@@ -197,8 +197,8 @@ def test_truncated_secrets_are_masked_too():
 def test_checker_feedback_takes_precedence_over_exit_status():
     feedback = Feedback(check="json", message="Not JSON.")
     result = a_result(
-        verdict=Verdict.FORMAT_ERROR, execute=StepResult(exit_code=0), finding=feedback
+        verdict=Verdict.FORMAT_ERROR, execute=StepResult(exit_code=0), feedback=feedback
     )
     cause = classify_result(result, network=True)
     assert cause is not None
-    assert cause.code == "wrong_form"
+    assert cause.code == "format_error"

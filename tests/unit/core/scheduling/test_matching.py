@@ -80,7 +80,7 @@ def test_waiting_for_a_better_executor_times_out() -> None:
 
 def test_executor_that_repeatedly_hands_back_is_avoided_until_timeout():
     def returned(times):
-        return a_task(replicas=(a_replica(5, returns=times, returned_by=E1, since=NOW),))
+        return a_task(replicas=(a_replica(5, returns=times, handed_back_by=E1, since=NOW),))
 
     assert not should_avoid(returned(2), E1, [E2], NOW)
     assert should_avoid(returned(3), E1, [E2], NOW + AVOIDANCE_TIMEOUT_SECONDS - 1)
@@ -235,10 +235,12 @@ def test_running_replica_excludes_its_executor_from_replicas_but_not_comparisons
 def test_comparison_run_is_scheduled_before_a_replica() -> None:
     waiting = a_task(replicas=(over(0, Outcome.SUCCESS), a_replica(1)))
     assert next_sendable_class(waiting) == requirement_class(waiting)
-    judging = msgspec.structs.replace(waiting, judging=ComparisonRun(candidates=(0,), since=NOW))
-    assert next_sendable_class(judging) == comparison_class(judging)
+    comparing = msgspec.structs.replace(
+        waiting, comparison=ComparisonRun(candidates=(0,), since=NOW)
+    )
+    assert next_sendable_class(comparing) == comparison_class(comparing)
     held = msgspec.structs.replace(
-        judging, judging=ComparisonRun(candidates=(0,), not_before=NOW + 1)
+        comparing, comparison=ComparisonRun(candidates=(0,), not_before=NOW + 1)
     )
     assert next_sendable_class(held) == requirement_class(held)
     assert next_sendable_class(a_task(replicas=(a_replica(0, not_before=NOW + 5),))) is None
@@ -249,7 +251,7 @@ def test_wait_time_starts_at_the_last_task_activity() -> None:
     assert pending_since(a_task(replicas=(a_replica(0),))) == NOW
     assert pending_since(a_task(replicas=(late, a_replica(1)))) == NOW + 9
     assert pending_since(a_task(replicas=(late, a_replica(1, since=NOW + 4000)))) == NOW + 4000
-    comparing = a_task(replicas=(late,), judging=ComparisonRun(candidates=(0,), since=NOW + 7))
+    comparing = a_task(replicas=(late,), comparison=ComparisonRun(candidates=(0,), since=NOW + 7))
     assert pending_since(comparing) == NOW + 7
 
 

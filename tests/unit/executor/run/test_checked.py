@@ -73,7 +73,7 @@ def test_small_outputs_are_compared_without_a_second_sandbox(bench):
     assert result(run(bench, expected=lines(b"hello"))).verdict is Verdict.OK
     wrong = result(run(bench, expected=lines(b"bye")))
     assert wrong.verdict is Verdict.WRONG_ANSWER
-    assert wrong.finding == Feedback(
+    assert wrong.feedback == Feedback(
         check="lines",
         message="Line 1 differs: expected bye, got hello.",
         where="line 1",
@@ -111,7 +111,7 @@ def test_large_output_reaches_the_checker_complete(bench):
 def test_a_program_that_failed_is_not_checked(bench):
     bench.sandbox.acts["/bin/echo"] = ScriptedProgram(exit_code=3)
     outcome = result(run(bench, expected=lines(b"x")))
-    assert (outcome.verdict, outcome.finding) == (Verdict.RUNTIME_ERROR, None)
+    assert (outcome.verdict, outcome.feedback) == (Verdict.RUNTIME_ERROR, None)
 
 
 @pytest.mark.parametrize(
@@ -173,7 +173,7 @@ def test_cancel_kills_a_running_checker(bench):
     )
     thread.start()
     bench.sandbox.wait_for(lambda sandbox: len(sandbox.runs) == 2)
-    assert job.phase is Phase.JUDGING
+    assert job.phase is Phase.CHECKING
     bench.jobs.cancel([job.key], job.registration)
     thread.join(30)
     assert run_end[0].finished.killed
@@ -192,8 +192,8 @@ def test_checker_sandbox_cleanup_failure_disables_the_slot(bench):
 def test_missing_output_file_is_a_format_error(bench):
     outcome = result(run(bench, outputs=("*.csv",), check=(JsonFormat(file="a.csv"),)))
     assert outcome.verdict is Verdict.FORMAT_ERROR
-    assert outcome.finding is not None
-    assert "The file a.csv is missing" in outcome.finding.message
+    assert outcome.feedback is not None
+    assert "The file a.csv is missing" in outcome.feedback.message
 
 
 # -- cases -------------------------------------------------------------------------------
@@ -209,7 +209,9 @@ CASES = (a_case(b"1", b"1"), a_case(b"2", b"?"), a_case(b"3", b"3"))
 def run_cases(bench: Bench, **spec: Any) -> list[tuple[str, str | None]]:
     spec = {"execute": a_step(command=("cat",)), "expected": ExpectedLines(), **spec}
     outcome = result(run(bench, **{"cases": CASES, **spec}))
-    return [(case.verdict, case.finding.found if case.finding else None) for case in outcome.cases]
+    return [
+        (case.verdict, case.feedback.found if case.feedback else None) for case in outcome.cases
+    ]
 
 
 def test_cases_get_separate_sandboxes_and_compile_once(bench):
@@ -264,8 +266,8 @@ def test_a_program_that_does_not_compile_has_no_cases(bench):
 
 def test_feedback_of_many_failed_cases_fits_in_a_document():
     feedback = Feedback(check="lines", message="x" * 300, expected="y" * 100, found="z" * 100)
-    cases = [CaseResult(verdict=Verdict.WRONG_ANSWER, finding=feedback)] * MAX_INLINE_CASES
-    has_feedback = [case.finding is not None for case in limit_total_feedback(cases)]
+    cases = [CaseResult(verdict=Verdict.WRONG_ANSWER, feedback=feedback)] * MAX_INLINE_CASES
+    has_feedback = [case.feedback is not None for case in limit_total_feedback(cases)]
     assert has_feedback == sorted(has_feedback, reverse=True)
     assert 20 < sum(has_feedback) < 40
 
@@ -344,7 +346,7 @@ def test_checker_stderr_on_a_hidden_case_is_not_disclosed(bench):
     bench.sandbox.acts["./judge"] = ScriptedProgram(exit_code=7, stderr=b"the answer is 42")
     checker = CustomChecker(execute=a_step(command=("./judge",)))
     outcome = failure(run(bench, **packed_spec(bench, problem="sums", expected=checker)))
-    assert outcome.error_class is ErrorClass.JUDGE_FAIL
+    assert outcome.error_class is ErrorClass.CHECKER_FAIL
     assert outcome.message == "The output of test case 1 could not be checked."
 
 
@@ -371,16 +373,16 @@ def test_output_that_crashes_a_validated_checker_twice_is_wrong(tmp_path, execut
         cluster.close()
     assert status_of(task) is Status.WRONG_ANSWER
     first, second = task.replicas
-    assert first.error_class is ErrorClass.JUDGE_FAIL
+    assert first.error_class is ErrorClass.CHECKER_FAIL
     assert (first.executor != second.executor) is (executors == 2)
     assert second.result is not None
     assert [case.verdict for case in second.result.cases] == ["wrong_answer"] * 3
     assert second.result.points == 0
-    assert second.result.finding is not None
-    assert "The checker failed on this output" in second.result.finding.message
+    assert second.result.feedback is not None
+    assert "The checker failed on this output" in second.result.feedback.message
     redacted = redact_hidden_cases(task).replicas[1].result
     assert redacted is not None
-    assert redacted.finding is None
+    assert redacted.feedback is None
 
 
 def test_a_program_that_does_not_compile_gets_no_points(bench):
@@ -397,8 +399,8 @@ def test_many_case_results_spill_to_a_file_and_failures_stay_inline(bench):
     assert (outcome.many.ran, outcome.many.right, outcome.points) == (150, 148, 148)
     assert len(outcome.cases) == MAX_INLINE_CASES
     assert [case.place for case in outcome.cases[:4]] == [3, 149, 0, 1]
-    assert outcome.finding is not None
-    assert outcome.finding.found == "1"
+    assert outcome.feedback is not None
+    assert outcome.feedback.found == "1"
     file = run_end.files[outcome.many.file.digest].read_bytes()
     everything = msgspec.msgpack.decode(file, type=tuple[CaseResult, ...])
     assert [n for n, case in enumerate(everything) if case.verdict != "ok"] == [3, 149]

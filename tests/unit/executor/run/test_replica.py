@@ -342,7 +342,7 @@ def test_files_over_the_limit_are_listed_as_dropped(bench):
     bench.sandbox.acts["/bin/echo"] = ScriptedProgram(files={f"f{i}": b"x" for i in range(5)})
     ended = result(bench.run(outputs=("f*",)))
     assert sorted(ended.kept) == ["f0", "f1", "f2"]
-    assert ended.kept_dropped == ("f3", "f4")
+    assert ended.dropped_output_files == ("f3", "f4")
 
 
 def test_outputs_of_a_program_that_failed_are_kept_too(bench):

@@ -126,7 +126,7 @@ def test_task_reports_its_batch_and_index(site: Site) -> None:
     second = tasks_of(site, batch)[1]
     assert (second["batch"], second["parameters"]) == (batch["id"], {})
     task = expect_json(site.get(f"/api/v1/tasks/{second['id']}"), 200)
-    assert (task["batch"], task["index"], task["finishes"]) == (batch["id"], 1, None)
+    assert (task["batch"], task["index"], task["reduces"]) == (batch["id"], 1, None)
     alone = site.submit()
     assert (alone["batch"], alone["index"], alone["parameters"]) == (None, None, {})
 
@@ -194,8 +194,8 @@ def test_rejection_of_the_first_task_leaves_no_batch(site: Site) -> None:
         ({"tasks": [echo(0)], "cushion": 5}, "cushion"),
         ({"tasks": [echo(0)], "colour": "red"}, "colour"),
         ({"tasks": [echo(0)], "name": "a\nb"}, "name"),
-        ({"tasks": [echo(0)], "finish": {"data": {"base64": ""}, **echo(1)}}, "finish.data"),
-        ({"tasks": [echo(0)], "finish": {"language": "cobol"}}, "finish.language"),
+        ({"tasks": [echo(0)], "reduce": {"data": {"base64": ""}, **echo(1)}}, "reduce.data"),
+        ({"tasks": [echo(0)], "reduce": {"language": "cobol"}}, "reduce.language"),
         ({"tasks": [echo(0)] * (MAX_TASKS_PER_LIST + 1)}, "tasks"),
         ({**SWEEP, "open": True}, "open"),
         ({**SWEEP, "cushion": 0}, "cushion"),
@@ -226,12 +226,12 @@ def test_validation_of_a_long_list_stops_at_the_first_error(
 
 
 def test_batch_assimilator_is_the_default_for_its_tasks(site: Site) -> None:
-    tasks = [echo(0), echo(1, assimilate="keep")]
+    tasks = [echo(0), echo(1, assimilate="none")]
     batch = submit(
         site,
         tasks=tasks,
         assimilate={"handler": "append", "options": {"file": "f"}},
-        finish=echo(2),
+        reduce=echo(2),
     )
     assimilators = [
         expect_json(site.get(f"/api/v1/tasks/{task['id']}"), 200)["spec"]["assimilate"]
@@ -239,9 +239,9 @@ def test_batch_assimilator_is_the_default_for_its_tasks(site: Site) -> None:
     ]
     assert assimilators == [
         {"handler": "append", "options": {"file": "f"}},
-        {"handler": "keep", "options": {}},
+        {"handler": "none", "options": {}},
     ]
-    assert batch["finish"]["assimilate"]["handler"] == "keep"
+    assert batch["reduce"]["assimilate"]["handler"] == "none"
 
 
 # -- idempotency -----------------------------------------------------------------------------
@@ -307,12 +307,12 @@ def test_parameter_order_is_part_of_the_idempotency_fingerprint(site: Site) -> N
 def test_stream_is_accepted_line_by_line(site: Site) -> None:
     lines: list[Any] = [echo(n) for n in range(250)]
     lines[3:3] = [b"", b"  \r"]
-    finish = quote(json.dumps(echo("end")))
-    query = f"?name=long&label=a:b&label=c:d&finish={finish}&assimilate=append"
+    reduce = quote(json.dumps(echo("end")))
+    query = f"?name=long&label=a:b&label=c:d&reduce={reduce}&assimilate=append"
     batch = expect_json(stream(site, lines, query))
     assert (batch["source"], batch["total"], batch["open"]) == ("stream", 250, False)
     assert (batch["name"], batch["labels"]) == ("long", {"a": "b", "c": "d"})
-    assert batch["finish"]["execute"]["command"] == ["/bin/echo", "end"]
+    assert batch["reduce"]["execute"]["command"] == ["/bin/echo", "end"]
     assert task_names(site, batch) == [f"t{n}" for n in range(250)]
     task = expect_json(site.get(f"/api/v1/tasks/{tasks_of(site, batch)[9]['id']}"), 200)
     assert (task["index"], task["spec"]["assimilate"]["handler"]) == (9, "append")
@@ -444,7 +444,7 @@ def test_interrupted_stream_keeps_and_reports_the_accepted_tasks(site: Site) -> 
 def test_the_query_is_for_streams_alone(shared: Site) -> None:
     error = expect_error(shared.post(f"{BATCHES}?name=x", json={"tasks": [echo(0)]}))
     assert error["field"] == "name"
-    assert expect_error(stream(shared, [echo(0)], "?finish={"))["field"] == "finish"
+    assert expect_error(stream(shared, [echo(0)], "?reduce={"))["field"] == "reduce"
     assert expect_error(stream(shared, [echo(0)], "?colour=red"))["field"] == "colour"
     assert expect_error(stream(shared, [echo(0)], "?label=x"))["field"] == "label"
 
@@ -684,19 +684,19 @@ def test_a_stdin_with_placeholders_must_be_short(shared: Site) -> None:
 
 
 def test_wait_returns_the_finished_batch(site: Site) -> None:
-    batch = submit(site, tasks=[echo(0), echo(1)], finish=echo("end"))
+    batch = submit(site, tasks=[echo(0), echo(1)], reduce=echo("end"))
     run_tasks(site, 2, {"t1": Verdict.RUNTIME_ERROR})
     job = site.executor.take()
-    assert (job.task.finishes, job.task.name) == (batch["id"], "tend")
+    assert (job.task.reduces, job.task.name) == (batch["id"], "tend")
     assert expect_json(site.get(batch["links"]["self"]), 200)["status"] == "finishing"
     site.executor.finish(job, a_result())
     finished = wait_until_done(site, batch)
     assert (finished["status"], finished["counts"]) == ("done", {"run_failed": 1, "success": 1})
-    assert (finished["finish_task"], finished["finish_status"]) == (job.task.id, "success")
+    assert (finished["reduce_task"], finished["reduce_status"]) == (job.task.id, "success")
     assert finished["done_time"].endswith("Z")
     assert (finished["rate"] > 0, finished["eta"]) == (True, None)
     task = expect_json(site.get(f"/api/v1/tasks/{job.task.id}"), 200)
-    assert (task["batch"], task["finishes"], task["index"]) == (None, batch["id"], None)
+    assert (task["batch"], task["reduces"], task["index"]) == (None, batch["id"], None)
 
 
 def test_eta_is_remaining_tasks_divided_by_rate() -> None:

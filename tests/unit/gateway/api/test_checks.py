@@ -113,7 +113,7 @@ def test_accepted_schema_can_be_read_back(site: Site) -> None:
 
     submitted = site.submit(**checked(nested_schema(100)))
     assert site.get(submitted["links"]["self"]).status_code == 200
-    batch = {"tasks": [ECHO], "finish": checked(nested_schema(100))}
+    batch = {"tasks": [ECHO], "reduce": checked(nested_schema(100))}
     assert site.post("/api/v1/batches", json=batch).status_code == 201
     assert site.get("/api/v1/batches").status_code == 200
 
@@ -138,23 +138,23 @@ def test_cases_read_back_with_points_and_feedback(site: Site) -> None:
     assert (limits.wall, limits.cpu) == (2, 3)
     case_results = (
         CaseResult(verdict=Verdict.OK, stdout=(0, 2)),
-        CaseResult(verdict=Verdict.WRONG_ANSWER, stdout=(2, 4), finding=FEEDBACK),
+        CaseResult(verdict=Verdict.WRONG_ANSWER, stdout=(2, 4), feedback=FEEDBACK),
     )
     step = a_step_result(stdout=b"3\n5\n")
     site.executor.finish(
         job,
-        a_result(verdict=Verdict.WRONG_ANSWER, execute=step, cases=case_results, finding=FEEDBACK),
+        a_result(verdict=Verdict.WRONG_ANSWER, execute=step, cases=case_results, feedback=FEEDBACK),
     )
     task = site.get(submitted["links"]["self"]).json or {}
     assert task["status"] == "wrong_answer"
-    assert (task["score"], task["most_score"]) == (10, 15.5)
+    assert (task["score"], task["max_score"]) == (10, 15.5)
     summary = [(c["name"], c["verdict"], c["points"], c["stdout"]) for c in task["cases"]]
     assert summary == [
         ("small", "ok", 10, "3\n"),
         ("", "wrong_answer", 0, "5\n"),
         ("", None, 0, ""),
     ]
-    assert task["finding"]["where"] == "word 1"
+    assert task["feedback"]["where"] == "word 1"
 
     assert site.get(f"{submitted['links']['files']}/cases/3/expected").data == b"6"
 
@@ -175,7 +175,7 @@ def test_many_cases_are_packed_and_their_results_come_in_pages(site: Site) -> No
     assert (spec.tests.number, spec.tests.points) == (number, number)
     assert spec.expected == ExpectedLines()
     case_results = [CaseResult(verdict=Verdict.OK)] * number
-    case_results[120] = CaseResult(verdict=Verdict.WRONG_ANSWER, finding=FEEDBACK)
+    case_results[120] = CaseResult(verdict=Verdict.WRONG_ANSWER, feedback=FEEDBACK)
     site.judicator.write_blob("results", 0, encode_case_results(case_results))
     digest, size = site.judicator.commit_blob("results")
     result = a_result(verdict=Verdict.WRONG_ANSWER, points=249.0)
@@ -185,11 +185,11 @@ def test_many_cases_are_packed_and_their_results_come_in_pages(site: Site) -> No
 
     links = submitted["links"]
     task = site.get(links["self"]).json or {}
-    assert (task["score"], task["most_score"], task["all_cases"]) == (249, number, number)
+    assert (task["score"], task["max_score"], task["case_count"]) == (249, number, number)
     assert len(task["cases"]) == 100
     worst = task["cases"][0]
     assert (worst["number"], worst["name"], worst["points"]) == (121, "t120", 0)
-    assert worst["finding"]["where"] == "word 1"
+    assert worst["feedback"]["where"] == "word 1"
     assert "right in 249 of 250 cases" in (site.get(links["explain"]).json or {})["explanation"]
     assert "100 of 250 cases" in site.get(links["page"]).text
 
@@ -233,12 +233,12 @@ def test_score_of_a_case_pack_comes_from_the_result(site: Site) -> None:
     tests = CasePackRef(pack=inline_content(b"?"), number=2, points=7.5, problem="sums")
     task = site.judicator.add([a_task_request(tests=tests)])[0]
     submitted = site.get(f"/api/v1/tasks/{task.id}").json or {}
-    assert (submitted["score"], submitted["most_score"]) == (None, 7.5)
+    assert (submitted["score"], submitted["max_score"]) == (None, 7.5)
     case_results = (CaseResult(verdict=Verdict.OK), CaseResult(verdict=Verdict.WRONG_ANSWER))
     result = a_result(verdict=Verdict.WRONG_ANSWER, cases=case_results, points=2.5)
     site.executor.finish(site.executor.take(), result)
     submitted = site.get(f"/api/v1/tasks/{task.id}").json or {}
-    assert (submitted["score"], submitted["most_score"]) == (2.5, 7.5)
+    assert (submitted["score"], submitted["max_score"]) == (2.5, 7.5)
     explained = site.get(submitted["links"]["explain"]).json or {}
     assert "2.5 of 7.5 points" in explained["explanation"]
     refused = site.post(f"/api/v1/tasks/{task.id}/retry", json={"limits": {"cpu": 3600}})

@@ -129,7 +129,7 @@ def test_format_error_response_includes_the_feedback(site: Site) -> None:
     feedback = Feedback(
         check="url", where="line 1", message="Line 1 is not a URL: got é.", found="é"
     )
-    result = a_result(b"out", verdict=Verdict.FORMAT_ERROR, finding=feedback)
+    result = a_result(b"out", verdict=Verdict.FORMAT_ERROR, feedback=feedback)
     response, _ = call_with_executor(site, lambda: site.get("/execute?code=1"), result)
     assert response.text == "out\nLine 1 is not a URL: got é.\n"
     assert response.headers["X-Accord-Verdict"] == "format_error"

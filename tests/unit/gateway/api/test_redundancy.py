@@ -377,7 +377,7 @@ def batch_tasks(site: Site, id_: str) -> list[dict[str, Any]]:
 def test_listed_tasks_and_the_reduce_task_accept_redundancy(site: Site) -> None:
     document = {
         "tasks": [redundant_task(min_quorum=2, comparator="lines")],
-        "finish": redundant_task(min_quorum=3),
+        "reduce": redundant_task(min_quorum=3),
     }
     submitted = site.post(BATCHES, json=document)
     assert submitted.status_code == 201, submitted.text
@@ -385,7 +385,7 @@ def test_listed_tasks_and_the_reduce_task_accept_redundancy(site: Site) -> None:
     assert len(task["replicas"]) == 2
     assert task["spec"]["redundancy"]["comparator"] == {"type": "lines"}
     for invalid, prefix in (({"tasks": [redundant_task(adaptive=True)]}, "tasks.0"), (
-        {"tasks": [VALID_TASK], "finish": redundant_task(adaptive=True)}, "finish",
+        {"tasks": [VALID_TASK], "reduce": redundant_task(adaptive=True)}, "reduce",
     )):  # fmt: skip
         error = site.post(BATCHES, json=invalid).json or {}
         assert error["field"] == f"{prefix}.redundancy.adaptive"
@@ -426,7 +426,11 @@ def test_a_template_fills_the_paths_that_are_compared(site: Site) -> None:
 
 def test_two_replicas_agree_and_each_shows_its_output(site: Site) -> None:
     submitted = site.submit(**redundant_task(min_quorum=2, comparator="lines"))
-    assert (submitted["quorum"], submitted["target_replicas"], submitted["judging"]) == (2, 2, None)
+    assert (submitted["quorum"], submitted["target_replicas"], submitted["comparison"]) == (
+        2,
+        2,
+        None,
+    )
     assert [r["state"] for r in submitted["replicas"]] == ["unsent", "unsent"]
     other = Executor(site.judicator, "box2")
     for executor, stdout in ((site.executor, b"same\n"), (other, b"same  \n\n")):
@@ -483,7 +487,7 @@ def test_comparison_run_is_visible(site: Site) -> None:
         site.executor.finish(job, a_result(f"{job.number}\n".encode()))
     task = site.get(submitted["links"]["self"]).json or {}
     assert (task["status"], task["need_validate"]) == ("validating", True)
-    comparison = task["judging"]
+    comparison = task["comparison"]
     assert comparison["candidates"] == [0, 1]
     assert {"state", "executor", "attempts", "message"} < set(comparison)
 

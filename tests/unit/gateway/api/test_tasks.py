@@ -377,7 +377,7 @@ def test_lists_filter_and_page(site: Site) -> None:
     seen, query = [], "limit=2"
     while query:
         page = site.get(f"/api/v1/tasks?{query}").json or {}
-        assert (page["total"], page["more_than_total"]) == (5, False)
+        assert (page["total"], page["total_is_lower_bound"]) == (5, False)
         seen += [item["id"] for item in page["items"]]
         query = f"limit=2&cursor={page['next']}" if page["next"] else ""
     assert seen == ids[::-1]
@@ -450,7 +450,7 @@ VALID_TASK: dict[str, Any] = {"execute": {"command": "true"}}
             "after.folder",
         ),
         (VALID_TASK | {"on_finish": 1}, "on_finish"),
-        (VALID_TASK | {"on_finish": "https://a.org", "assimilate": "keep"}, "on_finish"),
+        (VALID_TASK | {"on_finish": "https://a.org", "assimilate": "none"}, "on_finish"),
         ({"language": "cobol", "source": "x"}, "language"),
         ({"language": "python"}, "source"),
         ({"source": "x", "execute": {"command": "true"}}, "source"),
@@ -542,7 +542,7 @@ def test_retry_rules_read_back_and_raise_the_replica_limit(shared: Site) -> None
         ({"netwrk": 1}, "retry.netwrk"),
         ({"exit:0": 1}, "retry.exit:0"),
         ({"lost": -1}, "retry.lost.attempts"),
-        ({"lost": {"attempts": 1, "delay": 9, "longest": 1}}, "retry.lost"),
+        ({"lost": {"attempts": 1, "delay": 9, "max_delay": 1}}, "retry.lost"),
         ({"lost": {"attempts": 1, "executor": "best"}}, "retry.lost.executor"),
         (3, "retry"),
     ],
@@ -571,7 +571,7 @@ def test_task_cannot_set_its_own_batch(shared: Site) -> None:
 @pytest.mark.parametrize(
     ("given", "told"),
     [
-        (None, {"handler": "keep", "options": {}}),
+        (None, {"handler": "none", "options": {}}),
         ("append", {"handler": "append", "options": {}}),
         (
             {"handler": "append", "options": {"file": "mine"}},

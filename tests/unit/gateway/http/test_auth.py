@@ -191,7 +191,7 @@ def test_only_an_administrator_sets_a_positive_priority(guarded: Site, role: Rol
     calls: list[tuple[str, dict[str, Any], str]] = [
         ("tasks", {"json": urgent}, "priority"),
         ("batches", {"json": {"tasks": [DOCUMENT, urgent]}}, "tasks.1.priority"),
-        ("batches", {"json": {"tasks": [DOCUMENT], "finish": urgent}}, "finish.priority"),
+        ("batches", {"json": {"tasks": [DOCUMENT], "reduce": urgent}}, "reduce.priority"),
         ("batches", {"json": {"template": urgent}}, "template.priority"),
         ("batches", {"data": line, "content_type": "application/x-ndjson"}, "priority"),
     ]

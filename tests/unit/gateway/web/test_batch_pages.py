@@ -29,7 +29,7 @@ from tests.unit.gateway.api.test_batches import submit
 HOSTILE = "<script>alert(1)</script>&\"'"
 PNG = b"\x89PNG\r\n\x1a\n" + b"the rest of a picture"
 TEMPLATE: dict[str, Any] = {"execute": {"command": "f {n}"}}
-FINISH: dict[str, Any] = {"execute": {"command": "join"}, "outputs": ["**"]}
+REDUCE: dict[str, Any] = {"execute": {"command": "join"}, "outputs": ["**"]}
 
 
 def submit_sweep(site: Site, count: int, **more: Any) -> dict[str, Any]:
@@ -125,7 +125,7 @@ def test_empty_batch_has_a_page(site: Site) -> None:
 
 def test_reduce_task_result_is_shown_with_its_images(site: Site) -> None:
     outputs = {"out/a b.png": inline_content(PNG), "table.csv": inline_content(b"1,2")}
-    batch = submit_sweep(site, 2, finish=FINISH)
+    batch = submit_sweep(site, 2, reduce=REDUCE)
     finish_all(site, batch, execute=a_step_result(b"joined <2>"), kept=outputs)
     page = page_of(site, batch)
     result = section(page, "result")
@@ -144,7 +144,7 @@ def test_no_result_is_shown_without_a_reduce_task(site: Site) -> None:
 
 
 def test_pages_of_batches_have_no_inline_script_or_style(site: Site) -> None:
-    batch = submit_sweep(site, 3, finish=FINISH)
+    batch = submit_sweep(site, 3, reduce=REDUCE)
     site.executor.finish(site.executor.take(), a_result())
     for path in ("/batches", batch["links"]["page"], f"/tasks?batch={batch['id']}"):
         page = site.get(path).text
@@ -313,7 +313,7 @@ def test_task_list_filters_by_batch(site: Site) -> None:
 
 
 def test_task_page_links_to_its_batch(site: Site) -> None:
-    batch = submit_sweep(site, 2, finish=FINISH)
+    batch = submit_sweep(site, 2, reduce=REDUCE)
     finish_all(site, batch, 1, kept={})
     ids = [
         task["id"] for task in get_json(site, f"{batch['links']['tasks']}?order=oldest")["items"]
@@ -321,10 +321,8 @@ def test_task_page_links_to_its_batch(site: Site) -> None:
     page = site.get(f"/tasks/{ids[1]}").text
     assert f'number 1 in <a href="{batch["links"]["page"]}"' in page
     assert parameters_in(page)[0] == "n=1"
-    finish = get_json(site, batch["links"]["self"])["finish_task"]
-    assert (
-        f'finishing task of <a href="{batch["links"]["page"]}"' in site.get(f"/tasks/{finish}").text
-    )
+    reduce = get_json(site, batch["links"]["self"])["reduce_task"]
+    assert f'reduce task of <a href="{batch["links"]["page"]}"' in site.get(f"/tasks/{reduce}").text
 
 
 # -- shapes ----------------------------------------------------------------------------------

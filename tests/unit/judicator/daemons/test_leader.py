@@ -630,7 +630,7 @@ def test_d2_tasks_are_never_purged_by_default(world: JudicatorHarness) -> None:
 
 def test_task_is_deleted_after_its_ttl(world: JudicatorHarness) -> None:
     machine = world.machine()
-    short, usual = world.add(keep=100.0).id, world.add().id
+    short, usual = world.add(ttl=100.0).id, world.add().id
     for _ in range(2):
         machine.finish(*machine.take())
     world.pass_time(90, machine)

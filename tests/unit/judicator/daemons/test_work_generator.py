@@ -128,7 +128,7 @@ def test_a_generator_that_is_killed_at_random_makes_no_task_twice_and_leaves_non
         TableAxis(names=("row",), rows=inline_content(rows), size=40),
         RangeAxis(name="n", start=0, stop=7),
     )
-    sweep = a_sweep(axes=axes, cushion=13, finish=a_task_request(name="last"))
+    sweep = a_sweep(axes=axes, cushion=13, reduce=a_task_request(name="last"))
     batch = world.judicator.create_batch(sweep)
     world.store.chance = random.Random(seed)
     machine = world.machine()
@@ -175,7 +175,7 @@ def test_a_batch_that_cannot_go_on_does_not_keep_the_others_waiting(
     assert failures == 0
 
 
-@pytest.mark.parametrize("part", ["template", "finish"])
+@pytest.mark.parametrize("part", ["template", "reduce"])
 @pytest.mark.parametrize(
     "changes",
     [{"redundancy": Redundancy(max_error_replicas=20)}, {"key": "k"}, {"user": UserName("bob")}],
@@ -312,7 +312,7 @@ def test_a_retry_begins_at_the_first_task_though_a_former_one_was_broken_off(
 
 
 def test_purging_removes_every_task(world: JudicatorHarness) -> None:
-    batch = world.judicator.create_batch(a_sweep(30, finish=a_task_request()))
+    batch = world.judicator.create_batch(a_sweep(30, reduce=a_task_request()))
     run_all(world, world.machine())
     world.judicator.purge_batch(batch.id)
     world.work()
@@ -322,7 +322,7 @@ def test_purging_removes_every_task(world: JudicatorHarness) -> None:
 
 
 def test_purging_removes_what_a_retry_replaced(world: JudicatorHarness) -> None:
-    batch = world.judicator.create_batch(a_sweep(3, finish=a_task_request()))
+    batch = world.judicator.create_batch(a_sweep(3, reduce=a_task_request()))
     other = world.add()
     machine = world.machine()
     run_all(world, machine, end=RUNTIME_ERROR)
@@ -438,7 +438,7 @@ def test_the_same_results_make_the_same_archive(world: JudicatorHarness) -> None
 
 
 def test_retry_reruns_a_failed_reduce_task(world: JudicatorHarness) -> None:
-    batch = world.judicator.create_batch(a_sweep(1, finish=a_task_request()))
+    batch = world.judicator.create_batch(a_sweep(1, reduce=a_task_request()))
     machine = world.machine()
     world.work()
     machine.finish(*machine.take())
@@ -446,16 +446,16 @@ def test_retry_reruns_a_failed_reduce_task(world: JudicatorHarness) -> None:
     machine.finish(*machine.take(), end=a_result(verdict=Verdict.RUNTIME_ERROR))
     world.work()
     view = world.judicator.batch(batch.id)
-    assert (view.status, view.finish_status) == (BatchStatus.DONE, Status.RUN_FAILED)
+    assert (view.status, view.reduce_status) == (BatchStatus.DONE, Status.RUN_FAILED)
     world.judicator.retry_batch(batch.id)
     run_all(world, machine)
     again = world.judicator.batch(batch.id)
-    assert again.finish_status is Status.SUCCESS
-    assert again.batch.finish_task != view.batch.finish_task
+    assert again.reduce_status is Status.SUCCESS
+    assert again.batch.reduce_task != view.batch.reduce_task
 
 
 def test_cancelling_a_batch_cancels_its_reduce_task(world: JudicatorHarness) -> None:
-    batch = world.judicator.create_batch(a_sweep(1, finish=a_task_request()))
+    batch = world.judicator.create_batch(a_sweep(1, reduce=a_task_request()))
     machine = world.machine()
     world.work()
     machine.finish(*machine.take())
@@ -463,7 +463,7 @@ def test_cancelling_a_batch_cancels_its_reduce_task(world: JudicatorHarness) -> 
     world.judicator.cancel_batch(batch.id)
     world.work()
     view = world.judicator.batch(batch.id)
-    assert (view.status, view.finish_status) == (BatchStatus.CANCELLED, Status.CANCELLED)
+    assert (view.status, view.reduce_status) == (BatchStatus.CANCELLED, Status.CANCELLED)
 
 
 class HookedStore(MemoryStore):
@@ -482,7 +482,7 @@ class HookedStore(MemoryStore):
 def batch_before_reduce(tmp_path: Path) -> tuple[JudicatorHarness, FakeExecutor, Batch]:
     """A batch with one failed task, whose results the next pass will collect."""
     world = JudicatorHarness(tmp_path, HookedStore)
-    batch = world.judicator.create_batch(a_sweep(2, finish=a_task_request(name="last")))
+    batch = world.judicator.create_batch(a_sweep(2, reduce=a_task_request(name="last")))
     machine = world.machine()
     world.work()
     one, two = machine.take(2)
@@ -497,7 +497,7 @@ def test_retry_during_result_collection_reduces_the_new_results(tmp_path: Path) 
     world.store.meanwhile = lambda: world.judicator.retry_batch(batch.id)
     world.judicator.leader.slow_jobs.step()
     assert [t.name for t in run_all(world, machine)] == ["n=1", "last"]
-    task_id = world.judicator.batch(batch.id).batch.finish_task
+    task_id = world.judicator.batch(batch.id).batch.reduce_task
     assert task_id is not None
     last = world.judicator.get(task_id).task
     assert last.spec.data is not None
@@ -517,7 +517,7 @@ def test_nothing_runs_of_a_batch_that_is_cancelled_while_results_are_gathered(
 
 
 def test_retry_cancels_a_running_reduce_task(world: JudicatorHarness) -> None:
-    batch = world.judicator.create_batch(a_sweep(1, finish=a_task_request()))
+    batch = world.judicator.create_batch(a_sweep(1, reduce=a_task_request()))
     machine = world.machine()
     world.work()
     machine.finish(*machine.take(), end=RUNTIME_ERROR)
@@ -530,15 +530,15 @@ def test_retry_cancels_a_running_reduce_task(world: JudicatorHarness) -> None:
 
 
 def test_reduce_attempts_are_limited_by_the_id_space(world: JudicatorHarness) -> None:
-    batch = world.judicator.create_batch(a_sweep(1, finish=a_task_request()))
+    batch = world.judicator.create_batch(a_sweep(1, reduce=a_task_request()))
     machine = world.machine()
     run_all(world, machine)
     stored = world.store.batches([batch.id])[batch.id][0]
-    many = msgspec.structs.replace(stored, finish_round=MAX_ATTEMPTS_PER_INDEX - 1, done=None)
-    many = msgspec.structs.replace(many, finish_task=None)
+    many = msgspec.structs.replace(stored, reduce_round=MAX_ATTEMPTS_PER_INDEX - 1, done=None)
+    many = msgspec.structs.replace(many, reduce_task=None)
     assert world.store.apply_batches([many]) == [True]
     run_all(world, machine, end=RUNTIME_ERROR)
-    last = world.judicator.batch(batch.id).batch.finish_task
+    last = world.judicator.batch(batch.id).batch.reduce_task
     assert last == batch_task_id(batch.id, (1 << 28) - 1, MAX_ATTEMPTS_PER_INDEX - 1)
     with pytest.raises(AlreadyDone):
         world.judicator.retry_batch(batch.id)

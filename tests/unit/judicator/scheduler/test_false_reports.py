@@ -91,7 +91,7 @@ def test_forged_bytes_under_an_agreed_digest_are_rejected(
         with_output(Content(digest=digest(CORRECT_OUTPUT), size=3, inline=CORRECT_OUTPUT)),
         a_result(kept={"../../.bashrc": inline_content(b"")}),
         a_result(kept={"/etc/passwd": inline_content(b"")}),
-        a_result(kept_dropped=("x" * 60_000,) * 40),
+        a_result(dropped_output_files=("x" * 60_000,) * 40),
         Result(verdict=Verdict.OK),
         a_result(execute=StepResult(exit_code=1)),
     ],
@@ -161,7 +161,7 @@ def test_results_are_rejected_once_the_task_document_is_full(world: JudicatorHar
         world.pass_time(60, machine)
         for sent in machine.poll(vacant=1).assign:
             names = tuple(f"{number} {'x' * 60_000}" for _ in range(30))
-            machine.finish(sent, end=a_result(kept_dropped=names))
+            machine.finish(sent, end=a_result(dropped_output_files=names))
     stored = world.judicator.get(task.id).task
     assert any("are too large" in replica.message for replica in stored.replicas)
     assert len(encode(stored)) < MAX_DOCUMENT_BYTES + MAX_RESULT_METADATA_BYTES + 100_000 < LIMIT

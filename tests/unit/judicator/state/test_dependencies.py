@@ -241,7 +241,7 @@ def test_dependents_are_notified_across_pages(
 def test_task_with_zero_ttl_notifies_dependents_first(
     world: JudicatorHarness, machine: FakeExecutor
 ) -> None:
-    first = world.add(name="1", keep=0.0)
+    first = world.add(name="1", ttl=0.0)
     world.add(name="2", **after(first))
     assert run(world, machine, end=a_result(kept={"a": inline_content(b"a")})) == ["1"]
     assert world.store.get([first.id]) == {}

@@ -90,7 +90,7 @@ class BatchFields(msgspec.Struct, frozen=True, kw_only=True):
     """A display name."""
     labels: Labels = {}
     """Key-value pairs to search by."""
-    finish: TaskDocument | None = None
+    reduce: TaskDocument | None = None
     """The reduce task, which runs on the results once all other tasks are done."""
     open: bool = False
     """True if more tasks will be added."""
@@ -196,7 +196,7 @@ class BatchParser:
             labels=head.labels,
             key=key,
             fingerprint=fingerprint,
-            finish=self._parse_reduce_task(head.finish) if head.finish else None,
+            reduce=self._parse_reduce_task(head.reduce) if head.reduce else None,
             stays_open=head.open,
             on_finish=webhook_assimilation(head.on_finish) if head.on_finish else None,
         )
@@ -209,7 +209,7 @@ class BatchParser:
             axes = _parse_axes(batch_in, table)
             template = self._parse_template(batch_in.template or {}, axes, table)
             new_batch = self.build_batch(batch_in, BatchSource.TEMPLATE, key, fingerprint)
-            self.blobs.send([task for task in (template, new_batch.finish) if task])
+            self.blobs.send([task for task in (template, new_batch.reduce) if task])
             return msgspec.structs.replace(
                 new_batch,
                 template=template,
@@ -300,9 +300,9 @@ class BatchParser:
         if task.get("data") is not None:
             raise Invalid(
                 "A reduce task gets the results of the batch in data/. Remove data.",
-                field="finish.data",
+                field="reduce.data",
             )
-        return call_with_field_prefix("finish", lambda: self._parse_without_defaults(task))
+        return call_with_field_prefix("reduce", lambda: self._parse_without_defaults(task))
 
 
 def check_list_or_template(batch_in: BatchIn) -> None:

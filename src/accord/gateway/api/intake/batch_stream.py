@@ -20,7 +20,7 @@ from accord.core.model.errors import (
     Invalid,
     KeyReused,
     NotFound,
-    NotYet,
+    NotSupported,
     StorageFull,
 )
 from accord.core.model.task import NewTask
@@ -109,7 +109,7 @@ def _add_lines(writer: BatchWriter, stream: TaskStream) -> AccordError | None:
             if isinstance(line, AccordError):
                 raise line
             task = stream.parse_task(parse_json(line))
-        except (BadRequest, Invalid, NotFound, NotYet) as error:
+        except (BadRequest, Invalid, NotFound, NotSupported) as error:
             return _with_line_number(error, line_number)
         writer.add(task, len(line) + _TASK_OVERHEAD_BYTES, line_number)
     return no_tasks_error() if stream.require_tasks and not writer.received_count else None

@@ -321,7 +321,7 @@ def _expand_checks_and_retries(document: Document, caps: Limits) -> Document:
 
 def _expand_retry_rule(rule: object, caps: Limits) -> object:
     rule = rule if isinstance(rule, dict) else {"attempts": rule}
-    return {"most_memory": caps.memory, **rule}
+    return {"max_memory": caps.memory, **rule}
 
 
 def _expand_check(check: Any, caps: Limits, field: str) -> Any:

@@ -94,7 +94,7 @@ def show(batch_id: str) -> str:
         else [],
         any_failing=FAILED_STATUS_FILTER,
         first=_search_tasks(view, oldest_first=True, limit=MAX_FIRST_TASK_ROWS),
-        finish=_reduce_task_summary(batch),
+        reduce=_reduce_task_summary(batch),
         dependencies=build_batch_graph(view),
         followers=view.followers,
         actions=_available_actions(view),
@@ -150,7 +150,7 @@ def _format_value(axis: RangeAxis | ListAxis, position: int) -> str:
 
 
 def _reduce_task_summary(batch: Batch) -> ReduceTaskSummary | None:
-    view = _get_reduce_task(batch.finish_task)
+    view = _get_reduce_task(batch.reduce_task)
     if view is None:
         return None
     judicator = current_services().judicator
@@ -183,7 +183,7 @@ def _available_actions(view: BatchView) -> set[str]:
 
 def _has_retryable_tasks(view: BatchView) -> bool:
     return bool(RETRYABLE_STATUSES & view.counters.counts.keys()) or (
-        view.finish_status is not None and view.finish_status in RETRYABLE_STATUSES
+        view.reduce_status is not None and view.reduce_status in RETRYABLE_STATUSES
     )
 
 

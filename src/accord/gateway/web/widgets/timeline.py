@@ -29,7 +29,7 @@ _LIVE_KIND_AND_LABEL = {
     Phase.FETCHING: ("fetch", "gets its files"),
     Phase.COMPILING: ("compile", "compiles"),
     Phase.RUNNING: ("run", "runs"),
-    Phase.JUDGING: ("check", "is being checked"),
+    Phase.CHECKING: ("check", "is being checked"),
 }
 
 
