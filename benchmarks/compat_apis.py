@@ -31,7 +31,7 @@ CLIENTS, THREADS = 16, 2
 DURATION_SECONDS = 10.0
 CONCURRENT_REQUESTS = 512
 ROUNDS = 3
-COMPAT_API_OPTION = "--gateway-doors=sandboxfusion"
+COMPAT_API_OPTION = "--gateway-compat-apis=sandboxfusion"
 _comment_numbers = itertools.count()
 
 

@@ -197,7 +197,7 @@ class Scheme:
     name: str
     quorum: int = 2
     distinct: str = "executor"
-    trust: TrustPolicy = TrustPolicy(rest=0.0)
+    trust: TrustPolicy = TrustPolicy(suspension=0.0)
     audits: AuditPolicy | None = None
 
     adaptive = False
@@ -323,11 +323,9 @@ def record_audit_output(audit: Audit, executor: ExecutorName, answer: str | None
     return replace(audit, answers=answers, outstanding=audit.outstanding - {executor})
 
 
-def should_escalate(audit: Audit, policy: AuditPolicy) -> bool:
+def should_escalate(audit: Audit) -> bool:
     """Return whether the first round is complete and shows collusion."""
-    return (
-        not audit.outstanding and not audit.escalated and reputation.colluded(audit.answers, policy)
-    )
+    return not audit.outstanding and not audit.escalated and reputation.colluded(audit.answers)
 
 
 # -- one run ------------------------------------------------------------------------------
@@ -617,7 +615,7 @@ class Simulation:
         elif not audit.outstanding:
             self.score_audit(task_id, audit.asked)
             self.acquit(task_id)
-            if should_escalate(audit, policy):
+            if should_escalate(audit):
                 self.escalated_audits += 1
                 self.audits[task_id] = replace(audit, escalated=True)
                 self.send_audit_round(task_id)
@@ -625,7 +623,7 @@ class Simulation:
     def score_audit(self, task_id: TaskId, names: Iterable[ExecutorName]) -> None:
         """Record a valid or invalid result for each of these audited executors."""
         assert self.scheme.audits is not None
-        outcome = reputation.evaluate_audit(self.audits[task_id].answers, self.scheme.audits)
+        outcome = reputation.evaluate_audit(self.audits[task_id].answers)
         trust = self.scheme.trust
         for name in sorted(names):
             record = self.records[name]
@@ -640,7 +638,7 @@ class Simulation:
         """Restore the reputation of the outvoted executor, unless the audit shows that it was wrong."""
         assert self.scheme.audits is not None
         name, checked = self.outvoted[task_id]
-        outcome = reputation.evaluate_audit(self.audits[task_id].answers, self.scheme.audits)
+        outcome = reputation.evaluate_audit(self.audits[task_id].answers)
         if name in outcome.right or outcome.majority_result is None:
             self.records[name] = reputation.after_acquittal(self.records[name], checked)
 

@@ -33,7 +33,7 @@ services:
       ACCORD_ETCD_INITIAL_SIZE: 3
       ACCORD_NODE_AUTHORITY: /srv/authority
       # the best box that there is without namespaces (Linux 6.12)
-      ACCORD_JUDICATOR_WEAKEST_ISOLATION: landlock
+      ACCORD_JUDICATOR_MIN_ISOLATION: landlock
     secrets:
       - {source: ca.pem, target: /srv/authority/ca.pem, uid: "10001"}
       - {source: ca.key, target: /srv/authority/ca.key, uid: "10001", mode: 0400}

@@ -45,6 +45,22 @@ def config_error(message: str) -> Invalid:
 DEFAULT_POLICY = Policy(retry_jitter=0.2)
 """``Policy`` itself defaults to no jitter, so that tests of the core are deterministic."""
 
+INTERNAL_FIELDS = {
+    "judicator": ("reconnect",),
+    "executor": ("poll",),
+    "policy": (
+        "retry_jitter",
+        "grace",
+        "priority_on_over",
+        "priority_on_over_except_error",
+        "comparison_timeout",
+        "comparison_attempts",
+    ),
+}
+"""Struct fields that are not settings, by group. A server always uses their defaults; only code that builds
+the structs itself, such as a test, can vary them.
+"""
+
 
 class JudicatorSettings(msgspec.Struct, frozen=True, kw_only=True):
     """Settings of the judicator (the scheduler)."""
@@ -64,11 +80,7 @@ class JudicatorSettings(msgspec.Struct, frozen=True, kw_only=True):
     """Seconds without a report after which an executor is considered lost."""
     reconnect: float = 3.0
     """Seconds without a connection after which an executor is considered lost."""
-    term: float = 10.0
-    """Seconds after which an unresponsive leader is replaced."""
-    sweep: float = 1.0
-    """The maximum interval between runs of the leader's periodic jobs, in seconds."""
-    finish_bytes: int = 256 << 20
+    max_reduce_input_bytes: int = 256 << 20
     """The maximum size of the results passed to a reduce task, in bytes."""
     blob_grace: float = 86400.0
     """Seconds after which an uploaded blob is deleted if no task uses it."""
@@ -86,7 +98,7 @@ class JudicatorSettings(msgspec.Struct, frozen=True, kw_only=True):
     """The URL prefixes that webhooks of tasks and batches may call, such as
     ``https://example.org/hooks/``. Empty: none.
     """
-    weakest_isolation: str = "bwrap+poll"
+    min_isolation: str = "bwrap+poll"
     """The minimum isolation level for tasks that do not specify one."""
     metrics_port: int = 0
     """The port for the metrics of this process. 0: no metrics."""
@@ -145,7 +157,7 @@ class ExecutorSettings(msgspec.Struct, frozen=True, kw_only=True):
 class SandboxSettings(msgspec.Struct, frozen=True, kw_only=True):
     """Settings of the sandbox."""
 
-    kind: str = "auto"
+    backend: str = "auto"
     """The sandbox backend: ``bwrap``, ``bwrap-root`` or ``landlock``. ``auto`` picks the first that works
     on this machine. ``unsafe-none`` runs programs without a sandbox, with all the privileges of their
     user.
@@ -166,17 +178,17 @@ class SandboxSettings(msgspec.Struct, frozen=True, kw_only=True):
     """Start without that firewall. A program with network access can then take over the cluster."""
     cgroup: str = "auto"
     """How memory and CPU time are measured: ``auto``, ``v2``, ``v1`` or ``poll``."""
-    warm: bool = True
+    fork_server: bool = True
     """Start Python programs by forking an interpreter that is already running in their sandbox. This takes
     a third of the time.
     """
-    archive_bytes: int = 512 << 20
+    max_archive_bytes: int = 512 << 20
     """The maximum unpacked size of a zip file, in bytes."""
-    archive_entries: int = 20_000
+    max_archive_entries: int = 20_000
     """The maximum number of files and directories in a zip file."""
-    kept_files: int = 1_000
+    max_output_files: int = 1_000
     """The maximum number of output files per replica."""
-    kept_bytes: int = 256 << 20
+    max_output_bytes: int = 256 << 20
     """The maximum total size of a replica's output files, in bytes."""
 
 
@@ -205,13 +217,13 @@ class GatewaySettings(msgspec.Struct, frozen=True, kw_only=True):
     """The PEM file with the HTTPS certificate. A replaced file is picked up within a minute."""
     key: str = ""
     """The file with the private key of the certificate. Empty: it is in the same file."""
-    largest_body: int = 64 << 20
+    max_body_bytes: int = 64 << 20
     """The maximum request body size, in bytes. Larger requests get status 413. JSON bodies are limited to
     4 MiB.
     """
-    doors: tuple[str, ...] = ()
+    compat_apis: tuple[str, ...] = ()
     """The compatible APIs to serve, for clients of other code execution services: ``sandboxfusion``,
-    ``piston``, ``judge0`` and ``mcp``.
+    ``piston``, ``judge0`` and ``mcp``. ``accord up --compat`` enables all of them.
     """
     origins: tuple[str, ...] = ()
     """The origins whose pages may call the API with a token (CORS), such as
@@ -232,13 +244,15 @@ class GatewaySettings(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def uses_proxy(self) -> bool:
         """True if a proxy process accepts the connections (``gateway.proxy``)."""
-        return self.uses_https or bool(self.doors)
+        return self.uses_https or bool(self.compat_apis)
 
     @property
     def max_held_requests(self) -> int:
         """How many requests to compatible APIs may wait at the same time, in addition to ``concurrency``."""
         return (
-            _MAX_HELD_REQUESTS_PER_PROCESS * self.processes if "sandboxfusion" in self.doors else 0
+            _MAX_HELD_REQUESTS_PER_PROCESS * self.processes
+            if "sandboxfusion" in self.compat_apis
+            else 0
         )
 
 
@@ -306,13 +320,13 @@ class MongodbSettings(msgspec.Struct, frozen=True, kw_only=True):
     """Memory for the cache of MongoDB, in GiB."""
     key: str = ""
     """A file with the key that all members share. Empty: the first member creates a key."""
-    patience: float = 20.0
+    bootstrap_timeout: float = 20.0
     """How long the initial members wait for each other at startup, in seconds. Later members join the
     running cluster.
     """
     replace_after: float = 60.0
     """Seconds after which a new member may replace an unresponsive one."""
-    hung: float = 30.0
+    hang_timeout: float = 30.0
     """Seconds after which an unresponsive MongoDB is restarted."""
 
 
@@ -337,7 +351,7 @@ class PoolSettings(msgspec.Struct, frozen=True, kw_only=True):
     """The maximum number of executors, including drained ones."""
     cooldown: float = 60.0
     """Seconds to wait before executors are stopped."""
-    patience: float = 300.0
+    startup_timeout: float = 300.0
     """Seconds to wait for a new or lost executor before another one is started."""
     tasks_per_slot: int = 1
     """The number of pending tasks for which one slot is added. Use a higher number for short tasks."""
@@ -390,9 +404,9 @@ def load(path: Path | None, env: Mapping[str, str], overrides: Mapping[str, Any]
     if "policy" in values:  # likewise
         values["policy"] = {"retry_jitter": DEFAULT_POLICY.retry_jitter} | values["policy"]
     settings = msgspec.convert(values, Settings, strict=False)
-    if settings.judicator.weakest_isolation not in ISOLATION_LEVELS:
+    if settings.judicator.min_isolation not in ISOLATION_LEVELS:
         choices = ", ".join(ISOLATION_LEVELS)
-        raise config_error(f"judicator.weakest_isolation must be one of {choices}.")
+        raise config_error(f"judicator.min_isolation must be one of {choices}.")
     if settings.executor.lease > settings.judicator.lease:
         raise config_error(
             f"executor.lease ({settings.executor.lease:g}) must not be more than judicator.lease "
@@ -402,9 +416,9 @@ def load(path: Path | None, env: Mapping[str, str], overrides: Mapping[str, Any]
         raise config_error("judicator.socket must be a path that begins with /.")
     if settings.gateway.debug_port == settings.gateway.port:
         raise config_error("gateway.debug_port must differ from gateway.port.")
-    if unknown := set(settings.gateway.doors) - set(COMPAT_APIS):
+    if unknown := set(settings.gateway.compat_apis) - set(COMPAT_APIS):
         choices = ", ".join(COMPAT_APIS)
-        raise config_error(f"gateway.doors: {min(unknown)!r} must be one of {choices}.")
+        raise config_error(f"gateway.compat_apis: {min(unknown)!r} must be one of {choices}.")
     for origin in settings.gateway.origins:
         if not _ORIGIN_PATTERN.fullmatch(origin):
             raise config_error(
@@ -440,8 +454,8 @@ def _pool_problem(pool: PoolSettings, *, in_cluster: bool) -> str:
         return f"scaler must be one of {', '.join(SCALER_MODULES)}"
     if not 0 <= pool.minimum <= pool.maximum:
         return "minimum must lie between 0 and maximum"
-    if pool.cooldown < 0 or pool.patience <= 0 or pool.slots < 0:
-        return "cooldown and slots must not be negative, and patience must be more than 0"
+    if pool.cooldown < 0 or pool.startup_timeout <= 0 or pool.slots < 0:
+        return "cooldown and slots must not be negative, and startup_timeout must be more than 0"
     if pool.tasks_per_slot < 1:
         return "tasks_per_slot must be at least 1"
     if pool.target and not (
@@ -523,16 +537,15 @@ def _check_trust(settings: Settings) -> None:
     for name in ("daily_quota", "quarantine_after"):
         if getattr(trust, name) < 1:
             raise config_error(f"trust.{name} must be at least 1.")
-    if not 0 <= trust.check_floor <= 1:
-        raise config_error("trust.check_floor must lie between 0 and 1.")
+    if not 0 <= trust.min_spot_check_rate <= 1:
+        raise config_error("trust.min_spot_check_rate must lie between 0 and 1.")
     if not 0 <= settings.audits.sample <= MAX_AUDIT_SAMPLE:
         raise config_error(f"audits.sample must lie between 0 and {MAX_AUDIT_SAMPLE}.")
     if not 0 <= benchmark <= MAX_BENCHMARK:
         raise config_error(f"executor.benchmark must lie between 0 and {MAX_BENCHMARK:g}.")
 
 
-@functools.lru_cache(maxsize=256)  # each request asks
-@functools.lru_cache(maxsize=64)  # a gateway asks at each request
+@functools.lru_cache(maxsize=64)  # called for every HTTP request
 def is_loopback(host: str) -> bool:
     """Return whether ``host`` is reachable only from this machine.
 
@@ -619,7 +632,12 @@ def local_judicator_address(settings: Settings) -> str:
 
 
 def dump(settings: Settings) -> str:
-    return msgspec.json.format(msgspec.json.encode(settings), indent=2).decode()
+    """Return the settings as JSON that ``load`` accepts."""
+    values = msgspec.to_builtins(settings)
+    for group, names in INTERNAL_FIELDS.items():
+        for name in names:
+            del values[group][name]
+    return msgspec.json.format(msgspec.json.encode(values), indent=2).decode()
 
 
 def _read_file(path: Path) -> dict[str, Any]:
@@ -647,12 +665,12 @@ def _check_layer(source: str, layer: Mapping[str, Any]) -> None:
 
 
 def _find_unknown_setting(
-    values: Mapping[str, Any], struct_type: type[msgspec.Struct]
+    values: Mapping[str, Any], struct_type: type[msgspec.Struct], group: str = ""
 ) -> str | None:
     """Return the dotted name of the first setting that ``struct_type`` does not define, or None."""
     field_types = {field.name: field.type for field in msgspec.structs.fields(struct_type)}
     for name, value in values.items():
-        if name not in field_types:
+        if name not in field_types or name in INTERNAL_FIELDS.get(group, ()):
             return name
         field_type = field_types[name]
         parts = value if isinstance(value, list) else [value]
@@ -660,7 +678,7 @@ def _find_unknown_setting(
             field_type = get_args(field_type)[0]
         for part in parts if _is_group(field_type) else ():
             nested_name = (
-                _find_unknown_setting(part, field_type) if isinstance(part, Mapping) else None
+                _find_unknown_setting(part, field_type, name) if isinstance(part, Mapping) else None
             )
             if nested_name:
                 return f"{name}.{nested_name}"

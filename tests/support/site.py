@@ -195,8 +195,8 @@ def a_site(
     """Yield a running site. ``gateway`` overrides settings; ``apps=False`` leaves only the kernel."""
     clock = OffsetClock()
     settings = Settings(
-        gateway=GatewaySettings(**{"largest_body": 4 << 20, **gateway}),
-        sandbox=SandboxSettings(archive_bytes=1 << 20, archive_entries=100),
+        gateway=GatewaySettings(**{"max_body_bytes": 4 << 20, **gateway}),
+        sandbox=SandboxSettings(max_archive_bytes=1 << 20, max_archive_entries=100),
     )
     store = MemoryStore(clock)
     judicator = JudicatorService(

@@ -5,7 +5,8 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from accord.config import DEFAULT_POLICY, check_single_machine, load
+from accord.cli.settings import iter_settings
+from accord.config import DEFAULT_POLICY, INTERNAL_FIELDS, check_single_machine, dump, load
 from accord.core.model.errors import Invalid
 from accord.core.model.limits import DEFAULT_MAX_LIMITS
 
@@ -77,7 +78,7 @@ def test_executor_lease_longer_than_judicator_lease_is_rejected():
     [
         ("[trust]\ndaily_quota = 0", "trust.daily_quota"),
         ("[trust]\nquarantine_after = 0", "trust.quarantine_after"),
-        ("[trust]\ncheck_floor = 1.5", "trust.check_floor"),
+        ("[trust]\nmin_spot_check_rate = 1.5", "trust.min_spot_check_rate"),
         ("[executor]\nbenchmark = -1.0", "executor.benchmark"),
         ("[executor]\nbenchmark = 5000.0", "executor.benchmark"),
     ],
@@ -93,9 +94,26 @@ def test_setting_one_cap_keeps_the_other_defaults(file):
 
 
 def test_setting_one_policy_field_keeps_the_default_jitter(file):
-    policy = load(file("[policy]\nretry_first = 9.0"), {}, {}).policy
-    assert (policy.retry_first, policy.retry_jitter) == (9.0, DEFAULT_POLICY.retry_jitter)
-    assert load(file("[policy]\nretry_jitter = 0.0"), {}, {}).policy.retry_jitter == 0
+    policy = load(file("[policy]\ninitial_retry_delay = 9.0"), {}, {}).policy
+    assert (policy.initial_retry_delay, policy.retry_jitter) == (9.0, DEFAULT_POLICY.retry_jitter)
+
+
+@pytest.mark.parametrize(
+    ("group", "name"), [(group, name) for group, names in INTERNAL_FIELDS.items() for name in names]
+)
+def test_internal_field_is_not_a_setting(file, group, name):
+    with pytest.raises(Invalid, match=f"no setting {group}.{name},"):
+        load(file(f"[{group}]\n{name} = 1"), {}, {})
+    with pytest.raises(Invalid, match=f"no setting {group}.{name},"):
+        load(None, {f"ACCORD_{group}_{name}".upper(): "1"}, {})
+    assert name not in [setting.name for setting in iter_settings([group])]
+
+
+def test_dumped_settings_load_unchanged(tmp_path):
+    settings = load(None, {"ACCORD_POLICY_MAX_RETRY_DELAY": "9"}, {})
+    path = tmp_path / "settings.json"
+    path.write_text(dump(settings))
+    assert load(path, {}, {}) == settings
 
 
 def test_local_socket_must_be_a_path():
@@ -109,8 +127,8 @@ def test_debug_port_must_differ_from_gateway_port(file):
 
 
 def test_trust_settings_load_from_file_and_environment(file):
-    settings = load(file("[trust]\nprobation = 9\n"), {"ACCORD_TRUST_REST": "5"}, {})
-    assert (settings.trust.probation, settings.trust.rest) == (9, 5.0)
+    settings = load(file("[trust]\nprobation = 9\n"), {"ACCORD_TRUST_SUSPENSION": "5"}, {})
+    assert (settings.trust.probation, settings.trust.suspension) == (9, 5.0)
 
 
 def test_extra_toolchains_load_from_an_array_of_tables(file):

@@ -101,7 +101,7 @@ def render_ini(settings: GatewaySettings, *, debug: bool = False) -> str:
         "die-on-term = true",
         "no-orphans = true",
         "buffer-size = 65535",
-        f"chunked-input-limit = {settings.largest_body + _CHUNK_HEADROOM_BYTES}",
+        f"chunked-input-limit = {settings.max_body_bytes + _CHUNK_HEADROOM_BYTES}",
         "disable-logging = true",
         "add-header = Connection: close",
         "worker-reload-mercy = 5",
@@ -160,8 +160,8 @@ def proxy_service(
     """Return the proxy service, which accepts connections for the gateway (``gateway.proxy``)."""
     config = str(layout.config_file("gateway"))
     return ServiceSpec(
-        name="front",
-        argv=(sys.executable, "-m", "accord", "serve", "front", "--config", config),
+        name="proxy",
+        argv=(sys.executable, "-m", "accord", "serve", "proxy", "--config", config),
         env=env,
         cwd=layout.run_dir,
         ready=lambda: is_responding(settings),

@@ -53,11 +53,12 @@ def iter_settings(group_names: Sequence[str] | None = None) -> Iterator[Setting]
     if group_names is None:
         yield from _settings_in_group("", defaults, exclude=all_groups)
     for group in all_groups if group_names is None else group_names:
-        yield from _settings_in_group(group, getattr(defaults, group))
+        internal = config.INTERNAL_FIELDS.get(group, ())
+        yield from _settings_in_group(group, getattr(defaults, group), exclude=internal)
 
 
 def _settings_in_group(
-    group: str, defaults: msgspec.Struct, exclude: Container[str] = ()
+    group: str, defaults: msgspec.Struct, exclude: Container[str]
 ) -> Iterator[Setting]:
     descriptions = config.field_docs(type(defaults))
     for field in msgspec.structs.fields(defaults):

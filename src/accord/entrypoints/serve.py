@@ -35,7 +35,7 @@ _FDS_PER_CONNECTION = 4
 def serve(argv: list[str]) -> int:
     """Run one service until SIGTERM, and return its exit code."""
     parser = argparse.ArgumentParser(prog="accord serve")
-    parser.add_argument("service", choices=(*SERVICE_NAMES, "front", "node"))
+    parser.add_argument("service", choices=(*SERVICE_NAMES, "proxy", "node"))
     parser.add_argument("--config", type=Path, required=True)
     args = parser.parse_args(argv)
     if args.service == "node":
@@ -48,7 +48,7 @@ def serve(argv: list[str]) -> int:
     try:
         settings = load(args.config, {}, {})
         logs.configure(args.service, settings.log_level)
-        if args.service == "front":
+        if args.service == "proxy":
             from accord.entrypoints import proxy
 
             proxy.run(settings)

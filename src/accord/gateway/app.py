@@ -122,9 +122,9 @@ def make_app(
                 page_blueprint, name=f"{site.blueprint.name}.{page_blueprint.name}"
             )
     compat_apis = {api.name: api for extension in extensions for api in extension.compat_apis}
-    for name in settings.gateway.doors:
+    for name in settings.gateway.compat_apis:
         if name not in compat_apis:
-            raise config_error(f"gateway.doors: no installed app provides {name!r}.")
+            raise config_error(f"gateway.compat_apis: no installed app provides {name!r}.")
         app.register_blueprint(compat_apis[name])
     app.register_blueprint(metrics.blueprint)
     return app
@@ -176,7 +176,7 @@ def make_api(
         for api in extension.apis:
             app.register_api(api)
     app.wsgi_app = parsing.RequestMiddleware(  # type: ignore[method-assign]  # as Flask documents
-        app.wsgi_app, uwsgi_chunk_reader(), settings.gateway.largest_body, clock
+        app.wsgi_app, uwsgi_chunk_reader(), settings.gateway.max_body_bytes, clock
     )
     return app
 
@@ -202,7 +202,7 @@ def _make_base_app(app_class: type[T], settings: Settings) -> T:
         static_folder=str(web_dir / "static"),
     )
     app.config.update(
-        MAX_CONTENT_LENGTH=settings.gateway.largest_body,
+        MAX_CONTENT_LENGTH=settings.gateway.max_body_bytes,
         MAX_FORM_MEMORY_SIZE=parsing.MAX_DOCUMENT_BYTES,
         BOOTSTRAP_SERVE_LOCAL=True,
         SEND_FILE_MAX_AGE_DEFAULT=300,

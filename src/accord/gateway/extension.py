@@ -32,7 +32,7 @@ class GatewayExtension(msgspec.Struct, frozen=True, kw_only=True):
     apis: Sequence[APIBlueprint] = ()
     """Served by the gateway and its debug service, and described in the OpenAPI document."""
     compat_apis: Sequence[Blueprint] = ()
-    """Compatible APIs. Each is served only if the setting ``gateway.doors`` lists its name."""
+    """Compatible APIs. Each is served only if the setting ``gateway.compat_apis`` lists its name."""
     schemas: Mapping[type[msgspec.Struct], Mapping[str, Any]] = {}
     """Request bodies that the app parses itself, each with an example for the OpenAPI document."""
     pages: Sequence[Blueprint] = ()

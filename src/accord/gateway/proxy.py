@@ -185,7 +185,7 @@ class Proxy:
                 if (connection := self._negotiate(client, host)) is None:
                     return
                 received = _read_headers(stack.enter_context(connection))
-            if self._settings.doors and received.startswith(self._retried_prefixes):
+            if self._settings.compat_apis and received.startswith(self._retried_prefixes):
                 received = self._serve_with_retries(connection, host, received)
             if received:
                 self._forward(connection, host, received)

@@ -159,7 +159,7 @@ class JudicatorService(JudicatorStub):
         )
         auditor = Auditor(context, ids, audit_policy)
         evaluator = Evaluator(
-            store, policy, settings.weakest_isolation, context.storage.filter_sendable
+            store, policy, settings.min_isolation, context.storage.filter_sendable
         )
         dependencies = DependencyTracker(store, blobs, context.task_updater)
         task_factory = TaskFactory(

@@ -67,8 +67,8 @@ def _run_checks(
         yield _describe_backend(settings, provider, isolation)
         yield from _describe_self_test(isolation)
         yield from (
-            _suggest_stronger_backends(machine, provider.kind)
-            if settings.kind == "auto"
+            _suggest_stronger_backends(machine, provider.backend)
+            if settings.backend == "auto"
             else _suggest_auto_backend(settings)
         )
     finally:
@@ -80,12 +80,12 @@ def _describe_backend(
     settings: SandboxSettings, provider: LinuxSandboxProvider, isolation: Isolation
 ) -> Diagnosis:
     """Report which backend is in use, and why the stronger ones are unavailable."""
-    backend = provider.kind
+    backend = provider.backend
     if backend in (BWRAP_USERNS, BWRAP_ROOT):
         bwrap = find_bwrap(settings.bwrap)
         backend += f", {_bwrap_version(bwrap)} at {bwrap}"
     rejected = "  ".join(
-        f"[{kind}] {reason}" for kind, reason in provider.rejected_backends.items()
+        f"[{backend}] {reason}" for backend, reason in provider.rejected_backends.items()
     )
     return Diagnosis(
         topic="boxes",
@@ -95,15 +95,15 @@ def _describe_backend(
     )
 
 
-def _suggest_stronger_backends(machine: HostFacts, kind: str) -> Iterator[Diagnosis]:
-    for detail, remedy in backend_advice(machine, kind):
+def _suggest_stronger_backends(machine: HostFacts, backend: str) -> Iterator[Diagnosis]:
+    for detail, remedy in backend_advice(machine, backend):
         yield Diagnosis(topic="better boxes", ok=True, detail=detail, remedy=remedy)
 
 
 def _suggest_auto_backend(settings: SandboxSettings) -> Iterator[Diagnosis]:
-    if settings.kind != BWRAP_USERNS:
-        detail = f"sandbox.kind is {settings.kind}"
-        remedy = 'To use the strongest available backend, set sandbox.kind = "auto".'
+    if settings.backend != BWRAP_USERNS:
+        detail = f"sandbox.backend is {settings.backend}"
+        remedy = 'To use the strongest available backend, set sandbox.backend = "auto".'
         yield Diagnosis(topic="better boxes", ok=True, detail=detail, remedy=remedy)
 
 
@@ -132,7 +132,7 @@ def _describe_accounting(accounting: Accounting, machine: HostFacts) -> Diagnosi
 def _describe_self_test(isolation: Isolation) -> Iterator[Diagnosis]:
     if not isolation.checks:
         yield Diagnosis(
-            topic="box", ok=True, detail=isolation.why, remedy='Set sandbox.kind = "auto".'
+            topic="box", ok=True, detail=isolation.why, remedy='Set sandbox.backend = "auto".'
         )
         return
     blocked = [name for name, result in isolation.checks.items() if result == "held"]
@@ -203,21 +203,21 @@ def _detect_container() -> str:
     return "a container" if os.environ.get("container") else ""  # noqa: SIM112 - a convention
 
 
-def backend_advice(machine: HostFacts, kind: str) -> Iterator[tuple[str, str]]:
-    """Yield (obstacle, remedy) for everything that prevents a stronger backend than ``kind``."""
-    if kind in (BWRAP_USERNS, BWRAP_ROOT):
+def backend_advice(machine: HostFacts, backend: str) -> Iterator[tuple[str, str]]:
+    """Yield (obstacle, remedy) for everything that prevents a stronger backend than ``backend``."""
+    if backend in (BWRAP_USERNS, BWRAP_ROOT):
         return
     for name, (blocking, allowing, obstacle) in _USERNS_SYSCTLS.items():
         if machine.sysctls.get(name) == blocking:
             yield obstacle, _sysctl_advice(name, allowing)
     if machine.container:
         yield _container_advice(machine.container)
-    if kind in ("", UNSAFE) and machine.landlock_version < MIN_LANDLOCK_VERSION:
+    if backend in ("", UNSAFE) and machine.landlock_version < MIN_LANDLOCK_VERSION:
         yield _landlock_advice(machine.landlock_version)
-    if kind == LANDLOCK:
+    if backend == LANDLOCK:
         yield (
             "an executor with landlock gets only tasks that allow it",
-            'To allow it for all tasks, set judicator.weakest_isolation = "landlock" on the judicators.',
+            'To allow it for all tasks, set judicator.min_isolation = "landlock" on the judicators.',
         )
 
 

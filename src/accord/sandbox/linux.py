@@ -71,7 +71,7 @@ _BACKEND_CAVEATS = {
         "sandboxes share the host's user namespace, but programs have no privileges in it",
     ),
     LANDLOCK: ("this machine does not allow namespaces",),
-    UNSAFE: ("sandbox.kind is unsafe-none: programs can do everything that their user can do",),
+    UNSAFE: ("sandbox.backend is unsafe-none: programs can do everything that their user can do",),
 }
 _SANDBOX_IDS = itertools.count()
 """Shared by all providers in this process, so that cgroup names are unique."""
@@ -108,9 +108,9 @@ class LinuxSandboxProvider:
         self._isolation: Isolation | None = None
 
     @property
-    def kind(self) -> str:
-        """The backend, as named in ``sandbox.kind``. Final once ``isolation`` has returned."""
-        return self._backends.kind
+    def backend(self) -> str:
+        """The backend, as named in ``sandbox.backend``. Final once ``isolation`` has returned."""
+        return self._backends.backend
 
     @property
     def rejected_backends(self) -> Mapping[str, str]:
@@ -145,12 +145,12 @@ class LinuxSandboxProvider:
 
     def _test_backend(self) -> Isolation:
         """Run the self-test on the current backend, and return its isolation."""
-        kind, launcher = self._backends.kind, self._backends.launcher
+        backend, launcher = self._backends.backend, self._backends.launcher
         notes = [self._accounting.fallback_reason] if self._accounting.fallback_reason else []
         try:
             checks = self._run_self_test()
         except SandboxError as error:
-            if kind != BWRAP_USERNS or "userns" not in error.message:
+            if backend != BWRAP_USERNS or "userns" not in error.message:
                 raise
             if "Unknown option" in error.message or not isinstance(launcher, BwrapLauncher):
                 raise
@@ -158,17 +158,17 @@ class LinuxSandboxProvider:
             launcher.features = BwrapFeatures(disable_userns=False)
             notes.append("only the seccomp filter forbids new user namespaces")
             checks = self._run_self_test()
-        reason = "; ".join([*_BACKEND_CAVEATS.get(kind, ()), *notes])
-        level = ISOLATION_LEVEL_BY_BACKEND.get(kind, self._accounting.level)
+        reason = "; ".join([*_BACKEND_CAVEATS.get(backend, ()), *notes])
+        level = ISOLATION_LEVEL_BY_BACKEND.get(backend, self._accounting.level)
         return Isolation(level=level, why=reason, checks=checks)
 
     def _run_self_test(self) -> dict[str, str]:
         """Return the outcome of each attack; empty for the backend that does not isolate."""
         sandbox = self._open(0, _SELF_TEST_DISK_BYTES, (), "")
         try:
-            if self._backends.kind == UNSAFE:
+            if self._backends.backend == UNSAFE:
                 return {}
-            init_pid = sandbox.init_pid if self._backends.kind == LANDLOCK else 1
+            init_pid = sandbox.init_pid if self._backends.backend == LANDLOCK else 1
             test = SelfTest(
                 self._spawner, self._backends.launcher.interpreter, self._uid_for_slot(0), init_pid
             )
@@ -299,7 +299,11 @@ class LinuxSandbox:
     def unpack(
         self, archive: Iterable[bytes], into: str = "", program: ProgramFiles | None = None
     ) -> None:
-        limits = (self._settings.archive_bytes, self._settings.archive_entries, _MAX_ARCHIVE_DEPTH)
+        limits = (
+            self._settings.max_archive_bytes,
+            self._settings.max_archive_entries,
+            _MAX_ARCHIVE_DEPTH,
+        )
         request = [b"unpack", _encode_path(into), *(b"%d" % limit for limit in limits)]
         if program:
             request += map(str.encode, (program.file, *program.suffixes))
@@ -324,7 +328,7 @@ class LinuxSandbox:
     @contextlib.contextmanager
     def _buffer_archive(self, archive: Iterable[bytes]) -> Iterator[int]:
         """Copy the archive to a temporary file, and yield its descriptor: reading a zip requires seeking."""
-        remaining_bytes = self._settings.archive_bytes
+        remaining_bytes = self._settings.max_archive_bytes
         with tempfile.TemporaryFile(buffering=0, dir=self._temp_dir) as file:
             for chunk in archive:
                 remaining_bytes -= len(chunk)

@@ -10,5 +10,5 @@ from accord.ports.sandbox import Mount
 
 
 def test_a_mount_beside_the_data_directory_is_fine(tmp_path: Path) -> None:
-    beside = SandboxSettings(kind="unsafe-none", mounts=(Mount(source=str(tmp_path / "dat")),))
+    beside = SandboxSettings(backend="unsafe-none", mounts=(Mount(source=str(tmp_path / "dat")),))
     create_sandbox_provider(Settings(data=str(tmp_path / "data"), sandbox=beside)).close()

@@ -61,7 +61,7 @@ def gateway(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Gateway
 @pytest.fixture
 def there() -> proxy.Proxy:
     return proxy.Proxy(
-        Settings(gateway=GatewaySettings(doors=("sandboxfusion",))), SANDBOXFUSION_PATHS
+        Settings(gateway=GatewaySettings(compat_apis=("sandboxfusion",))), SANDBOXFUSION_PATHS
     )
 
 

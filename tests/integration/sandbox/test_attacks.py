@@ -44,10 +44,10 @@ pytestmark = pytest.mark.timeout(300)
 
 
 LEVELS = {
-    "bwrap": {"kind": "bwrap"},
-    "bwrap, polling": {"kind": "bwrap", "cgroup": "poll"},
-    "bwrap as root": {"kind": "bwrap-root"},
-    "landlock": {"kind": "landlock"},
+    "bwrap": {"backend": "bwrap"},
+    "bwrap, polling": {"backend": "bwrap", "cgroup": "poll"},
+    "bwrap as root": {"backend": "bwrap-root"},
+    "landlock": {"backend": "landlock"},
 }
 SKIP_UNDER_LANDLOCK = {
     "test_host_files_are_not_visible": "Landlock hides the contents of files, not their existence",

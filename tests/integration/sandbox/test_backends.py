@@ -47,7 +47,7 @@ def probe_isolation(**settings):
     provider = make_provider(**settings)
     try:
         isolation = provider.isolation()
-        return isolation, provider.kind, dict(provider.rejected_backends)
+        return isolation, provider.backend, dict(provider.rejected_backends)
     finally:
         provider.close()
 
@@ -69,16 +69,16 @@ def no_user_namespaces(monkeypatch):
 
 
 def test_strongest_backend_is_chosen():
-    isolation, kind, missed = probe_isolation()
-    assert (kind, missed) == ("bwrap", {})
+    isolation, backend, missed = probe_isolation()
+    assert (backend, missed) == ("bwrap", {})
     assert isolation.level.startswith("bwrap+")
 
 
 @needs_landlock
 def test_landlock_is_chosen_without_namespaces(no_user_namespaces, monkeypatch):
     monkeypatch.setattr(backends, "can_mount", lambda: False)
-    isolation, kind, missed = probe_isolation()
-    assert (kind, isolation.level) == ("landlock", "landlock")
+    isolation, backend, missed = probe_isolation()
+    assert (backend, isolation.level) == ("landlock", "landlock")
     assert "SYS_ADMIN" in missed["bwrap-root"]
 
 
@@ -96,7 +96,7 @@ def test_nothing_runs_if_no_backend_is_available(no_user_namespaces, monkeypatch
 
 
 def test_configured_backend_has_no_fallback(no_user_namespaces):
-    provider = make_provider(kind="bwrap")
+    provider = make_provider(backend="bwrap")
     try:
         with pytest.raises(SandboxError, match="uid map"):
             provider.isolation()
@@ -113,7 +113,7 @@ def test_failed_self_test_does_not_fall_back_to_a_weaker_backend(monkeypatch):
     try:
         with pytest.raises(SandboxError, match=r"not safe.*read a file of the machine"):
             provider.isolation()
-        assert provider.kind == "bwrap"
+        assert provider.backend == "bwrap"
     finally:
         provider.close()
 
@@ -129,7 +129,7 @@ def _fake_secret_under(root):
 
 
 def test_unsafe_none_reports_no_isolation():
-    isolation, _, _ = probe_isolation(kind="unsafe-none")
+    isolation, _, _ = probe_isolation(backend="unsafe-none")
     assert (isolation.level, dict(isolation.checks)) == ("none", {})
     assert "everything that their user can do" in isolation.why
 
@@ -148,7 +148,7 @@ def scratch():
 
 @needs_landlock
 def test_landlock_sandbox_leaves_nothing_behind(scratch):
-    provider = make_provider(kind="landlock", scratch=str(scratch))
+    provider = make_provider(backend="landlock", scratch=str(scratch))
     deep = """
 import os
 for _ in range(1500): os.mkdir("d"); os.chdir("d")
@@ -174,7 +174,7 @@ from accord.clock import SystemClock
 from accord.config import SandboxSettings
 from accord.core.model.limits import Limits
 from accord.ports.sandbox import Command
-settings = SandboxSettings(kind="landlock", scratch=sys.argv[1])
+settings = SandboxSettings(backend="landlock", scratch=sys.argv[1])
 box = LinuxSandbox(settings, SystemClock(), int(sys.argv[2])).open(0, 1 << 20)
 argv = ("bash", "-c", "setsid sleep 1000 & echo; sleep 1000")
 command = Command(argv=argv, env={"PATH": "/usr/bin:/bin"}, limits=Limits())
@@ -207,7 +207,7 @@ def test_self_test_detects_a_hole_in_landlock_rules(monkeypatch):
     monkeypatch.setattr(
         landlock, "_access_rules", lambda *a, **more: [*rules(*a, **more), "write:/"]
     )
-    provider = make_provider(kind="landlock")
+    provider = make_provider(backend="landlock")
     try:
         with pytest.raises(SandboxError, match=r"not safe.*read a file of the machine"):
             provider.isolation()
@@ -217,7 +217,7 @@ def test_self_test_detects_a_hole_in_landlock_rules(monkeypatch):
 
 @needs_landlock
 def test_landlock_mount_cannot_have_a_different_target(tmp_path):
-    provider = make_provider(kind="landlock")
+    provider = make_provider(backend="landlock")
     try:
         box = provider.open(0, DISK_BYTES, [Mount(source="/var/lib")])
         assert bash(box, "ls /var/lib | wc -l; ls /var/log").out not in (b"", b"0\n")
@@ -230,7 +230,7 @@ def test_landlock_mount_cannot_have_a_different_target(tmp_path):
 
 @needs_landlock
 def test_modes_and_times_can_be_changed_only_on_own_files():
-    provider = make_provider(kind="landlock")
+    provider = make_provider(backend="landlock")
     script = """
 echo x > a; chmod 711 a; touch -d 2001-02-03 a; ln -s a l; chmod 700 $PWD/l; ln -s /etc/passwd out
 python3 -c 'import os; os.chmod("a", 0o755, dir_fd=os.open(".", 0)); os.utime("a", ns=(5, 7 * 10**9))'
@@ -260,7 +260,7 @@ open("a", "w").close()
 os.chmod("a", 0o711)
 print(oct(os.stat("a").st_mode))
 """
-    provider = make_provider(kind="landlock")
+    provider = make_provider(backend="landlock")
     try:
         with open_sandbox(provider) as box:
             assert python(box, program).out.split() == [b"-1", b"14", b"0o100711"]
@@ -275,15 +275,15 @@ def test_niceness_grows_with_thread_count():
     assert [fair_niceness(count) for count in (0, 1, 2, 16, 10_000)] == [0, 0, 3, 12, 19]
 
 
-@pytest.mark.parametrize("kind", ["bwrap", pytest.param("landlock", marks=needs_landlock)])
+@pytest.mark.parametrize("backend", ["bwrap", pytest.param("landlock", marks=needs_landlock)])
 @pytest.mark.parametrize("place", ["HOME", "TMPDIR"])
-def test_flood_of_empty_files_hits_the_disk_limit(kind, place):
+def test_flood_of_empty_files_hits_the_disk_limit(backend, place):
     program = f"""
 import os
 os.chdir(os.environ["{place}"])
 for number in range(1000000): os.close(os.open(str(number), os.O_CREAT))
 """
-    provider = make_provider(kind=kind)
+    provider = make_provider(backend=backend)
     try:
         with open_sandbox(provider, 4 * MIB) as box:
             ran = python(box, program, disk=4 * MIB).ran
@@ -303,7 +303,7 @@ DOCKER = HostFacts(container="Docker", is_root=True, landlock_version=7)
 
 
 @pytest.mark.parametrize(
-    ("machine", "kind", "commands"),
+    ("machine", "backend", "commands"),
     [
         (UBUNTU, "landlock", ["sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=0"]),
         (
@@ -319,19 +319,19 @@ DOCKER = HostFacts(container="Docker", is_root=True, landlock_version=7)
             "unsafe-none",
             ["sudo sysctl -w user.max_user_namespaces=15000", "Use Linux 6.12"],
         ),
-        (DOCKER, "landlock", ["docker run --security-opt seccomp=unconfined", "weakest_isolation"]),
+        (DOCKER, "landlock", ["docker run --security-opt seccomp=unconfined", "min_isolation"]),
         (
             HostFacts(container="Podman", landlock_version=7),
             "landlock",
-            ["unmask=ALL", "weakest_isolation"],
+            ["unmask=ALL", "min_isolation"],
         ),
         (HostFacts(container="Kubernetes", landlock_version=7), "", ["procMount: Unmasked"]),
         (UBUNTU, "bwrap", []),
         (DOCKER, "bwrap-root", []),
     ],
 )
-def test_isolation_advice_includes_the_commands(machine, kind, commands):
-    advice = list(backend_advice(machine, kind))
+def test_isolation_advice_includes_the_commands(machine, backend, commands):
+    advice = list(backend_advice(machine, backend))
     assert len(advice) >= len(commands)
     assert bool(advice) == bool(commands)
     for command in commands:

@@ -292,7 +292,7 @@ def test_every_attack_of_the_self_test_fails(provider, monkeypatch):
 
 def test_fork_server_can_be_disabled():
     provider = LinuxSandboxProvider(
-        msgspec.structs.replace(SETTINGS, warm=False), SystemClock(), FIRST_UID
+        msgspec.structs.replace(SETTINGS, fork_server=False), SystemClock(), FIRST_UID
     )
     try:
         fresh, forked = run_fresh_and_forked(provider, "print(open('/proc/self/environ').read())")

@@ -420,7 +420,7 @@ def test_fake_bubblewrap_is_an_error(what, tmp_path, monkeypatch):
         f"#!/bin/bash\n{FAKE_BWRAP_SCRIPTS[what]} 2>/dev/null\n".replace(">&2 2>/dev/null", ">&2")
     )
     program.chmod(0o755)
-    settings = msgspec.structs.replace(SETTINGS, bwrap=str(program), kind=BWRAP_USERNS)
+    settings = msgspec.structs.replace(SETTINGS, bwrap=str(program), backend=BWRAP_USERNS)
     before = count_open_descriptors()
     provider = LinuxSandboxProvider(settings, SystemClock(), FIRST_UID + 20)
     try:

@@ -41,11 +41,11 @@ pytestmark = pytest.mark.timeout(300)
 USER = "ann"
 
 
-def make_provider(cgroup="auto", kind="auto", wipe_timeout=20):
+def make_provider(cgroup="auto", backend="auto", wipe_timeout=20):
     """Return a provider that keeps idle sandboxes for the whole test run. Each wipe gets ``wipe_timeout``
     seconds, since the default 50 ms is too short on a busy machine.
     """
-    settings = msgspec.structs.replace(SETTINGS, cgroup=cgroup, kind=kind)
+    settings = msgspec.structs.replace(SETTINGS, cgroup=cgroup, backend=backend)
     read_source = code_bundle.read_source
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(

@@ -43,7 +43,7 @@ from tests.support.uids import FIRST_UID
 
 pytestmark = pytest.mark.timeout(300)
 
-SETTINGS = SandboxSettings(archive_bytes=32 * MIB, archive_entries=200)
+SETTINGS = SandboxSettings(max_archive_bytes=32 * MIB, max_archive_entries=200)
 
 
 def make_provider(**changes):
@@ -330,7 +330,7 @@ def test_bubblewrap_failure_is_reported_with_a_remedy(stderr, remedy, tmp_path):
     program = tmp_path / "bwrap"
     program.write_text(f'#!/bin/sh\necho "{stderr}" >&2\nexit 1\n')
     program.chmod(0o755)
-    provider = make_provider(bwrap=str(program), kind="bwrap")
+    provider = make_provider(bwrap=str(program), backend="bwrap")
     try:
         with pytest.raises(SandboxError) as raised:
             provider.isolation()
@@ -346,8 +346,8 @@ def test_a_uid_of_root_is_refused():
 
 
 def test_unknown_backend_is_rejected():
-    with pytest.raises(SandboxError, match=r"sandbox\.kind .* unsafe-none"):
-        make_provider(kind="none")
+    with pytest.raises(SandboxError, match=r"sandbox\.backend .* unsafe-none"):
+        make_provider(backend="none")
 
 
 def test_unknown_cgroup_mode_is_rejected():

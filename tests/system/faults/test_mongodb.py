@@ -40,7 +40,7 @@ def alone(tmp_path) -> Iterator[MongodbNodes]:
 def three(tmp_path_factory) -> Iterator[MongodbNodes]:
     """Three nodes that began together. Every test leaves them as it found them."""
     nodes = MongodbNodes(tmp_path_factory.mktemp("three"))
-    nodes.add("abc", together="abc", hung=4.0)
+    nodes.add("abc", together="abc", hang_timeout=4.0)
     yield nodes
     nodes.close()
 
@@ -186,11 +186,11 @@ def test_one_node_grows_to_several_and_shrinks_to_one(alone, names):
     [step if step == "initiated" else pytest.param(step, marks=pytest.mark.soak) for step in STEPS],
 )
 def test_replica_set_initiator_may_die_at_any_step(alone, step):
-    (initial_member,) = alone.place("a", patience=1.0)
+    (initial_member,) = alone.place("a", bootstrap_timeout=1.0)
     initial_member.start("tests.system.faults.dying", step)
     assert initial_member.process
     assert initial_member.process.wait(TIMEOUT_SECONDS) == -signal.SIGKILL
-    (other,) = alone.add("b", patience=1.0)
+    (other,) = alone.add("b", bootstrap_timeout=1.0)
     if step != "declared":  # then the others wait for it, since it may have data
         alone.await_members("b")
         write_marker(alone, "while a was dead")
@@ -209,7 +209,7 @@ def test_replica_set_initiator_may_die_at_any_step(alone, step):
 @pytest.mark.soak
 @pytest.mark.parametrize("step", STEPS)
 def test_the_first_of_three_may_die_at_any_step(alone, step):
-    nodes = alone.place("abc", together="abc", patience=5.0)
+    nodes = alone.place("abc", together="abc", bootstrap_timeout=5.0)
     for node in nodes:
         node.start("tests.system.faults.dying", step)
     poll_until(lambda: any(node.process.poll() for node in nodes if node.process), TIMEOUT_SECONDS)

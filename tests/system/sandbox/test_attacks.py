@@ -49,9 +49,9 @@ def as_a_user():
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="the integration tier has shown it")
-@pytest.mark.parametrize("kind", ["bwrap", "landlock"])
-def test_attacks_also_fail_for_an_unprivileged_user(kind, as_a_user):
-    mine = {name: report for name, report in as_a_user.items() if f"[{kind}" in name}
+@pytest.mark.parametrize("backend", ["bwrap", "landlock"])
+def test_attacks_also_fail_for_an_unprivileged_user(backend, as_a_user):
+    mine = {name: report for name, report in as_a_user.items() if f"[{backend}" in name}
     failed = {name: why for name, (outcome, why) in mine.items() if outcome == "failed"}
     assert not failed, "\n\n".join(failed.values())
     held = [name for name, (outcome, _) in mine.items() if outcome == "passed"]

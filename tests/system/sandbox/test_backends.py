@@ -32,8 +32,8 @@ needs_root = pytest.mark.skipif(
 
 @needs_root
 def test_root_needs_no_user_namespaces(no_user_namespaces):
-    isolation, kind, missed = probe_isolation()
-    assert (kind, list(missed)) == ("bwrap-root", ["bwrap"])
+    isolation, backend, missed = probe_isolation()
+    assert (backend, list(missed)) == ("bwrap-root", ["bwrap"])
     assert isolation.level.startswith("bwrap+")
     assert "share the host's user namespace" in isolation.why
 
@@ -42,7 +42,7 @@ def test_root_needs_no_user_namespaces(no_user_namespaces):
 def test_scratch_directory_must_be_world_writable(scratch):
     scratch.chmod(0o755)
     with pytest.raises(SandboxError, match="chmod 1777"):
-        make_provider(kind="unsafe-none", scratch=str(scratch))
+        make_provider(backend="unsafe-none", scratch=str(scratch))
 
 
 CONTAINER = f"""
@@ -54,7 +54,7 @@ from accord.sandbox.linux import LinuxSandboxProvider
 from accord.clock import SystemClock
 from accord.config import SandboxSettings
 from tests.support.suites.sandbox_suite import bash, open_sandbox
-made = LinuxSandboxProvider(SandboxSettings(kind="landlock"), SystemClock())
+made = LinuxSandboxProvider(SandboxSettings(backend="landlock"), SystemClock())
 with open_sandbox(made) as box:
     ended = bash(box, "for n in 1 2 3 4 5; do sleep 0.1 & done; wait; echo done", processes=8)
 made.close()
@@ -104,7 +104,7 @@ for path in ("own", {str(protected)!r}):
         except OSError as error: print(error.errno)
     print(oct(os.fstat(fd).st_mode), os.fstat(fd).st_mtime)
 """
-    provider = make_provider(kind="landlock")
+    provider = make_provider(backend="landlock")
     try:
         box = provider.open(0, DISK_BYTES, [Mount(source=str(scratch))])
         lines = python(box, program).out.decode().split("\n")
@@ -162,7 +162,7 @@ def test_command_runs_in_a_real_cgroup_v2(real_version2, monkeypatch):
     accounting = cgroup.CgroupV2(SystemClock(), real_version2)
     monkeypatch.setattr("accord.sandbox.linux.choose_accounting", lambda *_: accounting)
     groups: set[str] = set()
-    provider = LinuxSandboxProvider(SandboxSettings(kind="bwrap"), SystemClock(), FIRST_UID)
+    provider = LinuxSandboxProvider(SandboxSettings(backend="bwrap"), SystemClock(), FIRST_UID)
     attach = cgroup._V2Meter.attach
 
     def attached(meter, pid):

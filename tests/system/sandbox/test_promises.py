@@ -30,9 +30,9 @@ pytestmark = pytest.mark.timeout(600)  # one fixture runs the whole suite
 @pytest.fixture(scope="module", params=["v2", "v1", "poll", "as root"])
 def provider(request):
     """As root the init has no native library, but forks."""
-    as_root = {"kind": "bwrap-root"} if request.param == "as root" else {"cgroup": request.param}
+    as_root = {"backend": "bwrap-root"} if request.param == "as root" else {"cgroup": request.param}
     try:
-        provider = make_provider(**{"kind": "bwrap"} | as_root)
+        provider = make_provider(**{"backend": "bwrap"} | as_root)
     except SandboxError as error:
         if request.param == "poll" or (request.param == "as root" and can_mount()):
             raise
@@ -53,7 +53,7 @@ from accord.clock import SystemClock
 from accord.config import SandboxSettings
 from tests.support.suites.sandbox_suite import run_all
 resource.setrlimit(resource.RLIMIT_NOFILE, (1024, resource.getrlimit(resource.RLIMIT_NOFILE)[1]))
-settings = SandboxSettings(kind=KIND, archive_bytes={32 * MIB}, archive_entries=200)
+settings = SandboxSettings(backend=BACKEND, max_archive_bytes={32 * MIB}, max_archive_entries=200)
 sandbox = LinuxSandboxProvider(settings, SystemClock())
 found = run_all(sandbox)
 found["isolation"] = sandbox.isolation().level
@@ -62,7 +62,7 @@ print(json.dumps(found))
 """
 
 
-KINDS = {"bwrap": "bwrap+", "landlock": "landlock", "unsafe-none": "none"}
+BACKENDS = {"bwrap": "bwrap+", "landlock": "landlock", "unsafe-none": "none"}
 """The isolation level, or its prefix, that each backend reaches."""
 
 
@@ -71,15 +71,15 @@ def all_as_a_user():
     """The outcome of each contract check, by backend. They run in parallel, since they mostly wait."""
     with unprivileged.installed() as directory, ThreadPoolExecutor() as threads:
 
-        def run(kind):
-            uid = FIRST_UID + 100 + list(KINDS).index(kind)
-            program = RUN_ALL.replace("KIND", repr(kind))
+        def run(backend):
+            uid = FIRST_UID + 100 + list(BACKENDS).index(backend)
+            program = RUN_ALL.replace("BACKEND", repr(backend))
             return unprivileged.run(directory, program, uid, HOME="/nonexistent")
 
-        yield dict(zip(KINDS, threads.map(run, KINDS), strict=True))
+        yield dict(zip(BACKENDS, threads.map(run, BACKENDS), strict=True))
 
 
-@pytest.fixture(params=KINDS)
+@pytest.fixture(params=BACKENDS)
 def as_a_user(request, all_as_a_user):
     if request.param == "landlock" and landlock.landlock_version() < landlock.MIN_LANDLOCK_VERSION:
         pytest.skip("this kernel has no such Landlock")
@@ -96,8 +96,8 @@ def test_contract_holds_for_an_unprivileged_user(promise, as_a_user):
 
 
 def test_unprivileged_user_gets_a_sandbox(all_as_a_user):
-    levels = {kind: levels["isolation"] for kind, levels in all_as_a_user.items()}
-    assert all(levels[kind].startswith(level) for kind, level in KINDS.items()), levels
+    levels = {backend: levels["isolation"] for backend, levels in all_as_a_user.items()}
+    assert all(levels[backend].startswith(level) for backend, level in BACKENDS.items()), levels
 
 
 @pytest.fixture(scope="module", params=["v2", "v1", "poll"])

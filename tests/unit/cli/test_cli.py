@@ -46,6 +46,24 @@ COMMANDS = [
 ]  # fmt: skip
 
 
+@pytest.mark.parametrize(
+    ("options", "enabled"),
+    [
+        ([], ()),
+        (["--compat"], ("sandboxfusion", "piston", "judge0", "mcp")),
+        (["--gateway-compat-apis", "mcp"], ("mcp",)),
+    ],
+)
+def test_up_enables_compatible_apis_on_request(accord, monkeypatch, options, enabled):
+    started = []
+    monkeypatch.setattr(
+        "accord.cli.admin.launcher.run_until_stopped",
+        lambda settings, _: started.append(settings.gateway.compat_apis),
+    )
+    assert accord("up", *options)[0] == 0
+    assert started == [enabled]
+
+
 def test_version_is_printed(accord):
     assert accord("--version") == (0, f"accord {__version__}\n", "")
     assert accord("version") == (0, f"accord {__version__}\n", "")

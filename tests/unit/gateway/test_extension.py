@@ -90,7 +90,7 @@ def test_without_the_app_a_submission_to_a_problem_is_rejected(kernel):
 def test_startup_fails_if_no_app_provides_a_compatible_api(tmp_path):
     with (
         pytest.raises(Invalid, match="no installed app provides 'judge0'"),
-        a_site(tmp_path, apps=False, doors=("judge0",)),
+        a_site(tmp_path, apps=False, compat_apis=("judge0",)),
     ):
         pytest.fail("The gateway started.")
 

@@ -44,7 +44,7 @@ class CountingBody(io.BytesIO):
 @pytest.fixture(scope="module")
 def wide(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
     """A gateway that requires tokens and has the usual body size limit."""
-    with a_site(tmp_path_factory.mktemp("wide"), tokens=True, largest_body=64 << 20) as site:
+    with a_site(tmp_path_factory.mktemp("wide"), tokens=True, max_body_bytes=64 << 20) as site:
         yield site
 
 
@@ -168,7 +168,7 @@ def test_archive_with_too_many_entries_is_rejected_by_its_end_record() -> None:
     end = b"PK\x05\x06" + bytes(4) + b"\xfe\xff" * 2 + (4 << 20).to_bytes(4, "little") + bytes(6)
     archive = CountingBody(bytes(4 << 20) + end)
     with pytest.raises(Invalid, match="65534 entries; 100 are allowed"):
-        check_zip(archive, SandboxSettings(archive_entries=100), "source")
+        check_zip(archive, SandboxSettings(max_archive_entries=100), "source")
     assert archive.bytes_read < 1 << 17
 
 

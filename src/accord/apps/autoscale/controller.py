@@ -70,7 +70,7 @@ class AutoscaleJob:
         self._records = records
         self._pools = pools
         self._scalers = scalers
-        self._min_isolation = context.settings.weakest_isolation
+        self._min_isolation = context.settings.min_isolation
         self._drain_settle_seconds = context.settings.lease
         self._timers: dict[str, ScalingTimers] = {}
         self._backoff: FailureBackoff[tuple[str, str]] = FailureBackoff(MAX_BACKOFF_SECONDS)

@@ -36,7 +36,7 @@ def extend_with_scalers(
     return JudicatorExtension(
         handlers=[records],
         leader_jobs=[job] if pools else [],
-        forecast=partial(records.forecast, min_isolation=context.settings.weakest_isolation),
+        forecast=partial(records.forecast, min_isolation=context.settings.min_isolation),
         close=close,
     )
 

@@ -181,7 +181,7 @@ def plan_pool(
     timers = _update_timers(record, previous.names, timers, snapshot)
     if (
         snapshot.can_remove_by_name
-        and snapshot.now - timers.absent_since.get(_UNNAMED, snapshot.now) >= pool.patience
+        and snapshot.now - timers.absent_since.get(_UNNAMED, snapshot.now) >= pool.startup_timeout
     ):
         snapshot = _replace(
             snapshot, machines=[m for m in snapshot.machines if m.name]
@@ -367,7 +367,7 @@ def _update_timers(
         if not _has_live_executor(m)
     }
     timed_out = any(
-        m.executor is None and snapshot.now - absent[m.name] >= record.pool.patience
+        m.executor is None and snapshot.now - absent[m.name] >= record.pool.startup_timeout
         for m in snapshot.machines
     )
     empty = [
@@ -412,7 +412,11 @@ def _removal_phases(
         if snapshot.now - since >= snapshot.drain_settle_seconds:
             phases[name] = RemovalPhase.REMOVED
     for name, since in timers.absent_since.items() if snapshot.can_remove_by_name else ():
-        if name and snapshot.now - since >= record.pool.patience and not machines[name].running:
+        if (
+            name
+            and snapshot.now - since >= record.pool.startup_timeout
+            and not machines[name].running
+        ):
             phases[name] = RemovalPhase.REMOVED
     return phases
 

@@ -17,7 +17,7 @@ _MAX_CONCURRENT_CALLS = 16
 def mcp(url: Url = None, token: Token = None) -> None:
     """Serve Accord's tools to a language model, using MCP over stdin and stdout.
 
-    The server must enable the MCP API: accord up --gateway-doors mcp
+    The server must enable the MCP API: accord up --compat
 
     Example: claude mcp add accord -- accord mcp
     """

@@ -51,7 +51,7 @@ def submit_compat_task(
     """
     who = current_caller()
     who.require_role(Role.SUBMITTER)
-    submission = {"labels": {"door": api_name}, "ttl": TASK_TTL_SECONDS, **document}
+    submission = {"labels": {"compat_api": api_name}, "ttl": TASK_TTL_SECONDS, **document}
     task = (
         submit_deduplicated(who, submission) if deduplicate else submit_task(who, submission, key)
     )

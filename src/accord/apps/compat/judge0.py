@@ -174,7 +174,7 @@ def config_info() -> Response:
             "max_max_processes_and_or_threads": caps.processes,
             "max_file_size": defaults.file // _KIB,
             "max_max_file_size": caps.file // _KIB,
-            "max_extract_size": current_services().settings.sandbox.archive_bytes // _KIB,
+            "max_extract_size": current_services().settings.sandbox.max_archive_bytes // _KIB,
             "number_of_runs": 1,
             "max_number_of_runs": 1,
             "max_queue_size": 1_000_000,

@@ -62,7 +62,7 @@ def run(settings: Settings, stop: threading.Event) -> None:
     server = ServerProcess(argv, output.log)
     mongod = MongodClient(location.local_address, key, credentials)
     membership = _create_membership(settings, location, mongod, etcd, clock)
-    hang_detector = HangDetector(clock, settings.mongodb.hung)
+    hang_detector = HangDetector(clock, settings.mongodb.hang_timeout)
     try:
         _supervise(
             server,
@@ -173,7 +173,7 @@ def _create_membership(
     mongodb_settings = settings.mongodb
     expected = len(settings.etcd.members) or settings.etcd.initial_size
     initiation = ReplicaSetInitiator(
-        location.name, mongod, etcd, clock, expected, mongodb_settings.patience
+        location.name, mongod, etcd, clock, expected, mongodb_settings.bootstrap_timeout
     )
     return MembershipReconciler(
         location, mongod, etcd, clock, initiation, mongodb_settings.replace_after

@@ -16,6 +16,7 @@ from accord.cli.errors import CliError
 from accord.cli.options import Config, Data, without_none
 from accord.cli.settings import run_with_setting_options
 from accord.config import (
+    COMPAT_APIS,
     JudicatorSettings,
     Settings,
     debug_service_settings,
@@ -67,6 +68,10 @@ def up(
             "this machine."
         ),
     ] = None,
+    compat: Annotated[
+        bool,
+        Option("--compat", help="Serve the SandboxFusion, Piston, Judge0 and MCP compatible APIs."),
+    ] = False,
     data: Data = None,
     config: Config = None,
     json: Annotated[bool, Option("--json", help="Print the URLs as JSON.")] = False,
@@ -89,6 +94,7 @@ def up(
     overrides = _settings_overrides(host, port, slots)
     overrides["gateway"] |= without_none(
         tls=tls or None,
+        compat_apis=list(COMPAT_APIS) if compat else None,
         certificate=certificate and str(certificate.absolute()),
         key=key and str(key.absolute()),
     )

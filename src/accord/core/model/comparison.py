@@ -7,7 +7,7 @@ the fix Q3).
 
     unsent → in_progress → over (with a result)
       ↑            │
-      └── lost, failed ──→ over (abandoned, after Policy.judging_attempts)
+      └── lost, failed ──→ over (abandoned, after Policy.comparison_attempts)
 
 The sandbox runs the submitter's comparator or the built-in one (``grading.compare``). To the executor this
 is an ordinary run. It gets the program's own files and, for each candidate N, ``results/N/stdout`` and
@@ -95,7 +95,7 @@ def mark_sent(
         executor=executor,
         registration=registration,
         sent_time=now,
-        deadline=now + policy.judging_bound,
+        deadline=now + policy.comparison_timeout,
     )
 
 
@@ -119,7 +119,7 @@ def record_failure(run: ComparisonRun, message: str, now: float, policy: Policy)
     attempts = run.attempts + 1
     if run.executor is not None:
         run = replace(run, failed_on=(*run.failed_on, run.executor), failed_at=now)
-    if attempts >= policy.judging_attempts:
+    if attempts >= policy.comparison_attempts:
         return abandon(run, message, policy)
     delay = failures.delay_after_failures(attempts, policy)
     return replace(requeue(run), attempts=attempts, not_before=now + delay, message=message)
@@ -128,7 +128,7 @@ def record_failure(run: ComparisonRun, message: str, now: float, policy: Policy)
 def abandon(run: ComparisonRun, message: str, policy: Policy) -> ComparisonRun:
     """End the run, and allow no further comparison runs for the task."""
     return replace(
-        cancel(run), attempts=max(run.attempts, policy.judging_attempts), message=message
+        cancel(run), attempts=max(run.attempts, policy.comparison_attempts), message=message
     )
 
 
@@ -187,7 +187,7 @@ def is_ready(run: ComparisonRun | None, now: float) -> bool:
 
 def is_abandoned(run: ComparisonRun, policy: Policy) -> bool:
     """Return whether the task has used up its comparison attempts."""
-    return not run.pending and run.attempts >= policy.judging_attempts
+    return not run.pending and run.attempts >= policy.comparison_attempts
 
 
 def comparator_program(comparator: Comparator) -> ProgramComparator:

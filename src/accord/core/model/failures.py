@@ -542,8 +542,8 @@ def latest_failed_attempt(task: Task) -> Replica | None:
 
 
 def _retry_delay(task: Task, rule: RetryRule, count: int, policy: Policy) -> float:
-    initial = policy.retry_first if rule.delay is None else rule.delay
-    maximum = max(policy.retry_most, initial) if rule.max_delay is None else rule.max_delay
+    initial = policy.initial_retry_delay if rule.delay is None else rule.delay
+    maximum = max(policy.max_retry_delay, initial) if rule.max_delay is None else rule.max_delay
     return _add_jitter(task, count, exponential_delay(count, initial, maximum), policy)
 
 
@@ -603,13 +603,13 @@ def exponential_delay(count: int, initial: float, maximum: float) -> float:
 
 def delay_after_failures(count: int, policy: Policy) -> float:
     """Return the delay in seconds after ``count`` failed attempts."""
-    return exponential_delay(count, policy.retry_first, policy.retry_most)
+    return exponential_delay(count, policy.initial_retry_delay, policy.max_retry_delay)
 
 
 def delay_after_handbacks(count: int, policy: Policy) -> float:
     """Return the delay in seconds after a task was handed back ``count`` times in a row.
 
-    >>> [delay_after_handbacks(n, Policy(retry_first=1.0)) for n in range(6)]
+    >>> [delay_after_handbacks(n, Policy(initial_retry_delay=1.0)) for n in range(6)]
     [0.0, 0.0, 0.0, 1.0, 2.0, 4.0]
     """
     return delay_after_failures(max(0, count - HANDBACKS_BEFORE_BACKOFF + 1), policy)

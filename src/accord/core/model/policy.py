@@ -8,9 +8,9 @@ import msgspec
 class Policy(msgspec.Struct, frozen=True, kw_only=True):
     """The administrator's settings for all tasks. Times are in seconds."""
 
-    retry_first: float = 1.0
+    initial_retry_delay: float = 1.0
     """The delay before the first retry after an infrastructure failure. It doubles with each retry."""
-    retry_most: float = 60.0
+    max_retry_delay: float = 60.0
     """The maximum delay between two attempts."""
     retry_jitter: float = 0.0
     """The maximum random fraction added to each delay, so that failed tasks do not all retry at once."""
@@ -18,7 +18,7 @@ class Policy(msgspec.Struct, frozen=True, kw_only=True):
     """Extra time for an executor to report the result, in addition to the limits of the task."""
     unsendable_after: float = 3600.0
     """A task fails as unsendable if no executor can run it for this long."""
-    overtaken_for: float = 600.0
+    anti_starvation_after: float = 600.0
     """After this time a low-priority task may run ahead of higher-priority ones. This applies to one task
     in 20. 0 disables it.
     """
@@ -32,9 +32,9 @@ class Policy(msgspec.Struct, frozen=True, kw_only=True):
     """The priority boost for a replica that replaces another one (T11)."""
     priority_on_over_except_error: int = 0
     """The same boost, but only if no replica of the task failed. Ignored if ``priority_on_over`` is set."""
-    judging_bound: float = 600.0
+    comparison_timeout: float = 600.0
     """The time limit for a comparison run."""
-    judging_attempts: int = 3
+    comparison_attempts: int = 3
     """The maximum attempts at a comparison run. If all fail, the results count as different."""
     network_allowed: bool = False
     """Allow tasks to ask for the network. Executors also need ``sandbox.network``."""

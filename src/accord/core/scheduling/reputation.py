@@ -28,6 +28,9 @@ LOSS_WINDOW_SECONDS = 30.0
 
 replace = msgspec.structs.replace
 
+MAX_PROBATION_DOUBLINGS = 6
+"""Caps the probation, so that an executor can always regain trust."""
+
 
 class TrustPolicy(msgspec.Struct, frozen=True, kw_only=True):
     """The administrator's settings for trust. Times are in seconds."""
@@ -36,21 +39,19 @@ class TrustPolicy(msgspec.Struct, frozen=True, kw_only=True):
     """How many replicas a new executor may start per day, slot and task class."""
     quarantine_after: int = 5
     """The number of consecutive failures after which an executor is quarantined."""
-    quarantine_first: float = 60.0
+    initial_quarantine: float = 60.0
     """Seconds in quarantine before an executor gets one task as a probe. Doubles after each failed probe."""
-    quarantine_most: float = 3600.0
+    max_quarantine: float = 3600.0
     """The maximum interval between probes, in seconds."""
     probation: int = 50
     """How many results of a new executor must be verified before it is trusted. Doubles after each wrong
     result.
     """
-    probation_doublings: int = 6
-    """The maximum number of times that the probation doubles."""
-    check_floor: float = 0.08
+    min_spot_check_rate: float = 0.08
     """The minimum fraction of a trusted executor's tasks that are spot-checked. With 0.08, an executor
     that starts cheating gets about 6 wrong results accepted before it is caught.
     """
-    rest: float = 600.0
+    suspension: float = 600.0
     """Seconds for which a trusted executor is suspended after a wrong result. Doubles each time."""
 
 
@@ -209,7 +210,7 @@ def after_invalid(
     outvoted does no harm, and may come from a nondeterministic program.
     """
     quota = _quota(record, policy)
-    suspension = policy.rest * 2.0 ** min(record.caught, 16)
+    suspension = policy.suspension * 2.0 ** min(record.caught, 16)
     return replace(
         record,
         consecutive_valid=0,
@@ -316,7 +317,7 @@ def _next_probe_time(failures: int, policy: TrustPolicy, now: float) -> float:
     excess = failures - policy.quarantine_after
     if excess < 0:
         return 0.0
-    return now + min(policy.quarantine_most, policy.quarantine_first * 2.0 ** min(excess, 64))
+    return now + min(policy.max_quarantine, policy.initial_quarantine * 2.0 ** min(excess, 64))
 
 
 # -- trust: accepting a result without replication ---------------------------------------
@@ -324,7 +325,7 @@ def _next_probe_time(failures: int, policy: TrustPolicy, now: float) -> float:
 
 def probation_length(record: Reliability, policy: TrustPolicy) -> int:
     """Return how many confirmed results the executor needs before it is trusted."""
-    return policy.probation << min(record.caught, policy.probation_doublings)
+    return policy.probation << min(record.caught, MAX_PROBATION_DOUBLINGS)
 
 
 def is_trusted(record: Reliability, policy: TrustPolicy) -> bool:
@@ -337,7 +338,7 @@ def skips_spot_check(record: Reliability, policy: TrustPolicy, draw: float) -> b
     check.
     """
     return is_trusted(record, policy) and draw >= max(
-        policy.check_floor, 1 / max(record.checked, 1)
+        policy.min_spot_check_rate, 1 / max(record.checked, 1)
     )
 
 
@@ -610,18 +611,19 @@ AuditResults = Mapping[ExecutorName, str]
 MAX_AUDIT_SAMPLE = 100
 """Limited because the results of an audit round are stored in one document."""
 
+MAX_AUDIT_DISSENT = 0.2
+"""If more than this fraction of an audit's results differ from the most common one, the program is
+considered nondeterministic and no executor is penalized.
+"""
+LARGE_AUDIT_RESULTS = 10
+"""With fewer results than this, one third may differ instead of ``MAX_AUDIT_DISSENT``."""
+
 
 class AuditPolicy(msgspec.Struct, frozen=True, kw_only=True):
     """The administrator's settings for audits."""
 
     sample: int = 100
     """The number of executors that rerun a task in an audit. 0 disables audits."""
-    unsettled: float = 0.2
-    """If more than this fraction of the results differ from the most common one, the program is considered
-    nondeterministic and no executor is penalized. With few results, the threshold is one third.
-    """
-    many: int = 10
-    """The number of results from which ``unsettled`` applies instead of one third."""
 
 
 class AuditOutcome(msgspec.Struct, frozen=True, kw_only=True):
@@ -633,22 +635,22 @@ class AuditOutcome(msgspec.Struct, frozen=True, kw_only=True):
     wrong: frozenset[ExecutorName] = frozenset()
 
 
-def evaluate_audit(results: AuditResults, policy: AuditPolicy) -> AuditOutcome:
+def evaluate_audit(results: AuditResults) -> AuditOutcome:
     """Classify executors as right or wrong by whether they returned the most common result."""
     counts = Counter(results.values())
     if not counts:
         return AuditOutcome(majority_result=None)
     majority, majority_count = counts.most_common(1)[0]
     total = len(results)
-    max_dissent = policy.unsettled if total >= policy.many else 1 / 3
+    max_dissent = MAX_AUDIT_DISSENT if total >= LARGE_AUDIT_RESULTS else 1 / 3
     if total - majority_count > max_dissent * total:
         return AuditOutcome(majority_result=None)
     right = frozenset(name for name, result in results.items() if result == majority)
     return AuditOutcome(majority_result=majority, right=right, wrong=frozenset(results) - right)
 
 
-def colluded(results: AuditResults, policy: AuditPolicy) -> bool:
+def colluded(results: AuditResults) -> bool:
     """Return whether two executors returned the same wrong result."""
-    outcome = evaluate_audit(results, policy)
+    outcome = evaluate_audit(results)
     counts = Counter(results[name] for name in outcome.wrong)
     return any(count > 1 for count in counts.values())

@@ -414,8 +414,8 @@ class MultiCaseRun(ReplicaRun):
                 return
             if (
                 content is None
-                or len(output_files) >= settings.kept_files
-                or size + content.size > settings.kept_bytes
+                or len(output_files) >= settings.max_output_files
+                or size + content.size > settings.max_output_bytes
             ):
                 dropped.append(path)
                 continue

@@ -496,7 +496,9 @@ class ReplicaRun:
             return output_files, ()
         name_bytes_left = MAX_OUTPUT_NAME_BYTES
         settings = self._context.settings
-        items = sandbox.collect(self._spec.outputs, settings.kept_files, settings.kept_bytes)
+        items = sandbox.collect(
+            self._spec.outputs, settings.max_output_files, settings.max_output_bytes
+        )
         for number, item in enumerate(items):
             self._raise_if_stopped()
             path = item.path if isinstance(item, OutputFile) else item

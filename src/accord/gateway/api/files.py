@@ -214,7 +214,7 @@ def _zip_download(files: dict[str, Content]) -> Download:
 
     Raises TooLarge above the body size limit: many names can refer to the same large blob.
     """
-    max_bytes = current_services().settings.gateway.largest_body
+    max_bytes = current_services().settings.gateway.max_body_bytes
     if sum(content.size for content in files.values()) > max_bytes:
         raise TooLarge(
             f"The files have more than {max_bytes} bytes together. Download them one by "

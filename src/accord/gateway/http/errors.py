@@ -229,7 +229,7 @@ def _handle_http_error(error: HTTPException) -> Response:
 def _http_error_detail(error: HTTPException) -> str:
     """Return an actionable message; Werkzeug's descriptions do not always say what to change."""
     if isinstance(error, RequestEntityTooLarge):
-        max_bytes = current_services().settings.gateway.largest_body
+        max_bytes = current_services().settings.gateway.max_body_bytes
         max_bytes = min(max_bytes, request.max_content_length or max_bytes)
         upload_hint = (
             " Upload large files first: PUT /api/v1/blobs/SHA256." if _is_api_request() else ""

@@ -61,7 +61,7 @@ class Auditor:
         self._ids = ids
         self._policy = context.policy
         self._audit_policy = audit_policy
-        self._min_isolation = context.settings.weakest_isolation
+        self._min_isolation = context.settings.min_isolation
         self._lock = threading.Lock()
         self._cooldown_until: dict[str, float] = {}
         """By task class."""
@@ -145,20 +145,18 @@ class Auditor:
             extra = {"action": "audit_untold", "task": task.id, "audit": audit.id}
             _log.warning("An audit ended with results that cannot be compared", extra=extra)
             return
-        findings = reputation.evaluate_audit(result_groups, self._audit_policy)
+        findings = reputation.evaluate_audit(result_groups)
         class_name = task_class(task)
         caught = ExecutorName(completion.options["caught"])
         if findings.majority_result is None:
             with self._lock:
                 self._cooldown_until[class_name] = now + NONDETERMINISM_COOLDOWN_SECONDS
-        has_enough_results = (
-            len(result_groups) >= self._audit_policy.many
-        )  # a few results prove nothing
+        has_enough_results = len(result_groups) >= reputation.LARGE_AUDIT_RESULTS
         if caught in findings.right or (findings.majority_result is None and has_enough_results):
             self._reputation.acquit(caught, class_name, int(completion.options["checked"]))
         self._penalize_wrong(task, findings, class_name, caught)
         self._report_findings(task, audit, findings)
-        collusion_found = reputation.colluded(result_groups, self._audit_policy)
+        collusion_found = reputation.colluded(result_groups)
         if findings.majority_result is not None:
             self._open_next_round(
                 task, audit, completion.options, now, collusion_found=collusion_found

@@ -24,6 +24,11 @@ from accord.judicator.state.election import LeaderElector
 from accord.ports.assimilator import Assimilator
 from accord.ports.registry import RegisteredJudicator, Registry
 
+LEADER_LEASE_SECONDS = 10.0
+"""An unresponsive leader is replaced after this time."""
+MAX_JOB_INTERVAL_SECONDS = 1.0
+"""The leader's jobs run at least this often, even if nothing wakes them."""
+
 
 class LeaderJobs:
     """Runs the election, and the leader's jobs while this judicator leads.
@@ -46,8 +51,10 @@ class LeaderJobs:
     ) -> None:
         self._context = context
         store, blobs, settings = context.store, context.blobs, context.settings
-        outage_gap = max(settings.lease / 2, 3 * settings.sweep)
-        self.elector = LeaderElector(registry, context.clock, member, settings.term, self.kick)
+        outage_gap = max(settings.lease / 2, 3 * MAX_JOB_INTERVAL_SECONDS)
+        self.elector = LeaderElector(
+            registry, context.clock, member, LEADER_LEASE_SECONDS, self.kick
+        )
         self.task_jobs = self._make_runner(
             TransitionDueTasks(context, outage_gap, dependencies),
             ExpireExecutors(context, outage_gap),
@@ -58,7 +65,7 @@ class LeaderJobs:
         """The jobs that keep individual tasks moving."""
         self.slow_jobs = self._make_runner(
             AssimilateTasks(store, blobs, context.task_updater, assimilators),
-            FinalizeBatches(context, task_factory, settings.finish_bytes, assimilators),
+            FinalizeBatches(context, task_factory, settings.max_reduce_input_bytes, assimilators),
             RecountBatches(store),
             PurgeOldTasks(store, context.policy),
             PruneDepartedExecutors(context),
@@ -79,7 +86,7 @@ class LeaderJobs:
             context.store,
             context.clock,
             lambda: self.elector.is_leader,
-            context.settings.sweep,
+            MAX_JOB_INTERVAL_SECONDS,
             wake_when_task_due=wake_when_task_due,
         )
 

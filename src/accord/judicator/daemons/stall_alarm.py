@@ -58,7 +58,7 @@ class Stalls:
         self._executors = shared.executors
         self._reputation = shared.reputation
         self._storage = shared.storage
-        self._weakest = shared.settings.weakest_isolation
+        self._weakest = shared.settings.min_isolation
         self._idle: dict[ExecutorName, _Idle] = {}
         self._asked: dict[ExecutorName, float] = {}
         """The time when each was last asked."""

@@ -228,7 +228,7 @@ class FailUnsendable:
         self._task_updater = context.task_updater
         self._executors = context.executors
         self._policy = context.policy
-        self._min_isolation = context.settings.weakest_isolation
+        self._min_isolation = context.settings.min_isolation
         self._uptime = UptimeTracker(OUTAGE_GAP_SECONDS)
 
     def run(self, now: float) -> int:

@@ -232,7 +232,7 @@ class TaskHandler(TaskCalls):
         self._executors = context.executors
         self._policy = context.policy
         self._storage = context.storage
-        self._min_isolation = context.settings.weakest_isolation
+        self._min_isolation = context.settings.min_isolation
         self._task_factory = task_factory
         self._task_reader = task_reader
         self._executor_admin = executor_admin

@@ -350,7 +350,8 @@ class Evaluator:
 
     def _is_starvation_check_due(self) -> bool:
         return (
-            self._sent_in_order >= ANTI_STARVATION_INTERVAL - 1 and self._policy.overtaken_for > 0
+            self._sent_in_order >= ANTI_STARVATION_INTERVAL - 1
+            and self._policy.anti_starvation_after > 0
         )
 
     def _pick_starving_queue(self, offers: Sequence[CandidateQueue], now: float) -> set[str]:
@@ -361,7 +362,7 @@ class Evaluator:
             return set()
         self._sent_in_order = 0
         top_priority = max((offer.queue.priority for offer in offers), default=0)
-        cutoff = id_prefix_at(now - self._policy.overtaken_for)
+        cutoff = id_prefix_at(now - self._policy.anti_starvation_after)
         starving = [o for o in offers if o.queue.priority < top_priority and o.oldest_task < cutoff]
         return {min(starving, key=lambda offer: offer.oldest_task).key} if starving else set()
 

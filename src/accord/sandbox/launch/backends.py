@@ -55,48 +55,50 @@ class BackendSelector:
     """Holds the current backend. ``try_next`` falls back to the next weaker one."""
 
     def __init__(self, settings: SandboxSettings, spawner: Spawner, *, has_cgroup: bool) -> None:
-        kinds = AUTO_BACKENDS if settings.kind == "auto" else (settings.kind,)
-        if not {*kinds} <= {*AUTO_BACKENDS, UNSAFE}:
+        backends = AUTO_BACKENDS if settings.backend == "auto" else (settings.backend,)
+        if not {*backends} <= {*AUTO_BACKENDS, UNSAFE}:
             choices = ", ".join(("auto", *AUTO_BACKENDS, UNSAFE))
-            raise SandboxError(f"sandbox.kind is {settings.kind!r}; it must be one of {choices}.")
+            raise SandboxError(
+                f"sandbox.backend is {settings.backend!r}; it must be one of {choices}."
+            )
         if settings.bwrap:
             find_bwrap(settings.bwrap)
         self._settings = settings
         self._spawner = spawner
         self._has_cgroup = has_cgroup
-        self._untried = list(kinds)
+        self._untried = list(backends)
         self.rejected: dict[str, str] = {}
         """The reason for each backend that could not be used."""
-        self.kind = ""
+        self.backend = ""
         self.launcher: SandboxLauncher = self._next_launcher()
 
     def try_next(self, error: SandboxError) -> None:
         """Reject the current backend because of ``error``. Raises SandboxError if none is left."""
-        self.rejected[self.kind] = error.message
+        self.rejected[self.backend] = error.message
         self.launcher.close()
         self.launcher = self._next_launcher()
 
     def _next_launcher(self) -> SandboxLauncher:
         while self._untried:
-            self.kind = self._untried.pop(0)
+            self.backend = self._untried.pop(0)
             try:
-                return self._create_launcher(self.kind)
+                return self._create_launcher(self.backend)
             except SandboxError as error:
-                self.rejected[self.kind] = error.message
+                self.rejected[self.backend] = error.message
         if len(self.rejected) == 1:
             raise NoBox(*self.rejected.values())
-        tried = " ".join(f"[{kind}] {reason}" for kind, reason in self.rejected.items())
+        tried = " ".join(f"[{backend}] {reason}" for backend, reason in self.rejected.items())
         raise NoBox(f"This machine cannot create sandboxes, so it cannot run programs. {tried}")
 
-    def _create_launcher(self, kind: str) -> SandboxLauncher:
-        if kind in (LANDLOCK, UNSAFE):
+    def _create_launcher(self, backend: str) -> SandboxLauncher:
+        if backend in (LANDLOCK, UNSAFE):
             return LandlockLauncher(
                 self._spawner,
                 self._settings.scratch,
                 allow_unmapped_memory=self._has_cgroup,
-                unconfined=kind == UNSAFE,
+                unconfined=backend == UNSAFE,
             )
-        if kind == BWRAP_ROOT and not can_mount():
+        if backend == BWRAP_ROOT and not can_mount():
             raise SandboxError(
                 "Sandboxes without user namespaces need root with the capability SYS_ADMIN. In "
                 "Docker: run the container with '--user 0:0 --cap-add SYS_ADMIN --cap-add NET_ADMIN "
@@ -106,9 +108,9 @@ class BackendSelector:
             find_bwrap(self._settings.bwrap),
             self._spawner,
             allow_unmapped_memory=self._has_cgroup,
-            use_fork_server=self._settings.warm,
+            use_fork_server=self._settings.fork_server,
         )
-        launcher.features = BwrapFeatures(user_namespace=kind == BWRAP_USERNS)
+        launcher.features = BwrapFeatures(user_namespace=backend == BWRAP_USERNS)
         return launcher
 
 

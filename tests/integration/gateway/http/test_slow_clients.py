@@ -29,7 +29,7 @@ class SilentServer:
         self._server = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
         port = self._server.getsockname()[1]
         self.clock = FakeClock()
-        self.doorman = SlowClientReaper([port], 6, self.clock)
+        self.reaper = SlowClientReaper([port], 6, self.clock)
 
     def connect(self, count: int, user: str | None = None) -> list[socket.socket]:
         """Connect ``count`` clients in turn; they are anonymous if ``user`` is None."""
@@ -39,8 +39,8 @@ class SilentServer:
         client = self._stack.enter_context(socket.create_connection(self._server.getsockname()))
         accepted = self._stack.enter_context(self._server.accept()[0])
         if user is not None:
-            self.doorman.mark_authenticated(accepted.fileno(), user)
-        self.doorman.reap()
+            self.reaper.mark_authenticated(accepted.fileno(), user)
+        self.reaper.reap()
         self.clock.advance(0.1)
         return client
 
@@ -77,10 +77,10 @@ def test_only_anonymous_connections_time_out(silent_server: SilentServer) -> Non
         silent_server.connect(1, ""),
     )
     silent_server.clock.advance(AUTH_TIMEOUT_SECONDS - 1)
-    silent_server.doorman.reap()
+    silent_server.reaper.reap()
     assert closed_flags([anonymous, user, local]) == [False] * 3
     silent_server.clock.advance(2)
-    silent_server.doorman.reap()
+    silent_server.reaper.reap()
     assert closed_flags([anonymous, user, local]) == [True, False, False]
 
 
@@ -122,7 +122,7 @@ def test_other_sockets_of_the_process_are_left_alone(silent_server: SilentServer
         with client, elsewhere.accept()[0]:
             silent_server.connect(8)
             silent_server.clock.advance(2 * AUTH_TIMEOUT_SECONDS)
-            silent_server.doorman.reap()
+            silent_server.reaper.reap()
             assert closed_flags([client, one]) == [False] * 2
             assert elsewhere.getsockname()
 

@@ -22,14 +22,12 @@ from tests.support.running_server import RunningServer
 from tests.support.waiting import poll_until
 from tests.system.apps.compat.rewards import correct_completion, load_verl_reward
 
-COMPAT_APIS = "sandboxfusion,piston,judge0,mcp"
-
 
 @pytest.fixture(scope="module")
 def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningServer]:
     """A server with all compatible APIs enabled."""
-    directory: Path = tmp_path_factory.mktemp("doors")
-    running = RunningServer(directory / "data", [f"--gateway-doors={COMPAT_APIS}"])
+    directory: Path = tmp_path_factory.mktemp("compat")
+    running = RunningServer(directory / "data", ["--compat"])
     running.start()
     yield running
     running.stop()

@@ -21,7 +21,7 @@ CLIENT_COUNT = 16
 def server(tmp_path: Path) -> Iterator[RunningServer]:
     """A server with the SandboxFusion-compatible API."""
     config = tmp_path / "accord.toml"
-    config.write_text('[gateway]\ndoors = ["sandboxfusion"]\n')
+    config.write_text('[gateway]\ncompat_apis = ["sandboxfusion"]\n')
     running = RunningServer(tmp_path / "data", ["--config", str(config)])
     running.start()
     yield running

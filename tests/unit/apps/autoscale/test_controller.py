@@ -167,7 +167,7 @@ def test_a_dry_run_says_what_would_be_done_and_does_nothing(tmp_path: Path) -> N
 
 
 def test_executor_that_does_not_start_is_replaced(tmp_path: Path) -> None:
-    lab = Lab(tmp_path, patience=100.0)
+    lab = Lab(tmp_path, startup_timeout=100.0)
     lab.world.add()
     lab.pass_time(90)
     assert lab.scaler.list_machines() == ["lab-1"]
@@ -382,7 +382,9 @@ def test_removal_completes_before_scale_up(lab: Lab) -> None:
 
     lab.scaler.grow, lab.scaler.remove = growing, removing  # type: ignore[method-assign]
     lab.world.add()
-    lab.pass_time(lab.world.pools[0].patience + 5)  # it does not start, and another takes its place
+    lab.pass_time(
+        lab.world.pools[0].startup_timeout + 5
+    )  # it does not start, and another takes its place
     assert [what for _, what in calls] == ["grow", "remove", "grow"]
     assert calls[1][0] < calls[2][0]
 

@@ -27,7 +27,7 @@ CODE = {"code": "print(6*7)", "language": "python"}
 @pytest.fixture
 def opened(tmp_path: Path) -> Iterator[Site]:
     """A gateway with all compatible APIs enabled and tokens required."""
-    with a_site(tmp_path, tokens=True, doors=COMPAT_APIS) as site:
+    with a_site(tmp_path, tokens=True, compat_apis=COMPAT_APIS) as site:
         yield site
 
 

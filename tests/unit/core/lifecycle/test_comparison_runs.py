@@ -97,7 +97,7 @@ def test_comparison_goes_to_an_executor_that_produced_none_of_the_results() -> N
         assert refusal(task, own) == "it made one of the results"
     run = run_of(apply_events(task, ComparisonClaimed(**ON_E9)))
     assert (run.state, run.executor, run.number) == (ComparisonState.IN_PROGRESS, "e9", 1)
-    assert run.deadline == NOW + POLICY.judging_bound
+    assert run.deadline == NOW + POLICY.comparison_timeout
 
 
 def test_any_executor_may_compare_without_anti_affinity() -> None:
@@ -164,7 +164,7 @@ def test_failed_or_lost_comparison_is_retried_after_backoff(event: Event) -> Non
 
 def test_timed_out_comparison_counts_as_an_attempt_and_is_stopped() -> None:
     task = task_being_compared()
-    late = decide(task, Tick(), NOW + POLICY.judging_bound + 1, POLICY)
+    late = decide(task, Tick(), NOW + POLICY.comparison_timeout + 1, POLICY)
     assert run_of(late.task).attempts == 1
     assert StopRun(**ON_E9, task=task.id, number=1, comparison=True) in late.effects
 
@@ -273,7 +273,7 @@ def test_straggler_of_a_finished_task_is_compared_without_changing_the_status() 
     assert status_of(task) is Status.SUCCESS
     assert task.need_validate
     claimed = apply_events(task, ComparisonClaimed(**ON_E9))
-    assert claimed.transition_time == NOW + POLICY.judging_bound
+    assert claimed.transition_time == NOW + POLICY.comparison_timeout
     done = apply_events(claimed, reported((0, 2)))
     assert replica_codes(done) == "SV SV SV"
     assert done.transition_time == NEVER

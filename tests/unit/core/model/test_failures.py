@@ -185,12 +185,12 @@ def test_truncated_secrets_are_masked_too():
             "c": repr('"it\'s-me"'),
         },
     }
-    text = "no door for hunter2-and-more"
+    text = "no access for hunter2-and-more"
     exception = parse_exception_info(
         exception_record(message=text, frames=[frame]), ["hunter2-and-more", "it's-me"]
     )
     assert exception is not None
-    assert exception.message == "no door for ***"
+    assert exception.message == "no access for ***"
     assert exception.frames[0].locals == {"a": "***", "b": "'else'", "c": "***"}
 
 

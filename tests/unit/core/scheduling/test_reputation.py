@@ -231,7 +231,7 @@ def test_quarantine_starts_exactly_at_the_failure_threshold():
 
 
 def test_one_probe_is_allowed_after_quarantine():
-    later = NOW + POLICY.quarantine_first
+    later = NOW + POLICY.initial_quarantine
     record = record_errors(5)
     assert not reputation.is_quarantined(record, POLICY, later)
     assert reputation.sendable_count(record, POLICY, later, slots=4, running=0) == 1
@@ -286,8 +286,8 @@ def test_probation_doubles_with_each_wrong_result():
 
 def test_a_proven_executor_is_still_checked_at_the_floor():
     record = a_record(checked=10**6)
-    assert not reputation.skips_spot_check(record, POLICY, POLICY.check_floor - 0.001)
-    assert reputation.skips_spot_check(record, POLICY, POLICY.check_floor)
+    assert not reputation.skips_spot_check(record, POLICY, POLICY.min_spot_check_rate - 0.001)
+    assert reputation.skips_spot_check(record, POLICY, POLICY.min_spot_check_rate)
     assert not reputation.skips_spot_check(a_record(checked=49), POLICY, 0.999)
 
 
@@ -393,7 +393,9 @@ def test_burst_of_failures_costs_only_the_first_quarantine():
     for _ in range(32):
         record = reputation.after_error(record, POLICY, NOW)
     assert (
-        reputation.sendable_count(record, POLICY, NOW + POLICY.quarantine_first, slots=2, running=0)
+        reputation.sendable_count(
+            record, POLICY, NOW + POLICY.initial_quarantine, slots=2, running=0
+        )
         == 1
     )
 

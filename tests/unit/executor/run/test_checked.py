@@ -359,7 +359,7 @@ def test_output_that_crashes_a_validated_checker_twice_is_wrong(tmp_path, execut
         "cat": ScriptedProgram(echo_stdin=True),
         "./judge": ScriptedProgram(exit_code=7, stderr=b"the answer is 2"),
     }
-    cluster = VirtualCluster(tmp_path, Policy(retry_first=0.01))
+    cluster = VirtualCluster(tmp_path, Policy(initial_retry_delay=0.01))
     try:
         for number in range(executors):
             cluster.executor(acts, data=f"e{number}", name=f"e{number}")

@@ -96,7 +96,7 @@ class Bench:
             toolchains=toolchains,
             libraries=LibraryCache(root / "libraries", self.sandbox, self.clock),
             jobs=self.jobs,
-            settings=SandboxSettings(kept_files=3, kept_bytes=1 << 20),
+            settings=SandboxSettings(max_output_files=3, max_output_bytes=1 << 20),
         )
         self.tasks = 0
         self.job: Job | None = None

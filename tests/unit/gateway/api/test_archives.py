@@ -15,7 +15,7 @@ from accord.core.lifecycle.admission import check_path, check_paths
 from accord.core.model.errors import Invalid
 from accord.gateway.api.intake.uploads import check_zip
 
-LIMITS = SandboxSettings(archive_bytes=10_000, archive_entries=50)
+LIMITS = SandboxSettings(max_archive_bytes=10_000, max_archive_entries=50)
 
 
 def a_zip(files: dict[str, bytes], **info: int) -> bytes:

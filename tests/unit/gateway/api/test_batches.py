@@ -325,7 +325,7 @@ def test_a_stream_may_be_longer_than_any_other_body(site: Site) -> None:
     """Its lines are sent on as they come, so only a line is bounded."""
     batch = expect_json(stream(site, [LARGE_TASK] * 6))
     assert batch["total"] == 6
-    assert 6 * len(json.dumps(LARGE_TASK)) > site.settings.gateway.largest_body
+    assert 6 * len(json.dumps(LARGE_TASK)) > site.settings.gateway.max_body_bytes
 
 
 def test_chunked_stream_is_accepted(site: Site) -> None:
@@ -344,7 +344,7 @@ def _post_chunked(site: Site, body: bytes) -> TestResponse:
 
 
 def test_other_routes_limit_the_size_of_an_ndjson_body(site: Site) -> None:
-    body = b"x" * (site.settings.gateway.largest_body + 1)
+    body = b"x" * (site.settings.gateway.max_body_bytes + 1)
     headers = {"Transfer-Encoding": "chunked"}
     for path in ("/api/v1/tasks", "/execute"):
         response = site.post(

@@ -25,7 +25,7 @@ def blob_url(data: bytes = DATA) -> str:
 
 @pytest.fixture
 def site(tmp_path: Path) -> Iterator[Site]:
-    with a_site(tmp_path, tokens=True, largest_body=1 << 20) as made:
+    with a_site(tmp_path, tokens=True, max_body_bytes=1 << 20) as made:
         yield made
 
 

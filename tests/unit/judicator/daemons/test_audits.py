@@ -27,7 +27,7 @@ from accord.ports.reports import Assignment
 from tests.support.judicator_harness import JudicatorHarness
 from tests.support.judicator_helpers import FakeExecutor, a_result, a_step, a_task_request
 
-TRUST = TrustPolicy(probation=2, check_floor=0.0)
+TRUST = TrustPolicy(probation=2, min_spot_check_rate=0.0)
 
 Answers = dict[str, bytes]
 """Output by executor name. Executors that are not listed print the correct output."""

@@ -68,7 +68,7 @@ def test_shares_follow_weights() -> None:
 
 
 def test_a_higher_priority_goes_first_and_the_lower_is_not_forgotten() -> None:
-    cluster = Cluster(executors(), policy=Policy(overtaken_for=60.0))
+    cluster = Cluster(executors(), policy=Policy(anti_starvation_after=60.0))
     cluster.submit("low", 50, priority=-1)
     cluster.submit("high", 2000, priority=1)
     runs = cluster.run(until=200.0)

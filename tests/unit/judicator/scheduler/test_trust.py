@@ -234,7 +234,7 @@ def test_a_task_that_is_drawn_for_a_check_is_run_twice(world: JudicatorHarness) 
 
 
 def test_caught_executor_is_suspended_and_restarts_probation(world: JudicatorHarness) -> None:
-    world.trust, world.audits = TrustPolicy(check_floor=1.0), AuditPolicy(sample=0)
+    world.trust, world.audits = TrustPolicy(min_spot_check_rate=1.0), AuditPolicy(sample=0)
     world.new_judicator()
     world.judicator.leader.elector.step()
     liar, one, other = (world.machine(name) for name in ("e1", "e2", "e3"))

@@ -222,7 +222,7 @@ class BatchParser:
         if isinstance(csv_field, str):
             text: IO[bytes] = io.BytesIO(csv_field.encode())
         else:
-            max_bytes = self._settings.gateway.largest_body
+            max_bytes = self._settings.gateway.max_body_bytes
             text = self.blobs.download(
                 self.blobs.resolve_digest(csv_field.sha256, "csv"), max_bytes, "csv"
             )

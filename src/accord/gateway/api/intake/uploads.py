@@ -482,17 +482,18 @@ def _check_end_record(stream: IO[bytes], field: str) -> tuple[int, int]:
 
 
 def _check_entry_count(count: int, caps: SandboxSettings, field: str) -> None:
-    if count > caps.archive_entries:
+    if count > caps.max_archive_entries:
         raise Invalid(
-            f"The archive has {count} entries; {caps.archive_entries} are allowed.", field=field
+            f"The archive has {count} entries; {caps.max_archive_entries} are allowed.", field=field
         )
 
 
 def _check_unpacked_size(entries: list[zipfile.ZipInfo], caps: SandboxSettings, field: str) -> None:
     total = sum(entry.file_size for entry in entries)
-    if total > caps.archive_bytes:
+    if total > caps.max_archive_bytes:
         raise Invalid(
-            f"The archive unpacks to {total} bytes; {caps.archive_bytes} are allowed.", field=field
+            f"The archive unpacks to {total} bytes; {caps.max_archive_bytes} are allowed.",
+            field=field,
         )
 
 
